@@ -696,6 +696,11 @@ impl State {
         self.phase == Phase::Deciding && !self.patience_over
     }
 
+    /// Whether it knows the end, and has sent its write-backs.
+    pub(crate) fn has_decided(&self) -> bool {
+        matches!(self.phase, Phase::Writing(_))
+    }
+
     /// The same state with slots renamed: `to[i]` is the new number of slot i. For the exploration, which merges such states.
     pub(crate) fn permuted(&self, to: &[u32]) -> Self {
         let set = |slots: SlotSet| -> SlotSet { slots.iter().map(|s| to[s as usize]).collect() };

@@ -1,73 +1,117 @@
-//! Values shared between states, with their hash: most of a state is its predecessor's, and only what changed is hashed again. Equal
-//! values are one: a world of millions of states has some thousand different records, messages and stores.
+//! Values that exist once and are known by a number. A world of a billion states is made of far fewer different stores, machines and
+//! messages: a state is a few such numbers, and what a part does on an event is worked out once.
 
 use std::any::{Any, TypeId};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
+use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Deref;
-use std::rc::Rc;
 
-/// A plain multiplicative hash: fast, the same in every run.
+/// Every way to number three slots anew: `to[i]` is the new number of slot i. The first changes nothing.
+pub(super) const PERMUTATIONS: [[u32; 3]; 6] =
+    [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+
+/// A plain multiplicative hash, for tables that compare their keys: fast, and the same in every run.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mix(u64);
 
 impl Hasher for Mix {
     fn finish(&self) -> u64 {
-        let x = (self.0 ^ (self.0 >> 32)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
-        x ^ (x >> 29)
+        self.0.rotate_left(26)
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.write_u64(u64::from_le_bytes(word));
-        }
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u32(&mut self, word: u32) {
+        self.write_u64(word.into());
+    }
+
+    fn write_usize(&mut self, word: usize) {
+        self.write_u64(word as u64);
     }
 
     fn write_u64(&mut self, word: u64) {
-        self.0 = (self.0.rotate_left(25) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        self.0 = self.0.wrapping_add(word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     }
 }
 
-pub(super) fn hash_of(value: &impl Hash) -> u64 {
-    let mut mix = Mix::default();
-    value.hash(&mut mix);
-    mix.finish()
+pub(super) type Table<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
+
+#[repr(C)] // the numbers share a cache line
+struct Original<T> {
+    number: u32,
+    permuted: OnceCell<[u32; PERMUTATIONS.len()]>,
+    value: T,
 }
 
-/// A value and its hash.
-#[derive(PartialEq, Eq, Debug)]
-pub(super) struct Kept<T> {
-    pub(super) hash: u64,
-    value: T,
+/// A value that lives as long as the process. Two of one thread are equal exactly when their numbers are.
+pub(super) struct Kept<T: 'static> {
+    original: &'static Original<T>,
+}
+
+thread_local! {
+    static ALL: RefCell<Table<TypeId, Box<dyn Any>>> = RefCell::default();
+}
+
+pub(super) fn keep<T: Hash + Eq>(value: T) -> Kept<T> {
+    ALL.with_borrow_mut(|all| {
+        let of_type = all.entry(TypeId::of::<T>()).or_insert_with(|| Box::<Table<&T, Kept<T>>>::default());
+        let of_type: &mut Table<&T, Kept<T>> = of_type.downcast_mut().expect("the key is the type");
+        if let Some(kept) = of_type.get(&value) {
+            return *kept;
+        }
+        let number = u32::try_from(of_type.len()).expect("memory ends sooner");
+        let original = &*Box::leak(Box::new(Original { number, value, permuted: OnceCell::new() }));
+        *of_type.entry(&original.value).or_insert(Kept { original })
+    })
+}
+
+impl<T: Hash + Eq> Kept<T> {
+    pub(super) fn number(self) -> u32 {
+        self.original.number
+    }
+
+    /// The numbers of what this is under each of [`PERMUTATIONS`].
+    pub(super) fn numbers(self, permuted: fn(&T, &[u32]) -> T) -> &'static [u32; PERMUTATIONS.len()] {
+        self.original.permuted.get_or_init(|| PERMUTATIONS.map(|to| keep(permuted(&self, &to)).number()))
+    }
 }
 
 impl<T> Deref for Kept<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.value
+        &self.original.value
     }
 }
+
+impl<T> Clone for Kept<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Kept<T> {}
+
+impl<T> PartialEq for Kept<T> {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self.original, other.original)
+    }
+}
+
+impl<T> Eq for Kept<T> {}
 
 impl<T> Hash for Kept<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.hash);
+        state.write_u32(self.original.number);
     }
 }
 
-type All = HashMap<(TypeId, u64), Rc<dyn Any>, BuildHasherDefault<Mix>>;
-
-thread_local! {
-    static ALL: RefCell<All> = RefCell::default();
-}
-
-pub(super) fn keep<T: Hash + 'static>(value: T) -> Rc<Kept<T>> {
-    let hash = hash_of(&value);
-    let one = ALL.with_borrow_mut(|all| {
-        all.entry((TypeId::of::<T>(), hash)).or_insert_with(|| Rc::new(Kept { hash, value })).clone()
-    });
-    one.downcast().expect("the key has the type")
+impl<T: fmt::Debug> fmt::Debug for Kept<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.original.value.fmt(f)
+    }
 }

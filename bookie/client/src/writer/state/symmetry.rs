@@ -27,11 +27,4 @@ impl State {
         });
         next
     }
-
-    /// What distinguishes a slot from the others.
-    pub(crate) fn of_slot(&self, slot: u32) -> (u32, bool, bool, bool, Vec<bool>) {
-        let s = &self.slots[slot as usize];
-        let acked = self.pending.iter().map(|p| p.acked.contains(slot)).collect();
-        (s.generation, s.introduced, s.bookie.is_some(), self.failed.contains(slot), acked)
-    }
 }

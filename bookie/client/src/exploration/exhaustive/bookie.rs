@@ -1,0 +1,163 @@
+//! A bookie of the small world, with all that is on its way to it and from it. Nothing in here names its slot, so that two bookies
+//! to which the same has happened are equal.
+//!
+//! Its store is what it admitted; what is durable follows by a step of its own, and answers wait for that. A crash takes the store back
+//! to what is durable. Requests of one caller keep their order, as the seam promises; answers overtake each other.
+
+use super::caller::{CALLERS, Who};
+use super::kept::{Kept, keep};
+use crate::memory::store::Store;
+use crate::rpc::{Add, AddError, BookieRef, ControlError, Tail};
+use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
+
+pub(super) const LEDGER: LedgerId = LedgerId(1);
+
+/// All bookies carry one name: their slots tell them apart.
+pub(super) fn a_bookie() -> BookieRef {
+    BookieRef { id: BookieId::new("b").expect("a plain name"), incarnation: Incarnation(1) }
+}
+
+#[derive(PartialEq, Eq, Hash, Debug)]
+pub(super) enum Request {
+    Add { generation: u32, add: Add },
+    Fence { term: Term, from: EntryId },
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Answer {
+    Added { generation: u32, ids: (EntryId, EntryId), result: Result<(), AddError> },
+    Fenced(Result<Tail, ControlError>),
+}
+
+impl Answer {
+    fn to_add(generation: u32, add: &Add, result: Result<(), AddError>) -> Self {
+        Self::Added { generation, ids: (add.entries[0].id, add.entries[add.entries.len() - 1].id), result }
+    }
+
+    /// What its caller is told when this takes too long.
+    pub(super) fn late(&self) -> Self {
+        match *self {
+            Self::Added { generation, ids, .. } => {
+                Self::Added { generation, ids, result: Err(AddError::Unknown("late")) }
+            }
+            Self::Fenced(_) => Self::Fenced(Err(ControlError::Unknown("late"))),
+        }
+    }
+}
+
+impl Request {
+    /// What its caller is told when this takes too long.
+    pub(super) fn late(&self) -> Answer {
+        match self {
+            Self::Add { generation, add } => Answer::to_add(*generation, add, Err(AddError::Unknown("late"))),
+            Self::Fence { .. } => Answer::Fenced(Err(ControlError::Unknown("late"))),
+        }
+    }
+}
+
+/// The answers that can still change anything in a caller. It only ever gets less.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Hears {
+    All,
+    Adds,
+    Nothing,
+}
+
+/// What may happen to a bookie.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Event {
+    Sent(Who, Kept<Request>),
+    /// The first request of this caller arrives.
+    Serves(Who),
+    Syncs,
+    Crashes,
+    /// This answer has arrived at its caller.
+    Answered(Who, Kept<Answer>),
+    /// What can change nothing any more is left out.
+    Forgets([Hears; CALLERS]),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Bookie {
+    live: Kept<Store>,
+    pub(super) durable: Kept<Store>,
+    /// By caller, and of each in the order of sending.
+    pub(super) requests: Vec<(Who, Kept<Request>)>,
+    /// Answers that wait for the disk.
+    held: Vec<(Who, Kept<Answer>)>,
+    pub(super) answers: Vec<(Who, Kept<Answer>)>,
+}
+
+impl Bookie {
+    pub(super) fn new() -> Self {
+        let store = keep(Store::new(a_bookie()));
+        Self { live: store, durable: store, requests: Vec::new(), held: Vec::new(), answers: Vec::new() }
+    }
+
+    /// Whether a sync would change anything, or a crash take anything back.
+    pub(super) fn is_unsynced(&self) -> bool {
+        self.live != self.durable || !self.held.is_empty()
+    }
+
+    pub(super) fn after(&self, event: Event) -> Self {
+        let mut next = self.clone();
+        match event {
+            Event::Sent(who, request) => next.requests.push((who, request)),
+            Event::Serves(who) => next.serve(who),
+            Event::Syncs => {
+                next.durable = next.live;
+                next.answers.append(&mut next.held);
+            }
+            Event::Crashes => {
+                next.live = next.durable;
+                next.held.clear();
+            }
+            Event::Answered(who, answer) => {
+                let at = self.answers.iter().position(|a| *a == (who, answer)).expect("it was on its way");
+                next.answers.remove(at);
+            }
+            Event::Forgets(hearing) => next.forget(hearing),
+        }
+        next.requests.sort_by_key(|(who, _)| *who);
+        for answers in [&mut next.held, &mut next.answers] {
+            answers.sort_by_key(|(who, answer)| (*who, answer.number()));
+        }
+        next
+    }
+
+    fn serve(&mut self, who: Who) {
+        let first = self.requests.iter().position(|(of, _)| *of == who).expect("it was on its way");
+        let mut store = Store::clone(&self.live);
+        let answer = match &*self.requests.remove(first).1 {
+            Request::Add { generation, add } => {
+                Answer::to_add(*generation, add, store.add(&a_bookie(), add.clone()))
+            }
+            Request::Fence { term, from } => {
+                Answer::Fenced(store.fence_tail(&a_bookie(), LEDGER, *term, *from))
+            }
+        };
+        self.live = keep(store);
+        match answer {
+            Answer::Added { result: Err(_), .. } | Answer::Fenced(Err(_)) => {
+                self.answers.push((who, keep(answer)))
+            }
+            _ => self.held.push((who, keep(answer))),
+        }
+    }
+
+    /// Answers that nobody hears, and requests that would bring about nothing but such an answer: a durable term never falls, so that
+    /// what it refuses will be refused.
+    fn forget(&mut self, hearing: [Hears; CALLERS]) {
+        let durable = self.durable.term(LEDGER);
+        self.requests.retain(|(who, request)| match &**request {
+            Request::Add { add, .. } => hearing[*who] != Hears::Nothing || add.term >= durable,
+            Request::Fence { term, .. } => hearing[*who] == Hears::All || *term > durable,
+        });
+        for answers in [&mut self.held, &mut self.answers] {
+            answers.retain(|(who, answer)| match **answer {
+                Answer::Added { .. } => hearing[*who] != Hears::Nothing,
+                Answer::Fenced(_) => hearing[*who] == Hears::All,
+            });
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The writer or a recoverer of the small world: the real machine, and the transaction that it has on its way.
+//!
+//! There is no spare bookie: one that failed leaves its slot vacant, and comes back to it by a readmission.
+
+use super::bookie::{Answer, Hears, LEDGER, Request, a_bookie};
+use super::kept::{Kept, keep};
+use crate::entry::{Entry, Header, Kind};
+use crate::ledgers::{AppendError, NewEntry};
+use crate::record::LedgerRecord;
+use crate::recovery::state as recovery;
+use crate::rpc::Add;
+use crate::writer::state::{self as writer, ChangeOutcome, Status};
+use bytes::Bytes;
+use geminga_common::ids::{EntryId, MessageIndex};
+use geminga_common::metadata::Revision;
+
+/// A caller's place: the writer, then recoverers in the order of their start.
+pub(super) type Who = usize;
+pub(super) const WRITER: Who = 0;
+pub(super) const CALLERS: usize = 3;
+pub(super) const PAYLOAD: &[u8] = b"x";
+
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+pub(super) enum Machine {
+    /// Not started, or over.
+    #[default]
+    None,
+    Writer(writer::State),
+    /// With the revision at which it took the ledger.
+    Recoverer(recovery::State, Revision),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+pub(super) struct Caller {
+    pub(super) machine: Machine,
+    /// A record on its way to the metadata, and the revision that it is to replace.
+    pub(super) txn: Option<(Kept<LedgerRecord>, Revision)>,
+    /// How that ended, on its way back to the writer.
+    pub(super) outcome: Option<ChangeOutcome>,
+}
+
+/// What may happen to a caller.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Event {
+    Appends,
+    Closes,
+    Readmits,
+    /// It has made the record `Recovering`, at this revision.
+    Recovers(Kept<LedgerRecord>, Revision),
+    PatienceOver,
+    Deadline,
+    Answer(u32, Kept<Answer>),
+    /// This request to this slot is not answered in time; it goes on all the same.
+    RequestLate(u32, Kept<Request>),
+    /// This answer does not come in time; it comes all the same.
+    AnswerLate(u32, Kept<Answer>),
+    LastRead(Option<Kept<Entry>>),
+    TxnCommitted(Revision),
+    TxnLost(Kept<LedgerRecord>, Revision),
+    OutcomeArrives,
+}
+
+/// What the world sees of a caller's step.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub(super) requests: Vec<(u32, Kept<Request>)>,
+    pub(super) acked: Option<EntryId>,
+    pub(super) read_last: Option<EntryId>,
+}
+
+impl Caller {
+    pub(super) fn hears(&self) -> Hears {
+        match &self.machine {
+            Machine::Recoverer(state, _) if !state.has_decided() => Hears::All,
+            Machine::Recoverer(..) => Hears::Adds,
+            Machine::Writer(state) if *state.status() == Status::Open => Hears::Adds,
+            Machine::Writer(_) | Machine::None => Hears::Nothing,
+        }
+    }
+
+    /// Whether it may still acknowledge something or write the record, which is at this revision and only replaced over that.
+    pub(super) fn has_a_say(&self, revision: Revision) -> bool {
+        match self.machine {
+            Machine::Writer(_) => true,
+            Machine::Recoverer(_, over) => over == revision,
+            Machine::None => self.txn.is_some_and(|(_, over)| over == revision),
+        }
+    }
+
+    pub(super) fn permuted(&self, to: &[u32]) -> Self {
+        let machine = match &self.machine {
+            Machine::None => Machine::None,
+            Machine::Writer(state) => Machine::Writer(state.permuted(to)),
+            Machine::Recoverer(state, over) => Machine::Recoverer(state.permuted(to), *over),
+        };
+        let mut outcome = self.outcome.clone();
+        if let Some(ChangeOutcome::Lost(Some((record, _)))) = &mut outcome {
+            **record = record.permuted(to);
+        }
+        Self { machine, txn: self.txn.map(|(record, over)| (keep(record.permuted(to)), over)), outcome }
+    }
+
+    pub(super) fn after(&self, event: Event) -> (Self, Effects) {
+        let (mut next, mut seen) = (self.clone(), Effects::default());
+        match (event, self.machine.clone()) {
+            (Event::RequestLate(slot, request), _) => {
+                return self.after(Event::Answer(slot, keep(request.late())));
+            }
+            (Event::AnswerLate(slot, answer), _) => {
+                return self.after(Event::Answer(slot, keep(answer.late())));
+            }
+            (Event::TxnCommitted(at), _) => {
+                (next.txn, next.outcome) = (None, Some(ChangeOutcome::Committed(at)))
+            }
+            (Event::TxnLost(record, at), _) => {
+                let theirs = Some((Box::new(LedgerRecord::clone(&record)), at));
+                (next.txn, next.outcome) = (None, Some(ChangeOutcome::Lost(theirs)));
+            }
+            (Event::Recovers(record, over), _) => {
+                let mut out = Vec::new();
+                let state = recovery::State::start(LedgerRecord::clone(&record), &mut out);
+                seen = next.recovery_effects(state, over, out);
+            }
+            (_, Machine::Writer(mut state)) => {
+                let out = next.tell_writer(&mut state, event);
+                seen = next.writer_effects(state, out);
+            }
+            (_, Machine::Recoverer(mut state, over)) => {
+                let out = tell_recoverer(&mut state, event);
+                seen = next.recovery_effects(state, over, out);
+            }
+            (_, Machine::None) => {}
+        }
+        if next.machine == Machine::None {
+            next.outcome = None;
+        }
+        (next, seen)
+    }
+
+    fn tell_writer(&mut self, state: &mut writer::State, event: Event) -> Vec<writer::Effect> {
+        let mut out = Vec::new();
+        match event {
+            Event::Appends => drop(state.append(vec![an_entry()], &mut out).expect("it is open")),
+            Event::Closes => {
+                out.push(writer::Effect::Commit(Box::new(state.close().expect("it is not fenced"))))
+            }
+            Event::Readmits => state.on_readmit(&mut out),
+            Event::OutcomeArrives => {
+                state.on_change(self.outcome.take().expect("it was on its way"), &mut out)
+            }
+            Event::Answer(slot, answer) => match Answer::clone(&answer) {
+                Answer::Added { generation, ids, result } => {
+                    state.on_added(slot, generation, ids, result, &mut out)
+                }
+                Answer::Fenced(_) => panic!("a writer fences nobody"),
+            },
+            _ => panic!("{event:?} is not for a writer"),
+        }
+        out
+    }
+
+    fn writer_effects(&mut self, mut state: writer::State, mut out: Vec<writer::Effect>) -> Effects {
+        let mut seen = Effects::default();
+        while !out.is_empty() {
+            match out.remove(0) {
+                writer::Effect::Send(writer::SlotAdd { slot, generation, entries, .. }) => {
+                    let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
+                    let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
+                    seen.requests.push((slot, keep(Request::Add { generation, add })));
+                }
+                writer::Effect::Place(slots) => {
+                    let found: Vec<_> =
+                        slots.and(state.vacant()).iter().map(|slot| (slot, a_bookie())).collect();
+                    state.on_replacements(&found, &mut out);
+                }
+                writer::Effect::Commit(record) => self.commit(*record, state.revision()),
+            }
+        }
+        seen.acked = state.lac();
+        let over = matches!(state.status(), Status::Closing | Status::Failed(AppendError::Fenced));
+        self.machine = if over { Machine::None } else { Machine::Writer(state) };
+        seen
+    }
+
+    fn recovery_effects(
+        &mut self,
+        mut state: recovery::State,
+        over: Revision,
+        mut out: Vec<recovery::Effect>,
+    ) -> Effects {
+        let (term, mut seen) = (state.record().term, Effects::default());
+        while !out.is_empty() {
+            match out.remove(0) {
+                recovery::Effect::Fence { slot, from, .. } => {
+                    seen.requests.push((slot, keep(Request::Fence { term, from })));
+                }
+                recovery::Effect::Add(recovery::WriteBack {
+                    slot, generation, lac, lafr, entries, ..
+                }) => {
+                    let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
+                    seen.requests.push((slot, keep(Request::Add { generation, add })));
+                }
+                recovery::Effect::Place(_) => state.on_replacements(&[], &mut out),
+                recovery::Effect::ReadLast(id) => seen.read_last = Some(id),
+                recovery::Effect::Close(record) => self.commit(*record, over),
+                recovery::Effect::Read { .. } => panic!("entries are small: the tail was to bring them"),
+                recovery::Effect::Stop(_) => {}
+            }
+        }
+        let silent = seen.requests.is_empty();
+        assert!(
+            silent || self.hears() != Hears::Adds,
+            "who has decided sends no more: the world counts on it"
+        );
+        self.machine = if state.over() { Machine::None } else { Machine::Recoverer(state, over) };
+        seen
+    }
+
+    fn commit(&mut self, record: LedgerRecord, over: Revision) {
+        let before = self.txn.replace((keep(record), over));
+        assert!(before.is_none() && self.outcome.is_none(), "one transaction at a time");
+    }
+}
+
+fn tell_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Effect> {
+    let mut out = Vec::new();
+    match event {
+        Event::PatienceOver => state.on_patience_over(&mut out),
+        Event::Deadline => state.on_deadline(&mut out),
+        Event::LastRead(entry) => state.on_last(entry.as_deref().cloned(), &mut out),
+        Event::Answer(slot, answer) => match Answer::clone(&answer) {
+            Answer::Added { generation, ids, result } => {
+                state.on_added(slot, generation, ids, result, &mut out)
+            }
+            Answer::Fenced(result) => state.on_tail(slot, result, &mut out),
+        },
+        _ => panic!("{event:?} is not for a recoverer"),
+    }
+    out
+}
+
+fn an_entry() -> NewEntry {
+    let header = Header {
+        kind: Kind::Messages,
+        messages: 1,
+        first_index: MessageIndex(0),
+        timestamp_ms: 0,
+        bytes_before: 0,
+    };
+    NewEntry { header, payload: Bytes::from_static(PAYLOAD).into() }
+}

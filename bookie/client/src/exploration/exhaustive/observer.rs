@@ -1,0 +1,72 @@
+//! What must hold in the small world, judged by somebody who sees every disk.
+
+use super::bookie::LEDGER;
+use super::caller::PAYLOAD;
+use super::world::{SLOTS, State};
+use crate::entry::HEADER_LEN;
+use crate::quorum::SlotSet;
+use crate::record::{LedgerRecord, LedgerState, RepairRange};
+use geminga_common::ids::EntryId;
+
+/// The error names the invariant that is broken.
+pub(super) type Held = Result<(), String>;
+
+fn up_to(last: Option<EntryId>) -> impl Iterator<Item = EntryId> {
+    (0..last.map_or(0, |last| last.0 + 1)).map(EntryId)
+}
+
+/// Slots that hold an entry durably.
+fn copies(state: &State, id: EntryId) -> SlotSet {
+    (0..SLOTS).filter(|slot| state.bookies[*slot as usize].durable.entry(LEDGER, id).is_some()).collect()
+}
+
+/// Those of them that a reader would ask.
+pub(super) fn holders(state: &State, id: EntryId) -> SlotSet {
+    let fragment = state.record.fragments.iter().rfind(|f| f.first <= id).expect("the first begins at 0");
+    copies(state, id).iter().filter(|slot| fragment.ensemble[*slot as usize].is_some()).collect()
+}
+
+/// After the writer has acknowledged more.
+pub(super) fn check_acks(state: &State) -> Held {
+    match up_to(state.acked).find(|id| copies(state, *id).len() < state.record.quorum.ack()) {
+        Some(id) => Err(format!("I1: {id} is acknowledged below its ack quorum")),
+        None => check_end(state),
+    }
+}
+
+fn check_end(state: &State) -> Held {
+    match state.record.state {
+        LedgerState::Closed { last, .. } if last < state.acked => {
+            Err(format!("I2: closed at {last:?}, acknowledged {:?}", state.acked))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// After the record was written.
+pub(super) fn check_record(before: &LedgerRecord, state: &State) -> Held {
+    let record = &state.record;
+    if matches!(before.state, LedgerState::Closed { .. }) && before.state != record.state {
+        return Err("I3: a closed ledger was written over".into());
+    }
+    if !record.fragments.is_sorted_by(|a, b| a.first < b.first) {
+        return Err("I10: fragments out of order".into());
+    }
+    check_end(state)?;
+    let LedgerState::Closed { last, length } = record.state else { return Ok(()) };
+    if length != (up_to(last).count() * (HEADER_LEN + PAYLOAD.len())) as u64 {
+        return Err(format!("closed at {last:?} with a length of {length}"));
+    }
+    for id in up_to(last) {
+        let held = holders(state, id);
+        if held.len() < record.quorum.ack() {
+            return Err(format!("I1: {id} is closed with {} copies", held.len()));
+        }
+        let covers = |r: &&RepairRange| r.first <= id && r.last.is_none_or(|last| id <= last);
+        let listed: SlotSet = record.repair.iter().filter(covers).map(|range| range.slot).collect();
+        if held.or(listed) != record.quorum.all() {
+            return Err(format!("I15: {id} is below its write quorum and not in repair"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,318 @@
+//! The world that is explored: one ledger, E = Qw = 3, Qa = 2; the steps that a state allows, and what each leads to.
+
+use super::bookie::{self, Bookie, Hears, LEDGER, Request, a_bookie};
+use super::caller::{CALLERS, Caller, Effects, Event, Machine, WRITER, Who};
+use super::kept::{Kept, PERMUTATIONS, Table, keep};
+use super::observer::{self, Held};
+use crate::quorum::QuorumSpec;
+use crate::record::{Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId};
+use crate::writer::state as writer;
+use geminga_common::ids::{EntryId, MessageIndex, OwnerEpoch, Term, TopicId};
+use geminga_common::metadata::Revision;
+use std::sync::Arc;
+
+pub(super) const SLOTS: u32 = 3;
+
+/// How much may happen.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bounds {
+    pub(super) entries: u8,
+    /// Two at most.
+    pub(super) recoverers: u8,
+    pub(super) crashes: u8,
+    /// How often a caller is told that it cannot know, while the call goes on.
+    pub(super) faults: u8,
+    pub(super) readmissions: u8,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Caller(Who, Event),
+    RecoveryStarts,
+    TxnArrives(Who),
+    Serves { slot: u32, request: (Who, Kept<Request>) },
+    Syncs(u32),
+    Crashes(u32),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct State {
+    left: Bounds,
+    pub(super) bookies: [Kept<Bookie>; SLOTS as usize],
+    callers: [Kept<Caller>; CALLERS],
+    pub(super) record: Kept<LedgerRecord>,
+    revision: Revision,
+    pub(super) acked: Option<EntryId>,
+}
+
+impl State {
+    fn new(left: Bounds) -> Self {
+        let record = LedgerRecord {
+            id: LEDGER,
+            term: Term(1),
+            state: LedgerState::Open,
+            quorum: QuorumSpec::new(SLOTS, SLOTS, 2).expect("a quorum"),
+            fragments: vec![Fragment { first: EntryId(0), ensemble: vec![Some(a_bookie()); SLOTS as usize] }],
+            repair: Vec::new(),
+            attributes: Arc::new(LedgerAttributes {
+                kind: LedgerKind::TopicData,
+                owner: "t".into(),
+                topic: TopicId(1),
+                ordinal: 0,
+                predecessor: None,
+                owner_epoch: OwnerEpoch(1),
+                first_index: MessageIndex(0),
+            }),
+            op_id: OpId(0),
+        };
+        let revision = Revision(1);
+        let machine =
+            Machine::Writer(writer::State::new(record.clone(), revision, writer::Limits::default()));
+        let mut callers = [keep(Caller::default()); CALLERS];
+        callers[WRITER] = keep(Caller { machine, ..Caller::default() });
+        Self { left, bookies: [keep(Bookie::new()); _], callers, record: keep(record), revision, acked: None }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.record.state, LedgerState::Closed { .. })
+    }
+
+    /// The same for all states that differ by the numbers of their slots alone.
+    pub(super) fn fingerprint(&self) -> u64 {
+        let sorting = (0..PERMUTATIONS.len()).filter(|n| self.bookies_under(*n).is_sorted());
+        sorting.map(|n| self.fingerprint_under(n)).reduce(u64::min).expect("one order is the sorted one")
+    }
+
+    /// Of this state with its slots numbered by the nth of [`PERMUTATIONS`].
+    pub(super) fn fingerprint_under(&self, n: usize) -> u64 {
+        let Bounds { entries, recoverers, crashes, faults, readmissions } = self.left;
+        let (acked, revision) = (self.acked.map_or(0, |id| id.0 as u8 + 1), self.revision.0 as u8);
+        let counts =
+            u64::from_le_bytes([entries, recoverers, crashes, faults, readmissions, acked, revision, 1]);
+        let record = self.record.numbers(LedgerRecord::permuted)[n];
+        let [a, b, c] = self.bookies_under(n);
+        let [writer, first, second] = self.callers;
+        let pair = |caller: Kept<Caller>, bookie| {
+            u64::from(caller.numbers(Caller::permuted)[n]) << 32 | u64::from(bookie)
+        };
+        let words = [pair(writer, a), pair(first, b), pair(second, c), record.into()];
+        words.iter().fold(scramble(counts), |print, word| scramble(print ^ word))
+    }
+
+    fn bookies_under(&self, n: usize) -> [u32; SLOTS as usize] {
+        let mut numbers = [0; _];
+        self.bookies
+            .iter()
+            .zip(PERMUTATIONS[n])
+            .for_each(|(bookie, to)| numbers[to as usize] = bookie.number());
+        numbers
+    }
+
+    /// All that may happen next. Whatever is on its way may take any time, so also for ever.
+    pub(super) fn steps(&self, mut may: impl FnMut(Step)) {
+        if self.may_recover() {
+            may(Step::RecoveryStarts);
+        }
+        for (who, caller) in self.callers.iter().enumerate() {
+            if caller.txn.is_some() {
+                may(Step::TxnArrives(who));
+            }
+            self.events_of(caller, |event| may(Step::Caller(who, event)));
+        }
+        for (slot, bookie) in (0..).zip(&self.bookies) {
+            if bookie.is_unsynced() {
+                may(Step::Syncs(slot));
+                if self.left.crashes > 0 {
+                    may(Step::Crashes(slot));
+                }
+            }
+            for of_one in bookie.requests.chunk_by(|a, b| a.0 == b.0) {
+                may(Step::Serves { slot, request: of_one[0] });
+            }
+            let may_be_late = |who: Who| self.left.faults > 0 && self.callers[who].hears() != Hears::Nothing;
+            for &(who, request) in bookie.requests.iter().filter(|(who, _)| may_be_late(*who)) {
+                may(Step::Caller(who, Event::RequestLate(slot, request)));
+            }
+            for &(who, answer) in &bookie.answers {
+                may(Step::Caller(who, Event::Answer(slot, answer)));
+                if may_be_late(who) {
+                    may(Step::Caller(who, Event::AnswerLate(slot, answer)));
+                }
+            }
+        }
+    }
+
+    fn may_recover(&self) -> bool {
+        self.left.recoverers > 0 && !self.is_closed()
+    }
+
+    fn events_of(&self, caller: &Caller, mut may: impl FnMut(Event)) {
+        let mut when = |possible: bool, event| possible.then(|| may(event));
+        match &caller.machine {
+            Machine::Writer(writer) => {
+                let (open, settled) = (*writer.status() == writer::Status::Open, !writer.changing());
+                let drained = writer.lac() == writer.last_sent() && self.acked.is_some();
+                when(open && self.left.entries > 0, Event::Appends);
+                when(settled && (drained || !open), Event::Closes);
+                when(
+                    open && settled && self.left.readmissions > 0 && !writer.vacant().is_empty(),
+                    Event::Readmits,
+                );
+                when(caller.outcome.is_some(), Event::OutcomeArrives);
+            }
+            Machine::Recoverer(recoverer, _) => {
+                when(recoverer.is_patient(), Event::PatienceOver);
+                when(self.left.faults > 0, Event::Deadline);
+            }
+            Machine::None => {}
+        }
+    }
+}
+
+/// One to one, and every bit of the result hangs on every bit given (the finalizer of SplitMix64).
+fn scramble(x: u64) -> u64 {
+    let x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    let x = (x ^ (x >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    x ^ (x >> 31)
+}
+
+/// What bookies did on events.
+#[derive(Default)]
+struct Bookies(Table<(u32, bookie::Event), Kept<Bookie>>);
+
+impl Bookies {
+    fn tell(&mut self, bookie: &mut Kept<Bookie>, event: bookie::Event) {
+        let key = (bookie.number(), event);
+        *bookie = match self.0.get(&key) {
+            Some(known) => *known,
+            None => *self.0.entry(key).or_insert(keep(bookie.after(event))),
+        };
+    }
+}
+
+/// Takes steps. Machines and stores are pure: what one did on an event is remembered, for as long as the museum stays as it is.
+pub(super) struct World {
+    pub(super) start: State,
+    /// Whether what can change nothing any more is left out of states; off only to show that this loses nothing.
+    pub(super) reduces: bool,
+    /// Whether the product puts a record only over the revision that it read.
+    compares: bool,
+    nobody: Kept<Caller>,
+    bookies: Bookies,
+    callers: Table<(u32, Event), (Kept<Caller>, Effects)>,
+}
+
+impl World {
+    pub(super) fn new(bounds: Bounds) -> Self {
+        assert!(usize::from(bounds.recoverers) < CALLERS, "two recoverers at most");
+        let start = State::new(bounds);
+        let compares = !start.record.replacing(String::new(), start.revision).compares.is_empty();
+        let (bookies, callers) = Default::default();
+        Self { start, reduces: true, compares, nobody: keep(Caller::default()), bookies, callers }
+    }
+
+    /// The error names the invariant that this step breaks.
+    pub(super) fn after(&mut self, before: &State, step: Step) -> Result<State, String> {
+        let mut state = *before;
+        let mut at = |slot: u32, event| self.bookies.tell(&mut state.bookies[slot as usize], event);
+        match step {
+            Step::Serves { slot, request: (who, _) } => at(slot, bookie::Event::Serves(who)),
+            Step::Syncs(slot) => at(slot, bookie::Event::Syncs),
+            Step::Crashes(slot) => {
+                at(slot, bookie::Event::Crashes);
+                state.left.crashes -= 1;
+            }
+            Step::Caller(who, event) => {
+                match event {
+                    Event::Answer(slot, answer) => at(slot, bookie::Event::Answered(who, answer)),
+                    Event::Appends => state.left.entries -= 1,
+                    Event::Readmits => state.left.readmissions -= 1,
+                    Event::Deadline | Event::RequestLate(..) | Event::AnswerLate(..) => {
+                        state.left.faults -= 1
+                    }
+                    _ => {}
+                }
+                self.tell(&mut state, who, event)?;
+            }
+            Step::RecoveryStarts => self.start_recovery(&mut state)?,
+            Step::TxnArrives(who) => self.transact(&mut state, who)?,
+        }
+        if self.reduces {
+            self.reduce(before, &mut state);
+        }
+        Ok(state)
+    }
+
+    fn tell(&mut self, state: &mut State, who: Who, event: Event) -> Held {
+        let caller = state.callers[who];
+        let (next, effects) = self.callers.entry((caller.number(), event)).or_insert_with(|| {
+            let (next, effects) = caller.after(event);
+            (keep(next), effects)
+        });
+        state.callers[who] = *next;
+        for &(slot, request) in &effects.requests {
+            self.bookies.tell(&mut state.bookies[slot as usize], bookie::Event::Sent(who, request));
+        }
+        if effects.acked > state.acked {
+            state.acked = effects.acked;
+            observer::check_acks(state)?;
+        }
+        let Some(id) = effects.read_last else { return Ok(()) };
+        let holder = observer::holders(state, id).iter().next();
+        let entry = holder.and_then(|slot| state.bookies[slot as usize].durable.entry(LEDGER, id).cloned());
+        self.tell(state, who, Event::LastRead(entry.map(keep)))
+    }
+
+    fn start_recovery(&mut self, state: &mut State) -> Held {
+        state.left.recoverers -= 1;
+        let who = usize::from(self.start.left.recoverers - state.left.recoverers);
+        let before = LedgerRecord::clone(&state.record);
+        state.record =
+            keep(LedgerRecord { state: LedgerState::Recovering, term: before.term.next(), ..before });
+        state.revision.0 += 1;
+        self.tell(state, who, Event::Recovers(state.record, state.revision))
+    }
+
+    fn transact(&mut self, state: &mut State, who: Who) -> Held {
+        let (record, over) = state.callers[who].txn.expect("it was on its way");
+        if self.compares && over != state.revision {
+            return self.tell(state, who, Event::TxnLost(state.record, state.revision));
+        }
+        let before = std::mem::replace(&mut state.record, record);
+        state.revision.0 += 1;
+        observer::check_record(&before, state)?;
+        self.tell(state, who, Event::TxnCommitted(state.revision))
+    }
+
+    /// Leaves out what can change nothing any more, whatever happens: else states that differ by it alone would be explored one by one.
+    fn reduce(&mut self, before: &State, state: &mut State) {
+        let has_a_say = state.callers.map(|caller| !self.compares || caller.has_a_say(state.revision));
+        if !has_a_say.contains(&true) && !state.may_recover() {
+            (state.left, state.bookies, state.callers) =
+                (Bounds::default(), self.start.bookies, [self.nobody; _]);
+            return;
+        }
+        for (caller, has_a_say) in state.callers.iter_mut().zip(has_a_say) {
+            // A recoverer that was overtaken counts until its write-backs are on their way.
+            if !has_a_say && caller.hears() != Hears::All {
+                *caller = self.nobody;
+            }
+        }
+        let [heard, hearing] = [before, state].map(|state| state.callers.map(|caller| caller.hears()));
+        if hearing[WRITER] == Hears::Nothing {
+            (state.left.entries, state.left.readmissions) = (0, 0);
+        }
+        // What is admitted is as good as durable unless a crash takes it back. So no more bookies need wait for their disks than may
+        // still crash: where it is this one that will, the others have synced before.
+        let too_many =
+            state.bookies.iter().filter(|bookie| bookie.is_unsynced()).count() > state.left.crashes.into();
+        for (bookie, was) in state.bookies.iter_mut().zip(before.bookies) {
+            if too_many && bookie.is_unsynced() && !was.is_unsynced() {
+                self.bookies.tell(bookie, bookie::Event::Syncs);
+            }
+            if *bookie != was || hearing != heard {
+                self.bookies.tell(bookie, bookie::Event::Forgets(hearing));
+            }
+        }
+    }
+}
