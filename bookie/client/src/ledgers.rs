@@ -122,9 +122,11 @@ pub enum RecoverError {
     /// No record of the ledger: it was closed and folded, or deleted.
     #[error("ledger {0} has no record")]
     NoRecord(LedgerId),
-    /// Undecided for now (too few answers): the ledger stays Recovering; retry with backoff.
-    #[error("tail of ledger {0} cannot be decided yet")]
-    Undecided(LedgerId),
+    /// Undecided for now (too few answers), with the bookies that were asked in vain, in words: the ledger stays Recovering; retry with backoff.
+    #[error(
+        "tail of ledger {0} cannot be decided yet: {1}; it is decided once enough of them are back with their data"
+    )]
+    Undecided(LedgerId, String),
     /// Undecided, and for good: the only copy of it is damaged, where, in words.
     #[error("tail of ledger {0} cannot be decided: {1}; {ONLY_COPY_DAMAGED}")]
     Damaged(LedgerId, String),

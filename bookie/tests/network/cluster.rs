@@ -306,7 +306,7 @@ async fn recover(
         loop {
             match client.ledgers.recover(ledger).await {
                 Ok(recovered) => return recovered,
-                Err(RecoverError::Undecided(_)) => tokio::time::sleep(Duration::from_millis(50)).await,
+                Err(RecoverError::Undecided(..)) => tokio::time::sleep(Duration::from_millis(50)).await,
                 Err(other) => panic!("{other}"),
             }
         }

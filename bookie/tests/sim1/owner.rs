@@ -86,7 +86,7 @@ impl Owner {
                 Err(error) => {
                     let (number, sim) = (self.number, &self.sim);
                     sim.note(|| format!("o{number} does not recover {current}: {error}"));
-                    if matches!(error, RecoverError::Undecided(_)) {
+                    if matches!(error, RecoverError::Undecided(..)) {
                         sim.check.lock().seen.undecided += 1;
                     }
                     return None;

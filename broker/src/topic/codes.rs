@@ -43,7 +43,7 @@ fn recover(error: &RecoverError) -> Code {
         RecoverError::Metadata(error) => error.code(),
         RecoverError::NoRecord(_) => Code::LEDGER_NOT_FOUND,
         RecoverError::Superseded(_) => Code::LEDGER_FENCED,
-        RecoverError::Undecided(_) => Code::NOT_ENOUGH_BOOKIES,
+        RecoverError::Undecided(..) => Code::NOT_ENOUGH_BOOKIES,
         RecoverError::Damaged(..) => Code::ONLY_COPY_DAMAGED,
     }
 }
@@ -153,7 +153,10 @@ mod tests {
             error: geminga_bookie_client::ledgers::ReadError::Damaged(position.entry, place),
         };
         assert!(TopicError::storage(&log).to_string().starts_with("GM-4020"));
-        let few = ml::OpenError::Recovery(RecoverError::Undecided(geminga_common::ids::LedgerId(7)));
+        let few = ml::OpenError::Recovery(RecoverError::Undecided(
+            geminga_common::ids::LedgerId(7),
+            "b1 does not answer".into(),
+        ));
         assert!(TopicError::storage(&few).to_string().starts_with("GM-4007: storage: tail of ledger 7"));
     }
 }

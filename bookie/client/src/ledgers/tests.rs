@@ -1,6 +1,7 @@
 //! The client over bookies in memory: stories of whole ledgers.
 
 mod full;
+mod obstacles;
 mod older;
 mod restarts;
 
@@ -295,7 +296,7 @@ async fn an_undecided_recovery_never_closes_and_a_later_one_does() {
     let refs = w.bookies.refs();
     refs[..2].iter().for_each(|b| w.bookies.faults(&b.id, |f| f.down = true));
     let id = o.writer.ledger();
-    assert_eq!(w.client.recover(id).await.unwrap_err(), RecoverError::Undecided(id));
+    assert!(matches!(w.client.recover(id).await, Err(RecoverError::Undecided(of, _)) if of == id));
     assert_eq!(record(&w, id).await.unwrap().state, LedgerState::Recovering);
     refs[..2].iter().for_each(|b| w.bookies.faults(&b.id, |f| f.down = false));
     let recovered = w.client.recover(id).await.unwrap();

@@ -4,6 +4,7 @@
 //! the ledger stays `Recovering`, and the next recovery starts over at a higher term. The deadline bounds one attempt; an
 //! undecided attempt never closes.
 
+mod obstacles;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
 use geminga_common::tasks::OnFailure;
+use obstacles::Obstacles;
 use state::{BATCH_BYTES, Effect, State, Verdict};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,7 +61,9 @@ type Waiting = FuturesUnordered<BoxFuture<'static, Happened>>;
 /// How one attempt ended.
 enum Attempt {
     Close(Box<LedgerRecord>, Box<State>, BTreeSet<BookieRef>),
-    Stop(Verdict),
+    /// With what stood in its way, in words.
+    Undecided(String),
+    Superseded,
 }
 
 /// Recovers and closes a ledger (R0–R7).
@@ -79,20 +83,17 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
         let Some(revision) = settle(&inner, &ours, revision, &[]).await? else { continue };
         let (members, before) = (members(&ours.fragments), ours.fragments.clone());
         match attempt(&inner, ours, revision).await {
-            Attempt::Stop(Verdict::Undecided) => {
+            Attempt::Undecided(why) => {
                 let damaged = inner.only_copy_damaged(&members, id);
-                return Err(
-                    damaged.map_or(RecoverError::Undecided(id), |place| RecoverError::Damaged(id, place))
-                );
+                return Err(damaged
+                    .map_or(RecoverError::Undecided(id, why), |place| RecoverError::Damaged(id, place)));
             }
-            Attempt::Stop(Verdict::Superseded) => {}
+            Attempt::Superseded => {}
             Attempt::Close(record, state, bookies) => {
                 let closed = LedgerRecord { op_id: inner.op_id(), ..*record };
                 let notes = former::noted(&inner.keys, id, &before, &closed.fragments);
                 let Some(revision) = settle(&inner, &closed, revision, &notes).await? else { continue };
-                let LedgerState::Closed { last, .. } = closed.state else {
-                    return Err(RecoverError::Undecided(id));
-                };
+                let last = closed.closed().expect("the machine has closed it").last;
                 let sealing = inner.clone();
                 inner.tasks.spawn(
                     "seal",
@@ -151,17 +152,20 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
     let mut effects = Vec::new();
     let mut bookies = members(&record.fragments);
     let mut state = State::start(record, &mut effects);
-    let waiting = Waiting::new();
+    let (mut waiting, mut obstacles) = (Waiting::new(), Obstacles::default());
     let Timing { patience, deadline } = inner.recovery.clone();
     waiting.push(tokio::time::sleep(patience).map(|()| Happened::Patience).boxed());
     waiting.push(tokio::time::sleep(deadline).map(|()| Happened::Deadline).boxed());
-    let mut waiting = waiting;
     loop {
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
+                obstacles.on_call(&effect);
                 match effect {
                     Effect::Close(record) => return Attempt::Close(record, Box::new(state), bookies),
-                    Effect::Stop(verdict) => return Attempt::Stop(verdict),
+                    Effect::Stop(Verdict::Undecided) => {
+                        return Attempt::Undecided(obstacles.in_words(state.record()));
+                    }
+                    Effect::Stop(Verdict::Superseded) => return Attempt::Superseded,
                     Effect::Place(slots) => {
                         let members: Vec<BookieRef> = state.members().cloned().collect();
                         let staying = state.staying(slots);
@@ -170,7 +174,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         let notes = found.iter().map(|to| former::note(&inner.keys, state.record().id, to));
                         match note(inner, &state.record().id, over, notes.collect()).await {
                             Ok(true) => {}
-                            Ok(false) => return Attempt::Stop(Verdict::Superseded),
+                            Ok(false) => return Attempt::Superseded,
                             Err(error) => {
                                 tracing::warn!(ledger = %state.record().id, %error, "no other bookie is drawn: it cannot be noted");
                                 found.clear();
@@ -185,7 +189,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
             }
         }
         // The two timers keep the stream alive until the deadline, which ends every phase that waits.
-        match waiting.next().await {
+        match waiting.next().await.inspect(|answer| obstacles.on_answer(answer)) {
             Some(Happened::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
             Some(Happened::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
             Some(Happened::Last(entry)) => state.on_last(entry, &mut effects),
@@ -194,7 +198,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
             }
             Some(Happened::Patience) => state.on_patience_over(&mut effects),
             Some(Happened::Deadline) => state.on_deadline(&mut effects),
-            None => return Attempt::Stop(Verdict::Undecided),
+            None => return Attempt::Undecided(obstacles.in_words(state.record())),
         }
     }
 }
@@ -268,14 +272,14 @@ async fn recovered(
     revision: Revision,
     state: Option<State>,
 ) -> Result<Recovered, RecoverError> {
-    let closed = record.closed().ok_or(RecoverError::Undecided(record.id))?;
+    let closed = record.closed().expect("only closed records come here");
     let known = state.as_ref().zip(closed.last).and_then(|(state, last)| state.entry(last));
     let last_header = match (closed.last, known) {
         (None, _) => None,
         (Some(_), Some(entry)) => Some(entry.header),
         (Some(last), None) => {
-            let entry = read_one(inner, &record, last).await.ok_or(RecoverError::Undecided(record.id))?;
-            Some(entry.header)
+            let unreadable = || RecoverError::Undecided(record.id, obstacles::unreadable(&record, last));
+            Some(read_one(inner, &record, last).await.ok_or_else(unreadable)?.header)
         }
     };
     let key = inner.keys.ledger(record.id);

@@ -163,7 +163,8 @@ impl Opening<'_> {
         let until = if self.config.only_copy {
             "it is put back from a copy while the server is stopped"
         } else {
-            "repair has copied it back from other bookies, or the file is put back while this one is stopped"
+            "repair has copied it back from other bookies, or the file is put back while this one is stopped. If this was told at \
+             an earlier start, that may be done: `whole` of GET /admin/v2/bookies/repair says so"
         };
         for Lost { path, what, .. } in lost {
             let path = path.display();

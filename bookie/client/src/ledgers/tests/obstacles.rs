@@ -1,0 +1,49 @@
+//! A recovery that cannot decide names the bookies that it needs, and no other.
+
+use super::*;
+use geminga_common::ids::BookieId;
+
+/// Why a ledger of one entry stays undecided after this has befallen its bookies, which are called A, B and C.
+async fn told_after(harm: impl AsyncFnOnce(&World, LedgerId, &[BookieId])) -> String {
+    let w = world(3, THREE);
+    let mut o = open(&w).await;
+    o.append(&["a"]);
+    o.until(|p| p.lafr == Some(EntryId(0))).await;
+    let names: Vec<BookieId> = w.bookies.refs().into_iter().map(|bookie| bookie.id).collect();
+    harm(&w, o.writer.ledger(), &names).await;
+    let error = w.client.recover(o.writer.ledger()).await.unwrap_err();
+    let RecoverError::Undecided(_, why) = &error else { panic!("{error}") };
+    assert!(error.to_string().contains(why));
+    names
+        .iter()
+        .zip(["A", "B", "C"])
+        .fold(why.clone(), |why, (name, short)| why.replace(&name.to_string(), short))
+}
+
+#[tokio::test]
+async fn one_that_hangs_and_one_that_lost_its_store_are_named() {
+    let told = told_after(async |w, _, names| {
+        w.bookies.faults(&names[0], |f| f.hold_answers = true);
+        w.bookies.wipe(&names[2], true);
+    });
+    assert_eq!(told.await, "A does not answer, C has another store than the one that was written to");
+}
+
+#[tokio::test]
+async fn one_that_is_damaged_and_one_that_is_down_are_named() {
+    let told = told_after(async |w, ledger, names| {
+        w.bookies.with_store(&names[1], |store| store.damage(ledger, EntryId(1)));
+        w.bookies.faults(&names[2], |f| f.down = true);
+    });
+    let told = told.await;
+    assert!(told.starts_with("B is damaged from entry 1 on, C is not fenced ("), "{told}");
+}
+
+#[tokio::test]
+async fn the_holders_of_a_last_entry_that_cannot_be_read_are_named() {
+    let told = told_after(async |w, ledger, names| {
+        w.client.recover(ledger).await.unwrap();
+        names.iter().for_each(|name| w.bookies.faults(name, |f| f.down = true));
+    });
+    assert_eq!(told.await, "entry 0 cannot be read from A or B or C");
+}

@@ -1,0 +1,76 @@
+//! Whom a recovery asked in vain, in words for whoever has to bring them back. It explains an undecided attempt and decides nothing.
+
+use super::Happened;
+use super::state::Effect;
+use crate::record::LedgerRecord;
+use crate::rpc::{AddError, ControlError, ReadAnswer};
+use geminga_common::ids::{BookieId, EntryId};
+use std::collections::BTreeMap;
+
+const STORE_LOST: &str = "has another store than the one that was written to";
+
+#[derive(Default)]
+pub(super) struct Obstacles {
+    /// Calls without an answer: slot and tenure, and who was asked.
+    unanswered: Vec<((u32, u32), BookieId)>,
+    refusals: BTreeMap<BookieId, String>,
+    /// The last entry, while it is being read or could not be.
+    last: Option<EntryId>,
+}
+
+impl Obstacles {
+    pub(super) fn on_call(&mut self, call: &Effect) {
+        match call {
+            Effect::Fence { slot, to, .. } | Effect::Read { slot, to, .. } => {
+                self.unanswered.push(((*slot, 0), to.id.clone()));
+            }
+            Effect::Add(back) => self.unanswered.push(((back.slot, back.generation), back.to.id.clone())),
+            Effect::ReadLast(id) => self.last = Some(*id),
+            Effect::Place(_) | Effect::Close(_) | Effect::Stop(_) => {}
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, answer: &Happened) {
+        let tenure = match answer {
+            Happened::Tail(slot, _) | Happened::Read(slot, ..) => (*slot, 0),
+            Happened::Added(slot, generation, ..) => (*slot, *generation),
+            Happened::Last(Some(_)) => return self.last = None,
+            Happened::Last(None) | Happened::Patience | Happened::Deadline => return,
+        };
+        if let Some(at) = self.unanswered.iter().position(|(asked, _)| *asked == tenure) {
+            let (_, bookie) = self.unanswered.remove(at);
+            self.refusals.extend(refusal(answer).map(|why| (bookie, why)));
+        }
+    }
+
+    pub(super) fn in_words(mut self, record: &LedgerRecord) -> String {
+        for (_, bookie) in self.unanswered {
+            self.refusals.entry(bookie).or_insert_with(|| "does not answer".to_owned());
+        }
+        let each = self.refusals.iter().map(|(bookie, why)| format!("{bookie} {why}"));
+        each.chain(self.last.map(|id| unreadable(record, id))).collect::<Vec<_>>().join(", ")
+    }
+}
+
+fn refusal(answer: &Happened) -> Option<String> {
+    Some(match answer {
+        Happened::Tail(_, Err(ControlError::WrongIncarnation))
+        | Happened::Added(.., Err(AddError::WrongIncarnation)) => STORE_LOST.to_owned(),
+        Happened::Tail(_, Err(ControlError::Unknown(why))) => format!("is not fenced ({why})"),
+        Happened::Tail(_, Err(error)) => format!("is not fenced ({error})"),
+        Happened::Tail(_, Ok(tail)) => format!("is damaged from entry {} on", tail.doubtful.first()?.first),
+        Happened::Read(.., ReadAnswer::Found(_)) => return None,
+        Happened::Read(_, id, _) => format!("cannot read entry {id}"),
+        Happened::Added(.., Err(error)) => format!("takes no copies ({error})"),
+        _ => return None,
+    })
+}
+
+/// That an entry cannot be had, and who should have it.
+pub(super) fn unreadable(record: &LedgerRecord, id: EntryId) -> String {
+    let fragment = record.fragments.iter().rfind(|fragment| fragment.first <= id);
+    let holders =
+        record.quorum.write_order(id).filter_map(|slot| fragment?.ensemble.get(slot as usize)?.as_ref());
+    let names: Vec<String> = holders.map(|bookie| bookie.id.to_string()).collect();
+    format!("entry {id} cannot be read from {}", names.join(" or "))
+}
