@@ -123,9 +123,7 @@ pub enum RecoverError {
     #[error("ledger {0} has no record")]
     NoRecord(LedgerId),
     /// Undecided for now (too few answers), with the bookies that were asked in vain, in words: the ledger stays Recovering; retry with backoff.
-    #[error(
-        "tail of ledger {0} cannot be decided yet: {1}; it is decided once enough of them are back with their data"
-    )]
+    #[error("tail of ledger {0} cannot be decided yet: {1}; see to these bookies, their logs tell more")]
     Undecided(LedgerId, String),
     /// Undecided, and for good: the only copy of it is damaged, where, in words.
     #[error("tail of ledger {0} cannot be decided: {1}; {ONLY_COPY_DAMAGED}")]

@@ -40,7 +40,7 @@ fn small_worlds_are_explored_to_their_ends() {
     }
 }
 
-/// Held against a plain search that merges nothing and gives no dive up: the states visited, in all their numberings, are all there are,
+/// Held against a plain search that merges no numberings and gives no dive up: the states visited, in all their numberings, are all there are,
 /// and none is there twice.
 #[test]
 fn of_states_that_differ_by_their_slots_exactly_one_is_visited() {
@@ -79,11 +79,11 @@ fn what_is_left_out_of_states_changes_no_record_and_no_acknowledgement() {
 }
 
 /// `GEMINGA_EXPLORE=entries,recoverers,crashes,faults,readmissions,millions,seed` explores another world, to its end or as far as that many
-/// million states, which take 9 MB each. The seed chooses where it looks first. Without it, a sample of a large world.
+/// million states, at 9 MB of fingerprints each. The seed chooses where it looks first. Without it, a sample of a large world.
 #[test]
 fn a_larger_world_is_explored_as_far_as_asked() {
     let asked = std::env::var("GEMINGA_EXPLORE").ok();
-    let numbers = asked.as_deref().unwrap_or("3,2,1,1,1,0,0").split(',');
+    let numbers = asked.as_deref().unwrap_or("3,2,1,1,1,1,0").split(',');
     let numbers: Vec<u64> = numbers.map(|n| n.parse().expect("a number")).collect();
     let [entries, recoverers, crashes, faults, readmissions, millions, seed] = numbers[..] else {
         panic!("GEMINGA_EXPLORE wants entries,recoverers,crashes,faults,readmissions,millions,seed");
@@ -91,10 +91,11 @@ fn a_larger_world_is_explored_as_far_as_asked() {
     let [entries, recoverers, crashes, faults, readmissions] =
         [entries, recoverers, crashes, faults, readmissions]
             .map(|n| u8::try_from(n).expect("a small number"));
+    assert!(millions > 0, "GEMINGA_EXPLORE wants a limit of states: their memory is taken at the start");
     let bounds = Bounds { entries, recoverers, crashes, faults, readmissions };
-    let found = explore(World::new(bounds), (millions * 1_000_000).max(300_000), seed, |_| ());
+    let found = explore(World::new(bounds), millions * 1_000_000, seed, |_| ());
     println!("{bounds:?}: {found}");
-    assert!(found.violation.is_none());
+    assert!(found.violation.is_none() && found.closed > 0);
 }
 
 #[cfg(feature = "museum")]
@@ -105,10 +106,11 @@ fn the_exploration_finds_what_the_museum_brings_back() {
         (Mutant::FenceWithoutTerm, LEAST),
         // A change of the ensemble that crosses the close.
         (Mutant::StaleWriter, Bounds { faults: 1, ..LEAST }),
-        (Mutant::StaleWriter, Bounds { recoverers: 2, ..LEAST }),
+        // A crash leaves a gap, and the write-back of a recoverer that is overtaken hides it from the next.
+        (Mutant::ProgressAsLac, Bounds { entries: 2, recoverers: 2, crashes: 1, ..LEAST }),
     ] {
         let _back = geminga_common::museum::bring_back(mutant);
-        let found = explore(World::new(bounds), 1_000_000, 0, |_| ());
+        let found = explore(World::new(bounds), 3_000_000, 0, |_| ());
         println!("{mutant:?}: {found}\n");
         assert!(found.violation.is_some(), "{mutant:?} was not found");
     }

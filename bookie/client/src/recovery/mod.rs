@@ -189,7 +189,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
             }
         }
         // The two timers keep the stream alive until the deadline, which ends every phase that waits.
-        match waiting.next().await.inspect(|answer| obstacles.on_answer(answer)) {
+        match waiting.next().await.inspect(|answer| obstacles.on_answer(state.record().id, answer)) {
             Some(Happened::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
             Some(Happened::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
             Some(Happened::Last(entry)) => state.on_last(entry, &mut effects),

@@ -4,16 +4,16 @@ use super::Happened;
 use super::state::Effect;
 use crate::record::LedgerRecord;
 use crate::rpc::{AddError, ControlError, ReadAnswer};
-use geminga_common::ids::{BookieId, EntryId};
-use std::collections::BTreeMap;
+use geminga_common::ids::{BookieId, EntryId, LedgerId};
+use std::collections::BTreeSet;
 
-const STORE_LOST: &str = "has another store than the one that was written to";
+const STORE_LOST: &str = "no longer has the store that was asked for";
 
 #[derive(Default)]
 pub(super) struct Obstacles {
     /// Calls without an answer: slot and tenure, and who was asked.
     unanswered: Vec<((u32, u32), BookieId)>,
-    refusals: BTreeMap<BookieId, String>,
+    refusals: BTreeSet<(BookieId, String)>,
     /// The last entry, while it is being read or could not be.
     last: Option<EntryId>,
 }
@@ -30,7 +30,7 @@ impl Obstacles {
         }
     }
 
-    pub(super) fn on_answer(&mut self, answer: &Happened) {
+    pub(super) fn on_answer(&mut self, ledger: LedgerId, answer: &Happened) {
         let tenure = match answer {
             Happened::Tail(slot, _) | Happened::Read(slot, ..) => (*slot, 0),
             Happened::Added(slot, generation, ..) => (*slot, *generation),
@@ -39,27 +39,34 @@ impl Obstacles {
         };
         if let Some(at) = self.unanswered.iter().position(|(asked, _)| *asked == tenure) {
             let (_, bookie) = self.unanswered.remove(at);
-            self.refusals.extend(refusal(answer).map(|why| (bookie, why)));
+            self.refusals.extend(refusal(ledger, answer).map(|why| (bookie, why)));
         }
     }
 
     pub(super) fn in_words(mut self, record: &LedgerRecord) -> String {
         for (_, bookie) in self.unanswered {
-            self.refusals.entry(bookie).or_insert_with(|| "does not answer".to_owned());
+            self.refusals.insert((bookie, "has not answered".to_owned()));
         }
         let each = self.refusals.iter().map(|(bookie, why)| format!("{bookie} {why}"));
         each.chain(self.last.map(|id| unreadable(record, id))).collect::<Vec<_>>().join(", ")
     }
 }
 
-fn refusal(answer: &Happened) -> Option<String> {
+fn refusal(ledger: LedgerId, answer: &Happened) -> Option<String> {
     Some(match answer {
         Happened::Tail(_, Err(ControlError::WrongIncarnation))
         | Happened::Added(.., Err(AddError::WrongIncarnation)) => STORE_LOST.to_owned(),
-        Happened::Tail(_, Err(ControlError::Unknown(why))) => format!("is not fenced ({why})"),
-        Happened::Tail(_, Err(error)) => format!("is not fenced ({error})"),
-        Happened::Tail(_, Ok(tail)) => format!("is damaged from entry {} on", tail.doubtful.first()?.first),
-        Happened::Read(.., ReadAnswer::Found(_)) => return None,
+        Happened::Tail(_, Err(ControlError::Unknown(why))) => format!("has not confirmed the fence ({why})"),
+        Happened::Tail(_, Err(error)) => format!("has not confirmed the fence ({error})"),
+        // What lies below the LAC is not to be decided.
+        Happened::Tail(_, Ok(tail)) if tail.lacks || tail.doubtful.last().map(|run| run.last) > tail.lac => {
+            "is damaged where the ledger may end".to_owned()
+        }
+        Happened::Read(.., ReadAnswer::Found(entries))
+            if entries.first().is_some_and(|e| e.verify(ledger)) =>
+        {
+            return None;
+        }
         Happened::Read(_, id, _) => format!("cannot read entry {id}"),
         Happened::Added(.., Err(error)) => format!("takes no copies ({error})"),
         _ => return None,

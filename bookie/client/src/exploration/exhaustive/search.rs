@@ -1,8 +1,10 @@
 //! The search: depth first, in dives from the start that choose their way at random.
 //!
 //! Every step uses something up, so that no path comes back to a state. A state is noted once *all* that follows it was explored, and a
-//! dive may therefore be given up anywhere. A search that is stopped has looked into many corners, each down to the closed ledger,
+//! dive may therefore be given up anywhere. A search that is stopped has looked into many corners, each until nothing more happens,
 //! instead of into one or at beginnings only; one that is not stopped has seen everything.
+//!
+//! States are known by 64 bits. Among n of them two are taken for one with a chance of about n² / 2⁶⁵: one in forty at a billion.
 
 use super::world::{State, Step, World};
 use geminga_common::rng::Rng;

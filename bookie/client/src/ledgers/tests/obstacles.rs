@@ -26,7 +26,7 @@ async fn one_that_hangs_and_one_that_lost_its_store_are_named() {
         w.bookies.faults(&names[0], |f| f.hold_answers = true);
         w.bookies.wipe(&names[2], true);
     });
-    assert_eq!(told.await, "A does not answer, C has another store than the one that was written to");
+    assert_eq!(told.await, "A has not answered, C no longer has the store that was asked for");
 }
 
 #[tokio::test]
@@ -36,7 +36,10 @@ async fn one_that_is_damaged_and_one_that_is_down_are_named() {
         w.bookies.faults(&names[2], |f| f.down = true);
     });
     let told = told.await;
-    assert!(told.starts_with("B is damaged from entry 1 on, C is not fenced ("), "{told}");
+    assert!(
+        told.starts_with("B is damaged where the ledger may end, C has not confirmed the fence ("),
+        "{told}"
+    );
 }
 
 #[tokio::test]
