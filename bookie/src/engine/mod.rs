@@ -205,12 +205,16 @@ impl Bookie {
     }
 
     /// The cluster knows that this store lost something it had acknowledged, by what its disk cannot tell (a volume that went back in
-    /// time). To be called before anything is asked of it; not kept on disk, because the cluster's record is.
-    pub fn declare_data_loss(&self) {
+    /// time). To be called before anything is asked of it. Blocks on the disk: only a store that knows of its loss can be promoted.
+    ///
+    /// # Errors
+    /// It cannot be written down; the store is in data loss all the same, for as long as it is open.
+    pub fn declare_data_loss(&self) -> std::io::Result<()> {
         for core in self.shards.iter() {
             core.store.shard.lock().status = Status::DataLoss;
         }
         self.node.health.send_replace(Health::DataLoss);
+        self.shards.iter().try_for_each(|core| core.store.remember_data_loss())
     }
 
     /// What the store can do, watched.

@@ -77,7 +77,7 @@ pub enum InspectError {
     #[error("the store has format version {0}, newer than this program; use the version that wrote it")]
     Newer(u32),
     /// No store lies there.
-    #[error("{0} holds no FORMAT: no store lies there; of a standalone it is DATA-DIR/bookie")]
+    #[error("{0} holds no FORMAT: no store lies there; of a standalone or a bookie it is DATA-DIR/bookie")]
     NoStore(String),
     /// The disk, or whoever takes the report, failed.
     #[error("{0}; nothing was changed, look at owner, mode and disk")]

@@ -1,5 +1,6 @@
 //! A store's memory of the cluster's metadata: it serves nothing while they are older than what it has seen (`registry::seen` of the
-//! client says how that shows), or while another bookie waits for newer ones; and counts on while it writes.
+//! client says how that shows), or while another bookie waits for newer ones; and counts on while it writes. By the same count it
+//! finds out that it is an older copy itself.
 //!
 //! The count is committed in metadata before it goes to the disk. A count that does not get there only makes the memory shorter. A store that
 //! writes nothing counts nothing: its disk stays idle.
@@ -21,6 +22,7 @@ use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::retry::Reminders;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +45,7 @@ pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result
     let Some(bytes) = read_file(disk, &data_dir.join(FILE))? else { return Ok(0) };
     let seen = format::decode(&bytes);
     if seen.is_none() {
-        tracing::warn!(file = %data_dir.join(FILE).display(), "cannot be read: whether the metadata went back in time is not noticed by this store");
+        tracing::warn!(file = %data_dir.join(FILE).display(), "cannot be read: this store cannot tell whether the metadata went back in time, nor show that it did not itself");
     }
     let own = seen.filter(|(_, name)| name == id.as_str() && !active(Mutant::OlderMetadataTrusted));
     Ok(own.map_or(0, |(count, _)| count))
@@ -67,6 +69,8 @@ pub(super) struct Memory {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) data_dir: PathBuf,
     pub(super) tasks: TaskGroup,
+    /// The highest count that was to go to the disk, held while it does: a write that nobody waits for any more must not undo a later one.
+    pub(super) highest: Arc<Mutex<u64>>,
 }
 
 impl Memory {
@@ -98,6 +102,20 @@ impl Memory {
             tracing::info!(bookie = %self.bookie.id(), "the metadata are taken as they are: the bookie goes on");
         }
         Ok(count)
+    }
+
+    /// Whether the disk, which remembers `count`, is an older copy of what it was.
+    pub(super) async fn went_back(&self, count: u64) -> Result<bool, NodeError> {
+        let key = self.keys.seen(self.bookie.id());
+        let (record, _) = patiently(async || Ok(Some(seen::read(&*self.meta, &key).await?))).await?;
+        let went_back = record.is_ahead(self.bookie.incarnation(), count);
+        if went_back {
+            tracing::error!(
+                code = %Code::DATA_LOSS, file = %self.data_dir.join(FILE).display(),
+                "is older than this store has left it, lost or damaged: the store is taken for an older copy of itself, and is healed from other bookies"
+            );
+        }
+        Ok(went_back)
     }
 
     fn tell_older(&self, who: &BookieId) {
@@ -185,16 +203,34 @@ impl Memory {
             };
             progress.looked = Instant::now();
             if counts {
-                (progress.writes, progress.counted) = (writes, Some(progress.looked));
-                self.keep(progress.count).await;
+                progress.counted = Some(progress.looked);
+                if self.keep(progress.count).await {
+                    progress.writes = writes;
+                }
             }
         }
     }
 
-    async fn keep(&self, count: u64) {
-        if let Err(error) = self.on_disk(move |disk, dir, id| remember(disk, dir, id, count)).await {
+    /// Puts a count on the disk and tells the metadata so; whether both were done.
+    async fn keep(&self, count: u64) -> bool {
+        let highest = self.highest.clone();
+        let write = move |disk: &dyn Disk, dir: &Path, id: &BookieId| {
+            let mut highest = highest.lock();
+            *highest = count.max(*highest);
+            remember(disk, dir, id, *highest)
+        };
+        let kept = async {
+            self.on_disk(write).await?;
+            let key = self.keys.seen(self.bookie.id());
+            let (record, unchanged) = seen::read(&*self.meta, &key).await?;
+            let told = SeenRecord { kept: Some((self.bookie.incarnation(), count)), ..record };
+            // Another count is that of metadata which went back just now: the next look finds that.
+            Ok(record.count == count && seen::write(&*self.meta, &key, &told, unchanged).await?)
+        };
+        kept.await.unwrap_or_else(|error: NodeError| {
             tracing::warn!(%error, bookie = %self.bookie.id(), "what was seen of the metadata cannot be written down; tried again later");
-        }
+            false
+        })
     }
 
     async fn on_disk<T: Send + 'static>(

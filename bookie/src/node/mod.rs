@@ -297,15 +297,13 @@ impl Node {
             clock: parts.clock,
             data_dir: config.store.data_dir.clone(),
             tasks: storage_tasks.clone(),
+            highest: Arc::default(),
         };
         // First: what another store has seen means nothing here.
         registration::refuse_another(&*parts.metadata, &keys, bookie.id(), &mine).await?;
         let seen = memory.current().await?;
         registration::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
-        let state = registration::register(&*parts.metadata, &keys, bookie.id(), &mine).await?;
-        if state == NodeState::DataLoss {
-            bookie.declare_data_loss();
-        }
+        let state = register(&memory, mine, seen).await?;
         // Copies for repair come from the other bookies.
         let registry = Registry::start(parts.metadata.clone(), keys.clone(), &service_tasks).await?;
         let calls = grpc::Config::new(&config.store.cluster, bookie.id().as_str());
@@ -393,6 +391,27 @@ impl Drop for Node {
         self.service_tasks.stop();
         self.storage_tasks.stop();
     }
+}
+
+/// Registers a store whose disk remembers the count `seen`. A loss that only the cluster can tell is the store's own from here on.
+async fn register(
+    memory: &history::Memory,
+    mut mine: registration::Mine,
+    seen: u64,
+) -> Result<NodeState, NodeError> {
+    let declare = || {
+        let bookie = memory.bookie.clone();
+        on_thread(&memory.tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?))
+    };
+    if !mine.data_loss && memory.went_back(seen).await? {
+        declare().await?;
+        mine.data_loss = true;
+    }
+    let state = registration::register(&*memory.meta, &memory.keys, memory.bookie.id(), &mine).await?;
+    if state == NodeState::DataLoss && !mine.data_loss {
+        declare().await?;
+    }
+    Ok(state)
 }
 
 /// Opens the store on a thread: it blocks on the disk until the journal is replayed.

@@ -61,6 +61,13 @@ pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation>
 }
 
 impl Store {
+    /// Writes down a loss that the disk itself does not show, of a shard that has opened as a sound one.
+    pub(crate) fn remember_data_loss(&self) -> io::Result<()> {
+        let (store, incarnation, boot, shard) = (self.id, self.incarnation, self.boot, self.place.shard);
+        let identity = Identity { store, incarnation, boot, data_loss: true, journaled: true, shard };
+        write_identity(&*self.disk, &self.place, &identity)
+    }
+
     /// A manifest of what the segments tell. It gets its name once all of it is in: half of one, found after a crash, would be believed,
     /// and segments that it lists without their ledgers' rows hold entries that reads deny.
     fn make_manifest(&self, path: &Path) -> io::Result<Manifest> {

@@ -130,6 +130,11 @@ async fn a_volume_that_went_back_in_time_proves_no_absence() {
         assert_eq!(record(&metadata, "b1").await.boot, boot);
         node.stop().await;
     }
+    change(&metadata, "b1", |record| record.state = NodeState::Lost).await;
+    let end = Node::start(config("b1", dir.path()), parts(&metadata)).await.err().unwrap();
+    assert!(matches!(end, NodeError::Released), "{end}");
+    geminga_bookie::promote(config("b1", dir.path()).store, RealDisk::shared(), SystemClock::shared())
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

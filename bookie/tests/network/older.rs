@@ -109,7 +109,7 @@ async fn metadata_that_go_back_under_a_running_node_end_it() {
     while seen::read(&*metadata, &keys.seen(&id("b1"))).await.unwrap().0.count == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let older = Op::put(keys.seen(&id("b1")), SeenRecord { count: 1, waits: None }.encode());
+    let older = Op::put(keys.seen(&id("b1")), SeenRecord { count: 1, ..SeenRecord::default() }.encode());
     metadata.txn(Txn { compares: vec![], ops: vec![older] }).await.unwrap();
     let why = node.failure().await;
     assert!(matches!(why, NodeError::MetadataOlder(_)), "{why}");

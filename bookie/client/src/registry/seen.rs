@@ -12,13 +12,16 @@
 //!
 //! A bookie counts once it writes, then each [`COUNTED_EVERY`], and at its orderly end: of a crash the last minute before it may be missing
 //! without anybody noticing.
+//!
+//! The same count shows a *disk* that went back. Once it is on the disk the record says so (`kept`), which is therefore never ahead of the
+//! disk, unless the disk is an older one: then the store has lost data. Here too the last minute before a crash may be missed.
 
 use super::record::{BookieRecord, DecodeError, NodeState, framed, unframed};
 use crate::ledgers::client::watermark_value;
 use crate::ledgers::{next_unleased, raise_ids};
 use crate::watermark;
 use bytes::Bytes;
-use geminga_common::ids::{BookieId, LedgerId};
+use geminga_common::ids::{BookieId, Incarnation, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome, list_all};
 use prost::Message;
@@ -46,6 +49,8 @@ pub struct SeenRecord {
     pub count: u64,
     /// What it saw before these metadata were put back: it serves nothing until somebody decides.
     pub waits: Option<Sight>,
+    /// A store, and a count that is known to be on its disk.
+    pub kept: Option<(Incarnation, u64)>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -57,6 +62,11 @@ struct PbSeen {
     waits_count: u64,
     #[prost(uint64, tag = "3")]
     waits_ledger: u64,
+    #[prost(uint64, tag = "4")]
+    kept_by: u64,
+    /// 0: none is known.
+    #[prost(uint64, tag = "5")]
+    kept_count: u64,
 }
 
 impl SeenRecord {
@@ -64,7 +74,8 @@ impl SeenRecord {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (waits_count, waits_ledger) = self.waits.map_or((0, 0), |sight| (sight.count, sight.ledger.0));
-        framed(&PbSeen { count: self.count, waits_count, waits_ledger })
+        let (kept_by, kept_count) = self.kept.map_or((0, 0), |(store, count)| (store.0, count));
+        framed(&PbSeen { count: self.count, waits_count, waits_ledger, kept_by, kept_count })
     }
 
     /// Reads the stored form.
@@ -72,9 +83,10 @@ impl SeenRecord {
     /// # Errors
     /// Unknown version, damage.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let PbSeen { count, waits_count, waits_ledger } = unframed(bytes)?;
+        let PbSeen { count, waits_count, waits_ledger, kept_by, kept_count } = unframed(bytes)?;
         let sight = Sight { count: waits_count, ledger: LedgerId(waits_ledger) };
-        Ok(Self { count, waits: (waits_count > 0).then_some(sight) })
+        let kept = (kept_count > 0).then_some((Incarnation(kept_by), kept_count));
+        Ok(Self { count, waits: (waits_count > 0).then_some(sight), kept })
     }
 
     /// Whether metadata that say this are older than what a store has seen; `next` is the first ledger id that nobody has leased, read
@@ -85,10 +97,16 @@ impl SeenRecord {
         self.count < mine.count && !is_decided || mine.ledger >= next
     }
 
+    /// Whether a store whose disk remembers this count is an older copy of itself.
+    #[must_use]
+    pub fn is_ahead(&self, store: Incarnation, count: u64) -> bool {
+        self.kept.is_some_and(|(by, kept)| by == store && count < kept)
+    }
+
     /// The record after the next count.
     #[must_use]
     pub fn counted(&self, now_ms: u64) -> Self {
-        Self { count: now_ms.max(self.count + 1), waits: None }
+        Self { count: now_ms.max(self.count + 1), waits: None, ..*self }
     }
 }
 
@@ -176,7 +194,7 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> R
         let key = keys.seen(&one.bookie);
         loop {
             let (record, unchanged) = read(meta, &key).await?;
-            let accepted = SeenRecord { count: record.count.max(one.saw.count), waits: None };
+            let accepted = SeenRecord { count: record.count.max(one.saw.count), waits: None, ..record };
             if record.waits != Some(one.saw) || write(meta, &key, &accepted, unchanged).await? {
                 break;
             }
@@ -210,7 +228,7 @@ mod tests {
 
     #[test]
     fn metadata_are_behind_by_their_count_or_by_their_ids() {
-        let record = SeenRecord { count: 7, waits: None };
+        let record = SeenRecord { count: 7, ..SeenRecord::default() };
         let behind = |next, mine| record.is_behind(LedgerId(next), None, mine);
         assert!(!behind(1, sight(7, 0)));
         assert!(!behind(11, sight(6, 10)));
@@ -226,9 +244,22 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_is_behind_only_by_what_that_very_store_is_known_to_have_kept() {
+        let (store, other) = (Incarnation(1), Incarnation(2));
+        let record = SeenRecord { count: 7, waits: None, kept: Some((store, 7)) }.counted(9);
+        assert!(record.is_ahead(store, 6));
+        assert!(!record.is_ahead(store, 7), "a crash between the count and the disk");
+        assert!(!record.is_ahead(store, 9), "a crash between the disk and the word of it");
+        assert!(!record.is_ahead(other, 0), "a new store under the same name");
+    }
+
+    #[test]
     fn the_bytes_are_these() {
-        let record = SeenRecord { count: 300, waits: Some(sight(2, 3)) };
+        let record = SeenRecord { count: 300, waits: Some(sight(2, 3)), kept: None };
         assert_eq!(record.encode().as_ref(), [1, 8, 0xac, 2, 16, 2, 24, 3]);
+        assert_eq!(SeenRecord::decode(&record.encode()), Ok(record));
+        let record = SeenRecord { count: 9, waits: None, kept: Some((Incarnation(4), 5)) };
+        assert_eq!(record.encode().as_ref(), [1, 8, 9, 32, 4, 40, 5]);
         assert_eq!(SeenRecord::decode(&record.encode()), Ok(record));
         assert_eq!(SeenRecord::decode(&SeenRecord::default().encode()), Ok(SeenRecord::default()));
     }
