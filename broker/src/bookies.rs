@@ -6,7 +6,7 @@ use crate::broker::Broker;
 use crate::managed_ledger as ml;
 use crate::topic::messages::Message;
 use geminga_bookie_client::registry::Registry;
-use geminga_bookie_client::registry::absence::{Absence, Suspect};
+use geminga_bookie_client::registry::absence::{Absence, Patience, Suspect};
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ pub(crate) struct Sweeps {
 }
 
 impl Broker {
-    /// Follows the bookies: those without a lease for longer than `grace`, wiped or given up are replaced in open ledgers that have
-    /// them, whether or not something is published.
-    pub fn follow_bookies(self: &Arc<Self>, registry: &Registry, grace: Duration) {
+    /// Follows the bookies: those without a lease for too long, wiped or given up are replaced in open ledgers that have
+    /// them, whether or not something is published; ledgers that may have lost copies are closed for repair.
+    pub fn follow_bookies(self: &Arc<Self>, registry: &Registry, patience: Patience) {
         let (broker, stop, mut views) = (self.clone(), self.tasks.token(), registry.subscribe());
-        let mut absence = Absence::new(grace);
+        let mut absence = Absence::new(patience);
         self.tasks.spawn("bookies that go and come", OnFailure::StopProcess, async move {
             loop {
                 let view = views.borrow_and_update().clone();
@@ -58,7 +58,7 @@ impl Broker {
 
     /// Tells everyone with an open ledger who is said to be gone.
     async fn probe(&self, suspects: Vec<Suspect>) {
-        tracing::info!(?suspects, "bookies are said to be gone; open ledgers that have them ask");
+        tracing::info!(?suspects, "bookies are said to be gone or damaged; open ledgers that have them ask");
         let suspects = Arc::new(suspects);
         self.loaded().into_iter().for_each(|topic| topic.put(Message::Bookies(suspects.clone())));
         for log in self.cursor_logs.opened() {

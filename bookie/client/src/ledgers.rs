@@ -14,7 +14,8 @@ pub use ids::{ID_LIFE, next_unleased, raise as raise_ids};
 use crate::entry::{Entry, Header, Payload};
 use crate::quorum::QuorumSpec;
 use crate::record::{ClosedLedger, Fragment, LedgerAttributes};
-use crate::rpc::{BookieRef, IdRange, ReadClass};
+use crate::registry::absence::Suspect;
+use crate::rpc::{IdRange, ReadClass};
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision};
@@ -173,7 +174,7 @@ pub enum Copies {
     Full,
     /// A slot is vacant: entries lack copies, and so will the next ones until a bookie is found for it.
     Vacant,
-    /// No slot is vacant any more, but entries from before lack copies: repair makes up for them once the ledger is closed.
+    /// Entries may lack copies, and there is a place for them: repair makes up for them once the ledger is closed.
     RepairDue,
 }
 
@@ -189,7 +190,7 @@ pub struct Progress {
     pub last_sent: Option<EntryId>,
     /// A change of the ensemble is being committed: acks wait for it, and a close planned now would race with it.
     pub changing: bool,
-    /// Whether all copies are there, as far as the record says.
+    /// Whether all copies are there, as far as the record says and the writer was told.
     pub copies: Copies,
     /// Set once the writer can go no further.
     pub failed: Option<AppendError>,
@@ -218,9 +219,10 @@ pub trait Writer: Send {
     fn on_event(&mut self, event: WriterEvent) -> Progress;
     /// The progress now.
     fn progress(&self) -> Progress;
-    /// Members that `gone` points out are said to be dead or to have lost their store: asks them, and replaces those who do not
-    /// answer as who they were, without waiting for the next append. What comes of it are events.
-    fn probe(&mut self, gone: &dyn Fn(&BookieRef) -> bool);
+    /// These are said to be dead or to have lost something: asks the members among them, and replaces those who do not
+    /// answer as who they were, without waiting for the next append. What comes of it are events. Where any fragment names one whose
+    /// copies may be lost, [`Progress::copies`] says that repair is due.
+    fn probe(&mut self, suspects: &[Suspect]);
     /// Stops intake and tells how to close at the LAC. Call it when drained or failed for lack of bookies; after `Fenced` the
     /// ledger is its recoverer's.
     ///

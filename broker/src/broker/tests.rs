@@ -11,6 +11,7 @@ use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{ClosedLedger, Fragment, LedgerRecord};
 use geminga_bookie_client::registry::Registry;
+use geminga_bookie_client::registry::absence::Patience;
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::clock::SystemClock;
@@ -197,7 +198,8 @@ async fn bookies_that_go_and_come_are_followed_by_who_has_them() {
     let bookies = rig.bookies.refs();
     register(&rig, &broker).await;
     let registry = Registry::start(rig.store.clone(), (*broker.keys).clone(), &rig.tasks).await;
-    broker.follow_bookies(&registry.expect("listed"), Duration::from_millis(300));
+    let patience = Patience { grace: Duration::from_millis(300), repair_after: Duration::from_secs(600) };
+    broker.follow_bookies(&registry.expect("listed"), patience);
     let any = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     broker.serve(any().await, any().await, crate::doors::Bounds::NONE);
     make_cursor(&broker).await;

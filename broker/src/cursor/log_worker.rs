@@ -262,7 +262,7 @@ impl Worker {
         };
         let Some(writer) = self.writer.as_mut() else { return Ok(None) };
         for suspects in suspects {
-            writer.probe(&|member| suspects.iter().any(|suspect| suspect.is(member)));
+            writer.probe(&suspects);
         }
         for event in events {
             if event.ledger == writer.ledger() {

@@ -13,7 +13,7 @@ impl ManagedLedger {
         if self.life != Life::Dead
             && let Some(writer) = &mut self.writer
         {
-            writer.probe(&|member| suspects.iter().any(|suspect| suspect.is(member)));
+            writer.probe(suspects);
         }
     }
 

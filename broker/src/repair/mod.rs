@@ -111,7 +111,7 @@ impl Controller {
         loop {
             let generation = leader::elected(&*d.metadata, &d.keys, &d.session, &d.member, d.process).await;
             tracing::info!("this broker repairs ledgers from now on");
-            d.status.change(|f| f.leader = true);
+            d.status.change(|f| (f.leader, f.looking) = (true, true));
             let mut generations = d.session.generations();
             tokio::select! {
                 // The lease is gone, and with it the key.
@@ -119,7 +119,8 @@ impl Controller {
                 () = self.lead() => {}
             }
             d.status.change(|f| {
-                *f = Figures { leader: false, due: 0, open_due: 0, stuck: Default::default(), ..f.clone() }
+                let (stuck, away) = Default::default();
+                *f = Figures { leader: false, due: 0, open_due: 0, stuck, away, ..f.clone() }
             });
         }
     }
@@ -165,16 +166,13 @@ impl Controller {
                 // Folded while nobody watched: between one watch and the next, or in the pause behind a stuck round.
                 vanished = !all && !watched.is_subset(&found.open_on_lost);
                 watched = found.open_on_lost;
+                d.status.change(|f| f.looking = vanished);
             }
             if vanished {
                 seen = None;
                 continue;
             }
-            let wake = [retry_at, open_at, given_up_at, Some(audit_at)]
-                .into_iter()
-                .flatten()
-                .min()
-                .unwrap_or(audit_at);
+            let wake = [retry_at, open_at, given_up_at].into_iter().flatten().fold(audit_at, Mono::min);
             let sleep = wake.saturating_sub(d.clock.mono());
             let earliest = tokio::time::Instant::now() + if finished { Duration::ZERO } else { STUCK_PAUSE };
             let told = async {

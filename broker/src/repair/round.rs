@@ -6,6 +6,7 @@ use futures::FutureExt as _;
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId};
 use geminga_bookie_client::repair::drive::{self, Outcome};
 use geminga_bookie_client::repair::former;
+use geminga_bookie_client::repair::open::Inquiry;
 use geminga_bookie_client::repair::plan::{self, Standing};
 use geminga_bookie_client::repair::release::Releases;
 use geminga_bookie_client::repair::standing::Standings;
@@ -22,7 +23,7 @@ const STUCK_OWNERS_MAX: usize = 1000;
 /// Records read at a time.
 const PAGE: usize = 256;
 
-/// Ledgers that are open over a store that is lost: when they close, their owners' records say so, and nothing else does.
+/// Ledgers that are open over a store that is lost, or has lost copies of them: when they close, their owners' records say so, and nothing else does.
 pub(super) type Open = BTreeSet<LedgerId>;
 
 /// What a round found.
@@ -46,18 +47,20 @@ pub(super) struct Round<'r> {
     rng: &'r Mutex<Rng>,
     standings: Standings,
     releases: Mutex<Releases>,
+    inquiry: Inquiry<'r>,
 }
 
 impl<'r> Round<'r> {
     pub(super) fn new(deps: &'r Deps, rng: &'r Mutex<Rng>, standings: Standings) -> Self {
         let releases = Mutex::new(Releases::of(&standings));
-        Self { deps, rng, standings, releases }
+        Self { deps, rng, standings, releases, inquiry: Inquiry::new(&*deps.means.rpc) }
     }
 
     /// Looks at ledgers with repair recorded and at those of the owners in `again`, and with `all` at every closed ledger there is.
     pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<Found, MetaError> {
         let mut found = Found::default();
         let keys = &self.deps.keys;
+        self.deps.status.change(|f| f.away = self.standings.away().collect());
         self.pages(&keys.ledgers_prefix(), &mut found, Look::Own).await?;
         if all {
             tracing::info!(bookies = self.standings.in_service(), "looking at every ledger for lost copies");
@@ -105,8 +108,8 @@ impl<'r> Round<'r> {
             return Ok(());
         };
         let LedgerState::Closed { .. } = record.state else {
-            let mut members = record.fragments.iter().flat_map(|f| f.ensemble.iter().flatten());
-            let on_lost = members.any(|member| self.lost(member));
+            let on_lost = former::members(&record.fragments).iter().any(|member| self.lost(member))
+                || self.inquiry.may_lack_copies(&record, |member| self.standings.has_damage(member)).await;
             if on_lost {
                 found.open_on_lost.insert(record.id);
             }

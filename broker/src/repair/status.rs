@@ -1,6 +1,6 @@
 //! What a repair controller tells people: figures for `/metrics` and REST.
 
-use geminga_common::ids::LedgerId;
+use geminga_common::ids::{BookieId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -27,6 +27,8 @@ pub struct Figures {
     pub due: u64,
     /// Open ledgers that are below their write quorum, as of the last round.
     pub open_due: u64,
+    /// Bookies that are waited for, as of the last round: their copies cannot be read.
+    pub away: Vec<BookieId>,
     /// Something changed, and what it means for ledgers is not known yet.
     pub looking: bool,
     /// Ledgers brought back to their write quorum.
@@ -45,7 +47,8 @@ impl Figures {
     /// Whether every ledger has all its copies: another disk or machine may go.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.leader && !self.looking && self.due == 0 && self.open_due == 0 && self.stuck.is_empty()
+        let none_due = self.due == 0 && self.open_due == 0 && self.stuck.is_empty();
+        self.leader && !self.looking && none_due && self.away.is_empty()
     }
 }
 
@@ -74,7 +77,7 @@ impl Status {
     /// The end of a round: how many ledgers are due, when that is worth a line: many, and twice or half as many as last said.
     pub(super) fn round(&self, due: u64, open_due: u64) -> Option<u64> {
         let mut figures = self.figures.lock();
-        (figures.due, figures.open_due, figures.looking) = (due, open_due, false);
+        (figures.due, figures.open_due) = (due, open_due);
         if due == 0 {
             figures.stuck.clear();
         }

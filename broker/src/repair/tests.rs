@@ -230,6 +230,35 @@ async fn a_ledger_with_repair_recorded_is_made_whole_and_its_record_goes() {
 }
 
 #[tokio::test]
+async fn damage_in_an_open_ledger_is_not_called_whole_and_damage_elsewhere_is_no_matter_to_it() {
+    let scene = Scene::new(3);
+    for id in [5, 6, 7] {
+        (0..3).for_each(|at| scene.give(at, id, 0..=LAST));
+        let record = scene.record(id, scene.refs.iter().cloned().map(Some).collect(), vec![]);
+        let record = LedgerRecord { state: LedgerState::Open, ..record };
+        scene.put(Op::put(scene.keys.ledger(record.id), record.encode())).await;
+    }
+    // A store that lost a table cannot rule out ids that were never written.
+    for (ledger, id) in [(5, LAST), (6, LAST + 1)] {
+        scene.bookies.with_store(&scene.refs[1].id, |s| s.damage(LedgerId(ledger), EntryId(id)));
+    }
+    let look = Look { damaged: Some(1), ..Look::default() };
+    let (found, status) = scene.look(&look).await;
+    assert_eq!((found.open_on_lost, status.figures().open_due), ([LedgerId(5)].into(), 1));
+    scene.bookies.faults(&scene.refs[1].id, |f| f.down = true);
+    assert_eq!(scene.look(&look).await.0.open_due, 3, "what cannot be asked is not known to be whole");
+}
+
+#[tokio::test]
+async fn nothing_is_called_whole_while_a_bookie_is_waited_for() {
+    let scene = Scene::new(4);
+    for (dead, whole) in [(&[][..], true), (&[2], false)] {
+        let figures = super::Figures { leader: true, ..scene.round(dead).await.1.figures() };
+        assert_eq!((figures.is_whole(), figures.away.len()), (whole, dead.len()));
+    }
+}
+
+#[tokio::test]
 async fn a_wiped_store_is_found_in_every_record_and_replaced_by_itself_when_there_is_no_other() {
     let scene = Scene::new(3);
     let records: Vec<LedgerRecord> = [5, 6]

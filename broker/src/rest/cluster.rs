@@ -179,6 +179,7 @@ pub(super) async fn bookies(rest: &Rest, req: &Req, path: &[&str]) -> Answer {
                 .collect();
             ok(&json!({
                 "leader": figures.leader,
+                "bookiesAway": figures.away.iter().map(ToString::to_string).collect::<Vec<_>>(),
                 "whole": figures.is_whole(),
                 "ledgersDue": figures.due,
                 "openLedgersDue": figures.open_due,

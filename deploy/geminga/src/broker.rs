@@ -12,6 +12,7 @@ use geminga_bookie_client::ledgers::{LedgerClient, Parts};
 use geminga_bookie_client::older::Older;
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::registry::absence::Patience;
 use geminga_bookie_client::registry::{Registry, seen};
 use geminga_bookie_client::rpc::BookieRpc;
 use geminga_broker::{Addresses, Broker, GatedStore};
@@ -94,6 +95,11 @@ impl Default for Config {
 }
 
 impl Config {
+    fn patience(&self) -> Patience {
+        let [grace, repair_after] = [self.bookie_grace_ms, self.repair_after_ms].map(Duration::from_millis);
+        Patience { grace, repair_after }
+    }
+
     fn quorum(&self) -> anyhow::Result<QuorumSpec> {
         let numbers: Option<Vec<u32>> = self.quorum.split('/').map(|part| part.trim().parse().ok()).collect();
         let spec = match numbers.as_deref() {
@@ -243,7 +249,7 @@ async fn start_broker(
         rpc: rpc.clone(),
         registry: registry.clone(),
         placement: placement.clone(),
-        grace: Duration::from_millis(config.repair_after_ms),
+        grace: config.patience().repair_after,
     };
     let ledgers = LedgerClient::new(Parts {
         placement,
@@ -278,7 +284,7 @@ async fn start_broker(
         repair: Some(repair),
     };
     let broker = Broker::start(config.service.clone(), deps).await.context("starting the broker")?;
-    broker.follow_bookies(&registry, Duration::from_millis(config.bookie_grace_ms));
+    broker.follow_bookies(&registry, config.patience());
     broker.serve(pulsar, http, process::bounds());
     Ok((broker, addresses))
 }

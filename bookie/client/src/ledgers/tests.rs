@@ -4,6 +4,7 @@ mod full;
 mod obstacles;
 mod older;
 mod restarts;
+mod suspects;
 
 use super::*;
 use crate::entry::Kind;
@@ -11,6 +12,7 @@ use crate::memory::MemoryBookies;
 use crate::placement::StaticPlacement;
 use crate::record::{LedgerKind, LedgerRecord, LedgerState, RepairRange};
 use crate::recovery::Timing;
+use crate::registry::absence::Suspicion;
 use crate::registry::record::{BookieRecord, NodeState};
 use crate::repair::former;
 use crate::rpc::{Add, AddError, BookieRef};
@@ -90,6 +92,10 @@ fn entry(text: &str) -> NewEntry {
         bytes_before: 0,
     };
     NewEntry { header, payload: text.as_bytes().to_vec().into() }
+}
+
+fn suspect(bookie: &BookieRef, why: Suspicion) -> Suspect {
+    Suspect { id: bookie.id.clone(), standing: None, why }
 }
 
 struct Open {
@@ -417,19 +423,19 @@ async fn an_idle_ledger_replaces_a_member_that_is_gone_when_it_is_told() {
     o.until(|p| p.lafr == Some(EntryId(0))).await;
     let [_, dead, wiped, spare] = &w.bookies.refs()[..] else { panic!() };
     // All are suspect and answer: nothing happens.
-    o.writer.probe(&|_| true);
+    o.writer.probe(&w.bookies.refs().iter().map(|b| suspect(b, Suspicion::Away)).collect::<Vec<_>>());
     for _ in 0..3 {
         let event = o.events.recv().await.unwrap();
         assert!(!o.writer.on_event(event).changing);
     }
     w.bookies.faults(&dead.id, |f| f.down = true);
-    o.writer.probe(&|bookie| bookie == dead);
+    o.writer.probe(&[suspect(dead, Suspicion::Away)]);
     o.until(|p| p.changing).await;
     let progress = o.until(Progress::drained).await;
     assert_eq!(o.writer.view().fragments[1].ensemble[1], Some(spare.clone()));
     assert_eq!(progress.copies, Copies::Full, "a dead bookie still has its copies");
     w.bookies.wipe(&wiped.id, true);
-    o.writer.probe(&|bookie| bookie == wiped);
+    o.writer.probe(&[suspect(wiped, Suspicion::Away)]);
     o.until(|p| p.changing).await;
     let progress = o.until(Progress::drained).await;
     let fresh = w.bookies.refs()[2].clone();

@@ -281,12 +281,10 @@ impl Store {
     pub fn presence(&self, to: &BookieRef, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
         self.control(to, ledger)?;
         let Some(l) = self.ledgers.get(&ledger) else { return Ok(Presence::default()) };
-        let (damaged, intact): (Vec<EntryId>, Vec<EntryId>) = l
-            .entries
-            .range(ids.first..=ids.last)
-            .map(|(id, _)| *id)
-            .partition(|id| self.damaged.contains(&(ledger, *id)));
-        Ok(Presence { present: runs(intact.into_iter()), doubtful: runs(damaged.into_iter()) })
+        let stored = l.entries.range(ids.first..=ids.last).map(|(id, _)| *id);
+        let intact = stored.filter(|id| !self.damaged.contains(&(ledger, *id)));
+        let damaged = self.damaged.range((ledger, ids.first)..=(ledger, ids.last)).map(|(_, id)| *id);
+        Ok(Presence { present: runs(intact), doubtful: runs(damaged) })
     }
 
     fn control(&self, to: &BookieRef, ledger: LedgerId) -> Result<(), ControlError> {

@@ -1,5 +1,6 @@
 //! Who of the bookies should no longer be counted on: wiped, damaged, given up, or without a lease for longer than a grace. Pure:
-//! pictures and time in, suspects out. A suspicion is a hint only; whoever has such a bookie in an open ledger asks it.
+//! pictures and time in, suspects out. A suspicion is a hint only; whoever has such a bookie in an open ledger asks it, and
+//! closes that ledger early if copies may be lost: only closed ledgers are repaired.
 //!
 //! Each is told once, when it comes up; a bookie that comes back and goes again is told again.
 
@@ -11,6 +12,17 @@ use geminga_common::ids::{BookieId, Incarnation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// What is held against a bookie, rising by how soon an open ledger that names it should close.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Suspicion {
+    /// It has no lease, and may come back with all it had.
+    Away,
+    /// Its copies count no more: they can be made anew as soon as another store is there.
+    Lost,
+    /// It serves, and cannot read some of its copies: they can be brought back to it now.
+    Damaged,
+}
+
 /// A bookie that should not be counted on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Suspect {
@@ -18,6 +30,8 @@ pub struct Suspect {
     pub id: BookieId,
     /// The only incarnation that is still good; `None`: not one is.
     pub standing: Option<Incarnation>,
+    /// What is held against it.
+    pub why: Suspicion,
 }
 
 impl Suspect {
@@ -44,23 +58,33 @@ struct Past {
     incarnation: Option<Incarnation>,
     unusable: bool,
     given_up: bool,
-    /// Without a lease since, and whether that was told.
-    absent: Option<(Mono, bool)>,
+    damage: u64,
+    /// Without a lease since, and the worst that was told of it.
+    absent: Option<(Mono, Option<Suspicion>)>,
+}
+
+/// How long a bookie may be without its lease.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// Before open ledgers go on without it.
+    pub grace: Duration,
+    /// Before what it held is copied elsewhere.
+    pub repair_after: Duration,
 }
 
 /// Compares each picture with what was seen before.
 #[derive(Debug)]
 pub struct Absence {
-    grace: Duration,
+    patience: Patience,
     past: BTreeMap<BookieId, Past>,
     begun: bool,
 }
 
 impl Absence {
-    /// `grace`: how long a bookie may be without its lease.
+    /// One that has seen nothing yet.
     #[must_use]
-    pub fn new(grace: Duration) -> Self {
-        Self { grace, past: BTreeMap::new(), begun: false }
+    pub fn new(patience: Patience) -> Self {
+        Self { patience, past: BTreeMap::new(), begun: false }
     }
 
     /// Takes the picture of this moment in.
@@ -71,31 +95,38 @@ impl Absence {
         for id in ids {
             let known = view.bookies.get(&id);
             let past = self.past.entry(id.clone()).or_default();
+            let mut suspect =
+                |standing, why| observed.suspects.push(Suspect { id: id.clone(), standing, why });
             if let Some(record) = known.and_then(|known| known.record.as_ref()) {
                 let incarnation = Some(record.incarnation);
                 if past.incarnation.is_some() && past.incarnation != incarnation {
-                    observed.suspects.push(Suspect { id: id.clone(), standing: incarnation });
+                    suspect(incarnation, Suspicion::Lost);
                 }
                 past.incarnation = incarnation;
                 let given_up = matches!(record.state, NodeState::Gone | NodeState::Lost);
                 let unusable = given_up || record.state == NodeState::DataLoss;
                 if unusable && !past.unusable {
-                    observed.suspects.push(Suspect { id: id.clone(), standing: None });
+                    suspect(None, Suspicion::Lost);
+                }
+                if !unusable && record.damage > 0 && record.damage != past.damage {
+                    suspect(None, Suspicion::Damaged);
                 }
                 observed.settled |= given_up && !past.given_up && !first;
-                (past.unusable, past.given_up) = (unusable, given_up);
+                (past.unusable, past.given_up, past.damage) = (unusable, given_up, record.damage);
             }
             if known.is_some_and(|known| known.live.is_some()) {
                 observed.settled |= past.absent.take().is_some();
                 continue;
             }
-            let (since, told) = past.absent.get_or_insert((now, false));
-            let due = *since + self.grace;
-            if !*told && due <= now {
-                *told = true;
-                observed.suspects.push(Suspect { id, standing: None });
-            } else if !*told {
-                observed.again = Some(observed.again.map_or(due, |at| at.min(due)));
+            let (since, told) = past.absent.get_or_insert((now, None));
+            let Patience { grace, repair_after } = self.patience;
+            for (due, why) in [(*since + repair_after, Suspicion::Lost), (*since + grace, Suspicion::Away)] {
+                if *told < Some(why) && due <= now {
+                    *told = Some(why);
+                    suspect(None, why);
+                } else if *told < Some(why) {
+                    observed.again = Some(observed.again.map_or(due, |at| at.min(due)));
+                }
             }
         }
         observed
@@ -108,7 +139,8 @@ mod tests {
     use super::super::record::{BookieRecord, Labels, LiveRecord};
     use super::*;
 
-    const GRACE: Duration = Duration::from_secs(5);
+    const PATIENCE: Patience =
+        Patience { grace: Duration::from_secs(5), repair_after: Duration::from_secs(30) };
 
     fn id() -> BookieId {
         BookieId::new("b1").unwrap()
@@ -140,17 +172,16 @@ mod tests {
 
     #[test]
     fn a_bookie_without_a_lease_is_suspect_after_the_grace_and_once() {
-        let mut absence = Absence::new(GRACE);
+        let mut absence = Absence::new(PATIENCE);
         let (alive, dead) = (view(1, NodeState::ReadWrite, true), view(1, NodeState::ReadWrite, false));
         assert_eq!(absence.observe(&alive, at(0)), Observed::default(), "nothing is due while all live");
         let observed = absence.observe(&dead, at(1));
         assert_eq!((observed.suspects.len(), observed.again), (0, Some(at(6))));
         assert!(absence.observe(&dead, at(5)).suspects.is_empty());
-        let observed = absence.observe(&dead, at(6));
-        assert_eq!(
-            observed,
-            Observed { suspects: vec![Suspect { id: id(), standing: None }], ..Observed::default() }
-        );
+        for (now, why, again) in [(6, Suspicion::Away, Some(at(31))), (31, Suspicion::Lost, None)] {
+            let suspects = vec![Suspect { id: id(), standing: None, why }];
+            assert_eq!(absence.observe(&dead, at(now)), Observed { suspects, again, settled: false });
+        }
         assert_eq!(absence.observe(&dead, at(60)), Observed::default(), "told once, and no timer left");
         assert!(absence.observe(&alive, at(61)).settled, "it is back");
         // One that flaps within the grace is nobody's suspect.
@@ -161,8 +192,19 @@ mod tests {
     }
 
     #[test]
+    fn damage_that_a_serving_store_finds_is_told_once() {
+        let mut absence = Absence::new(PATIENCE);
+        let told = [0, 1, 1, 2, 0].map(|damage| {
+            let mut view = view(1, NodeState::ReadWrite, true);
+            view.bookies.get_mut(&id()).unwrap().record.as_mut().unwrap().damage = damage;
+            absence.observe(&view, at(0)).suspects.pop().map(|suspect| suspect.why)
+        });
+        assert_eq!(told, [None, Some(Suspicion::Damaged), None, Some(Suspicion::Damaged), None]);
+    }
+
+    #[test]
     fn a_new_incarnation_makes_the_old_ones_suspect_and_damage_all() {
-        let mut absence = Absence::new(GRACE);
+        let mut absence = Absence::new(PATIENCE);
         assert_eq!(absence.observe(&view(1, NodeState::ReadWrite, true), at(0)), Observed::default());
         let observed = absence.observe(&view(2, NodeState::ReadWrite, true), at(1));
         let [suspect] = &observed.suspects[..] else { panic!("{observed:?}") };

@@ -5,6 +5,7 @@
 //! | [`plan`] | what a ledger lacks, and what it is afterwards (pure) |
 //! | [`pull`] | the destination's side: fetching and storing |
 //! | [`drive`] | the driver's side: choosing destinations, calling, proving |
+//! | [`open`] | whether damage has cost an open ledger copies |
 //! | [`standing`] | how far each bookie can be counted on (pure) |
 //! | [`release`] | letting go of stores that lost data, once nothing counts on them |
 //!
@@ -15,6 +16,7 @@
 
 pub mod drive;
 pub mod former;
+pub mod open;
 pub mod plan;
 pub mod pull;
 pub mod release;

@@ -12,10 +12,11 @@ mod tests;
 use crate::entry::Entry;
 use crate::ledgers::client::{Inner, replace_record};
 use crate::ledgers::{
-    AppendError, ClosePlan, LedgerView, NewEntry, Progress, Writer, WriterEvent, WriterEvents,
+    AppendError, ClosePlan, Copies, LedgerView, NewEntry, Progress, Writer, WriterEvent, WriterEvents,
 };
 use crate::placement::with_room;
 use crate::record::{LedgerRecord, LedgerState, OpId};
+use crate::registry::absence::{Suspect, Suspicion};
 use crate::repair::former;
 use crate::rpc::{Add, AddError, BookieRef};
 use geminga_common::ids::{EntryId, LedgerId};
@@ -58,6 +59,8 @@ pub struct LedgerWriter {
     why: Option<AddError>,
     /// What [`crate::placement::Placement::slow_told`] was when members were last asked about.
     slow_told: u64,
+    /// The worst that was told of a bookie in any fragment. It is not recorded: repair knows it from the registry as well.
+    suspicion: Option<Suspicion>,
 }
 
 impl LedgerWriter {
@@ -71,6 +74,7 @@ impl LedgerWriter {
             readmit_after: READMIT_FIRST,
             why: None,
             slow_told: 0,
+            suspicion: None,
         };
         writer.arm_readmission();
         writer
@@ -285,7 +289,10 @@ impl Writer for LedgerWriter {
             lafr: self.state.lafr(),
             last_sent: self.state.last_sent(),
             changing: self.state.changing(),
-            copies: self.state.copies(),
+            copies: match (self.state.copies(), self.suspicion) {
+                (_, Some(Suspicion::Damaged)) | (Copies::Full, Some(Suspicion::Lost)) => Copies::RepairDue,
+                (copies, _) => copies,
+            },
             failed: match self.state.status() {
                 Status::Failed(error) => Some(error.clone()),
                 Status::Open | Status::Closing => None,
@@ -293,12 +300,15 @@ impl Writer for LedgerWriter {
         }
     }
 
-    fn probe(&mut self, gone: &dyn Fn(&BookieRef) -> bool) {
+    fn probe(&mut self, suspects: &[Suspect]) {
         if *self.state.status() != Status::Open {
             return;
         }
+        let against = |bookie: &BookieRef| suspects.iter().filter(|s| s.is(bookie)).map(|s| s.why).max();
+        let named = former::members(&self.state.record().fragments);
+        self.suspicion = self.suspicion.max(named.iter().filter_map(against).max());
         for slot in 0..self.state.record().quorum.ensemble() {
-            if let Some(bookie) = self.state.slot(slot).bookie.as_ref().filter(|bookie| gone(bookie)) {
+            if let Some(bookie) = self.state.slot(slot).bookie.as_ref().filter(|b| against(b).is_some()) {
                 self.ask(slot, bookie);
             }
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use geminga_bookie_client::record::LedgerRecord;
-use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::registry::absence::{Suspect, Suspicion};
 use geminga_common::ids::Incarnation;
 
 impl Owner {
@@ -37,7 +37,11 @@ async fn an_idle_topic_replaces_a_wiped_member_and_closes_the_ledger_for_repair(
     assert!(!owner.ml.stats().ledgers[0].under_replicated);
     let wiped = rig.bookies.refs()[1].clone();
     rig.bookies.wipe(&wiped.id, true);
-    let suspect = |incarnation| Suspect { id: wiped.id.clone(), standing: Some(Incarnation(incarnation)) };
+    let suspect = |incarnation| Suspect {
+        id: wiped.id.clone(),
+        standing: Some(Incarnation(incarnation)),
+        why: Suspicion::Lost,
+    };
     owner.ml.probe(&[suspect(1)]);
     owner.quiet(Duration::from_secs(1)).await;
     assert_eq!(

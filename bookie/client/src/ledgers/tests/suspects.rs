@@ -1,0 +1,37 @@
+//! What the registry tells of bookies, and when an open ledger asks to be closed for it.
+
+use super::*;
+
+/// A ledger of one entry that goes on without its second bookie.
+async fn left_by_one(w: &World) -> Open {
+    let mut o = open(w).await;
+    o.append(&["a"]);
+    o.until(|p| p.lafr == Some(EntryId(0))).await;
+    let dead = &w.bookies.refs()[1];
+    w.bookies.faults(&dead.id, |f| f.down = true);
+    o.writer.probe(&[suspect(dead, Suspicion::Away)]);
+    o.until(|p| p.changing).await;
+    o.until(Progress::drained).await;
+    o
+}
+
+fn told(w: &World, o: &mut Open, bookie: usize, why: Suspicion) -> Copies {
+    o.writer.probe(&[suspect(&w.bookies.refs()[bookie], why)]);
+    o.writer.progress().copies
+}
+
+#[tokio::test]
+async fn repair_is_due_when_a_former_member_is_lost_and_not_for_a_stranger() {
+    let w = world(5, THREE);
+    let mut o = left_by_one(&w).await;
+    assert_eq!(told(&w, &mut o, 4, Suspicion::Lost), Copies::Full);
+    assert_eq!(told(&w, &mut o, 1, Suspicion::Lost), Copies::RepairDue);
+}
+
+#[tokio::test]
+async fn without_a_spare_lost_copies_wait_and_damaged_ones_do_not() {
+    let w = world(3, THREE);
+    let mut o = left_by_one(&w).await;
+    assert_eq!(told(&w, &mut o, 1, Suspicion::Lost), Copies::Vacant);
+    assert_eq!(told(&w, &mut o, 0, Suspicion::Damaged), Copies::RepairDue);
+}
