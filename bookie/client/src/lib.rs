@@ -37,5 +37,7 @@ pub mod recovery;
 pub mod registry;
 pub mod repair;
 pub mod rpc;
+#[cfg(test)]
+mod samples;
 pub mod watermark;
 pub mod writer;

@@ -4,13 +4,12 @@ use crate::entry::{Header, Kind};
 use crate::ledgers::NewEntry;
 use crate::memory::store::Store;
 use crate::quorum::{QuorumSpec, SlotSet};
-use crate::record::{Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId, RepairRange};
+use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::recovery::state as recovery;
 use crate::rpc::{Add, AddError, BookieRef, ControlError, Doubt, Read, ReadAnswer, ReadClass, Tail};
+use crate::samples;
 use crate::writer::state as writer;
-use geminga_common::ids::{
-    BookieId, EntryId, Incarnation, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId,
-};
+use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
 use geminga_common::metadata::Revision;
 use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
@@ -118,15 +117,7 @@ impl World {
             quorum: spec,
             fragments: vec![Fragment { first: EntryId(0), ensemble }],
             repair: Vec::<RepairRange>::new(),
-            attributes: Arc::new(LedgerAttributes {
-                kind: LedgerKind::TopicData,
-                owner: "t".into(),
-                topic: TopicId(1),
-                ordinal: 0,
-                predecessor: None,
-                owner_epoch: OwnerEpoch(1),
-                first_index: MessageIndex(0),
-            }),
+            attributes: Arc::new(samples::attributes()),
             op_id: OpId(0),
         };
         Self {

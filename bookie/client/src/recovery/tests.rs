@@ -3,12 +3,11 @@
 use super::state::{Effect, State, Verdict, run_of};
 use crate::entry::{Entry, Header, Kind};
 use crate::quorum::QuorumSpec;
-use crate::record::{Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId};
+use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
 use crate::rpc::{BookieRef, IdRange, Tail};
+use crate::samples;
 use bytes::Bytes;
-use geminga_common::ids::{
-    BookieId, EntryId, Incarnation, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId,
-};
+use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
 use std::sync::Arc;
 
 fn run(first: u64, last: u64) -> IdRange {
@@ -22,15 +21,6 @@ fn recovering(copies: u32) -> LedgerRecord {
 fn recovering_with(quorum: QuorumSpec) -> LedgerRecord {
     let bookie =
         |n: u32| BookieRef { id: BookieId::new(&format!("b{n}")).unwrap(), incarnation: Incarnation(1) };
-    let attributes = LedgerAttributes {
-        kind: LedgerKind::TopicData,
-        owner: "t".to_owned(),
-        topic: TopicId(1),
-        ordinal: 0,
-        predecessor: None,
-        owner_epoch: OwnerEpoch(1),
-        first_index: MessageIndex(0),
-    };
     LedgerRecord {
         id: LedgerId(7),
         term: Term(2),
@@ -41,7 +31,7 @@ fn recovering_with(quorum: QuorumSpec) -> LedgerRecord {
             ensemble: (0..quorum.ensemble()).map(|n| Some(bookie(n))).collect(),
         }],
         repair: Vec::new(),
-        attributes: Arc::new(attributes),
+        attributes: Arc::new(samples::attributes()),
         op_id: OpId(0),
     }
 }

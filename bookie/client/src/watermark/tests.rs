@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::quorum::QuorumSpec;
-use crate::record::{Fragment, LedgerAttributes, LedgerKind, OpId};
+use crate::record::{Fragment, OpId};
+use crate::samples;
 use geminga_common::clock::ManualClock;
-use geminga_common::ids::{BookieId, EntryId, Incarnation, MessageIndex, OwnerEpoch, Term, TopicId};
+use geminga_common::ids::{BookieId, EntryId, Incarnation, Term};
 use geminga_common::metadata::memory::MemoryStore;
 use std::sync::Arc;
 
@@ -17,15 +18,6 @@ fn keys() -> Keys {
 }
 
 fn record(id: u64, state: LedgerState) -> Bytes {
-    let attributes = LedgerAttributes {
-        kind: LedgerKind::TopicData,
-        owner: "p/n/t".to_owned(),
-        topic: TopicId(1),
-        ordinal: 0,
-        predecessor: None,
-        owner_epoch: OwnerEpoch(1),
-        first_index: MessageIndex(0),
-    };
     let bookie = crate::rpc::BookieRef { id: BookieId::new("b").unwrap(), incarnation: Incarnation(1) };
     let record = LedgerRecord {
         id: LedgerId(id),
@@ -34,7 +26,7 @@ fn record(id: u64, state: LedgerState) -> Bytes {
         quorum: QuorumSpec::new(1, 1, 1).unwrap(),
         fragments: vec![Fragment { first: EntryId(0), ensemble: vec![Some(bookie)] }],
         repair: Vec::new(),
-        attributes: Arc::new(attributes),
+        attributes: Arc::new(samples::attributes()),
         op_id: OpId(1),
     };
     record.encode()

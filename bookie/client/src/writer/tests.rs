@@ -6,11 +6,10 @@ use super::state::{ChangeOutcome, Effect, Limits, SlotAdd, State, Status};
 use crate::entry::{Header, Kind};
 use crate::ledgers::{AppendError, Copies, NewEntry};
 use crate::quorum::{QuorumSpec, SlotSet};
-use crate::record::{Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId, RepairRange};
+use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::rpc::{AddError, BookieRef};
-use geminga_common::ids::{
-    BookieId, EntryId, Incarnation, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId,
-};
+use crate::samples;
+use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
 use geminga_common::metadata::Revision;
 use std::sync::Arc;
 
@@ -26,15 +25,7 @@ fn record((e, w, a): (u32, u32, u32)) -> LedgerRecord {
         quorum: QuorumSpec::new(e, w, a).unwrap(),
         fragments: vec![Fragment { first: EntryId(0), ensemble: (0..e).map(|n| Some(bookie(n))).collect() }],
         repair: vec![],
-        attributes: Arc::new(LedgerAttributes {
-            kind: LedgerKind::TopicData,
-            owner: "t".into(),
-            topic: TopicId(1),
-            ordinal: 0,
-            predecessor: None,
-            owner_epoch: OwnerEpoch(1),
-            first_index: MessageIndex(0),
-        }),
+        attributes: Arc::new(samples::attributes()),
         op_id: OpId(1),
     }
 }

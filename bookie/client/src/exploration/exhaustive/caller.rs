@@ -4,14 +4,15 @@
 
 use super::bookie::{Answer, Hears, LEDGER, Request, a_bookie};
 use super::kept::{Kept, keep};
-use crate::entry::{Entry, Header, Kind};
+use crate::entry::Entry;
 use crate::ledgers::{AppendError, NewEntry};
 use crate::record::LedgerRecord;
 use crate::recovery::state as recovery;
 use crate::rpc::Add;
+use crate::samples;
 use crate::writer::state::{self as writer, ChangeOutcome, Status};
 use bytes::Bytes;
-use geminga_common::ids::{EntryId, MessageIndex};
+use geminga_common::ids::EntryId;
 use geminga_common::metadata::Revision;
 
 /// A caller's place: the writer, then recoverers in the order of their start.
@@ -240,12 +241,5 @@ fn tell_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Ef
 }
 
 fn an_entry() -> NewEntry {
-    let header = Header {
-        kind: Kind::Messages,
-        messages: 1,
-        first_index: MessageIndex(0),
-        timestamp_ms: 0,
-        bytes_before: 0,
-    };
-    NewEntry { header, payload: Bytes::from_static(PAYLOAD).into() }
+    NewEntry { header: samples::HEADER, payload: Bytes::from_static(PAYLOAD).into() }
 }

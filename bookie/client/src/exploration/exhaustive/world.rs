@@ -5,9 +5,10 @@ use super::caller::{CALLERS, Caller, Effects, Event, Machine, WRITER, Who};
 use super::kept::{Kept, PERMUTATIONS, Table, keep};
 use super::observer::{self, Held};
 use crate::quorum::QuorumSpec;
-use crate::record::{Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId};
+use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
+use crate::samples;
 use crate::writer::state as writer;
-use geminga_common::ids::{EntryId, MessageIndex, OwnerEpoch, Term, TopicId};
+use geminga_common::ids::{EntryId, Term};
 use geminga_common::metadata::Revision;
 use std::sync::Arc;
 
@@ -54,15 +55,7 @@ impl State {
             quorum: QuorumSpec::new(SLOTS, SLOTS, 2).expect("a quorum"),
             fragments: vec![Fragment { first: EntryId(0), ensemble: vec![Some(a_bookie()); SLOTS as usize] }],
             repair: Vec::new(),
-            attributes: Arc::new(LedgerAttributes {
-                kind: LedgerKind::TopicData,
-                owner: "t".into(),
-                topic: TopicId(1),
-                ordinal: 0,
-                predecessor: None,
-                owner_epoch: OwnerEpoch(1),
-                first_index: MessageIndex(0),
-            }),
+            attributes: Arc::new(samples::attributes()),
             op_id: OpId(0),
         };
         let revision = Revision(1);

@@ -1,27 +1,20 @@
 //! Reads against holders that are slow, empty or gone.
 
 use super::*;
-use crate::entry::{Header, Kind};
 use crate::memory::MemoryBookies;
 use crate::quorum::QuorumSpec;
 use crate::record::Fragment;
 use crate::rpc::Add;
+use crate::samples;
 use bytes::Bytes;
-use geminga_common::ids::{MessageIndex, Term};
+use geminga_common::ids::Term;
 use std::time::Duration;
 
 const LEDGER: LedgerId = LedgerId(1);
 const LONG: Duration = Duration::from_secs(20);
 
 fn entry() -> Entry {
-    let header = Header {
-        kind: Kind::Messages,
-        messages: 1,
-        first_index: MessageIndex(0),
-        timestamp_ms: 0,
-        bytes_before: 0,
-    };
-    Entry::new(LEDGER, EntryId(0), header, Bytes::from_static(b"entry"))
+    Entry::new(LEDGER, EntryId(0), samples::HEADER, Bytes::from_static(b"entry"))
 }
 
 /// Three bookies; those in `holders` have the entry.
