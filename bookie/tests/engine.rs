@@ -423,7 +423,6 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
     assert!(tasks.join(Duration::from_secs(10)).await.is_empty());
 }
 
-/// A stop that comes while a thread looks at something must not be slept over.
 #[tokio::test]
 async fn a_flush_hurries_when_an_add_waits_for_it() {
     let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
@@ -440,6 +439,7 @@ async fn a_flush_hurries_when_an_add_waits_for_it() {
     node.stop().await;
 }
 
+/// A stop that comes while a thread looks at something must not be slept over.
 #[tokio::test]
 async fn stopping_is_heard_whenever_it_comes() {
     let disk = SimDisk::new();

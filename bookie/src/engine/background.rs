@@ -33,6 +33,9 @@ const SCRUB_BUSY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Background {
     pub(super) flush_armed: bool,
+    /// A turn has found a flush due. That may be the one which was under way, so the flusher looks for itself.
+    pub(super) flush_due: bool,
+    /// A flush is wanted, however little there is.
     pub(super) flush: bool,
     pub(super) prepare: bool,
     pub(super) keep: bool,
@@ -67,8 +70,8 @@ impl Core {
             self.preparer.notify_one();
         }
         let due = flush.is_some_and(|at| at <= now);
-        if due && !background.flush {
-            background.flush = true;
+        if due && !background.flush_due {
+            background.flush_due = true;
             self.flusher.notify_one();
         } else if flush.is_some() && !background.flush_armed {
             background.flush_armed = true;
@@ -89,7 +92,7 @@ impl Core {
         let shard = self.store.shard.lock();
         let mut inbox = self.inbox.lock();
         inbox.blocked = false;
-        if shard.has_pending() {
+        if shard.can_write() {
             inbox.marker_at = Some(self.store.clock.mono());
         }
         if !inbox.ops.is_empty() || inbox.marker_at.is_some() {
@@ -109,18 +112,20 @@ impl Core {
 
     pub(super) fn flush_loop(&self) {
         let mut background = self.background.lock();
-        let mut retry_at = None;
+        let (mut retry_at, mut reminded) = (None, false);
         while !background.stop {
             background.flush_armed = false;
+            reminded |= std::mem::take(&mut background.flush_due);
             let (due, full) = MutexGuard::unlocked(&mut background, || {
                 let shard = self.store.shard.lock();
-                (shard.flush_due(), shard.status == Status::DiskFull)
+                (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_room())
             });
             // Whoever said so in between woke nobody.
-            if background.stop || background.flush_armed {
+            if background.stop || background.flush_armed || background.flush_due {
                 continue;
             }
             let now = self.store.clock.mono();
+            background.flush |= std::mem::take(&mut reminded) && due.is_some_and(|at| at <= now);
             // A full disk is asked again now and then, whatever waits.
             let retry = full.then(|| *retry_at.get_or_insert(now + FULL_RETRY));
             let due = retry.or(due);
@@ -181,12 +186,16 @@ impl Core {
             }
             background.prepare = false;
             MutexGuard::unlocked(&mut background, || {
-                let (_, answers) = self.store.prepare_once();
+                let (made, answers) = self.store.prepare_once();
                 self.give(answers);
-                if self.store.shard.lock().status == Status::Failed {
+                let status = self.store.shard.lock().status;
+                if status == Status::Failed {
                     self.node.fail();
                 }
-                self.unblock();
+                // Else nothing has changed for an add that waits: tried again it would ask again, and so on until the flush ends.
+                if made || status != Status::Serving {
+                    self.unblock();
+                }
             });
         }
     }
@@ -232,7 +241,7 @@ impl Core {
         let changed = self.store.look();
         let (room, full) = {
             let shard = self.store.shard.lock();
-            (shard.room, shard.status == Status::DiskFull)
+            (shard.room, shard.waits_for_room())
         };
         due.look = (room > Room::Open || full).then_some(now + FULL_RETRY);
         if changed {

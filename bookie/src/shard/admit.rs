@@ -146,7 +146,7 @@ impl Shard {
 
     /// Whether messages are refused for want of room, or soon will be: no journal file can be had.
     pub(crate) fn refuses_messages(&self) -> bool {
-        self.status == Status::DiskFull || self.starved || self.room >= Room::RecoveryOnly
+        self.waits_for_room() || self.room >= Room::RecoveryOnly
     }
 
     /// Above the second watermark only write-backs of a recovery (terms above the first are a recoverer's) and copies are taken, and what

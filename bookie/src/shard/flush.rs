@@ -147,9 +147,15 @@ impl Shard {
     /// Nothing more is taken: no journal file can be had. One is wanted until there is one, since no add asks for it any more.
     pub(crate) fn disk_full(&mut self) {
         self.starved = true;
+        self.file_refused = true;
         if self.status == Status::Serving {
             self.status = Status::DiskFull;
         }
+    }
+
+    /// Whether a flush or a journal file has found no room, and is to be tried again. That one of them finds some says nothing of the other.
+    pub(crate) fn waits_for_room(&self) -> bool {
+        self.status == Status::DiskFull || (self.status == Status::Serving && self.file_refused)
     }
 
     pub(crate) fn fail_flush(&mut self) -> Vec<Answer> {

@@ -234,8 +234,10 @@ pub(crate) struct Shard {
     much_left: bool,
     journal_bytes: u64,
     idle_marked: bool,
-    /// An add found no room for want of a journal file.
+    /// A spare journal file is wanted however little of the current one is used: an add had to wait, or none could be made.
     starved: bool,
+    /// The disk had no room for the last journal file that was to be made.
+    file_refused: bool,
     /// Ledgers whose tombstones were committed since the last collection.
     pub(crate) buried: Vec<LedgerId>,
     /// No add is taken for a ledger up to here, whatever its term.
@@ -283,6 +285,7 @@ impl Shard {
             journal_bytes: 0,
             idle_marked: true,
             starved: false,
+            file_refused: false,
             buried: Vec::new(),
             dead_below: None,
             dead_below_durable: None,
@@ -435,11 +438,11 @@ impl Shard {
         Some(batch)
     }
 
-    /// Whether the next pending record has a place: room in the current file, or a spare one.
+    /// Whether the next pending record may be written and has a place: room in the current file, or a spare one.
     pub(crate) fn can_write(&self) -> bool {
         let left = self.current.as_ref().map_or(0, |c| c.capacity - self.used);
         let fits = |record: &Record| batch_len(record.len()) as u64 <= left;
-        self.pending.front().is_some_and(|record| fits(record) || !self.spares.is_empty())
+        self.intact() && self.pending.front().is_some_and(|record| fits(record) || !self.spares.is_empty())
     }
 
     fn roll_is_better(&self, left: u64) -> bool {
@@ -510,6 +513,7 @@ impl Shard {
 
     pub(crate) fn add_spare(&mut self, file: JournalFile) {
         self.spares.push_back(file);
+        self.file_refused = false;
         if self.status == Status::DiskFull && !self.flushing {
             self.status = Status::Serving;
         }

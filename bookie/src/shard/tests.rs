@@ -161,6 +161,7 @@ fn a_full_cache_makes_adds_wait_for_a_flush() {
     assert_eq!(story.shard.flush_due(), Some(Mono::ZERO));
     let plan = story.shard.begin_flush().unwrap();
     assert_eq!(story.add(id, 1, vec![entry(id, &[7; 1000])]), "blocked");
+    assert!(!story.shard.refuses_messages(), "a full cache is no full disk");
     story.shard.end_flush(plan, Arc::new(SegmentSet::default()));
     assert_eq!(story.add(id, 1, vec![entry(id, &[7; 1000])]), "queued");
     assert_eq!(story.add(99, 1, vec![entry(0, &[7; 1000])]), "lookup");

@@ -145,7 +145,7 @@ impl Store {
         written
     }
 
-    /// Makes a journal file ready if one is wanted. Whether it was tried.
+    /// Makes a journal file ready if one is wanted. Whether one is ready by it.
     pub(crate) fn prepare_once(&self) -> (bool, Vec<Answer>) {
         let Some(recycled) = self.shard.lock().wants_file() else { return (false, Vec::new()) };
         let size = self.config.journal_file_size;

@@ -1,9 +1,13 @@
 //! One bookie beside the plain loop.
 
 use crate::load::Load;
-use crate::node::{Done, Node};
+use crate::node::{self, Done, Node};
 use crate::{Args, median, probe, say};
 use anyhow::Result;
+use std::io::Write as _;
+
+/// Files that a busy journal goes round in: the one being written, the one before it, and a spare one.
+const JOURNAL_FILES: u64 = 3;
 
 /// One round's figures.
 struct Round {
@@ -53,6 +57,17 @@ async fn round(args: &Args, node: &mut Node, size: usize, first: u64) -> Result<
     })
 }
 
+/// Adds until journal files are recycled: a new store fills each with zeros first, which takes as much of the disk as the journal does.
+async fn run_in(args: &Args, node: &mut Node, size: usize) -> Result<()> {
+    let file = node::config("any", &args.dir, args.shards)?.journal_file_size;
+    let mut load = Load::new(node.address.clone(), node.store.clone(), size, 1);
+    while node.ask("figures")?.journal < (JOURNAL_FILES * file * u64::from(args.shards)) as f64 {
+        load.run(1, None).await?;
+    }
+    load.end().await;
+    Ok(())
+}
+
 pub(crate) async fn run(args: Args) -> Result<()> {
     let sizes = if args.sizes.is_empty() { vec![4 << 10, 64 << 10, 1 << 20] } else { args.sizes.clone() };
     say(
@@ -63,9 +78,16 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         let dir = args.dir.join(format!("b{size}"));
         std::fs::create_dir_all(&dir)?;
         let mut node = Node::with_journal(&dir, args.journal.as_deref(), args.shards)?;
+        run_in(&args, &mut node, size).await?;
         let mut rounds = Vec::new();
         for n in 0..args.rounds {
-            rounds.push(round(&args, &mut node, size, 1000 * (n + 1)).await?);
+            let round = round(&args, &mut node, size, 1000 * (n + 1)).await?;
+            let (journal, disk) = (round.journal / 1e6, round.disk[0] / 1e6);
+            writeln!(
+                std::io::stderr(),
+                "{size} bytes, round {n}: journal {journal:.0} MB/s, loop {disk:.0}"
+            )?;
+            rounds.push(round);
         }
         node.kill()?;
         std::fs::remove_dir_all(&dir)?;

@@ -1,0 +1,62 @@
+//! Threads that read far behind the tail, and for the scrub, run when nobody else wants their core. Here one of them does not go on at all,
+//! and everything that publishers and readers near the tail wait for must.
+
+use crate::gate::{Gate, niceness};
+use crate::{PATIENCE, add, config, entry, until};
+use geminga_bookie::Bookie;
+use geminga_bookie_client::rpc::{IdRange, Read, ReadAnswer, ReadClass};
+use geminga_common::clock::SystemClock;
+use geminga_common::ids::{EntryId, LedgerId, Term};
+use geminga_common::tasks::TaskGroup;
+use std::time::Duration;
+
+async fn read(bookie: &Bookie, ledger: u64, id: u64, class: ReadClass) -> ReadAnswer {
+    let (first, last) = (EntryId(id), EntryId(id));
+    bookie.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class }).await
+}
+
+/// What others do meanwhile; the cache is too small for it, so that it needs flushes.
+async fn everything_else(bookie: &Bookie) {
+    for round in 0..50 {
+        add(bookie, 2, round * 20..round * 20 + 20).await.unwrap();
+    }
+    add(bookie, 1, 5..6).await.expect("a duplicate, which segments are asked about");
+    assert_eq!(read(bookie, 1, 5, ReadClass::Tail).await, ReadAnswer::Found(vec![entry(1, 5)]));
+    let ids = IdRange { first: EntryId(0), last: EntryId(19) };
+    assert_eq!(bookie.presence(LedgerId(1), ids).await.unwrap().present, [ids]);
+    bookie.delete(LedgerId(2)).await.unwrap();
+    assert_eq!(bookie.fence_tail(LedgerId(1), Term(2), EntryId(0)).await.unwrap().entries.len(), 20);
+}
+
+#[tokio::test]
+async fn nobody_waits_for_a_thread_that_reads_far_behind() {
+    for scrub in [false, true] {
+        let ((gate, disk), tasks) = (Gate::for_threads("far-"), TaskGroup::new());
+        let mut config = config();
+        if scrub {
+            config.scrub_period = Duration::from_secs(1);
+        }
+        let bookie = Bookie::open(config, disk, SystemClock::shared(), &tasks).unwrap();
+        add(&bookie, 1, 0..20).await.unwrap();
+        gate.set(true);
+        bookie.flush_soon();
+        until("all is flushed", || bookie.figures().cached_bytes == 0).await;
+        let far = async {
+            if !scrub {
+                let answer = read(&bookie, 1, 7, ReadClass::CatchUp).await;
+                assert_eq!(answer, ReadAnswer::Found(vec![entry(1, 7)]));
+            }
+        };
+        let others = async {
+            assert!(gate.somebody_stands().await > niceness(), "it is nicer than others");
+            let done = tokio::time::timeout(PATIENCE, everything_else(&bookie)).await;
+            assert!(gate.standing().is_some(), "it still stands there");
+            gate.set(false);
+            done.expect("somebody waits for it");
+        };
+        tokio::join!(far, others);
+        assert_eq!(read(&bookie, 1, 9, ReadClass::Repair).await, ReadAnswer::Found(vec![entry(1, 9)]));
+        tasks.stop();
+        assert_eq!(tasks.join(Duration::from_secs(10)).await, Vec::<String>::new());
+    }
+}
