@@ -1,5 +1,6 @@
 //! Settings of one store. Pure data: clock, disk and randomness are passed beside it.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ pub struct Config {
     /// Shards: each owns the ledgers whose id modulo their number is its own, with a journal, cache and segments of its own. 1 to
     /// 64; fixed when the store is made. Memory settings are for all of them together.
     pub shards: u16,
-    /// Further data directories, for shards beyond the first. Fixed when the store is made.
+    /// Further data directories, for shards beyond the first. Number and order are fixed when the store is made.
     pub more_data_dirs: Vec<PathBuf>,
-    /// Directories for journals, on devices of their own; none: below the data. Fixed when the store is made.
+    /// Directories for journals, on devices of their own; none: below the data. Number and order are fixed when the store is made.
     pub journal_dirs: Vec<PathBuf>,
     /// Journal writes in flight per shard, 1 to 8.
     pub journal_in_flight: usize,
@@ -146,6 +147,16 @@ impl Config {
         }
     }
 
+    /// All directories that are set: the first data directory, the further ones, those of journals.
+    pub fn directories(&self) -> impl Iterator<Item = &PathBuf> {
+        std::iter::once(&self.data_dir).chain(&self.more_data_dirs).chain(&self.journal_dirs)
+    }
+
+    /// How many shards, data directories and journal directories are set.
+    pub(crate) fn layout(&self) -> (u16, u16, u16) {
+        (self.shards, 1 + self.more_data_dirs.len() as u16, self.journal_dirs.len() as u16)
+    }
+
     /// Bytes that a batch has at most, unless one record has more: what the writes in flight wait for together.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         self.batch_bytes * self.journal_in_flight
@@ -170,6 +181,10 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.holds_largest("journal_file_size", self.journal_file_size)?;
         self.holds_largest("journal_file_size_first", self.journal_file_size_first)?;
+        let mut given = BTreeSet::new();
+        if let Some(twice) = self.directories().find(|dir| !given.insert(*dir)) {
+            return Err(ConfigError(format!("the directory {} is given twice", twice.display())));
+        }
         let rules = [
             ((1..=8).contains(&self.journal_in_flight), "journal_in_flight must be 1 to 8"),
             (

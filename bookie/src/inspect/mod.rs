@@ -12,7 +12,7 @@ mod tests;
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::manifest::Content;
 use crate::segments::Held;
-use crate::store::{Place, accepted_losses, places, read_file};
+use crate::store::{OpenError, Place, accepted_losses, check_directories, places, read_file};
 use geminga_common::disk::Disk;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{BookieId, LedgerId};
@@ -79,6 +79,9 @@ pub enum InspectError {
     /// No store lies there.
     #[error("{0} holds no FORMAT: no store lies there; of a standalone or a bookie it is DATA-DIR/bookie")]
     NoStore(String),
+    /// They are not the directories of one store, or not in its order: all would look lost.
+    #[error(transparent)]
+    Directories(OpenError),
     /// The disk, or whoever takes the report, failed.
     #[error("{0}; nothing was changed, look at owner, mode and disk")]
     Io(#[from] io::Error),
@@ -89,6 +92,7 @@ impl Coded for InspectError {
         match self {
             Self::InUse(_) => Code::DATA_DIRECTORY_LOCKED,
             Self::Newer(_) => Code::FORMAT_TOO_NEW,
+            Self::Directories(error) => error.code(),
             Self::NoStore(_) | Self::Io(_) => Code::DATA_DIRECTORY_UNUSABLE,
         }
     }
@@ -96,9 +100,9 @@ impl Coded for InspectError {
 
 /// Takes the store's locks as far as there are any: whoever runs has them, and whoever would start meanwhile is told. A lock that cannot
 /// be opened for writing (a snapshot, mounted read-only) is nobody's.
-fn lock(disk: &dyn Disk, dirs: &Dirs) -> Result<Vec<Box<dyn Any + Send + Sync>>, InspectError> {
+fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Send + Sync>>, InspectError> {
     let mut held = Vec::new();
-    for dir in std::iter::once(&dirs.data).chain(&dirs.more_data).chain(&dirs.journals) {
+    for dir in config.directories() {
         // Made by none but a start: looking changes nothing.
         if !disk.list(dir)?.iter().any(|name| name == "LOCK") {
             continue;
@@ -133,9 +137,10 @@ pub fn inspect(
     part: Part,
     out: &mut dyn Write,
 ) -> Result<Findings, InspectError> {
-    let held = Held::new(disk.clone(), &store_in(dirs));
+    let mut config = store_in(dirs);
+    let held = Held::new(disk.clone(), &config);
     let disk = &**disk;
-    let _locks = lock(disk, dirs)?;
+    let _locks = lock(disk, &config)?;
     let format = match read_file(disk, &dirs.data.join("FORMAT"))?.map(|bytes| Format::decode(&bytes)) {
         Some(Ok(format)) => Some(format),
         Some(Err(FormatError::Damaged)) => None,
@@ -145,6 +150,12 @@ pub fn inspect(
     let mut report = Report { disk, held, part, out, findings: Vec::new() };
     let id = match &format {
         Some(f) => {
+            config.shards = f.shards;
+            match check_directories(disk, &config, f) {
+                // What cannot be read becomes a finding.
+                Ok(()) | Err(OpenError::Disk(_)) => {}
+                Err(error) => return Err(InspectError::Directories(error)),
+            }
             writeln!(report.out, "store {:016x} of cluster {}, {} shards", f.store, f.cluster, f.shards)?;
             f.store
         }
@@ -153,10 +164,6 @@ pub fn inspect(
             first_identity(disk, dirs).map_or(0, |identity| identity.store)
         }
     };
-    let mut config = store_in(dirs);
-    config.shards = format.map_or(1, |f| f.shards);
-    config.more_data_dirs.clone_from(&dirs.more_data);
-    config.journal_dirs.clone_from(&dirs.journals);
     for place in places(&config) {
         let other = |ledger: LedgerId| ledger.0 % u64::from(place.shards) != u64::from(place.shard);
         if !matches!(part, Part::Ledger(ledger) if other(ledger)) {
@@ -171,7 +178,8 @@ pub fn inspect(
 }
 
 fn store_in(dirs: &Dirs) -> crate::Config {
-    crate::Config::new(BookieId::new("inspected").expect("a name"), dirs.data.clone(), "")
+    let first = crate::Config::new(BookieId::new("inspected").expect("a name"), dirs.data.clone(), "");
+    crate::Config { more_data_dirs: dirs.more_data.clone(), journal_dirs: dirs.journals.clone(), ..first }
 }
 
 fn first_identity(disk: &dyn Disk, dirs: &Dirs) -> Option<Identity> {

@@ -93,3 +93,12 @@ fn a_lost_manifest_is_made_up_for_by_the_segments() {
     let missing = inspect(&shared(&nothing), &dirs, Part::Summary, &mut Vec::new()).unwrap_err();
     assert!(matches!(missing, InspectError::Io(error) if error.kind() == io::ErrorKind::NotFound));
 }
+
+#[test]
+fn other_directories_than_the_stores_are_no_damage() {
+    let disk = store(2);
+    disk.create_dir_all(Path::new("/j")).unwrap();
+    let dirs = Dirs { data: "/d".into(), more_data: Vec::new(), journals: vec!["/j".into()] };
+    let refused = inspect(&shared(&disk), &dirs, Part::Summary, &mut Vec::new()).unwrap_err().to_string();
+    assert!(refused.contains("made with 2 shards in 1 data and 0 journal directories"), "{refused}");
+}

@@ -214,7 +214,7 @@ pub async fn run(
                 tracing::error!(code = %error.code(), "{error}: it starts again");
                 patience = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
             }
-            Err(NodeError::Open(OpenError::InUse)) if patience > 0 => {
+            Err(NodeError::Open(OpenError::InUse(_))) if patience > 0 => {
                 patience -= 1;
                 tokio::time::sleep(RENEW_PAUSE).await;
             }
@@ -231,7 +231,7 @@ async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
         let (tasks, config) = (TaskGroup::new(), config.clone());
         let (disk, clock) = (parts.disk.clone(), parts.clock.clone());
         match on_thread(&tasks, "bookie-renew", move || crate::promote(config, disk, clock)).await {
-            Err(OpenError::InUse) if left > 0 => {
+            Err(OpenError::InUse(_)) if left > 0 => {
                 left -= 1;
                 tokio::time::sleep(RENEW_PAUSE).await;
             }

@@ -39,7 +39,7 @@ use geminga_common::ids::Incarnation;
 use ids::SegmentIds;
 pub use loss::{Losses, Lost};
 pub use open::{OpenError, Whose, whose};
-pub(crate) use open::{Place, open_all, places};
+pub(crate) use open::{Place, check_directories, open_all, places};
 use parking_lot::Mutex;
 pub(crate) use promote::promote;
 use room::Ballast;

@@ -154,6 +154,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let dir = process::absolute(&config.data_dir)?;
     let node = config.node(&dir)?;
+    let other_way = how_to_start_empty(&node.store);
     let metadata = tokio::select! {
         opened = metadata::open(&config.metadata, &tasks) => opened?,
         () = told.told() => return Ok(()),
@@ -177,15 +178,24 @@ async fn run(config: Config) -> anyhow::Result<()> {
     match ended {
         // Told to stop while it still waited for metadata: that is a clean end.
         Ok(()) | Err(NodeError::Stopped) => Ok(()),
-        Err(error) if error.code() == Code::DATA_LOSS => {
-            let other_way = "or move the whole directory away: the bookie then starts empty, and gets the other bookies' copies";
-            Err(failure::coded(
-                error.code(),
-                format_args!("bookie in {}: {error}; {other_way}", dir.display()),
-            ))
-        }
+        Err(error) if error.code() == Code::DATA_LOSS => Err(failure::coded(
+            error.code(),
+            format_args!("bookie in {}: {error}; {other_way}", dir.display()),
+        )),
         Err(error) => Err(failure::about(&error, "bookie in", &dir)),
     }
+}
+
+fn how_to_start_empty(store: &geminga_bookie::Config) -> String {
+    let further: Vec<String> = store.directories().skip(1).map(|dir| dir.display().to_string()).collect();
+    let with = if further.is_empty() {
+        String::new()
+    } else {
+        format!(", and with it {} (unless another bookie's data lie there)", further.join(", "))
+    };
+    format!(
+        "or move the whole directory away{with}: the bookie then starts empty, and gets the other bookies' copies"
+    )
 }
 
 fn ready(node: &Node, dir: &Path) {

@@ -4,6 +4,7 @@ use crate::ConfigError;
 use crate::store::loss::Losses;
 use geminga_common::error::{Code, Coded};
 use std::io;
+use std::path::PathBuf;
 
 /// Why a store did not open.
 #[derive(Debug, thiserror::Error)]
@@ -11,15 +12,39 @@ pub enum OpenError {
     /// A setting is out of its range.
     #[error("configuration: {0}")]
     Config(#[from] ConfigError),
-    /// Another process has it open.
-    #[error("the store is in use by another process; stop that one first")]
-    InUse,
+    /// Another process has this directory of it open.
+    #[error(
+        "{0} is in use by another process; stop that one first, or give each bookie directories of its own"
+    )]
+    InUse(PathBuf),
     /// A newer version wrote it; nothing was changed.
     #[error("the store has format version {0}, newer than this program; start the version that wrote it")]
     Newer(u32),
     /// It belongs to another cluster; nothing was changed.
     #[error("the store belongs to cluster {0}; correct the cluster's name, or pass another data directory")]
     OtherCluster(String),
+    /// One of its directories is another store's; nothing was changed.
+    #[error(
+        "{dir} belongs to another store than {first}. Nothing was changed; give each bookie its own volumes back, or, \
+         if that store is gone for good, an empty directory in its place"
+    )]
+    OtherStore {
+        /// Where a part of the other one lies.
+        dir: PathBuf,
+        /// The first data directory.
+        first: PathBuf,
+    },
+    /// Its directories are given in another order than it was made with; nothing was changed.
+    #[error(
+        "{found} holds what is looked for in {belongs}. Nothing was changed; give data and journal directories in the order \
+         that the store was made with, and see that each volume is mounted where it was"
+    )]
+    Misplaced {
+        /// Where a part lies.
+        found: PathBuf,
+        /// Where the settings have it.
+        belongs: PathBuf,
+    },
     /// The format file is damaged, or missing beside data; nothing was changed.
     #[error(
         "the file FORMAT is damaged, or missing beside data; put it back from a copy, nothing was changed"
@@ -80,9 +105,11 @@ impl Coded for OpenError {
     fn code(&self) -> Code {
         match self {
             Self::Config(_) | Self::Layout { .. } => Code::CONFIG_INVALID,
-            Self::InUse => Code::DATA_DIRECTORY_LOCKED,
+            Self::InUse(_) => Code::DATA_DIRECTORY_LOCKED,
             Self::Newer(_) => Code::FORMAT_TOO_NEW,
-            Self::OtherCluster(_) => Code::DATA_DIRECTORY_FOREIGN,
+            Self::OtherCluster(_) | Self::OtherStore { .. } | Self::Misplaced { .. } => {
+                Code::DATA_DIRECTORY_FOREIGN
+            }
             Self::Format | Self::Lost(_) => Code::DATA_LOSS,
             Self::Disk(error) if error.kind() == io::ErrorKind::StorageFull => Code::DISK_FULL,
             Self::Disk(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Code::READ_ONLY_DISK,

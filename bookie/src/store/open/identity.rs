@@ -4,6 +4,7 @@
 //! written first, and a start is counted in one shard after the other: a crash leaves none further behind than one start, and whatever is
 //! further behind went back in time. All but formatting, raising the format and catching up reads only.
 
+use super::misplaced::{check_blank, check_directories};
 use super::{OpenError, Opening, Place};
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::mutant::{Mutant, active};
@@ -23,19 +24,10 @@ impl Opening<'_> {
             Some(Ok(format)) if format.cluster != self.config.cluster => {
                 Err(OpenError::OtherCluster(format.cluster))
             }
-            Some(Ok(Format { shards, data_dirs, journal_dirs, .. }))
-                if (shards, data_dirs, journal_dirs) != self.layout() =>
-            {
-                Err(OpenError::Layout { shards, data_dirs, journal_dirs })
-            }
-            _ => Ok(()),
+            Some(Ok(format)) => check_directories(self.disk, self.config, &format),
+            Some(Err(FormatError::Damaged)) => Ok(()),
+            None => check_blank(self.disk, self.config),
         }
-    }
-
-    /// Shards, data directories and journal directories as they are set.
-    fn layout(&self) -> (u16, u16, u16) {
-        let config = self.config;
-        (config.shards, 1 + config.more_data_dirs.len() as u16, config.journal_dirs.len() as u16)
     }
 
     pub(super) fn format(&self) -> Result<Format, OpenError> {
@@ -52,7 +44,7 @@ impl Opening<'_> {
                     }
                 }
             }
-            return self.fresh(self.layout());
+            return self.fresh(config.layout());
         };
         let format = match Format::decode(&bytes) {
             Err(FormatError::Newer(version)) => return Err(OpenError::Newer(version)),

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `error` | why a store does not open |
 //! | `place` | where shards lie, whose store lies there |
+//! | `misplaced` | directories that are mixed up |
 //! | `identity` | `FORMAT` and identities: written, read, caught up |
 //! | `found` | what lies in the place of one shard, and what is missing there |
 //! | `begin` | a shard begins to work: replay, a new journal, what is of no use |
@@ -18,6 +19,7 @@ mod begin;
 mod error;
 mod found;
 mod identity;
+mod misplaced;
 mod place;
 #[cfg(test)]
 mod tests;
@@ -36,6 +38,7 @@ use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Code;
 pub(super) use identity::write_identity;
+pub(crate) use misplaced::check_directories;
 pub(crate) use place::{Place, places};
 pub use place::{Whose, whose};
 use std::io;
@@ -178,12 +181,11 @@ impl Opening<'_> {
 
     fn lock(&self) -> Result<Locks, OpenError> {
         let mut locks = Vec::new();
-        let roots = std::iter::once(&self.config.data_dir);
-        for dir in roots.chain(&self.config.more_data_dirs).chain(&self.config.journal_dirs) {
+        for dir in self.config.directories() {
             self.disk.create_dir_all(dir)?;
             dir.parent().map_or(Ok(()), |parent| self.disk.sync_dir(parent))?;
             locks.push(self.disk.lock(&dir.join("LOCK")).map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock => OpenError::InUse,
+                io::ErrorKind::WouldBlock => OpenError::InUse(dir.clone()),
                 _ => OpenError::Disk(error),
             })?);
         }

@@ -6,7 +6,7 @@
 use crate::Config;
 use crate::format::identity::Identity;
 use crate::store::accept;
-use crate::store::files::read_file;
+use crate::store::files::{names, read_file};
 use geminga_common::disk::Disk;
 use geminga_common::ids::Incarnation;
 use std::io;
@@ -62,14 +62,10 @@ pub enum Whose {
 /// # Errors
 /// Those of the disk; a directory that is not there is none.
 pub fn whose(config: &Config, disk: &dyn Disk) -> io::Result<Whose> {
-    let names = |dir: &Path| match disk.list(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        other => other,
-    };
     let places = places(config);
-    let mut there = names(&config.data_dir)?.iter().any(|name| name == "FORMAT");
+    let mut there = names(disk, &config.data_dir)?.iter().any(|name| name == "FORMAT");
     for place in &places {
-        there |= names(&place.data_dir)?.iter().any(|name| name == "manifest.redb");
+        there |= names(disk, &place.data_dir)?.iter().any(|name| name == "manifest.redb");
     }
     if !there {
         return Ok(Whose::Nothing);

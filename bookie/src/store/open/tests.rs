@@ -1,11 +1,11 @@
 //! Starts one after the other, and with other settings than the store was made with.
 
 use crate::steps::Steps;
-use crate::{Config, OpenError, samples};
+use crate::{Config, Health, OpenError, samples};
 use geminga_common::clock::{ManualClock, Mono};
 use geminga_common::disk::Disk as _;
 use geminga_common::disk::sim::SimDisk;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 fn open(disk: &SimDisk, config: Config) -> Result<Steps, OpenError> {
@@ -36,4 +36,59 @@ fn another_number_of_shards_is_no_loss() {
     let opened = open(&disk, Config { shards: 3, ..samples::config(true) }).map(drop);
     assert!(matches!(opened, Err(OpenError::Layout { shards: 1, .. })), "{opened:?}");
     assert!(disk.files() == before, "a refused start changed something");
+}
+
+/// A store of three shards in three data and two journal directories.
+fn spread(dirs: [&str; 5]) -> Config {
+    let [data_dir, d1, d2, j0, j1] = dirs.map(PathBuf::from);
+    let (more_data_dirs, journal_dirs) = (vec![d1, d2], vec![j0, j1]);
+    Config { shards: 3, data_dir, more_data_dirs, journal_dirs, ..samples::config(false) }
+}
+
+const OURS: [&str; 5] = ["/a0", "/a1", "/a2", "/aj0", "/aj1"];
+const OTHERS: [&str; 5] = ["/b0", "/b1", "/b2", "/bj0", "/bj1"];
+
+#[test]
+fn directories_that_are_mixed_up_are_refused_and_no_loss() {
+    let disk = SimDisk::new();
+    for (seed, dirs) in [(1, OURS), (2, OTHERS)] {
+        drop(open(&disk, Config { seed: Some(seed), ..spread(dirs) }).unwrap());
+    }
+    let contents =
+        || disk.files().into_iter().map(|(path, _)| (disk.bytes(&path).unwrap(), path)).collect::<Vec<_>>();
+    let before = contents();
+    // Each of ours changes places with each other one of the ten.
+    for (one, other) in (0..5).flat_map(|one| (one + 1..10).map(move |other| (one, other))) {
+        let mut all = [OURS, OTHERS].concat();
+        all.swap(one, other);
+        let dirs = all[..5].try_into().unwrap();
+        let refused = open(&disk, spread(dirs)).map(drop);
+        let fitting = match refused {
+            Err(OpenError::Misplaced { .. }) => other < 5,
+            Err(OpenError::OtherStore { .. }) => other >= 5,
+            Err(OpenError::Format) => one == 0 && other > 5,
+            _ => false,
+        };
+        assert!(fitting, "{dirs:?}: {refused:?}");
+        assert!(contents() == before, "{dirs:?}: a refused start changed something");
+    }
+    for dirs in [OURS, OTHERS] {
+        assert_eq!(open(&disk, spread(dirs)).unwrap().health(), Health::Serving);
+    }
+}
+
+#[test]
+fn volumes_of_data_and_journal_that_changed_places_are_not_taken_for_blank() {
+    let on = |data: &str, journal: &str| Config {
+        data_dir: Path::new(data).join("bookie"),
+        journal_dirs: vec![journal.into()],
+        ..samples::config(false)
+    };
+    let disk = SimDisk::new();
+    drop(open(&disk, on("/x", "/y")).unwrap());
+    let refused = open(&disk, on("/y", "/x")).map(drop).unwrap_err().to_string();
+    assert!(refused.starts_with("/x/bookie holds what is looked for in /y/bookie"), "{refused}");
+    let refused = open(&disk, on("/x", "/x/bookie")).map(drop).unwrap_err().to_string();
+    assert!(refused.ends_with("/x/bookie is given twice"), "{refused}");
+    assert_eq!(open(&disk, on("/x", "/y")).unwrap().health(), Health::Serving);
 }
