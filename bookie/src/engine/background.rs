@@ -197,6 +197,9 @@ impl Core {
                     self.unblock();
                 }
             });
+            // The flusher keeps the time to ask again for room that was not there.
+            background.flush_armed = true;
+            self.flusher.notify_one();
         }
     }
 

@@ -21,7 +21,7 @@ pub mod registration;
 pub use dead_ids::obey_watermark;
 
 use crate::service::{self, Service};
-use crate::{Bookie, Health, OpenError};
+use crate::{Bookie, Health, OpenError, Whose};
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
@@ -299,8 +299,6 @@ impl Node {
             tasks: storage_tasks.clone(),
             highest: Arc::default(),
         };
-        // First: what another store has seen means nothing here.
-        registration::refuse_another(&*parts.metadata, &keys, bookie.id(), &mine).await?;
         let seen = memory.current().await?;
         registration::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         let state = register(&memory, mine, seen).await?;
@@ -414,11 +412,22 @@ async fn register(
     Ok(state)
 }
 
-/// Opens the store on a thread: it blocks on the disk until the journal is replayed.
+/// Opens the store, unless it is another bookie's. On a thread: it blocks on the disk until the journal is replayed.
 async fn open(config: &crate::Config, parts: &Parts, tasks: &TaskGroup) -> Result<Bookie, NodeError> {
-    let (config, disk, clock) = (config.clone(), parts.disk.clone(), parts.clock.clone());
-    let group = tasks.clone();
-    Ok(on_thread(tasks, "bookie-open", move || Bookie::open(config, disk, clock, &group)).await?)
+    let keys = Keys::new(&config.cluster);
+    let refuse_another = |store| registration::refuse_another(&*parts.metadata, &keys, &config.id, store);
+    // Before: opened beside other directories than its own, it would write down that it has lost those.
+    let (looked_at, disk) = (config.clone(), parts.disk.clone());
+    let whose = on_thread(tasks, "bookie-whose", move || Ok(crate::whose(&looked_at, &*disk)?)).await;
+    if let Ok(Whose::Store { incarnation, .. }) = whose {
+        refuse_another(incarnation).await?;
+    }
+    let (opened, disk, clock, group) =
+        (config.clone(), parts.disk.clone(), parts.clock.clone(), tasks.clone());
+    let bookie = on_thread(tasks, "bookie-open", move || Bookie::open(opened, disk, clock, &group)).await?;
+    // And after: a damaged one may not have told from outside.
+    refuse_another(bookie.incarnation()).await?;
+    Ok(bookie)
 }
 
 /// Runs what blocks on the disk. Nobody waits any more when the start was given up; the store then closes with its group.

@@ -18,7 +18,7 @@
 use super::NodeError;
 use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord, NodeState};
 use geminga_common::error::Code;
-use geminga_common::ids::BookieId;
+use geminga_common::ids::{BookieId, Incarnation};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, list_all};
 use geminga_common::retry::Backoff;
@@ -70,9 +70,9 @@ pub(super) async fn refuse_another(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
-    mine: &Mine,
+    store: Incarnation,
 ) -> Result<(), NodeError> {
-    patiently(async || match namesake(meta, keys, id, mine).await? {
+    patiently(async || match namesake(meta, keys, id, store).await? {
         Some(other) => Err(NodeError::OtherBookie { id: id.to_string(), other: other.to_string() }),
         None => Ok(Some(())),
     })
@@ -138,7 +138,7 @@ async fn namesake(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
-    mine: &Mine,
+    store: Incarnation,
 ) -> Result<Option<BookieId>, NodeError> {
     let own = keys.bookie(id);
     let all = list_all(meta, &keys.bookies_prefix()).await?;
@@ -146,7 +146,7 @@ async fn namesake(
         // What cannot be read says nothing of this store.
         BookieRecord::decode(&stored.value).is_ok_and(|other| {
             let given_up = matches!(other.state, NodeState::Gone | NodeState::Lost);
-            other.incarnation == mine.record.incarnation && !given_up
+            other.incarnation == store && !given_up
         })
     });
     Ok(other.and_then(|stored| keys.bookie_of_key(&stored.key)))
@@ -219,7 +219,6 @@ pub(super) async fn patiently<T>(
 mod tests {
     use super::*;
     use geminga_bookie_client::registry::record::Labels;
-    use geminga_common::ids::Incarnation;
 
     fn record(incarnation: u64, boot: u64, state: NodeState) -> BookieRecord {
         BookieRecord {

@@ -273,3 +273,19 @@ async fn swapped_directories_are_refused_and_nothing_is_registered() {
     change(&metadata, "b2", |record| record.state = NodeState::Lost).await;
     Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap().stop().await;
 }
+
+#[tokio::test]
+async fn a_store_that_is_started_under_another_name_and_without_its_journal_stays_sound() {
+    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let start = |name: &str| {
+        let mut config = config(name, dir.path());
+        config.store.data_dir = dir.path().join("data");
+        config.store.journal_dirs = vec![dir.path().join(name)];
+        Node::start(config, parts(&metadata))
+    };
+    start("b1").await.unwrap().stop().await;
+    assert!(matches!(start("b2").await, Err(NodeError::OtherBookie { .. })));
+    let node = start("b1").await.unwrap();
+    assert_eq!(node.state(), NodeState::ReadWrite);
+    node.stop().await;
+}

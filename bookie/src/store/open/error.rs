@@ -25,8 +25,8 @@ pub enum OpenError {
     OtherCluster(String),
     /// One of its directories is another store's; nothing was changed.
     #[error(
-        "{dir} belongs to another store than {first}. Nothing was changed; give each bookie its own volumes back, or, \
-         if that store is gone for good, an empty directory in its place"
+        "{dir} belongs to another store than {first}. Nothing was changed; give each bookie its own volumes back, and \
+         move away what is left of a store that is gone for good"
     )]
     OtherStore {
         /// Where a part of the other one lies.
@@ -37,7 +37,8 @@ pub enum OpenError {
     /// Its directories are given in another order than it was made with; nothing was changed.
     #[error(
         "{found} holds what is looked for in {belongs}. Nothing was changed; give data and journal directories in the order \
-         that the store was made with, and see that each volume is mounted where it was"
+         that the store was made with, and see that each volume is mounted where it was. Bookies that share a volume need \
+         a subdirectory each"
     )]
     Misplaced {
         /// Where a part lies.

@@ -33,7 +33,7 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
                 continue;
             }
             // Looked at only now: what else lies around does not matter to a store that has all it needs.
-            for other in shard_directories(disk, config)? {
+            for other in with_shards(disk, further(config).chain([config.data_dir.clone()]))? {
                 if own(&other)? == Some(place.shard) && !dirs.contains(&&other) {
                     return misplaced(&other, dir);
                 }
@@ -49,16 +49,25 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
     Ok(())
 }
 
-/// Refuses to take directories for blank when the first one, or the volume that it is on, was given as another.
+/// Refuses to make a new store where the first directory of one was given as something else, or beside further ones that were in use.
 pub(super) fn check_blank(disk: &dyn Disk, config: &Config) -> Result<(), OpenError> {
-    for root in config.directories().skip(1) {
-        for found in [root.clone(), root.join(config.data_dir.file_name().unwrap_or_default())] {
-            if holds(disk, &found, "FORMAT")? {
-                return Err(OpenError::Misplaced { found, belongs: config.data_dir.clone() });
-            }
+    for found in further(config).chain(config.data_dir.parent().map(Path::to_owned)) {
+        if holds(disk, &found, "FORMAT")? {
+            return Err(OpenError::Misplaced { found, belongs: config.data_dir.clone() });
+        }
+    }
+    for dir in with_shards(disk, further(config))? {
+        if identity(disk, &dir)?.is_some() {
+            return Err(OpenError::Format);
         }
     }
     Ok(())
+}
+
+/// All directories but the first, and where a first one would lie in each: that is kept one level below its volume.
+fn further(config: &Config) -> impl Iterator<Item = PathBuf> {
+    let first = config.data_dir.file_name().unwrap_or_default();
+    config.directories().skip(1).flat_map(move |dir| [dir.clone(), dir.join(first)])
 }
 
 /// Not that of a store which never started: it holds nothing, and a formatting that was cut short leaves such.
@@ -71,13 +80,13 @@ fn holds(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<bool> {
     Ok(names(disk, dir)?.iter().any(|found| found == name))
 }
 
-/// Wherever a shard of any store may lie in the directories.
-fn shard_directories(disk: &dyn Disk, config: &Config) -> io::Result<Vec<PathBuf>> {
+/// Wherever a shard of any store may lie in these directories.
+fn with_shards(disk: &dyn Disk, roots: impl Iterator<Item = PathBuf>) -> io::Result<Vec<PathBuf>> {
     let is_shard = |name: &String| name.strip_prefix("shard-").is_some_and(|n| n.parse::<u16>().is_ok());
     let mut dirs = Vec::new();
-    for root in config.directories() {
-        dirs.push(root.clone());
-        dirs.extend(names(disk, root)?.into_iter().filter(is_shard).map(|name| root.join(name)));
+    for root in roots {
+        dirs.extend(names(disk, &root)?.into_iter().filter(is_shard).map(|name| root.join(name)));
+        dirs.push(root);
     }
     Ok(dirs)
 }

@@ -38,11 +38,17 @@ fn another_number_of_shards_is_no_loss() {
     assert!(disk.files() == before, "a refused start changed something");
 }
 
-/// A store of three shards in three data and two journal directories.
+/// A store of three shards in three data and two journal directories, as the command line lays it out.
 fn spread(dirs: [&str; 5]) -> Config {
     let [data_dir, d1, d2, j0, j1] = dirs.map(PathBuf::from);
     let (more_data_dirs, journal_dirs) = (vec![d1, d2], vec![j0, j1]);
-    Config { shards: 3, data_dir, more_data_dirs, journal_dirs, ..samples::config(false) }
+    Config {
+        shards: 3,
+        data_dir: data_dir.join("bookie"),
+        more_data_dirs,
+        journal_dirs,
+        ..samples::config(false)
+    }
 }
 
 const OURS: [&str; 5] = ["/a0", "/a1", "/a2", "/aj0", "/aj1"];
@@ -54,8 +60,10 @@ fn directories_that_are_mixed_up_are_refused_and_no_loss() {
     for (seed, dirs) in [(1, OURS), (2, OTHERS)] {
         drop(open(&disk, Config { seed: Some(seed), ..spread(dirs) }).unwrap());
     }
-    let contents =
-        || disk.files().into_iter().map(|(path, _)| (disk.bytes(&path).unwrap(), path)).collect::<Vec<_>>();
+    let contents = || {
+        let paths = disk.files().into_iter().map(|(path, _)| path).filter(|path| !path.ends_with("LOCK"));
+        paths.map(|path| (disk.bytes(&path).unwrap(), path)).collect::<Vec<_>>()
+    };
     let before = contents();
     // Each of ours changes places with each other one of the ten.
     for (one, other) in (0..5).flat_map(|one| (one + 1..10).map(move |other| (one, other))) {
@@ -78,7 +86,7 @@ fn directories_that_are_mixed_up_are_refused_and_no_loss() {
 }
 
 #[test]
-fn volumes_of_data_and_journal_that_changed_places_are_not_taken_for_blank() {
+fn volumes_that_are_given_as_something_else_are_not_taken_for_blank() {
     let on = |data: &str, journal: &str| Config {
         data_dir: Path::new(data).join("bookie"),
         journal_dirs: vec![journal.into()],
@@ -88,6 +96,10 @@ fn volumes_of_data_and_journal_that_changed_places_are_not_taken_for_blank() {
     drop(open(&disk, on("/x", "/y")).unwrap());
     let refused = open(&disk, on("/y", "/x")).map(drop).unwrap_err().to_string();
     assert!(refused.starts_with("/x/bookie holds what is looked for in /y/bookie"), "{refused}");
+    let within = open(&disk, on("/x/bookie", "/z")).map(drop);
+    assert!(matches!(within, Err(OpenError::Misplaced { .. })), "{within:?}");
+    let beside = open(&disk, Config { shards: 2, ..on("/z", "/y") }).map(drop);
+    assert!(matches!(beside, Err(OpenError::Format)), "{beside:?}");
     let refused = open(&disk, on("/x", "/x/bookie")).map(drop).unwrap_err().to_string();
     assert!(refused.ends_with("/x/bookie is given twice"), "{refused}");
     assert_eq!(open(&disk, on("/x", "/y")).unwrap().health(), Health::Serving);
