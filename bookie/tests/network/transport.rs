@@ -31,7 +31,8 @@ async fn many_adds_of_all_sizes_come_back_byte_for_byte() {
     // Little credit, so that streams stop for it over and over, and entries above all of it go alone.
     let server = Server::start_with(dir.path(), |c| c.add_stream_bytes = 20_000).await;
     let tasks = TaskGroup::new();
-    let rpc = client(server.address, &tasks);
+    // All are called at once, and the last waits for 45 MB in 300 turns: how fast the disk takes those is not the question.
+    let rpc = client_with(server.address, &tasks, |config| config.add_deadline = Duration::from_secs(45));
     let size = |id: u64| [0, 1, 100, 1024, 9000, 300_000][id as usize % 6] + id as usize % 7;
     let mut told = Vec::new();
     for id in 0..300 {

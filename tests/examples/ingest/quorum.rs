@@ -143,8 +143,13 @@ async fn write(
     let mut writer =
         client.writer(plan, revision, Arc::new(move |event: WriterEvent| drop(tell.send(event))));
     let (mut sent, mut acked) = (0, 0);
-    while Instant::now() < until {
-        while sent - acked < WINDOW {
+    loop {
+        let sending = Instant::now() < until;
+        // What stayed in flight would be written in the time of whoever is measured next.
+        if !sending && acked == sent {
+            return Ok(acked);
+        }
+        while sending && sent - acked < WINDOW {
             let header = Header {
                 kind: Kind::Messages,
                 messages: 1,
@@ -162,7 +167,6 @@ async fn write(
         ensure!(progress.failed.is_none(), "ledger {id}: {:?}", progress.failed);
         acked = progress.lac.map_or(0, |lac| lac.0 + 1);
     }
-    Ok(acked)
 }
 
 pub(crate) async fn run(args: Args) -> Result<()> {
