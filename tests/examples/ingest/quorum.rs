@@ -29,6 +29,8 @@ use tokio::sync::mpsc;
 /// Ledgers written side by side, and entries of each that may wait.
 const WRITERS: usize = 16;
 const WINDOW: u64 = 256;
+/// And bytes: one disk writes them six times, and what waits longer than the deadline of an add ends its ledger.
+const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Three stores and the client in front of them.
 struct Cluster {
@@ -142,6 +144,7 @@ async fn write(
     let (tell, mut told) = mpsc::unbounded_channel();
     let mut writer =
         client.writer(plan, revision, Arc::new(move |event: WriterEvent| drop(tell.send(event))));
+    let window = (WINDOW_BYTES / payload.len().max(1) as u64).clamp(1, WINDOW);
     let (mut sent, mut acked) = (0, 0);
     loop {
         let sending = Instant::now() < until;
@@ -149,7 +152,7 @@ async fn write(
         if !sending && acked == sent {
             return Ok(acked);
         }
-        while sending && sent - acked < WINDOW {
+        while sending && sent - acked < window {
             let header = Header {
                 kind: Kind::Messages,
                 messages: 1,
