@@ -214,8 +214,12 @@ fn a_cluster_survives_the_death_of_a_bookie_and_of_its_broker() -> Result<()> {
     steps.now("publish with one bookie down");
     publish(&cluster.pulsar, "a", 500..1000)
         .with_context(|| format!("one bookie down\n{}", cluster.logs()))?;
-    let (all_run, said) = cluster.status()?;
-    ensure!(!all_run && said.contains("down"), "{said}");
+    // A killed process is "ending" until its last call of the disk has returned.
+    again(|| {
+        let (all_run, said) = cluster.status()?;
+        ensure!(!all_run && said.contains("down"), "{said}");
+        Ok(())
+    })?;
 
     cluster.signal("broker", "-KILL")?;
     steps.now("start bookie and broker");
