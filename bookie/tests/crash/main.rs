@@ -24,6 +24,10 @@ use geminga_common::disk::sim::SimDisk;
 use std::collections::BTreeMap;
 use workload::{Asked, Run, What, config, sharded};
 
+/// Every state opens a store, and with the system's allocator a fifth of that went into small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const STEPS: u64 = 45;
 /// Crashes tried at one point, at most.
 const PER_POINT: usize = 10;

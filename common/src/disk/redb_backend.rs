@@ -183,8 +183,8 @@ impl RedbFile {
 /// what the disk itself has otherwise is written again.
 fn write_what_is_only_cached(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
     let (len, direct) = (file.len()?, disk.open(path, OpenMode::ReadDirect)?);
-    let (mut seen, mut stored) =
-        (AlignedBuf::zeroed(CHUNK_BYTES as usize), AlignedBuf::zeroed(CHUNK_BYTES as usize));
+    let longest = len.min(CHUNK_BYTES) as usize;
+    let (mut seen, mut stored) = (AlignedBuf::zeroed(longest), AlignedBuf::zeroed(longest));
     let mut written = false;
     // A part that differs, or cannot be read as a whole, is looked at page by page.
     let mut parts: Vec<(u64, u64)> =
