@@ -23,7 +23,7 @@ pub struct Config {
     /// Journal writes in flight per shard, 1 to 8.
     pub journal_in_flight: usize,
     /// Size of a journal file, in bytes. A flush starts as well when batches were filled up to whole pages with half of it: a start
-    /// after a crash reads that too.
+    /// after a crash reads that too. A new file ends early when adds wait, but not before it is four times as long as the first.
     pub journal_file_size: u64,
     /// Size of the first journal file of a fresh store, in bytes: start-up waits while it is zeroed.
     pub journal_file_size_first: u64,

@@ -23,6 +23,15 @@ const PAGE: usize = 4096;
 /// batch of another file waits behind.
 const PIECE: usize = 512 << 10;
 
+/// How long a new file is to be.
+#[derive(Clone, Copy)]
+pub(crate) struct Size<'a> {
+    /// Bytes, in whole pages.
+    pub(crate) most: u64,
+    /// Asked before each piece: whether the file ends with the bytes that it has.
+    pub(crate) enough: &'a dyn Fn(u64) -> bool,
+}
+
 /// Makes a file ready for batches of `generation`: zero-fills a new one, or takes a recycled one over by its header.
 pub(crate) fn prepare(
     disk: &dyn Disk,
@@ -30,7 +39,7 @@ pub(crate) fn prepare(
     store: u64,
     generation: u64,
     recycled: Option<JournalFile>,
-    size: u64,
+    size: Size<'_>,
 ) -> io::Result<JournalFile> {
     let mut file = match recycled {
         Some(file) => file,
@@ -60,27 +69,27 @@ impl From<&JournalFile> for JournalRow {
     }
 }
 
-fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: u64) -> io::Result<JournalFile> {
+fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: Size<'_>) -> io::Result<JournalFile> {
     let path = path(dir, generation);
-    let fill = || -> io::Result<()> {
+    let fill = || -> io::Result<u64> {
         let file = disk.open(&path, OpenMode::CreateDirect)?;
-        let zeros = AlignedBuf::zeroed(PIECE.min(size as usize));
+        let zeros = AlignedBuf::zeroed(PIECE.min(size.most as usize));
         let mut at = 0;
-        while at < size {
-            let len = zeros.len().min((size - at) as usize);
+        while at < size.most && !(size.enough)(at) {
+            let len = zeros.len().min((size.most - at) as usize);
             file.write_all_at(&zeros.as_slice()[..len], at)?;
             at += len as u64;
         }
         file.sync_data()?;
-        disk.sync_dir(dir)
+        disk.sync_dir(dir)?;
+        Ok(at)
     };
-    if let Err(error) = fill() {
+    let capacity = fill().inspect_err(|_| {
         // The room it took is wanted; that the removal may fail as well changes nothing.
         let _best_effort = disk.remove(&path);
-        return Err(error);
-    }
+    })?;
     let file = disk.open(&path, OpenMode::JournalDirect)?;
-    Ok(JournalFile { generation, made: generation, capacity: size, file })
+    Ok(JournalFile { generation, made: generation, capacity, file })
 }
 
 /// What a journal holds, before anything of it is touched.

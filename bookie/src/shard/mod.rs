@@ -507,12 +507,18 @@ impl Shard {
     /// Whether another file should be prepared, and a recycled one to do it with.
     pub(crate) fn wants_file(&mut self) -> Option<Option<JournalFile>> {
         let wanted = self.needs_file().then(|| self.free.pop());
-        self.starved = false;
+        self.starved &= wanted.is_some();
         wanted
+    }
+
+    /// Whether an add had to wait, or no file could be made, and none has come since.
+    pub(crate) fn is_starved(&self) -> bool {
+        self.starved
     }
 
     pub(crate) fn add_spare(&mut self, file: JournalFile) {
         self.spares.push_back(file);
+        self.starved = false;
         self.file_refused = false;
         if self.status == Status::DiskFull && !self.flushing {
             self.status = Status::Serving;

@@ -117,7 +117,11 @@ impl Store {
         self.boot
     }
 
-    fn prepare(&self, recycled: Option<JournalFile>, size: u64) -> io::Result<JournalFile> {
+    /// A new file ends early when adds wait: their callers would give the bookie up before a large one is zeroed.
+    fn prepare(&self, recycled: Option<JournalFile>, most: u64) -> io::Result<JournalFile> {
+        let least = self.config.journal_file_size_first.saturating_mul(4);
+        let size =
+            journal::Size { most, enough: &|filled| filled >= least && self.shard.lock().is_starved() };
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
         journal::prepare(&*self.disk, &self.place, self.id, generation, recycled, size)
     }

@@ -1,8 +1,8 @@
-//! Transactions that find no room: what they leave in memory and in the manifest is what is on the disk.
+//! Transactions that find no room, and journal files that end early: what they leave in memory and in the manifest is what is on the disk.
 
 use crate::samples;
 use crate::steps::Steps;
-use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
 use geminga_common::ids::{EntryId, LedgerId, Term};
@@ -82,4 +82,36 @@ fn fences_are_not_taken_for_written_when_the_disk_was_full() {
     assert!(steps.flush());
     drop(steps);
     assert_eq!(fences_lost(&open(&disk.crash(&Crash::Lost))), 0, "fences that were acknowledged");
+}
+
+const LARGE: u64 = 8 << 20;
+
+fn with_large_files(disk: &SimDisk) -> Steps {
+    let config = crate::Config { journal_file_size: LARGE, ..samples::config(true) };
+    Steps::open(config, Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).unwrap()
+}
+
+fn journal_lengths(disk: &SimDisk) -> Vec<u64> {
+    let journals = disk.files().into_iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "jnl"));
+    journals.map(|(_, len)| len).collect()
+}
+
+#[test]
+fn a_journal_file_that_an_add_waits_for_ends_early_and_the_next_one_does_not() {
+    let disk = SimDisk::new();
+    let mut steps = with_large_files(&disk);
+    let is_taken = |id: &u64| {
+        let entries = vec![samples::entry(4, *id, vec![*id as u8; 4000])];
+        let add =
+            Add { ledger: LedgerId(4), term: Term(1), lac: None, lafr: None, attributes: None, entries };
+        let taken = steps.add(add, Box::new(|result| assert_eq!(result, Ok(()))));
+        steps.write_all();
+        taken
+    };
+    let waiting = (0..100).take_while(is_taken).count() as u64;
+    steps.prepare();
+    add(&mut steps, waiting..200);
+    assert_eq!(journal_lengths(&disk), [64 << 10, 512 << 10, LARGE, LARGE]);
+    drop(steps);
+    assert_eq!(lost(&with_large_files(&disk.crash(&Crash::Lost)), 0..200), None);
 }

@@ -38,6 +38,8 @@ pub(crate) fn parts(metadata: &Arc<MemoryStore>) -> Parts {
 pub(crate) fn config(name: &str, dir: &Path) -> Config {
     let mut store = geminga_bookie::Config::new(id(name), dir.join(name), CLUSTER);
     store.write_cache = 8 << 20;
+    // The nodes of all tests zero their files on one disk, within the deadline of an add.
+    store.journal_file_size = store.journal_file_size_first;
     let mut config = Config::new(store);
     config.labels.zone = format!("zone-{name}");
     config.lease_ttl = Duration::from_millis(300);

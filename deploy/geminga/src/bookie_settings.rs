@@ -19,6 +19,7 @@ pub(crate) struct Settings {
     journal_in_flight: usize,
     /// Size of a journal file. Default 32 MiB, the largest entry and 84 KiB more to 64 GiB. A start after a crash reads these files from
     /// what was sorted last; when small batches were filled up to whole pages with half a file, what is in memory is sorted to disk.
+    /// A new file is zeroed first. When adds wait meanwhile, one above 32 MiB and four of the largest entries ends early, and stays that short.
     journal_file_size: ByteSize,
     /// Bytes of entries in memory. Default 64 MiB, 4 KiB to 1 TiB. At half of it they are sorted to disk; when it is full, adds wait.
     write_cache: ByteSize,
