@@ -278,6 +278,11 @@ impl Broker {
         self.repair.as_ref().map(|_| self.repair_status.figures())
     }
 
+    /// The same, once every bookie that is counted on has answered or is called away.
+    pub(crate) async fn repairs_by_roll_call(&self) -> Option<crate::repair::Figures> {
+        Some(crate::repair::roll_call(&self.repair_status, &*self.repair.as_ref()?.rpc).await)
+    }
+
     /// Where REST is.
     pub(crate) fn http_url(&self) -> String {
         self.addresses.http.clone()

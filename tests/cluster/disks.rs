@@ -105,6 +105,26 @@ fn every_disk_is_replaced_when_the_broker_says_that_all_is_whole() -> Result<()>
     all_is_there(&cluster, "after three disks")
 }
 
+#[test]
+fn nothing_is_called_whole_while_the_lease_of_a_bookie_outlives_it() -> Result<()> {
+    let Some(cluster) = with_messages("a bookie hung or dead under its lease")? else { return Ok(()) };
+    let is_missed = || {
+        let said = cluster.get("/admin/v2/bookies/repair")?;
+        let away = said.split("\"bookiesAway\":[").nth(1).and_then(|rest| rest.split(']').next());
+        let named = away.is_some_and(|away| away.contains("bookie-1"));
+        ensure!(named && said.contains("\"whole\":false"), "{said}");
+        Ok(())
+    };
+    until_whole(&cluster)?;
+    cluster.signal("bookie-1", "-STOP")?;
+    let hung = is_missed();
+    cluster.signal("bookie-1", "-CONT")?;
+    hung?;
+    until_whole(&cluster)?;
+    cluster.signal("bookie-1", "-KILL")?;
+    is_missed()
+}
+
 /// Nothing is open after an orderly end, so that nothing is to be decided by a quorum: one copy of everything is enough.
 #[test]
 fn after_an_orderly_end_one_bookie_of_three_has_all() -> Result<()> {

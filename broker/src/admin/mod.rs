@@ -251,6 +251,10 @@ impl BrokerApi for Admin {
         self.0.repairs()
     }
 
+    fn repairs_by_roll_call(&self) -> BoxFuture<'_, Option<crate::repair::Figures>> {
+        Box::pin(self.0.repairs_by_roll_call())
+    }
+
     fn placement(&self) -> Option<PlacementFigures> {
         self.0.placement()
     }

@@ -60,7 +60,10 @@ impl<'r> Round<'r> {
     pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<Found, MetaError> {
         let mut found = Found::default();
         let keys = &self.deps.keys;
-        self.deps.status.change(|f| f.away = self.standings.away().collect());
+        self.deps.status.change(|f| {
+            f.away = self.standings.all(Standing::Away).map(|store| store.id).collect();
+            f.sound = self.standings.all(Standing::Sound).collect();
+        });
         self.pages(&keys.ledgers_prefix(), &mut found, Look::Own).await?;
         if all {
             tracing::info!(bookies = self.standings.in_service(), "looking at every ledger for lost copies");

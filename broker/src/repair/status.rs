@@ -1,5 +1,6 @@
 //! What a repair controller tells people: figures for `/metrics` and REST.
 
+use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::ids::{BookieId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,6 +30,8 @@ pub struct Figures {
     pub open_due: u64,
     /// Bookies that are waited for, as of the last round: their copies cannot be read.
     pub away: Vec<BookieId>,
+    /// Stores whose copies the last round counted.
+    pub sound: Vec<BookieRef>,
     /// Something changed, and what it means for ledgers is not known yet.
     pub looking: bool,
     /// Ledgers brought back to their write quorum.
@@ -44,7 +47,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Whether every ledger has all its copies: another disk or machine may go.
+    /// Whether every ledger has all its copies: behind a roll call, another disk or machine may go.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let none_due = self.due == 0 && self.open_due == 0 && self.stuck.is_empty();

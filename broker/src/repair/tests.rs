@@ -1,6 +1,7 @@
 //! A round over bookies and metadata in memory: what is published, and what is left alone.
 
 mod meanwhile;
+mod roll_call;
 
 use super::holders::{self, Published};
 use super::round::Round;

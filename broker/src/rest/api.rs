@@ -223,6 +223,10 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn repairs(&self) -> Option<crate::repair::Figures> {
         None
     }
+    /// The same, with every bookie that does not answer now among those that are away. Takes up to two seconds.
+    fn repairs_by_roll_call(&self) -> BoxFuture<'_, Option<crate::repair::Figures>> {
+        Box::pin(std::future::ready(None))
+    }
     /// How placing ledgers stands; `None` where there is nothing to place on.
     fn placement(&self) -> Option<PlacementFigures> {
         None

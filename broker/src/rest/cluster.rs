@@ -171,7 +171,7 @@ pub(super) async fn bookies(rest: &Rest, req: &Req, path: &[&str]) -> Answer {
         // Ours: Pulsar's brokers know nothing of repairs.
         (&Method::GET, ["repair"]) => {
             let missing = || RestError::not_implemented("repair of ledgers where there is one bookie");
-            let figures = rest.broker.repairs().ok_or_else(missing)?;
+            let figures = rest.broker.repairs_by_roll_call().await.ok_or_else(missing)?;
             let stuck: Vec<Value> = figures
                 .stuck
                 .iter()

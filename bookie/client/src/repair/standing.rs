@@ -46,11 +46,11 @@ impl Standings {
         self.of(member) == Standing::Sound && record.is_some_and(|record| record.damage > 0)
     }
 
-    /// Bookies that are waited for: what they hold is not copied elsewhere yet, and cannot be read.
-    pub fn away(&self) -> impl Iterator<Item = BookieId> + '_ {
-        self.view.bookies.iter().filter_map(|(id, known)| {
+    /// The registered stores that stand so.
+    pub fn all(&self, standing: Standing) -> impl Iterator<Item = BookieRef> + '_ {
+        self.view.bookies.iter().filter_map(move |(id, known)| {
             let store = BookieRef { id: id.clone(), incarnation: known.record.as_ref()?.incarnation };
-            (self.of(&store) == Standing::Away).then_some(store.id)
+            (self.of(&store) == standing).then_some(store)
         })
     }
 
