@@ -113,7 +113,7 @@ impl Config {
             more_data_dirs: Vec::new(),
             journal_dirs: Vec::new(),
             journal_in_flight: 4,
-            journal_file_size: 128 << 20,
+            journal_file_size: 32 << 20,
             journal_file_size_first: 8 << 20,
             batch_bytes: 512 << 10,
             batch_age: Duration::from_millis(1),

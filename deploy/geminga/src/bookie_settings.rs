@@ -151,6 +151,14 @@ impl Settings {
 mod tests {
     use super::*;
 
+    /// Tests and measurements of the store take its own defaults.
+    #[test]
+    fn the_defaults_are_those_of_the_store() {
+        let shipped = Settings::default().config("/d".into(), "c", 5 << 20).unwrap();
+        let own = geminga_bookie::Config::new(shipped.id.clone(), "/d".into(), "c");
+        assert_eq!(format!("{shipped:#?}"), format!("{own:#?}"));
+    }
+
     #[test]
     fn the_first_journal_file_holds_whatever_the_others_hold() {
         let mut settings = Settings { journal_file_size: ByteSize(128 << 20), ..Settings::default() };
