@@ -5,7 +5,7 @@ use anyhow::Result;
 use geminga_common::disk::{AlignedBuf, Disk as _, DiskFile, OpenMode, RealDisk};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The file's size; writes go round in it.
@@ -37,6 +37,28 @@ pub(crate) fn synced_writes(dir: &Path, size: usize, in_flight: usize, secs: u64
     let rate = written.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64();
     RealDisk.remove(&path)?;
     Ok(rate)
+}
+
+/// The same while every core has a thread that only spins: a virtual disk is often run by the cores that it serves, and then gives less.
+pub(crate) fn synced_writes_on_busy_cores(
+    dir: &Path,
+    size: usize,
+    in_flight: usize,
+    secs: u64,
+) -> Result<f64> {
+    let (cores, done) = (std::thread::available_parallelism()?.get(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for _ in 0..cores {
+            scope.spawn(|| {
+                while !done.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+        let rate = synced_writes(dir, size, in_flight, secs);
+        done.store(true, Ordering::Relaxed);
+        rate
+    })
 }
 
 fn writer(

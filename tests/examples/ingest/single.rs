@@ -6,7 +6,7 @@ use crate::{Args, median, probe, say};
 use anyhow::Result;
 use std::io::Write as _;
 
-/// Files that a busy journal goes round in: the one being written, the one before it, and a spare one.
+/// Files that a busy journal goes round in beside those of the write cache: the one being written, the one before it, and a spare one.
 const JOURNAL_FILES: u64 = 3;
 
 /// One round's figures.
@@ -20,15 +20,15 @@ struct Round {
     batch: f64,
     /// CPU seconds of the bookie for a GB of payload.
     cpu_per_gb: f64,
-    /// Bytes a second of the plain loop, with one write at a time and with four.
-    disk: [f64; 2],
+    /// Bytes a second of the plain loop, with one write at a time, with four, and with four on busy cores.
+    disk: [f64; 3],
     /// Microseconds at half the rate.
     half: [u64; 3],
 }
 
-async fn round(args: &Args, node: &mut Node, size: usize, first: u64) -> Result<Round> {
-    let mut load = Load::new(node.address.clone(), node.store.clone(), size, first);
-    load.run(1, None).await?; // warm
+async fn round(args: &Args, node: &mut Node, size: usize) -> Result<Round> {
+    let mut load = Load::new(node.address.clone(), node.store.clone(), size, 1);
+    run_in(args, node, &mut load).await?;
     let before = node.ask("figures")?;
     let taken = load.run(args.secs, None).await?;
     let after = node.ask("figures")?;
@@ -38,14 +38,16 @@ async fn round(args: &Args, node: &mut Node, size: usize, first: u64) -> Result<
     let batch = (after.journal - before.journal) / (after.writes - before.writes).max(1.0);
     let half = load.run(args.secs, Some(rate / 2.0)).await?.latency_us;
     load.end().await;
-    let mut disk = [0.0; 2];
-    for (in_flight, disk) in [1, 4].into_iter().zip(&mut disk) {
-        let dir = args.journal.as_ref().unwrap_or(&args.dir).clone();
-        let secs = args.secs.div_ceil(2);
-        let found =
-            tokio::task::spawn_blocking(move || probe::synced_writes(&dir, batch as usize, in_flight, secs));
-        *disk = found.await??;
-    }
+    let dir = args.journal.as_ref().unwrap_or(&args.dir).clone();
+    let (bytes, each) = (batch as usize, args.secs.div_ceil(2));
+    let probes = move || {
+        anyhow::Ok([
+            probe::synced_writes(&dir, bytes, 1, each)?,
+            probe::synced_writes(&dir, bytes, 4, each)?,
+            probe::synced_writes_on_busy_cores(&dir, bytes, 4, each)?,
+        ])
+    };
+    let disk = tokio::task::spawn_blocking(probes).await??;
     Ok(Round {
         rate,
         journal: per_second(|d| d.journal),
@@ -58,46 +60,50 @@ async fn round(args: &Args, node: &mut Node, size: usize, first: u64) -> Result<
 }
 
 /// Adds until journal files are recycled: a new store fills each with zeros first, which takes as much of the disk as the journal does.
-async fn run_in(args: &Args, node: &mut Node, size: usize) -> Result<()> {
-    let file = node::config("any", &args.dir, args.shards)?.journal_file_size;
-    let mut load = Load::new(node.address.clone(), node.store.clone(), size, 1);
-    while node.ask("figures")?.journal < (JOURNAL_FILES * file * u64::from(args.shards)) as f64 {
+async fn run_in(args: &Args, node: &mut Node, load: &mut Load) -> Result<()> {
+    let config = node::config("any", &args.dir, args.shards)?;
+    let files = JOURNAL_FILES * config.journal_file_size * u64::from(args.shards);
+    while node.ask("figures")?.journal < (files + config.write_cache as u64) as f64 {
         load.run(1, None).await?;
     }
-    load.end().await;
     Ok(())
+}
+
+/// Rounds share nothing, so that any number of them fits on a device that holds one.
+async fn round_of_new_store(args: &Args, size: usize) -> Result<Round> {
+    let name = format!("b{size}");
+    std::fs::create_dir_all(args.dir.join(&name))?;
+    let mut node = Node::with_journal(&args.dir.join(&name), args.journal.as_deref(), args.shards)?;
+    let round = round(args, &mut node, size).await;
+    node.kill()?;
+    for dir in [Some(&args.dir), args.journal.as_ref()].into_iter().flatten() {
+        std::fs::remove_dir_all(dir.join(&name))?;
+    }
+    round
 }
 
 pub(crate) async fn run(args: Args) -> Result<()> {
     let sizes = if args.sizes.is_empty() { vec![4 << 10, 64 << 10, 1 << 20] } else { args.sizes.clone() };
     say(
-        "| entry | adds/s | MB/s | batch KiB | journal MB/s | segment MB/s | loop MB/s, 1 at a time | 4 | journal : loop 1 | : loop 4 | both : loop 4 | CPU-s per GB | p50 ms | p99 ms | p99.9 ms |",
+        "| entry | adds/s | MB/s | batch KiB | journal MB/s | segment MB/s | loop MB/s, 1 at a time | 4 | 4, cores busy | journal : loop 1 | : loop 4 | both : loop 4 | CPU-s per GB | p50 ms | p99 ms | p99.9 ms |",
     )?;
-    say("|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|")?;
+    say("|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|")?;
     for size in sizes {
-        let dir = args.dir.join(format!("b{size}"));
-        std::fs::create_dir_all(&dir)?;
-        let mut node = Node::with_journal(&dir, args.journal.as_deref(), args.shards)?;
-        run_in(&args, &mut node, size).await?;
         let mut rounds = Vec::new();
         for n in 0..args.rounds {
-            let round = round(&args, &mut node, size, 1000 * (n + 1)).await?;
+            let round = round_of_new_store(&args, size).await?;
             let (journal, disk) = (round.journal / 1e6, round.disk[0] / 1e6);
             writeln!(
                 std::io::stderr(),
-                "{size} bytes, round {n}: journal {journal:.0} MB/s, loop {disk:.0}"
+                "{size} bytes, round {n}: journal {journal:.0} MB/s, loop {disk:.0}: {:.2}",
+                journal / disk
             )?;
             rounds.push(round);
-        }
-        node.kill()?;
-        std::fs::remove_dir_all(&dir)?;
-        if let Some(journal) = &args.journal {
-            std::fs::remove_dir_all(journal.join(format!("b{size}")))?;
         }
         let of = |of: &dyn Fn(&Round) -> f64| median(rounds.iter().map(of).collect());
         let half = [0, 1, 2].map(|n| of(&|r| r.half[n] as f64 / 1000.0));
         say(&format!(
-            "| {size} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.2} | {:.2} | {:.2} | {:.2} | {:.2} | {:.2} | {:.2} |",
+            "| {size} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.0} | {:.2} | {:.2} | {:.2} | {:.2} | {:.2} | {:.2} | {:.2} |",
             of(&|r| r.rate),
             of(&|r| r.rate * size as f64 / 1e6),
             of(&|r| r.batch / 1024.0),
@@ -105,6 +111,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
             of(&|r| r.segments / 1e6),
             of(&|r| r.disk[0] / 1e6),
             of(&|r| r.disk[1] / 1e6),
+            of(&|r| r.disk[2] / 1e6),
             of(&|r| r.journal / r.disk[0]),
             of(&|r| r.journal / r.disk[1]),
             of(&|r| (r.journal + r.segments) / r.disk[1]),
