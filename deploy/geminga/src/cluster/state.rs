@@ -79,9 +79,9 @@ impl Cluster {
     pub(super) fn new(dir: &Path, bookies: u16, pulsar_port: u16, http_port: u16) -> Result<Self> {
         let process =
             |name: String, kind, port, second_port| Process { name, kind, port, second_port, running: None };
-        let [clients, peers, any_pulsar, any_http] = ports::free()?;
+        // In one go, for as many bookies as there may be: a second draw may bring a port of the first again.
+        let [clients, peers, any_pulsar, any_http, of_bookies @ ..] = ports::free::<{ 4 + 9 }>()?;
         let mut processes = vec![process("etcd".into(), Kind::Etcd, clients, peers)];
-        let of_bookies = ports::free::<9>()?;
         for (n, port) in of_bookies.into_iter().take(usize::from(bookies)).enumerate() {
             processes.push(process(format!("bookie-{n}"), Kind::Bookie, port, 0));
         }
