@@ -278,9 +278,11 @@ impl Broker {
         self.repair.as_ref().map(|_| self.repair_status.figures())
     }
 
-    /// The same, once every bookie that is counted on has answered or is called away.
+    /// The same, held against what bookies and metadata say now.
     pub(crate) async fn repairs_by_roll_call(&self) -> Option<crate::repair::Figures> {
-        Some(crate::repair::roll_call(&self.repair_status, &*self.repair.as_ref()?.rpc).await)
+        let rpc = &*self.repair.as_ref()?.rpc;
+        let call = crate::repair::RollCall { rpc, metadata: &*self.metadata, keys: &self.keys };
+        Some(call.of(&self.repair_status).await)
     }
 
     /// Where REST is.

@@ -125,6 +125,18 @@ fn nothing_is_called_whole_while_the_lease_of_a_bookie_outlives_it() -> Result<(
     is_missed()
 }
 
+#[test]
+fn nothing_is_called_whole_without_metadata() -> Result<()> {
+    let Some(cluster) = with_messages("whole while etcd stands still")? else { return Ok(()) };
+    until_whole(&cluster)?;
+    cluster.signal("etcd", "-STOP")?;
+    let said = cluster.get("/admin/v2/bookies/repair");
+    cluster.signal("etcd", "-CONT")?;
+    let said = said?;
+    ensure!(said.contains("\"whole\":false"), "{said}");
+    until_whole(&cluster)
+}
+
 /// Nothing is open after an orderly end, so that nothing is to be decided by a quorum: one copy of everything is enough.
 #[test]
 fn after_an_orderly_end_one_bookie_of_three_has_all() -> Result<()> {

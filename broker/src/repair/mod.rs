@@ -6,7 +6,7 @@
 //! | `round` | one look at what may need repair, ledger by ledger |
 //! | `holders` | where closed ledgers are written down, and the transaction that changes it |
 //! | `status` | figures and reasons for people |
-//! | `roll_call` | whether the stores that those figures count on are there at this moment |
+//! | `roll_call` | whether those figures hold at this moment |
 //!
 //! What needs repair is found in two places. `l/{id}`: a ledger that closed while some id lacked a copy keeps its record; these few are
 //! listed and watched. Everywhere else: a store that is lost takes the copies of all its ledgers with it; when the set of stores
@@ -36,7 +36,7 @@ use geminga_common::metadata::{MetadataStore, WatchEvent, WatchStream};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
-pub(crate) use roll_call::roll_call;
+pub(crate) use roll_call::RollCall;
 use round::Round;
 pub use status::{Figures, Status};
 use std::sync::Arc;
@@ -122,8 +122,8 @@ impl Controller {
                 () = self.lead() => {}
             }
             d.status.change(|f| {
-                let (stuck, away, sound) = Default::default();
-                *f = Figures { leader: false, due: 0, open_due: 0, stuck, away, sound, ..f.clone() }
+                let (stuck, away, standings) = Default::default();
+                *f = Figures { leader: false, due: 0, open_due: 0, stuck, away, standings, ..f.clone() }
             });
         }
     }

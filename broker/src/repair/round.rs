@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 /// Owners looked at again because something of theirs was stuck; the others wait for the next look at all.
 const STUCK_OWNERS_MAX: usize = 1000;
 /// Records read at a time.
-const PAGE: usize = 256;
+pub(super) const PAGE: usize = 256;
 
 /// Ledgers that are open over a store that is lost, or has lost copies of them: when they close, their owners' records say so, and nothing else does.
 pub(super) type Open = BTreeSet<LedgerId>;
@@ -62,7 +62,7 @@ impl<'r> Round<'r> {
         let keys = &self.deps.keys;
         self.deps.status.change(|f| {
             f.away = self.standings.all(Standing::Away).map(|store| store.id).collect();
-            f.sound = self.standings.all(Standing::Sound).collect();
+            f.standings = Some(self.standings.clone());
         });
         self.pages(&keys.ledgers_prefix(), &mut found, Look::Own).await?;
         if all {
@@ -116,8 +116,7 @@ impl<'r> Round<'r> {
             if on_lost {
                 found.open_on_lost.insert(record.id);
             }
-            let vacant = record.fragments.last().is_some_and(|last| last.ensemble.contains(&None));
-            found.open_due += u64::from(on_lost || vacant || !record.repair.is_empty());
+            found.open_due += u64::from(on_lost || tells_of_a_lack(&record));
             self.releases.lock().look_at_open(&record, |member| self.standings.of(member));
             return Ok(());
         };
@@ -283,6 +282,11 @@ impl<'r> Round<'r> {
 enum Look {
     Own,
     Owners,
+}
+
+/// Whether the record of an open ledger says itself that copies are missing.
+pub(super) fn tells_of_a_lack(record: &LedgerRecord) -> bool {
+    !record.repair.is_empty() || record.fragments.last().is_some_and(|last| last.ensemble.contains(&None))
 }
 
 fn members(ledger: &ClosedLedger) -> impl Iterator<Item = &BookieRef> {

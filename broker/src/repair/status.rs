@@ -1,6 +1,6 @@
 //! What a repair controller tells people: figures for `/metrics` and REST.
 
-use geminga_bookie_client::rpc::BookieRef;
+use geminga_bookie_client::repair::standing::Standings;
 use geminga_common::ids::{BookieId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -17,6 +17,8 @@ pub struct Status {
     figures: Mutex<Figures>,
     /// How many ledgers were last said to be due.
     told: Mutex<u64>,
+    /// Held while a roll call asks for ledgers: bookies take only so many control calls at once, and fences are among those.
+    pub(super) asking: tokio::sync::Mutex<()>,
 }
 
 /// The figures at one moment.
@@ -30,8 +32,10 @@ pub struct Figures {
     pub open_due: u64,
     /// Bookies that are waited for, as of the last round: their copies cannot be read.
     pub away: Vec<BookieId>,
-    /// Stores whose copies the last round counted.
-    pub sound: Vec<BookieRef>,
+    /// The bookies as the last round saw them.
+    pub standings: Option<Standings>,
+    /// Why a roll call could not tell whether these figures still hold.
+    pub unknown: Option<String>,
     /// Something changed, and what it means for ledgers is not known yet.
     pub looking: bool,
     /// Ledgers brought back to their write quorum.
@@ -51,7 +55,7 @@ impl Figures {
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let none_due = self.due == 0 && self.open_due == 0 && self.stuck.is_empty();
-        self.leader && !self.looking && none_due && self.away.is_empty()
+        self.leader && !self.looking && self.unknown.is_none() && none_due && self.away.is_empty()
     }
 }
 

@@ -223,7 +223,7 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn repairs(&self) -> Option<crate::repair::Figures> {
         None
     }
-    /// The same, with every bookie that does not answer now among those that are away. Takes up to two seconds.
+    /// The same, held against what bookies and metadata say now: a call for each copy of each open ledger.
     fn repairs_by_roll_call(&self) -> BoxFuture<'_, Option<crate::repair::Figures>> {
         Box::pin(std::future::ready(None))
     }

@@ -181,6 +181,8 @@ pub(super) async fn bookies(rest: &Rest, req: &Req, path: &[&str]) -> Answer {
                 "leader": figures.leader,
                 "bookiesAway": figures.away.iter().map(ToString::to_string).collect::<Vec<_>>(),
                 "whole": figures.is_whole(),
+                "looking": figures.looking,
+                "unknownBecause": figures.unknown,
                 "ledgersDue": figures.due,
                 "openLedgersDue": figures.open_due,
                 "ledgersRepaired": figures.repaired,

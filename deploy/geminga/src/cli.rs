@@ -202,7 +202,7 @@ pub(crate) enum AdminCommand {
     /// Send the closed ledgers of a topic to the object store now, whatever policies say. The topic's broker has to run.
     Offload(OffloadArgs),
     /// Give up a bookie whose machine or disk will never come back. Its copies are made anew from others, and deletions stop waiting for it. It
-    /// must not run, and is refused should it start again: a new one takes another name.
+    /// must not run, and its store is refused should it start again; with an empty directory it begins anew.
     RemoveBookie(RemoveBookieArgs),
     /// Go on with what is left of a standalone's store that lost files, when there is no copy to put back. Tells what that means; changes
     /// nothing without `--yes`. The standalone must not run.

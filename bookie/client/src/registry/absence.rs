@@ -58,7 +58,7 @@ struct Past {
     incarnation: Option<Incarnation>,
     unusable: bool,
     given_up: bool,
-    damage: u64,
+    damage: Option<(u64, u64)>,
     /// Without a lease since, and the worst that was told of it.
     absent: Option<(Mono, Option<Suspicion>)>,
 }
@@ -108,11 +108,12 @@ impl Absence {
                 if unusable && !past.unusable {
                     suspect(None, Suspicion::Lost);
                 }
-                if !unusable && record.damage > 0 && record.damage != past.damage {
+                let damage = record.damage_found();
+                if !unusable && damage.is_some() && damage != past.damage {
                     suspect(None, Suspicion::Damaged);
                 }
                 observed.settled |= given_up && !past.given_up && !first;
-                (past.unusable, past.given_up, past.damage) = (unusable, given_up, record.damage);
+                (past.unusable, past.given_up, past.damage) = (unusable, given_up, damage);
             }
             if known.is_some_and(|known| known.live.is_some()) {
                 observed.settled |= past.absent.take().is_some();
@@ -192,14 +193,16 @@ mod tests {
     }
 
     #[test]
-    fn damage_that_a_serving_store_finds_is_told_once() {
+    fn damage_that_a_serving_store_finds_is_told_once_for_each_start() {
         let mut absence = Absence::new(PATIENCE);
-        let told = [0, 1, 1, 2, 0].map(|damage| {
+        let told = [(1, 0), (1, 1), (1, 1), (1, 2), (2, 2), (2, 0), (3, 0)].map(|(boot, damage)| {
             let mut view = view(1, NodeState::ReadWrite, true);
-            view.bookies.get_mut(&id()).unwrap().record.as_mut().unwrap().damage = damage;
+            let record = view.bookies.get_mut(&id()).unwrap().record.as_mut().unwrap();
+            (record.boot, record.damage) = (boot, damage);
             absence.observe(&view, at(0)).suspects.pop().map(|suspect| suspect.why)
         });
-        assert_eq!(told, [None, Some(Suspicion::Damaged), None, Some(Suspicion::Damaged), None]);
+        let damaged = Some(Suspicion::Damaged);
+        assert_eq!(told, [None, damaged, None, damaged, damaged, None, None]);
     }
 
     #[test]

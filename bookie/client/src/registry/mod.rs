@@ -147,7 +147,11 @@ impl Registry {
     }
 }
 
-async fn list(meta: &dyn MetadataStore, keys: &Keys) -> Result<View, MetaError> {
+/// The picture as metadata have it now.
+///
+/// # Errors
+/// Those of metadata.
+pub async fn list(meta: &dyn MetadataStore, keys: &Keys) -> Result<View, MetaError> {
     let mut view = View::default();
     // Leases first: a bookie writes its record before its lease. The other way round, one that came back damaged in between would be
     // seen alive beside the record of its healthy days.

@@ -93,7 +93,7 @@ pub struct BookieRecord {
     pub state: NodeState,
     /// Size of its data volume in bytes, 0 when not known.
     pub capacity_bytes: u64,
-    /// Blocks and footers of its segments that do not check. Of what they held it may lack copies; a change of the number is news, the
+    /// Blocks and footers of its segments that do not check. Of what they held it may lack copies; the
     /// number does not fall when the copies have been made good.
     pub damage: u64,
     /// What its disk has room for; the node itself keeps it up to date.
@@ -174,6 +174,12 @@ pub(super) fn unframed<M: Message + Default>(bytes: &[u8]) -> Result<M, DecodeEr
 }
 
 impl BookieRecord {
+    /// Its start and its damage, where it has any: a change of either is news. Between two starts one file may come back and another go.
+    #[must_use]
+    pub fn damage_found(&self) -> Option<(u64, u64)> {
+        (self.damage > 0).then_some((self.boot, self.damage))
+    }
+
     /// The stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {

@@ -36,7 +36,10 @@ pub enum Stuck {
 impl fmt::Display for Stuck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoPlace => write!(f, "no other bookie can take the copies; start one more"),
+            Self::NoPlace => write!(
+                f,
+                "no other bookie can take the copies; start one more, unless one is healing or coming back"
+            ),
             Self::Unreadable(id) => write!(f, "no holder can give entry {id} now"),
             Self::Unnoted(to) => write!(f, "metadata does not take the note that bookie {to} gets copies"),
             Self::Refused(to, error) => write!(f, "bookie {to} does not take the copies: {error}"),

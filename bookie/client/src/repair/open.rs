@@ -1,5 +1,6 @@
-//! Whether damage that a store has found costs an open ledger copies. Nothing is repaired here: its owner closes it for that. But it is
-//! not whole meanwhile, and must be looked at once it is closed.
+//! Whether an open ledger lacks copies that its record does not tell of: by damage that a store has found, or because its writer ended before
+//! all members had the tail. Nothing is repaired here: its owner closes it for that. But it is not whole meanwhile, and must be looked at once
+//! it is closed.
 //!
 //! A store counts damage for as long as it keeps the file, so that the count says nothing of one ledger: the store is asked.
 
@@ -40,6 +41,25 @@ impl<'i> Inquiry<'i> {
             }
         }
         false
+    }
+
+    /// A member of the last fragment that lacks something up to `last`, or cannot be asked; and that id. `None` for `last`: the highest that a
+    /// member has. What is being written is on its way to some for a moment: ask again, up to the same id.
+    pub async fn behind(&self, record: &LedgerRecord, last: Option<EntryId>) -> Option<(BookieRef, EntryId)> {
+        let (fragment, tail) = record.fragments.iter().enumerate().next_back()?;
+        let mut answers = Vec::new();
+        for (slot, member) in (0..).zip(&tail.ensemble) {
+            let Some(member) = member else { continue };
+            let has = self.ask(member, record.id, IdRange { first: tail.first, last: NO_END }).await;
+            let Some(has) = has else { return Some((member.clone(), last.unwrap_or(tail.first))) };
+            answers.push((slot, member, has.present));
+        }
+        let highest = answers.iter().filter_map(|(.., present)| present.last()).map(|run| run.last).max();
+        let ids = IdRange { first: tail.first, last: last.or(highest)? };
+        answers.into_iter().find_map(|(slot, member, present)| {
+            let job = Job { fragment, slot, ids, keep: None, copies: 0 };
+            plan::first_missing(record.quorum, &job, &present).map(|_| (member.clone(), ids.last))
+        })
     }
 
     async fn lacks(&self, record: &LedgerRecord, mut job: Job, member: &BookieRef) -> bool {

@@ -2,7 +2,7 @@
 
 use super::plan::Standing;
 use crate::registry::View;
-use crate::registry::record::NodeState;
+use crate::registry::record::{BookieRecord, NodeState};
 use crate::rpc::BookieRef;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{BookieId, Incarnation};
@@ -10,8 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Of a bookie: its store, whether that is lost or given up, and [`BookieRecord::damage_found`].
+pub type Store = (BookieId, Option<Incarnation>, bool, Option<(u64, u64)>);
+
 /// The picture of one round.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Standings {
     view: Arc<View>,
     /// Bookies that have been away for too long.
@@ -66,17 +69,24 @@ impl Standings {
     /// What a change of makes a look at every ledger worth while: which stores there are, which are given up, and
     /// how much damage each has found.
     #[must_use]
-    pub fn stores(&self) -> BTreeSet<(BookieId, Option<Incarnation>, bool, u64)> {
+    pub fn stores(&self) -> BTreeSet<Store> {
         let one = |(id, known): (&BookieId, &crate::registry::Known)| {
             let record = known.record.as_ref();
             let lost = record.is_some_and(|record| {
                 matches!(record.state, NodeState::Gone | NodeState::Lost | NodeState::DataLoss)
             });
-            let damage = record.map_or(0, |record| record.damage);
+            let damage = record.and_then(BookieRecord::damage_found);
             let lost = lost || self.given_up.contains(id);
             (id.clone(), record.map(|record| record.incarnation), lost, damage)
         };
         self.view.bookies.iter().map(one).collect()
+    }
+
+    /// Whether what was found by this picture holds for a newer one: the same stores, the same damage, the same are there.
+    #[must_use]
+    pub fn hold_for(&self, view: View) -> bool {
+        let now = Self { view: Arc::new(view), given_up: self.given_up.clone() };
+        now.stores() == self.stores() && now.all(Standing::Sound).eq(self.all(Standing::Sound))
     }
 
     /// Bookies that take new entries.
@@ -112,7 +122,7 @@ impl Absences {
 mod tests {
     use super::*;
     use crate::registry::Known;
-    use crate::registry::record::{BookieRecord, Labels, LiveRecord};
+    use crate::registry::record::{Labels, LiveRecord};
 
     const GRACE: Duration = Duration::from_secs(600);
 
@@ -175,6 +185,21 @@ mod tests {
         assert_eq!(after.of(&member("a", 1)), Standing::Sound);
         assert!(after.has_damage(&member("a", 1)) && !after.has_damage(&member("a", 2)));
         assert!(!after.has_damage(&member("b", 1)) && !before.has_damage(&member("a", 1)));
+    }
+
+    #[test]
+    fn a_start_is_news_only_of_a_store_with_damage() {
+        let started = |boot, damage| {
+            let mut seen = View::clone(&view(&[("a", 1, NodeState::ReadWrite, true)]));
+            let record = seen.bookies.values_mut().find_map(|known| known.record.as_mut()).unwrap();
+            (record.boot, record.damage) = (boot, damage);
+            seen
+        };
+        for (damage, holds) in [(0, true), (1, false)] {
+            let before = Absences::default().look(Arc::new(started(1, damage)), Mono::ZERO, GRACE).0;
+            assert!(before.hold_for(started(1, damage)));
+            assert_eq!(before.hold_for(started(2, damage)), holds);
+        }
     }
 
     #[test]

@@ -1,46 +1,119 @@
-//! What befalls a bookie behind a round, while its lease stands.
+//! What happens behind a round that found everything whole, and that nobody has told the controller.
 
-use super::Scene;
-use crate::repair::{Status, roll_call};
-use std::sync::Arc;
+use super::*;
+use crate::repair::{Figures, RollCall};
+use geminga_common::metadata::{Answer, Record};
 
-/// Of four bookies that a round has just found whole.
-async fn whole() -> (Scene, Arc<Status>) {
-    let scene = Scene::new(4);
-    let (_, status) = scene.round(&[]).await;
-    status.change(|f| f.leader = true);
-    assert!(roll_call(&status, &scene.bookies).await.is_whole());
-    (scene, status)
+struct Whole {
+    scene: Scene,
+    status: Arc<Status>,
+    view: Arc<View>,
+}
+
+impl Whole {
+    /// Of four bookies, and an open ledger on the first three.
+    async fn new() -> Self {
+        let scene = Scene::new(4);
+        let deps = scene.deps(&Look::default()).await;
+        let view = deps.means.registry.view();
+        for (id, known) in &view.bookies {
+            scene.put(Op::put(scene.keys.bookie(id), known.record.as_ref().unwrap().encode())).await;
+            scene.put(Op::put(scene.keys.live_bookie(id), known.live.as_ref().unwrap().encode())).await;
+        }
+        let (_, status) = scene.run(deps, &Look::default()).await;
+        status.change(|f| f.leader = true);
+        let whole = Self { scene, status, view };
+        (0..3).for_each(|at| whole.scene.give(at, 5, 0..=LAST));
+        whole.put(&whole.open()).await;
+        assert!(whole.now().await.is_whole());
+        whole
+    }
+
+    fn open(&self) -> LedgerRecord {
+        let members = self.scene.refs[..3].iter().cloned().map(Some).collect();
+        LedgerRecord { state: LedgerState::Open, ..self.scene.record(5, members, vec![]) }
+    }
+
+    async fn put(&self, record: &LedgerRecord) {
+        self.scene.put(Op::put(self.scene.keys.ledger(record.id), record.encode())).await;
+    }
+
+    async fn by(&self, metadata: &dyn MetadataStore) -> Figures {
+        assert!(self.status.figures().is_whole(), "no round has seen anything");
+        RollCall { rpc: &self.scene.bookies, metadata, keys: &self.scene.keys }.of(&self.status).await
+    }
+
+    async fn now(&self) -> Figures {
+        self.by(&*self.scene.store).await
+    }
 }
 
 #[tokio::test]
-async fn who_is_dead_or_another_store_is_away_at_once() {
-    let (scene, status) = whole().await;
-    scene.bookies.faults(&scene.refs[1].id, |f| f.down = true);
-    scene.bookies.wipe(&scene.refs[3].id, true);
-    assert!(status.figures().is_whole(), "no round has seen it");
-    let figures = roll_call(&status, &scene.bookies).await;
-    assert!(!figures.is_whole());
-    assert_eq!(figures.away, [1, 3].map(|at| scene.refs[at].id.clone()));
+async fn who_is_dead_or_another_store_or_hangs_is_away() {
+    let whole = Whole::new().await;
+    let Scene { bookies, refs, .. } = &whole.scene;
+    bookies.faults(&refs[1].id, |f| f.down = true);
+    bookies.wipe(&refs[3].id, true);
+    assert_eq!(whole.now().await.away, [1, 3].map(|at| refs[at].id.clone()));
+    bookies.stepping(true);
+    assert_eq!(whole.now().await.away.len(), 4);
 }
 
 #[tokio::test]
-async fn who_never_answers_is_away() {
-    let (scene, status) = whole().await;
-    scene.bookies.stepping(true);
-    assert_eq!(roll_call(&status, &scene.bookies).await.away.len(), 4);
+async fn a_lack_that_was_recorded_since_is_due_unless_the_ledger_is_deleted() {
+    let whole = Whole::new().await;
+    let short = LedgerRecord { repair: vec![range(20, LAST, 2)], ..whole.open() };
+    whole.put(&short).await;
+    assert_eq!(whole.now().await.open_due, 1);
+    whole
+        .put(&LedgerRecord { state: LedgerState::Closed { last: Some(EntryId(LAST)), length: 9 }, ..short })
+        .await;
+    assert_eq!(whole.now().await.due, 1);
+    whole.scene.put(Op::put(whole.scene.keys.tombstone(LedgerId(5)), Bytes::from_static(b"deleted"))).await;
+    assert!(whole.now().await.is_whole());
 }
 
 #[tokio::test]
-async fn a_store_that_a_round_began_to_count_on_meanwhile_is_not_vouched_for() {
-    let (scene, status) = whole().await;
-    let all = status.figures().sound;
-    status.change(|f| f.sound.truncate(1));
-    scene.bookies.stepping(true);
-    let meanwhile = async {
-        status.change(|f| f.sound = all);
-        scene.bookies.deliver(0);
+async fn a_tail_that_a_member_lacks_is_named_unless_it_was_on_its_way() {
+    let whole = Whole::new().await;
+    let scene = &whole.scene;
+    (0..2).for_each(|at| scene.give(at, 5, LAST + 1..LAST + 3));
+    let figures = whole.now().await;
+    assert!(figures.stuck[&LedgerId(5)].starts_with(scene.refs[2].id.as_str()), "{figures:?}");
+    // The writer goes on meanwhile, and that member is behind again.
+    let arrives = async {
+        scene.give(2, 5, LAST + 1..LAST + 3);
+        (0..2).for_each(|at| scene.give(at, 5, LAST + 3..LAST + 5));
     };
-    let (figures, ()) = tokio::join!(biased; roll_call(&status, &scene.bookies), meanwhile);
-    assert!(figures.away.is_empty() && !figures.is_whole(), "{figures:?}");
+    let (figures, ()) = tokio::join!(biased; whole.now(), arrives);
+    assert!(figures.is_whole(), "{figures:?}");
+}
+
+#[tokio::test]
+async fn damage_that_no_watch_has_told_of_is_not_whole() {
+    let whole = Whole::new().await;
+    let (id, known) = whole.view.bookies.first_key_value().unwrap();
+    let record = BookieRecord { damage: 1, ..known.record.clone().unwrap() };
+    whole.scene.put(Op::put(whole.scene.keys.bookie(id), record.encode())).await;
+    assert!(whole.now().await.looking);
+}
+
+/// Metadata whose listings never come.
+struct CutOff {
+    inner: Arc<MemoryStore>,
+}
+
+impl MetadataStore for CutOff {
+    geminga_common::pass_on!(inner: get txn watch leases);
+
+    fn list<'a>(&'a self, _: &'a str, _: Option<&'a str>, _: usize) -> Answer<'a, Vec<Record>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test]
+async fn without_metadata_nothing_is_known() {
+    let whole = Whole::new().await;
+    let figures = whole.by(&CutOff { inner: whole.scene.store.clone() }).await;
+    assert!(!figures.is_whole() && figures.unknown.unwrap().contains("metadata do not answer"));
 }
