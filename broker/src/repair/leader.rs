@@ -32,6 +32,12 @@ pub(super) async fn elected(
     }
 }
 
+/// The broker that leads, or led and is dead under a lease that has not ended.
+pub(super) async fn who(store: &dyn MetadataStore, keys: &Keys) -> Result<Option<String>, MetaError> {
+    let stored = store.get(&keys.repair_leader()).await?;
+    Ok(stored.and_then(|stored| Some(str::from_utf8(&stored.value).ok()?.rsplit_once(' ')?.0.to_owned())))
+}
+
 async fn attempt(
     store: &dyn MetadataStore,
     keys: &Keys,

@@ -11,22 +11,24 @@
 //! Nothing is changed or repaired from here. What cannot be asked is not whole.
 
 use super::round::{PAGE, tells_of_a_lack};
-use super::{Figures, Status};
-use futures::StreamExt as _;
+use super::{Figures, Status, leader};
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_bookie_client::record::LedgerRecord;
 use geminga_bookie_client::registry;
-use geminga_bookie_client::repair::open::Inquiry;
+use geminga_bookie_client::repair::open::behind;
 use geminga_bookie_client::repair::plan::{self, Standing};
 use geminga_bookie_client::repair::standing::Standings;
-use geminga_bookie_client::rpc::{BookieRef, BookieRpc, ControlError};
+use geminga_bookie_client::rpc::{BookieRpc, ControlError};
 use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{MetaError, MetadataStore};
+use std::fmt::Display;
 use std::time::Duration;
 
 /// A store that takes longer is away; of metadata that do, nothing is known.
 const PATIENCE: Duration = Duration::from_secs(2);
+const METADATA: &str = "metadata";
 /// Any would do: the answer comes from that very incarnation, and only once its journal has what was admitted before.
 const ASKED_FOR: LedgerId = LedgerId(0);
 /// Open ledgers that are asked for at a time.
@@ -46,27 +48,46 @@ impl RollCall<'_> {
     /// The figures of the last round, and the first thing found that speaks against them now.
     pub(crate) async fn of(&self, status: &Status) -> Figures {
         let mut figures = status.figures();
-        let Some(standings) = figures.standings.clone() else { return figures };
-        let silent = standings.all(Standing::Sound).map(|store| self.silent(store));
-        figures.away.extend(join_all(silent).await.into_iter().flatten().map(|store| store.id));
-        figures.away.sort_unstable();
-        if figures.is_whole() {
-            let _alone = status.asking.lock().await;
-            figures.unknown = self.records(&standings, &mut figures).await.err();
-        }
+        figures.unknown = self.check(status, &mut figures).await.err();
         figures
     }
 
-    async fn silent(&self, store: BookieRef) -> Option<BookieRef> {
-        let answer = tokio::time::timeout(PATIENCE, self.rpc.stat(&store, ASKED_FOR)).await;
-        (!matches!(answer, Ok(Ok(_) | Err(ControlError::Tombstoned)))).then_some(store)
+    async fn check(&self, status: &Status, figures: &mut Figures) -> Result<(), String> {
+        if !figures.leader {
+            return Err(match in_time(METADATA, leader::who(self.metadata, self.keys)).await? {
+                Some(member) => format!("broker {member} repairs, until its lease ends: ask there"),
+                None => "no broker repairs yet".to_owned(),
+            });
+        }
+        let Some(standings) = figures.standings.clone() else { return Ok(()) };
+        self.stores(&standings, figures).await;
+        if !figures.is_whole() {
+            return Ok(());
+        }
+        let _alone = status.asking.lock().await;
+        let ledgers = self.ledgers(&standings, figures).await;
+        // Once more: that may have taken a while, or failed for one that has gone meanwhile.
+        self.stores(&standings, figures).await;
+        ledgers?;
+        figures.looking |=
+            !standings.hold_for(in_time(METADATA, registry::list(self.metadata, self.keys)).await?);
+        Ok(())
     }
 
-    /// Goes through ledgers until a page has one that is due, then holds the bookies against the round's.
-    async fn records(&self, standings: &Standings, figures: &mut Figures) -> Result<(), String> {
+    /// Counts those that do not answer as away.
+    async fn stores(&self, standings: &Standings, figures: &mut Figures) {
+        let silent = standings.all(Standing::Sound).map(|store| async move {
+            let answer = tokio::time::timeout(PATIENCE, self.rpc.stat(&store, ASKED_FOR)).await;
+            (!matches!(answer, Ok(Ok(_) | Err(ControlError::Tombstoned)))).then_some(store.id)
+        });
+        figures.away.extend(join_all(silent).await.into_iter().flatten());
+    }
+
+    /// Goes through them until a page has one that is due.
+    async fn ledgers(&self, standings: &Standings, figures: &mut Figures) -> Result<(), String> {
         let (prefix, mut after) = (self.keys.ledgers_prefix(), None::<String>);
         while figures.is_whole() {
-            let page = in_time(self.metadata.list(&prefix, after.as_deref(), PAGE)).await?;
+            let page = in_time(METADATA, self.metadata.list(&prefix, after.as_deref(), PAGE)).await?;
             let Some(last) = page.last() else { break };
             after = Some(last.key.clone());
             let mut open = Vec::new();
@@ -78,26 +99,31 @@ impl RollCall<'_> {
                     None => open.push((record, None)),
                     Some(closed) if plan::needs(&closed, |member| standings.of(member)).none() => {}
                     Some(_) => {
-                        let tombstone = in_time(self.metadata.get(&self.keys.tombstone(record.id))).await?;
+                        let tombstone =
+                            in_time(METADATA, self.metadata.get(&self.keys.tombstone(record.id))).await?;
                         figures.due += u64::from(tombstone.is_none());
                     }
                 }
             }
-            self.tails(open, figures).await;
+            self.tails(open, figures).await?;
         }
-        figures.looking |= !standings.hold_for(in_time(registry::list(self.metadata, self.keys)).await?);
         Ok(())
     }
 
     /// Counts and names those of which a member stays behind.
-    async fn tails(&self, mut open: Vec<(LedgerRecord, Option<EntryId>)>, figures: &mut Figures) {
-        let (inquiry, mut pauses) = (&Inquiry::new(self.rpc), ON_THEIR_WAY.into_iter());
+    async fn tails(
+        &self,
+        mut open: Vec<(LedgerRecord, Option<EntryId>)>,
+        figures: &mut Figures,
+    ) -> Result<(), String> {
         let ask = |(record, last): (LedgerRecord, Option<EntryId>)| async move {
-            inquiry.behind(&record, last).await.map(|found| (record, found))
+            let found = in_time("the bookies of an open ledger", behind(self.rpc, &record, last)).await;
+            found.map(|found| found.map(|found| (record, found)))
         };
+        let mut pauses = ON_THEIR_WAY.into_iter();
         let behind = loop {
             let answers = futures::stream::iter(open).map(ask).buffer_unordered(AT_ONCE);
-            let behind: Vec<_> = answers.filter_map(std::future::ready).collect().await;
+            let behind: Vec<_> = answers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
             let Some(pause) = pauses.next().filter(|_| !behind.is_empty()) else { break behind };
             tokio::time::sleep(pause).await;
             open = behind.into_iter().map(|(record, (_, last))| (record, Some(last))).collect();
@@ -111,11 +137,12 @@ impl RollCall<'_> {
             figures.open_due += 1;
             figures.stuck.insert(record.id, why);
         }
+        Ok(())
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, MetaError>>) -> Result<T, String> {
+async fn in_time<T>(whom: &str, call: impl Future<Output = Result<T, impl Display>>) -> Result<T, String> {
     let answer = tokio::time::timeout(PATIENCE, call).await;
-    let answer = answer.map_err(|_| format!("metadata do not answer within {PATIENCE:?}"))?;
-    answer.map_err(|error| format!("metadata cannot be read: {error}"))
+    let answer = answer.map_err(|_| format!("{whom} do not answer within {PATIENCE:?}"))?;
+    answer.map_err(|error| format!("{whom} cannot be asked: {error}"))
 }

@@ -14,6 +14,33 @@ use std::collections::BTreeSet;
 /// The highest id that a store tells of.
 const NO_END: EntryId = EntryId(u64::MAX - 1);
 
+/// A member of an open ledger's last fragment that lacks something up to `last`, and that id. `None` for `last`: the highest that a member has.
+/// What is being written is on its way to some for a moment: ask again, up to the same id. Of a ledger that is being deleted nobody lacks anything.
+///
+/// # Errors
+/// A member cannot tell.
+pub async fn behind(
+    rpc: &dyn BookieRpc,
+    record: &LedgerRecord,
+    last: Option<EntryId>,
+) -> Result<Option<(BookieRef, EntryId)>, ControlError> {
+    let Some((fragment, tail)) = record.fragments.iter().enumerate().next_back() else { return Ok(None) };
+    let mut answers = Vec::new();
+    for (slot, member) in (0..).zip(&tail.ensemble) {
+        let Some(member) = member else { continue };
+        match rpc.presence(member, record.id, IdRange { first: tail.first, last: NO_END }).await {
+            Err(ControlError::Tombstoned) => return Ok(None),
+            has => answers.push((slot, member, has?.present)),
+        }
+    }
+    let highest = answers.iter().filter_map(|(.., present)| present.last()).map(|run| run.last).max();
+    let Some(last) = last.or(highest) else { return Ok(None) };
+    Ok(answers.into_iter().find_map(|(slot, member, present)| {
+        let job = Job { fragment, slot, ids: IdRange { first: tail.first, last }, keep: None, copies: 0 };
+        plan::first_missing(record.quorum, &job, &present).map(|_| (member.clone(), last))
+    }))
+}
+
 /// One look at open ledgers.
 pub struct Inquiry<'i> {
     rpc: &'i dyn BookieRpc,
@@ -41,25 +68,6 @@ impl<'i> Inquiry<'i> {
             }
         }
         false
-    }
-
-    /// A member of the last fragment that lacks something up to `last`, or cannot be asked; and that id. `None` for `last`: the highest that a
-    /// member has. What is being written is on its way to some for a moment: ask again, up to the same id.
-    pub async fn behind(&self, record: &LedgerRecord, last: Option<EntryId>) -> Option<(BookieRef, EntryId)> {
-        let (fragment, tail) = record.fragments.iter().enumerate().next_back()?;
-        let mut answers = Vec::new();
-        for (slot, member) in (0..).zip(&tail.ensemble) {
-            let Some(member) = member else { continue };
-            let has = self.ask(member, record.id, IdRange { first: tail.first, last: NO_END }).await;
-            let Some(has) = has else { return Some((member.clone(), last.unwrap_or(tail.first))) };
-            answers.push((slot, member, has.present));
-        }
-        let highest = answers.iter().filter_map(|(.., present)| present.last()).map(|run| run.last).max();
-        let ids = IdRange { first: tail.first, last: last.or(highest)? };
-        answers.into_iter().find_map(|(slot, member, present)| {
-            let job = Job { fragment, slot, ids, keep: None, copies: 0 };
-            plan::first_missing(record.quorum, &job, &present).map(|_| (member.clone(), ids.last))
-        })
     }
 
     async fn lacks(&self, record: &LedgerRecord, mut job: Job, member: &BookieRef) -> bool {

@@ -90,6 +90,38 @@ async fn a_tail_that_a_member_lacks_is_named_unless_it_was_on_its_way() {
 }
 
 #[tokio::test]
+async fn a_ledger_that_is_being_deleted_lacks_nothing() {
+    let whole = Whole::new().await;
+    let first = &whole.scene.refs[0];
+    whole.scene.bookies.with_store(&first.id, |s| s.delete(first, LedgerId(5))).unwrap().unwrap();
+    assert!(whole.now().await.is_whole());
+}
+
+#[tokio::test]
+async fn who_dies_while_a_request_waits_for_its_turn_is_away() {
+    // A member of the open ledger, and one that is in none.
+    for at in [1, 3] {
+        let whole = Whole::new().await;
+        let (id, turn) = (&whole.scene.refs[at].id, whole.status.asking.lock().await);
+        let dies = async {
+            whole.scene.bookies.faults(id, |f| f.down = true);
+            drop(turn);
+        };
+        let (figures, ()) = tokio::join!(biased; whole.now(), dies);
+        assert!(figures.away == [id.clone()] && figures.stuck.is_empty(), "{figures:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_broker_that_does_not_repair_names_the_one_that_does() {
+    let scene = Scene::new(3);
+    let d = scene.deps(&Look::default()).await;
+    crate::repair::leader::elected(&*d.metadata, &d.keys, &d.session, "host:1", 7).await;
+    let call = RollCall { rpc: &scene.bookies, metadata: &*d.metadata, keys: &d.keys };
+    assert!(call.of(&Status::default()).await.unknown.unwrap().starts_with("broker host:1 repairs"));
+}
+
+#[tokio::test]
 async fn damage_that_no_watch_has_told_of_is_not_whole() {
     let whole = Whole::new().await;
     let (id, known) = whole.view.bookies.first_key_value().unwrap();
