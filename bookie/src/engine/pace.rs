@@ -8,6 +8,10 @@ use std::time::Duration;
 /// Bytes a second: never less, and never more, which is no limit.
 const RATE_MIN: f64 = (8 << 20) as f64;
 const RATE_MAX: f64 = (4_u64 << 30) as f64;
+/// Bytes a second at most while adds feel the readers, though the journal is not slow yet.
+const RATE_FELT: f64 = (192 << 20) as f64;
+/// They do when a write takes so many times as long as it can.
+const FELT: f64 = 1.2;
 /// Never less than so many times what is added, for else catching up would not end.
 const AHEAD: f64 = 2.0;
 /// The rate is looked at this often.
@@ -82,10 +86,12 @@ impl Pacer {
         let mean_us = latency.mean_ns.load(Ordering::Relaxed) as f64 / 1000.0;
         self.best_us = (self.best_us * 1.01).min(mean_us);
         let slow = mean_us > self.best_us * 2.0 && mean_us > self.best_us + SLACK_US;
-        // Down fast, up slowly.
+        let ahead = (now.1 - before.1) as f64 / secs * AHEAD;
+        // Down fast, up slowly. So little may as well be the disk's own mood: it costs readers their top speed, and no more.
         self.rate = if slow {
-            let least = RATE_MIN.max((now.1 - before.1) as f64 / secs * AHEAD);
-            (self.rate.min(RATE_MAX / 8.0) * 0.7).max(least)
+            (self.rate.min(RATE_MAX / 8.0) * 0.7).max(RATE_MIN.max(ahead))
+        } else if mean_us > self.best_us * FELT {
+            (self.rate * 1.1).min(RATE_FELT.max(ahead))
         } else {
             (self.rate * 1.1).min(RATE_MAX)
         };
@@ -130,6 +136,17 @@ mod tests {
         assert!(more > 180_000_000, "{more}: they would never catch up");
         let idle = run(&mut pacer, &latency, 7000, 2000, None);
         assert!(idle > 1 << 30, "{idle}: nobody is disturbed");
+    }
+
+    #[test]
+    fn readers_that_adds_only_feel_lose_their_top_speed_and_stay_ahead() {
+        for (added, read) in [(1000, 180_000_000..230_000_000), (200_000, 380_000_000..460_000_000)] {
+            let (mut pacer, latency) = (Pacer::default(), Latency::default());
+            run(&mut pacer, &latency, 0, 500, Some((1000, added)));
+            run(&mut pacer, &latency, 500, 500, Some((1500, added)));
+            let felt = run(&mut pacer, &latency, 1000, 1000, Some((1500, added)));
+            assert!(read.contains(&felt), "{felt} beside {added} bytes a millisecond");
+        }
     }
 
     #[test]
