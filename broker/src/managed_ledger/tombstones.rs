@@ -5,12 +5,9 @@ use super::Deps;
 use super::record;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::error::Code;
-use geminga_common::metadata::{MetaError, Op, Txn};
+use geminga_common::metadata::{MetaError, Op, Pages, Txn};
 use geminga_common::tasks::OnFailure;
 use std::time::Duration;
-
-/// Tombstones read at a time.
-const PAGE: usize = 256;
 
 /// Deletes tombstoned ledgers beside the owner.
 pub(super) fn bury(deps: &Deps, gone: Vec<ClosedLedger>) {
@@ -50,12 +47,9 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
 /// The tombstones cannot be listed.
 pub async fn sweep_tombstones(deps: &Deps, pause: Duration) -> Result<usize, MetaError> {
     let (prefix, stop) = (deps.keys.tombstones_prefix(), deps.tasks.token());
-    let (mut left, mut after) = (0, None::<String>);
-    loop {
-        // A page at a time: there may be as many as there are ledgers.
-        let page = deps.meta.list(&prefix, after.as_deref(), PAGE).await?;
-        let Some(last) = page.last() else { return Ok(left) };
-        after = Some(last.key.clone());
+    // A page at a time: there may be as many as there are ledgers.
+    let (mut left, mut pages) = (0, Pages::new(&*deps.meta, &prefix));
+    while let Some(page) = pages.next().await? {
         for stored in &page {
             match record::decode_tombstone(&stored.value) {
                 Ok((ledger, _)) => left += usize::from(!delete(deps, &ledger).await),
@@ -71,4 +65,5 @@ pub async fn sweep_tombstones(deps: &Deps, pause: Duration) -> Result<usize, Met
             }
         }
     }
+    Ok(left)
 }

@@ -10,7 +10,7 @@
 //!
 //! Nothing is changed or repaired from here. What cannot be asked is not whole.
 
-use super::round::{PAGE, tells_of_a_lack};
+use super::round::tells_of_a_lack;
 use super::{Figures, Status, leader};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -21,8 +21,8 @@ use geminga_bookie_client::repair::plan::{self, Standing};
 use geminga_bookie_client::repair::standing::Standings;
 use geminga_bookie_client::rpc::{BookieRpc, ControlError};
 use geminga_common::ids::{EntryId, LedgerId};
-use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetadataStore, Pages};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -85,11 +85,10 @@ impl RollCall<'_> {
 
     /// Goes through them until a page has one that is due.
     async fn ledgers(&self, standings: &Standings, figures: &mut Figures) -> Result<(), String> {
-        let (prefix, mut after) = (self.keys.ledgers_prefix(), None::<String>);
+        let prefix = self.keys.ledgers_prefix();
+        let mut pages = Pages::new(self.metadata, &prefix);
         while figures.is_whole() {
-            let page = in_time(METADATA, self.metadata.list(&prefix, after.as_deref(), PAGE)).await?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.key.clone());
+            let Some(page) = in_time(METADATA, pages.next()).await? else { break };
             let mut open = Vec::new();
             for stored in &page {
                 let record = LedgerRecord::decode(&stored.value);

@@ -13,15 +13,13 @@ use geminga_bookie_client::repair::standing::Standings;
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::error::Code;
 use geminga_common::ids::LedgerId;
-use geminga_common::metadata::{MetaError, Op, Record, Txn};
+use geminga_common::metadata::{MetaError, Op, Pages, Record, Txn};
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
 /// Owners looked at again because something of theirs was stuck; the others wait for the next look at all.
 const STUCK_OWNERS_MAX: usize = 1000;
-/// Records read at a time.
-pub(super) const PAGE: usize = 256;
 
 /// Ledgers that are open over a store that is lost, or has lost copies of them: when they close, their owners' records say so, and nothing else does.
 pub(super) type Open = BTreeSet<LedgerId>;
@@ -89,11 +87,8 @@ impl<'r> Round<'r> {
     }
 
     async fn pages(&self, prefix: &str, found: &mut Found, look: Look) -> Result<(), MetaError> {
-        let mut after = None::<String>;
-        loop {
-            let page = self.deps.metadata.list(prefix, after.as_deref(), PAGE).await?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.key.clone());
+        let mut pages = Pages::new(&*self.deps.metadata, prefix);
+        while let Some(page) = pages.next().await? {
             for record in &page {
                 match look {
                     Look::Own => self.own(record, found).await?,
@@ -101,6 +96,7 @@ impl<'r> Round<'r> {
                 }
             }
         }
+        Ok(())
     }
 
     /// A ledger's own record.

@@ -14,10 +14,13 @@ pub mod etcd;
 pub mod keys;
 mod lease;
 pub mod memory;
+mod pages;
 mod pass_on;
 pub mod redb;
 pub mod session;
 mod watches;
+
+pub use pages::{Pages, list_all};
 
 /// A store-wide revision: every committed transaction that writes takes the next one. 0 is before the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -255,22 +258,4 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn lease_keep_alive(&self, lease: LeaseId) -> Answer<'_, ()>;
     /// Ends a lease and removes its keys.
     fn lease_revoke(&self, lease: LeaseId) -> Answer<'_, ()>;
-}
-
-/// Lists a whole prefix, page by page.
-///
-/// # Errors
-/// As [`MetadataStore::list`].
-pub async fn list_all(store: &dyn MetadataStore, prefix: &str) -> Result<Vec<Record>, MetaError> {
-    const PAGE: usize = 1000;
-    let mut all: Vec<Record> = Vec::new();
-    loop {
-        let after = all.last().map(|r| r.key.clone());
-        let page = store.list(prefix, after.as_deref(), PAGE).await?;
-        let whole = page.len() < PAGE;
-        all.extend(page);
-        if whole {
-            return Ok(all);
-        }
-    }
 }
