@@ -116,9 +116,13 @@ async fn who_dies_while_a_request_waits_for_its_turn_is_away() {
 async fn a_broker_that_does_not_repair_names_the_one_that_does() {
     let scene = Scene::new(3);
     let d = scene.deps(&Look::default()).await;
-    crate::repair::leader::elected(&*d.metadata, &d.keys, &d.session, "host:1", 7).await;
     let call = RollCall { rpc: &scene.bookies, metadata: &*d.metadata, keys: &d.keys };
-    assert!(call.of(&Status::default()).await.unknown.unwrap().starts_with("broker host:1 repairs"));
+    let told = async || call.of(&Status::default()).await.unknown.unwrap();
+    assert_eq!(told().await, "no broker repairs yet");
+    crate::repair::leader::elected(&*d.metadata, &d.keys, &d.session, "host:1", 7).await;
+    assert!(told().await.starts_with("broker host:1 repairs"));
+    scene.put(Op::put(d.keys.repair_leader(), "another-form")).await;
+    assert!(told().await.starts_with("broker another-form repairs"));
 }
 
 #[tokio::test]
