@@ -77,6 +77,13 @@ pub(super) fn lock(dir: &Path) -> Result<std::fs::File> {
 impl Cluster {
     /// A cluster that nothing runs of yet. Its ports are free now.
     pub(super) fn new(dir: &Path, bookies: u16, pulsar_port: u16, http_port: u16) -> Result<Self> {
+        let cluster = Self::on_free_ports(bookies, pulsar_port, http_port)?;
+        std::fs::create_dir_all(dir.join("logs"))?;
+        cluster.store(dir)?;
+        Ok(cluster)
+    }
+
+    fn on_free_ports(bookies: u16, pulsar_port: u16, http_port: u16) -> Result<Self> {
         let process =
             |name: String, kind, port, second_port| Process { name, kind, port, second_port, running: None };
         // In one go, for as many bookies as there may be: a second draw may bring a port of the first again.
@@ -88,10 +95,7 @@ impl Cluster {
         let or = |port, any| if port == 0 { any } else { port };
         let (pulsar, http) = (or(pulsar_port, any_pulsar), or(http_port, any_http));
         processes.push(process("broker".into(), Kind::Broker, pulsar, http));
-        let cluster = Self { version: VERSION, processes, config: None, etcd: None };
-        std::fs::create_dir_all(dir.join("logs"))?;
-        cluster.store(dir)?;
-        Ok(cluster)
+        Ok(Self { version: VERSION, processes, config: None, etcd: None })
     }
 
     /// The cluster of a directory, if there is one.
@@ -209,6 +213,16 @@ mod tests {
     fn ports(cluster: &Cluster) -> (u16, u16) {
         let broker = cluster.of(Kind::Broker);
         (broker.port, broker.second_port)
+    }
+
+    #[test]
+    fn no_port_is_given_twice() {
+        // Of two draws, one pair in 600 has a port in common.
+        for _ in 0..5000 {
+            let processes = Cluster::on_free_ports(9, 0, 0).unwrap().processes;
+            let ports = processes.iter().flat_map(|p| [p.port, p.second_port]).filter(|port| *port != 0);
+            assert_eq!(ports.collect::<std::collections::BTreeSet<_>>().len(), 13, "{processes:?}");
+        }
     }
 
     #[test]
