@@ -23,6 +23,8 @@ use std::sync::Arc;
 
 const FILE_MAGIC: &[u8; 8] = b"GMJRNL01";
 const BATCH_MAGIC: &[u8; 4] = b"GMBT";
+/// No journal counts so far, and a start counts on from the highest number that it finds: a batch that says more is damaged, whatever its checksum.
+const SEQ_MAX: u64 = 1 << 62;
 const VERSION: u32 = 1;
 pub(crate) const BATCH_HEADER: usize = 40;
 /// Bytes of an add before its payload.
@@ -282,7 +284,7 @@ pub(crate) fn decode_batch(bytes: &[u8], store: u64, generation: u64) -> Option<
     let crc = f.u32()?;
     let head = BatchHead { generation: f.u64()?, seq: f.u64()?, durable: f.u64()? };
     let (records_len, count) = (f.u32()? as usize, f.u32()?);
-    if head.generation != generation {
+    if head.generation != generation || head.seq.max(head.durable) > SEQ_MAX {
         return None;
     }
     f.take(records_len)?;

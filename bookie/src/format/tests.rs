@@ -125,6 +125,16 @@ fn every_format_keeps_its_bytes() {
     assert_eq!(lines, known, "formats have changed:\n{}", lines.join("\n"));
 }
 
+/// Found by fuzzing: the start counted on from it, beyond the last number there is.
+#[test]
+fn a_batch_with_a_number_that_no_journal_reaches_is_none_though_it_checks() {
+    for (seq, durable, sound) in [(1 << 62, 6, true), (u64::MAX, 6, false), (8, u64::MAX - 1, false)] {
+        let mut out = vec![0; 4096];
+        journal::encode_batch(&mut out, 0x1122, BatchHead { generation: 7, seq, durable }, &[], 0);
+        assert_eq!(journal::decode_batch(&out, 0x1122, 7).is_some(), sound, "{seq}, {durable}");
+    }
+}
+
 #[test]
 fn what_is_written_is_read_back() {
     let (bytes, end) = batch();
