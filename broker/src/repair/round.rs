@@ -35,7 +35,8 @@ pub(super) struct Found {
     pub(super) counted_on: bool,
     /// Owners' records with something stuck: only a look at them finds it again.
     pub(super) stuck_owners: BTreeSet<String>,
-    due: u64,
+    /// Closed ledgers that are stuck. One may be met twice: in its own record and in its owner's.
+    due: BTreeSet<LedgerId>,
     /// Open ledgers that are below their write quorum: their writers see to it, sooner or later.
     pub(super) open_due: u64,
 }
@@ -77,7 +78,7 @@ impl<'r> Round<'r> {
                 }
             }
         }
-        if let Some(due) = self.deps.status.round(found.due, found.open_due) {
+        if let Some(due) = self.deps.status.round(found.due.len() as u64, found.open_due) {
             tracing::warn!(
                 due,
                 "ledgers are below their write quorum; `geminga_repair_ledgers_due` tells how many"
@@ -164,7 +165,8 @@ impl<'r> Round<'r> {
         if plan::needs(&ledger, |member| self.standings.of(member)).none() && !members(&ledger).any(damaged) {
             return Ok(());
         }
-        d.status.change(|f| f.due = f.due.max(found.due + 1));
+        let due = found.due.len() + usize::from(!found.due.contains(&ledger.id));
+        d.status.change(|f| f.due = f.due.max(due as u64));
         let copied = |entries, bytes| {
             d.status.change(|f| {
                 f.entries += entries;
@@ -247,7 +249,7 @@ impl<'r> Round<'r> {
         if found.stuck_owners.len() < STUCK_OWNERS_MAX {
             found.stuck_owners.insert(key.to_owned());
         }
-        found.due += 1;
+        found.due.insert(ledger);
         if self.deps.status.stuck(ledger, why) {
             tracing::warn!(%ledger, key, why, "ledger is below its write quorum");
         }

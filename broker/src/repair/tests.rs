@@ -430,6 +430,8 @@ async fn who_is_away_is_waited_for_and_an_open_ledger_is_its_writers() {
     assert!(found.stuck);
     assert_eq!(found.open_on_lost.into_iter().collect::<Vec<_>>(), [LedgerId(9)]);
     assert!(status.figures().stuck[&LedgerId(5)].contains("away"), "{:?}", status.figures());
+    let (_, status) = scene.look(&Look { dead: &[2], all: true, ..Look::default() }).await;
+    assert_eq!(status.figures().due, 1, "it is met in its own record and in its topic's");
     assert_eq!(scene.stored_chain().await, before);
     let stored = scene.store.get(&scene.keys.ledger(LedgerId(9))).await.unwrap().unwrap();
     assert_eq!(stored.value, open.encode());
