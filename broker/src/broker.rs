@@ -6,13 +6,15 @@
 //! - [`deps`]: what it is made of
 //! - [`loading`]: topics it has open, each opened once
 //! - [`rules`]: what policies say of a topic
+//! - [`sizes`]: how large a message its bookies take
 
 mod cursor_logs;
 mod deps;
 mod loading;
 mod rules;
+mod sizes;
 
-pub use deps::{Addresses, Deps, Full};
+pub use deps::{Addresses, Deps, Full, Narrowest};
 
 use crate::bookies::Sweeps;
 use crate::config::Config;
@@ -90,6 +92,7 @@ pub struct Broker {
     /// Topics whose disk is full.
     pub(crate) setbacks: Mutex<Setbacks>,
     full: Full,
+    pub(crate) sizes: sizes::Sizes,
 }
 
 impl Broker {
@@ -136,6 +139,7 @@ impl Broker {
             catch_up: deps.catch_up,
             setbacks: Mutex::default(),
             full: deps.full,
+            sizes: sizes::Sizes::new(deps.narrowest),
             next_id: AtomicU64::new(1),
             boot: deps.boot,
             bookie_names: deps.bookies,

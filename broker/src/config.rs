@@ -7,6 +7,10 @@ use std::time::Duration;
 
 /// More than any size can sensibly be: a slip of the pen.
 const SIZE_MAX: u64 = 1 << 40;
+/// Bytes that an entry may have beyond its message, for brokers and bookies alike.
+pub(crate) const AROUND_MESSAGE: usize = 64 << 10;
+/// The least that `max_message_size` may be.
+pub(crate) const MESSAGE_MAX_LEAST: usize = 1 << 10;
 
 /// What a broker can be told.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -87,7 +91,13 @@ impl Config {
         let check = |key, value: u64, low: u64, high: u64, range| {
             if (low..=high).contains(&value) { Ok(()) } else { Err(OutOfRange { key, value, range }) }
         };
-        check("max_message_size", self.max_message_size.0, 1 << 10, 64 << 20, "1 KiB to 64 MiB")?;
+        check(
+            "max_message_size",
+            self.max_message_size.0,
+            MESSAGE_MAX_LEAST as u64,
+            64 << 20,
+            "1 KiB to 64 MiB",
+        )?;
         let budget_min = self.max_message_size.0;
         check("publish_budget", self.publish_budget.0, budget_min, SIZE_MAX, "max_message_size to 1 TiB")?;
         check("cache", self.cache.0, 0, SIZE_MAX, "0 to 1 TiB")?;
@@ -105,6 +115,12 @@ impl Config {
     /// Largest message in bytes.
     pub(crate) fn max_message(&self) -> usize {
         self.max_message_size.0 as usize
+    }
+
+    /// Largest entry that a message may become, in bytes.
+    #[must_use]
+    pub fn max_entry(&self) -> usize {
+        self.max_message() + AROUND_MESSAGE
     }
 
     /// Time between signs of life.

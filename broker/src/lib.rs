@@ -36,7 +36,7 @@ mod seldom;
 mod service;
 mod topic;
 
-pub use broker::{Addresses, Broker, Deps, Full};
+pub use broker::{Addresses, Broker, Deps, Full, Narrowest};
 pub use config::{Config, OutOfRange};
 pub use doors::Bounds;
 pub use namespace::ownership::{GatedStore, Member};

@@ -6,6 +6,7 @@ mod bare;
 mod disks;
 mod older;
 mod repair;
+mod sizes;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use geminga_common::metadata::etcd::local;

@@ -95,6 +95,7 @@ fn who_listens_on_all_addresses_says_which_one_others_are_told() -> Result<()> {
     let all = ["--bind", "0.0.0.0", "--insecure"];
     says(&refused(dir.path(), &all)?, &["GM-6004", "0.0.0.0", "--advertised-host"])?;
     says(&refused_as("bookie", dir.path(), &all)?, &["GM-6004", "0.0.0.0", "--advertised"])?;
+    says(&refused_as("bookie", dir.path(), &["--advertised", "localhost"])?, &["GM-6004", "host:port"])?;
     let server = Standalone::start(dir.path(), &[&all[..], &["--advertised-host", "localhost"]].concat())?;
     ensure!(server.pulsar.starts_with("pulsar://localhost:"), "{}", server.pulsar);
     // The client goes where the lookup sends it.

@@ -19,6 +19,7 @@ pub struct Client {
     stream: TcpStream,
     input: BytesMut,
     next_id: u64,
+    message_max: usize,
 }
 
 /// A message as it was read.
@@ -45,7 +46,7 @@ impl Client {
         let stream = TcpStream::connect(url.trim_start_matches("pulsar://"))?;
         stream.set_read_timeout(Some(patience))?;
         stream.set_nodelay(true)?;
-        let mut client = Self { stream, input: BytesMut::new(), next_id: 1 };
+        let mut client = Self { stream, input: BytesMut::new(), next_id: 1, message_max: 0 };
         client.send(&command(Type::Connect, |c| {
             c.connect = Some(Box::new(wire::CommandConnect {
                 client_version: "geminga-tests".into(),
@@ -53,8 +54,15 @@ impl Client {
                 ..Default::default()
             }));
         }))?;
-        client.until(|c| c.connected.as_ref().map(|_| ()))?;
+        let told = client.until(|c| c.connected.as_ref().map(|connected| connected.max_message_size()))?;
+        client.message_max = usize::try_from(told)?;
         Ok(client)
+    }
+
+    /// The largest message that the server told of, in bytes.
+    #[must_use]
+    pub fn message_max(&self) -> usize {
+        self.message_max
     }
 
     fn id(&mut self) -> u64 {
@@ -71,7 +79,7 @@ impl Client {
     /// The next frame; `None` when nothing comes in time.
     fn frame(&mut self) -> Result<Option<Frame>> {
         loop {
-            if let Some(frame) = next_frame(&mut self.input, FrameLimits::default())? {
+            if let Some(frame) = next_frame(&mut self.input, FrameLimits::for_message_size(64 << 20))? {
                 return Ok(Some(frame));
             }
             let mut chunk = [0; 64 * 1024];

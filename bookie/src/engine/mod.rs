@@ -205,7 +205,7 @@ impl Bookie {
     }
 
     /// The cluster knows that this store lost something it had acknowledged, by what its disk cannot tell (a volume that went back in
-    /// time). To be called before anything is asked of it. Blocks on the disk: only a store that knows of its loss can be promoted.
+    /// time, a copy that ran beside it). It proves no absence from here on. Blocks on the disk: only a store that knows of its loss can be promoted.
     ///
     /// # Errors
     /// It cannot be written down; the store is in data loss all the same, for as long as it is open.

@@ -1,6 +1,7 @@
 //! The formats on disk, each with one owning file, magic, version and checksum. All numbers are little endian. An optional id
 //! is stored as id + 1, with 0 for none.
 
+pub(crate) mod cluster;
 pub(crate) mod identity;
 pub(crate) mod journal;
 pub(crate) mod losses;

@@ -1,24 +1,31 @@
 //! A bookie as a process of a cluster: store, service, registration, liveness.
 //!
-//! Start: the store opens; its address is bound; the metadata are compared with what the store has seen of them ([`history`]), and the
+//! Start: the store opens, unless it is another cluster's or bookie's; its address is bound; the metadata are compared with what the store has seen of them ([`history`]), and the
 //! cluster's record of it with what its disk says ([`registration`]); the service answers; the liveness key appears. Stop: the liveness key goes first, so that nobody places
 //! ledgers here; streams end once what is open has been answered; the store closes.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `dead_ids` | forgetting what the cluster says is dead |
+//! | `error` | why it does not start, or ends |
+//! | `membership` | whether the store is this cluster's |
+//! | `twin` | whether a copy of the store runs as well |
 //! | `history` | whether the metadata are older than what this store has seen |
 //! | `registration` | the record `b/{id}`: what a start may find there and what follows (pure), and the transaction |
 //! | `news` | what is told in that record later: damage, room on the disk |
 //! | `liveness` | the leased key `live/b/{id}`, kept by a thread of its own |
 
 mod dead_ids;
+mod error;
 pub mod history;
 mod liveness;
+mod membership;
 mod news;
 pub mod registration;
+mod twin;
 
 pub use dead_ids::obey_watermark;
+pub use error::NodeError;
 
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, Whose};
@@ -27,17 +34,19 @@ use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, 
 use geminga_bookie_client::registry::{Registry, View};
 use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
-use geminga_common::error::{Code, Coded};
+use geminga_common::error::Coded;
+use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use membership::Membership;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use twin::Doubt;
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
@@ -85,79 +94,6 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
 }
 
-/// Why a node did not start, or ended.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The store did not open.
-    #[error("opening the store: {0}")]
-    Open(#[from] OpenError),
-    /// It cannot listen there.
-    #[error("cannot listen on {address}: {error}")]
-    Listen {
-        /// Address.
-        address: SocketAddr,
-        /// Why.
-        error: std::io::Error,
-    },
-    /// Another process lives under this name, with another store.
-    #[error("another bookie named {0} is alive, with another store; give this one a name of its own")]
-    NameTaken(String),
-    /// The store is known to the cluster under another name.
-    #[error(
-        "the data directory holds the store of bookie {other}, not of {id}: were directories swapped, or was the name changed? \
-         Put this bookie's own directory back, or start it as {other}; nothing was registered"
-    )]
-    OtherBookie {
-        /// Who started.
-        id: String,
-        /// Whose store it is.
-        other: String,
-    },
-    /// The cluster has given this store up: ledgers no longer count on it.
-    #[error("the cluster has given up the store of bookie {0}; start it with an empty data directory")]
-    Retired(String),
-    /// The record in metadata cannot be read.
-    #[error("the record of bookie {0} in metadata cannot be read; it may be of a newer version")]
-    Record(String),
-    /// Metadata refuses.
-    #[error(transparent)]
-    Metadata(#[from] MetaError),
-    /// A write or sync failed: the store takes nothing any more.
-    #[error("the store has failed; see the log, repair the volume, start again")]
-    Failed,
-    /// The store lost something, and the cluster has let go of what it was: it may start again as another.
-    #[error("the cluster has let go of the damaged store; it becomes a new one")]
-    Released,
-    /// Somebody put older metadata back while it ran: it starts again, and waits.
-    #[error("the cluster's metadata are older than what bookie {0} has seen of them")]
-    MetadataOlder(String),
-    /// Told to stop before it was ready.
-    #[error("stopped before it was ready")]
-    Stopped,
-    /// The service ended.
-    #[error("the service ended: {0}")]
-    Service(String),
-}
-
-impl Coded for NodeError {
-    fn code(&self) -> Code {
-        match self {
-            Self::Open(error) => error.code(),
-            Self::Listen { .. } => Code::PORT_IN_USE,
-            Self::OtherBookie { .. } => Code::DATA_DIRECTORY_FOREIGN,
-            Self::NameTaken(_) => Code::BOOKIE_NAME_TAKEN,
-            Self::Retired(_) => Code::BOOKIE_RETIRED,
-            Self::Record(_) => Code::FORMAT_TOO_NEW,
-            Self::Metadata(_) => Code::METADATA_UNAVAILABLE,
-            Self::Failed => Code::DISK_FAILED,
-            Self::Released => Code::DATA_LOSS,
-            Self::MetadataOlder(_) => Code::METADATA_OLDER,
-            Self::Stopped => Code::SHUTTING_DOWN,
-            Self::Service(_) => Code::INTERNAL,
-        }
-    }
-}
-
 /// How long open calls may take to end.
 const DRAIN: Duration = Duration::from_secs(5);
 /// How long to wait for a store that somebody still holds.
@@ -169,7 +105,10 @@ const STOP: Duration = Duration::from_secs(5);
 pub struct Node {
     bookie: Bookie,
     address: SocketAddr,
-    state: NodeState,
+    /// Its record as it wrote it.
+    registered: BookieRecord,
+    metadata: Arc<dyn MetadataStore>,
+    keys: Keys,
     liveness: liveness::Liveness,
     service_tasks: TaskGroup,
     storage_tasks: TaskGroup,
@@ -210,7 +149,7 @@ pub async fn run(
         };
         match end {
             Err(NodeError::Released) => renew(&config.store, &parts).await?,
-            Err(error @ NodeError::MetadataOlder(_)) => {
+            Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_))) => {
                 tracing::error!(code = %error.code(), "{error}: it starts again");
                 patience = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
             }
@@ -266,24 +205,14 @@ impl Node {
         service_tasks: TaskGroup,
         storage_tasks: TaskGroup,
     ) -> Result<Self, NodeError> {
+        let membership = Membership::check(&config.store, &parts, &storage_tasks).await?;
         let bookie = open(&config.store, &parts, &storage_tasks).await?;
         let listen = |error| NodeError::Listen { address: config.listen, error };
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
         let advertised = config.advertised.clone().unwrap_or_else(|| address.to_string());
         let keys = Keys::new(&config.store.cluster);
-        let mine = BookieRecord {
-            incarnation: bookie.incarnation(),
-            boot: bookie.boot(),
-            address: advertised.clone(),
-            labels: config.labels.clone(),
-            state: NodeState::ReadWrite,
-            capacity_bytes: config.capacity_bytes,
-            damage: *bookie.damage().borrow(),
-            room: *bookie.room().borrow(),
-        };
-        let mine =
-            registration::Mine { data_loss: *bookie.health().borrow() == Health::DataLoss, record: mine };
+        let mine = own_word(&config, &bookie, &advertised);
         let live = LiveRecord {
             incarnation: bookie.incarnation(),
             address: advertised,
@@ -293,15 +222,16 @@ impl Node {
             meta: parts.metadata.clone(),
             keys: keys.clone(),
             bookie: bookie.clone(),
-            disk: parts.disk,
-            clock: parts.clock,
+            disk: parts.disk.clone(),
+            clock: parts.clock.clone(),
             data_dir: config.store.data_dir.clone(),
             tasks: storage_tasks.clone(),
             highest: Arc::default(),
         };
         let seen = memory.current().await?;
         registration::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
-        let state = register(&memory, mine, seen).await?;
+        membership.join().await?;
+        let registered = BookieRecord { state: register(&memory, mine.clone(), seen).await?, ..mine.record };
         // Copies for repair come from the other bookies.
         let registry = Registry::start(parts.metadata.clone(), keys.clone(), &service_tasks).await?;
         let calls = grpc::Config::new(&config.store.cluster, bookie.id().as_str());
@@ -321,10 +251,22 @@ impl Node {
         let counting = memory.keep_counting(seen);
         news::keep_told(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         obey_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
-        let key = keys.live_bookie(bookie.id());
+        let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
         let liveness =
-            liveness::Liveness::start(parts.metadata, key, live.encode(), config.lease_ttl, &storage_tasks);
-        Ok(Self { bookie, address, state, liveness, service_tasks, storage_tasks, ended, registry, counting })
+            liveness::Liveness::start(metadata.clone(), key, live.encode(), config.lease_ttl, &storage_tasks);
+        Ok(Self {
+            bookie,
+            address,
+            registered,
+            metadata,
+            keys,
+            liveness,
+            service_tasks,
+            storage_tasks,
+            ended,
+            registry,
+            counting,
+        })
     }
 
     /// Its store.
@@ -342,7 +284,7 @@ impl Node {
     /// The state it registered with.
     #[must_use]
     pub fn state(&self) -> NodeState {
-        self.state
+        self.registered.state
     }
 
     /// Waits until the node can go on no longer.
@@ -354,16 +296,33 @@ impl Node {
             record.is_some_and(|r| r.incarnation == incarnation && r.state == NodeState::Lost)
         };
         let released = async {
-            if self.state != NodeState::DataLoss || self.registry.until(let_go).await.is_none() {
+            if self.state() != NodeState::DataLoss || self.registry.until(let_go).await.is_none() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
             () = released => NodeError::Released,
+            error = self.doubted() => error,
             _ = health.wait_for(|health| *health == Health::Failed) => NodeError::Failed,
             () = self.counting.behind() => NodeError::MetadataOlder(id.to_string()),
             ended = ended.wait_for(Option::is_some) => {
                 NodeError::Service(ended.ok().and_then(|why| why.clone()).unwrap_or_default())
+            }
+        }
+    }
+
+    /// Waits until the record speaks against this store, for ever if it does not.
+    async fn doubted(&self) -> NodeError {
+        let id = self.bookie.id();
+        let doubt = |view: &View| twin::doubt(view.bookies.get(id)?.record.as_ref()?, &self.registered);
+        match self.registry.until(|view| doubt(view).is_some()).await.and_then(|view| doubt(&view)) {
+            None => std::future::pending().await,
+            Some(Doubt::DataLoss) => NodeError::Condemned(id.to_string()),
+            Some(Doubt::Twin(address)) => {
+                // Its own disk first: that needs no metadata, and holds whether or not it could be written.
+                let declared = declare_data_loss(&self.bookie, &self.storage_tasks).await;
+                let told = twin::condemn(&*self.metadata, &self.keys, id, self.bookie.incarnation()).await;
+                declared.and(told).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
             }
         }
     }
@@ -391,16 +350,34 @@ impl Drop for Node {
     }
 }
 
+/// What a store that has just opened says of itself.
+fn own_word(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
+    let record = BookieRecord {
+        incarnation: bookie.incarnation(),
+        boot: bookie.boot(),
+        address: advertised.to_owned(),
+        labels: config.labels.clone(),
+        state: NodeState::ReadWrite,
+        capacity_bytes: config.capacity_bytes,
+        entry_bytes_max: Some(config.store.entry_bytes_max as u64),
+        damage: *bookie.damage().borrow(),
+        room: *bookie.room().borrow(),
+    };
+    registration::Mine { data_loss: *bookie.health().borrow() == Health::DataLoss, record }
+}
+
+async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), NodeError> {
+    let bookie = bookie.clone();
+    Ok(on_thread(tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?)).await?)
+}
+
 /// Registers a store whose disk remembers the count `seen`. A loss that only the cluster can tell is the store's own from here on.
 async fn register(
     memory: &history::Memory,
     mut mine: registration::Mine,
     seen: u64,
 ) -> Result<NodeState, NodeError> {
-    let declare = || {
-        let bookie = memory.bookie.clone();
-        on_thread(&memory.tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?))
-    };
+    let declare = || declare_data_loss(&memory.bookie, &memory.tasks);
     if !mine.data_loss && memory.went_back(seen).await? {
         declare().await?;
         mine.data_loss = true;

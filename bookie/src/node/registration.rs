@@ -15,7 +15,7 @@
 //! [`decide`] is pure; the shell writes over the revision it read. A store's starts are counted on its disk before it gets here, so
 //! equal counts are the same start, asked twice because an answer was lost.
 
-use super::NodeError;
+use super::{NodeError, twin};
 use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord, NodeState};
 use geminga_common::error::Code;
 use geminga_common::ids::{BookieId, Incarnation};
@@ -165,8 +165,7 @@ fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
     }
 }
 
-/// Waits until no other store lives under this name. A predecessor with the same store is no other: the store's lock says that it is
-/// dead.
+/// Waits until no other process lives under this name.
 pub(super) async fn wait_for_name(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -178,15 +177,18 @@ pub(super) async fn wait_for_name(
     let mut told = false;
     patiently(async || {
         let stored = meta.get(&keys.live_bookie(id)).await?;
-        let other = stored.and_then(|stored| LiveRecord::decode(&stored.value).ok());
-        match other.filter(|other| other.incarnation != mine.incarnation) {
+        match stored.and_then(|stored| LiveRecord::decode(&stored.value).ok()) {
             None => Ok(Some(())),
-            Some(_) if tokio::time::Instant::now() >= until => Err(NodeError::NameTaken(id.to_string())),
+            Some(other) if !twin::may_live(&other, mine).await => Ok(Some(())),
+            Some(other) if tokio::time::Instant::now() >= until => Err(match other.incarnation == mine.incarnation {
+                true => NodeError::TwinLives { id: id.to_string(), address: other.address },
+                false => NodeError::NameTaken(id.to_string()),
+            }),
             Some(other) => {
                 if !std::mem::replace(&mut told, true) {
                     tracing::info!(
                         bookie = %id, address = %other.address,
-                        "another store has this name; unless its process lives, its lease ends within seconds: waiting for that"
+                        "another process has this name; unless it lives, its lease ends within seconds: waiting for that"
                     );
                 }
                 Ok(None)
@@ -228,6 +230,7 @@ mod tests {
             labels: Labels::default(),
             state,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         }

@@ -7,5 +7,6 @@ mod edge;
 mod log;
 mod nodes;
 mod older;
+mod strangers;
 mod support;
 mod transport;

@@ -46,12 +46,12 @@ pub(crate) fn config(name: &str, dir: &Path) -> Config {
     config
 }
 
-async fn record(metadata: &MemoryStore, name: &str) -> BookieRecord {
+pub(crate) async fn record(metadata: &MemoryStore, name: &str) -> BookieRecord {
     let stored = metadata.get(&Keys::new(CLUSTER).bookie(&id(name))).await.unwrap().unwrap();
     BookieRecord::decode(&stored.value).unwrap()
 }
 
-async fn change(metadata: &MemoryStore, name: &str, change: impl FnOnce(&mut BookieRecord)) {
+pub(crate) async fn change(metadata: &MemoryStore, name: &str, change: impl FnOnce(&mut BookieRecord)) {
     let mut record = record(metadata, name).await;
     change(&mut record);
     let op = Op::put(Keys::new(CLUSTER).bookie(&id(name)), record.encode());

@@ -158,6 +158,7 @@ impl Meta {
             labels: Labels::default(),
             state: NodeState::ReadWrite,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         };

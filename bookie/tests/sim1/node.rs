@@ -49,6 +49,7 @@ pub(crate) async fn node(sim: Arc<Sim>, number: usize) -> turmoil::Result {
         labels: Labels { zone: format!("z{}", number % 3), ..Labels::default() },
         state: NodeState::ReadWrite,
         capacity_bytes: 0,
+        entry_bytes_max: None,
         damage: 0,
         room: Default::default(),
     };

@@ -3,6 +3,7 @@
 use crate::namespace::ownership::Member;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_common::clock::Clock;
+use geminga_common::ids::BookieId;
 use geminga_common::lane::Lane;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::session::Session;
@@ -41,10 +42,15 @@ pub struct Deps {
     pub tier: Option<Arc<Tier>>,
     /// Whether no bookie takes messages for want of room, as far as is known.
     pub full: Full,
+    /// Which bookie takes the smallest entries; none where all have this broker's setting.
+    pub narrowest: Narrowest,
 }
 
 /// Answers whether there is no room for messages.
 pub type Full = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Answers a bookie and the largest entry that it takes, in bytes.
+pub type Narrowest = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
 
 #[cfg(any(test, feature = "test-util"))]
 impl Deps {
@@ -81,6 +87,7 @@ impl Deps {
             repair: None,
             tier: None,
             full: Arc::new(|| false),
+            narrowest: Arc::new(|| None),
         }
     }
 }

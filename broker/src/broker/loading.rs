@@ -199,7 +199,7 @@ impl Broker {
             config: Arc::new(ml::Config {
                 roll_bytes: self.config.ledger_size.0,
                 roll_entries: self.config.ledger_entries,
-                entry_bytes_max: self.config.max_message() + 64 * 1024,
+                entry_bytes_max: self.config.max_entry(),
                 // The publish budget is the bound; the ledger's own must not be met before it.
                 pending_bytes_max: usize::MAX,
                 ..ml::Config::default()

@@ -152,6 +152,7 @@ async fn register(rig: &Rig, broker: &Broker) {
             labels: Labels::default(),
             state: NodeState::ReadWrite,
             capacity_bytes: 1,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         };

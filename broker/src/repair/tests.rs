@@ -167,6 +167,7 @@ impl Scene {
                 labels,
                 state,
                 capacity_bytes: 0,
+                entry_bytes_max: None,
                 damage,
                 room: Default::default(),
             };
@@ -355,6 +356,7 @@ impl Scene {
             labels: Labels::default(),
             state: NodeState::DataLoss,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         };

@@ -296,7 +296,8 @@ impl Connection {
         let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
         self.read_ahead.open_up();
         self.peer.announce(Announced { client_version: connect.client_version, protocol_version });
-        let max_message_size = self.broker.config.max_message() as i32;
+        let max_message_size =
+            self.broker.sizes.announced(self.broker.config.max_message(), self.broker.clock.mono()) as i32;
         respond::command(&self.peer, Type::Connected, |c| {
             c.connected = Some(Box::new(wire::CommandConnected {
                 server_version: crate::broker::SERVER_VERSION.to_owned(),

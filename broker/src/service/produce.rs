@@ -50,7 +50,11 @@ impl Connection {
     pub(super) fn send(&mut self, frame: Frame) -> Result<(), End> {
         let send = decode_send(&frame.command).map_err(|_| End::Violation("malformed SEND"))?;
         let id = ProducerId(send.producer_id);
-        let Checked { members_max, publish_ms, payload } = match check(&send, &frame.rest) {
+        let checked = match self.broker.sizes.refusal(frame.rest.len()) {
+            Some(why) => Err((ServerError::NotAllowedError, why)),
+            None => check(&send, &frame.rest).map_err(|(code, why)| (code, why.to_owned())),
+        };
+        let Checked { members_max, publish_ms, payload } = match checked {
             Ok(good) => good,
             Err(refused) => {
                 // The producer must exist all the same: an unknown one is a violation, whatever it sends.

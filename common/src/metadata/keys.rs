@@ -4,6 +4,7 @@
 //!
 //! | Key | Holds |
 //! |---|---|
+//! | `id` | the cluster's id, drawn by its first bookie: 16 hex digits |
 //! | `b/{id}` | a bookie's record, not leased |
 //! | `live/b/{id}`, `live/r/{id}` | liveness of a bookie, of a broker; leased |
 //! | `seen/{id}` | what a bookie has seen of these metadata, not leased |
@@ -105,6 +106,12 @@ impl Keys {
     fn segments<'k, const N: usize>(&self, kind: &str, key: &'k str) -> Option<[&'k str; N]> {
         let rest = key.strip_prefix(&*self.root)?.strip_prefix(kind)?.strip_prefix('/')?;
         rest.split('/').collect::<Vec<_>>().try_into().ok()
+    }
+
+    /// What tells the cluster from others of its name.
+    #[must_use]
+    pub fn cluster_id(&self) -> String {
+        self.at(format_args!("id"))
     }
 
     /// A bookie's record.

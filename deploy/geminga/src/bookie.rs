@@ -13,6 +13,7 @@ use geminga_common::error::{Code, Coded as _};
 use geminga_common::tasks::TaskGroup;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -46,7 +47,7 @@ pub(crate) struct Config {
     capacity: ByteSize,
     /// Life of the lease, in milliseconds. Default 10 000, 1 000 to 60 000. Shorter notices a death sooner and takes a stall for one.
     lease_ms: u64,
-    /// Largest message of the cluster's brokers. Default 5 MiB, as theirs. A larger one is refused by this bookie.
+    /// Largest message of the cluster's brokers. Default 5 MiB, as theirs. Brokers take no larger one than the bookie with the least does, and say so.
     max_message_size: ByteSize,
     /// Metadata of the cluster.
     metadata: metadata::Settings,
@@ -134,6 +135,12 @@ impl Config {
         anyhow::ensure!(
             (1_000..=60_000).contains(&self.lease_ms),
             "GM-6004: bookie.lease_ms must be 1000 to 60000"
+        );
+        let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
+        anyhow::ensure!(
+            self.advertised.is_empty() || port.is_some(),
+            "GM-6004: bookie.advertised (--advertised) is `{}`; it is host:port",
+            self.advertised
         );
         let message_max =
             usize::try_from(self.max_message_size.0).context("max_message_size is too large")?;

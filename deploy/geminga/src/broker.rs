@@ -11,12 +11,13 @@ use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
 use geminga_bookie_client::older::Older;
 use geminga_bookie_client::placement::zones::ZonePlacement;
-use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::quorum::{ENSEMBLE_MAX, QuorumSpec};
 use geminga_bookie_client::registry::absence::Patience;
 use geminga_bookie_client::registry::{Registry, seen};
 use geminga_bookie_client::rpc::BookieRpc;
-use geminga_broker::{Addresses, Broker, GatedStore};
-use geminga_common::clock::SystemClock;
+use geminga_bookie_client::writer::state::Limits;
+use geminga_broker::{Addresses, Broker, GatedStore, Member};
+use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
@@ -108,7 +109,7 @@ impl Config {
         };
         spec.with_context(|| {
             format!(
-                "GM-6004: quorum is `{}`; it is ensemble/write/ack, such as 3/3/2, none above the one before",
+                "GM-6004: quorum is `{}`; it is ensemble/write/ack, such as 3/3/2, none above the one before or {ENSEMBLE_MAX}",
                 self.quorum
             )
         })
@@ -218,6 +219,20 @@ async fn after_older(
     Ok(Arc::new(Older::new(rpc, up_to, end_empty)))
 }
 
+/// The broker's session, which tells others that it lives.
+async fn take_lease(
+    config: &Config,
+    metadata: &Arc<dyn MetadataStore>,
+    clock: &Arc<dyn Clock>,
+    member: &Member,
+    tasks: &TaskGroup,
+) -> anyhow::Result<Session> {
+    let keys = vec![(Keys::new(&config.cluster).live_broker(&member.id), member.encode())];
+    let settings = session::Settings { ttl: Duration::from_millis(config.lease_ms), keys };
+    let session = Session::start(metadata.clone(), clock.clone(), settings, tasks).await;
+    session.context("GM-5001: getting a lease from the metadata store")
+}
+
 async fn start_broker(
     config: &Config,
     metadata: Arc<dyn MetadataStore>,
@@ -229,13 +244,7 @@ async fn start_broker(
     let http = process::listen(config.bind, config.http_port).await?;
     let addresses = process::addresses(&pulsar, &http, &config.advertised_host)?;
     let (keys, member) = (Keys::new(&config.cluster), addresses.member());
-    let session = session::Settings {
-        ttl: Duration::from_millis(config.lease_ms),
-        keys: vec![(keys.live_broker(&member.id), member.encode())],
-    };
-    let session = Session::start(metadata.clone(), clock.clone(), session, below)
-        .await
-        .context("GM-5001: getting a lease from the metadata store")?;
+    let session = take_lease(config, &metadata, &clock, &member, below).await?;
     let registry = Registry::start(metadata.clone(), keys.clone(), tasks)
         .await
         .context("GM-5001: listing the bookies")?;
@@ -257,7 +266,7 @@ async fn start_broker(
         meta: Arc::new(GatedStore::new(metadata.clone(), session.clone())),
         keys,
         quorum,
-        limits: Default::default(),
+        limits: Limits::for_entries(config.service.max_entry()),
         recovery: Default::default(),
         rng: Rng::from_system(),
         tasks: tasks.clone(),
@@ -271,6 +280,7 @@ async fn start_broker(
         tier,
         clock,
         full: Arc::new(registry.full()),
+        narrowest: Arc::new(registry.narrowest()),
         metadata,
         metadata_url: config.metadata.url.clone(),
         session,

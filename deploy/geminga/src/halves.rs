@@ -240,6 +240,7 @@ impl Halves {
             labels: Labels::default(),
             state: if lost { NodeState::DataLoss } else { NodeState::ReadWrite },
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: *bookie.damage().borrow(),
             // Not kept up to date: there is no other store to choose.
             room: *bookie.room().borrow(),
@@ -276,6 +277,7 @@ mod tests {
             labels: Labels::default(),
             state: NodeState::ReadWrite,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         })

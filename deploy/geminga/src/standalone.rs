@@ -13,6 +13,7 @@ use geminga_bookie::{Bookie, Health, InProcess, OpenError};
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::writer::state::Limits;
 use geminga_broker::{Addresses, Broker, GatedStore};
 use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::disk::{Disk, OpenMode, RealDisk};
@@ -336,7 +337,7 @@ async fn start_broker(
         meta: Arc::new(GatedStore::new(metadata.clone(), session.clone())),
         keys: Keys::new(&config.broker.cluster),
         quorum: one,
-        limits: Default::default(),
+        limits: Limits::for_entries(config.broker.max_entry()),
         recovery: Default::default(),
         rng: Rng::from_system(),
         tasks: tasks.clone(),
@@ -353,6 +354,7 @@ async fn start_broker(
             let bookie = bookie.clone();
             Arc::new(move || bookie.full())
         },
+        narrowest: Arc::new(|| None),
         metadata,
         metadata_url: "redb:metadata.redb".to_owned(),
         session,

@@ -53,8 +53,8 @@ pub const PROTOCOL: u32 = 1;
 pub const STREAM_WINDOW: u32 = 8 << 20;
 /// HTTP/2 window of a connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 32 << 20;
-/// Largest message taken from a bookie: a tail with many runs, or one large entry.
-const MESSAGE_MAX: usize = 64 << 20;
+/// Largest message taken from a bookie: a tail with many runs, or one large entry: brokers may be set to take messages of 64 MiB.
+const MESSAGE_MAX: usize = 66 << 20;
 /// An unanswered ping of this age ends a connection.
 const PING: Duration = Duration::from_secs(4);
 

@@ -539,6 +539,7 @@ async fn deletion_waits_for_who_cannot_be_reached_and_not_for_who_is_given_up_or
         labels: Default::default(),
         state: NodeState::ReadWrite,
         capacity_bytes: 1,
+        entry_bytes_max: None,
         damage: 0,
         room: Default::default(),
     };

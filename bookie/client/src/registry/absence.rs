@@ -156,6 +156,7 @@ mod tests {
             labels: Labels::default(),
             state,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         };

@@ -14,7 +14,7 @@ use geminga_common::metadata::{MetaError, MetadataStore, WatchEvent, list_all};
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
-use record::{BookieRecord, LiveRecord, Room};
+use record::{BookieRecord, LiveRecord, NodeState, Room};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +55,18 @@ impl View {
     pub fn full(&self) -> bool {
         let mut records = self.bookies.values().filter_map(|known| known.record.as_ref()).peekable();
         records.peek().is_some() && records.all(|record| record.room > Room::NoNewLedgers)
+    }
+
+    /// The bookie in service that takes the smallest entries, and the largest that it does, in bytes. One that is away counts: it is to get
+    /// copies of what is written meanwhile.
+    #[must_use]
+    pub fn narrowest(&self) -> Option<(BookieId, u64)> {
+        let limits = self.bookies.iter().filter_map(|(id, known)| {
+            let record = known.record.as_ref();
+            let record = record.filter(|r| !matches!(r.state, NodeState::Gone | NodeState::Lost))?;
+            Some((record.entry_bytes_max?, id))
+        });
+        limits.min().map(|(limit, id)| (id.clone(), limit))
     }
 
     fn apply(&mut self, keys: &Keys, key: &str, value: Option<&[u8]>) {
@@ -125,6 +137,12 @@ impl Registry {
     pub fn full(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let registry = self.clone();
         move || registry.view().full()
+    }
+
+    /// Answers [`View::narrowest`] whenever it is asked.
+    pub fn narrowest(&self) -> impl Fn() -> Option<(BookieId, u64)> + Send + Sync + 'static {
+        let registry = self.clone();
+        move || registry.view().narrowest()
     }
 
     /// Tells of every new picture.
@@ -222,7 +240,7 @@ mod tests {
     use geminga_common::ids::Incarnation;
     use geminga_common::metadata::memory::MemoryStore;
     use geminga_common::metadata::{Op, Txn};
-    use record::{Labels, NodeState};
+    use record::Labels;
 
     fn id() -> BookieId {
         BookieId::new("b1").unwrap()
@@ -236,6 +254,7 @@ mod tests {
             labels: Labels::default(),
             state: NodeState::ReadWrite,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         }

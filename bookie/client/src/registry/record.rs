@@ -93,6 +93,8 @@ pub struct BookieRecord {
     pub state: NodeState,
     /// Size of its data volume in bytes, 0 when not known.
     pub capacity_bytes: u64,
+    /// Largest entry that it takes, header and payload, in bytes; `None` when not told.
+    pub entry_bytes_max: Option<u64>,
     /// Blocks and footers of its segments that do not check. Of what they held it may lack copies; the
     /// number does not fall when the copies have been made good.
     pub damage: u64,
@@ -147,6 +149,8 @@ struct PbBookie {
     /// 0 everything, 1 no new ledgers, 2 recovery only, 3 nothing.
     #[prost(uint32, tag = "9")]
     room: u32,
+    #[prost(uint64, optional, tag = "10")]
+    entry_bytes_max: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -191,6 +195,7 @@ impl BookieRecord {
             rack: self.labels.rack.clone(),
             state: self.state.number(),
             capacity_bytes: self.capacity_bytes,
+            entry_bytes_max: self.entry_bytes_max,
             damage: self.damage,
             room: self.room as u32,
         })
@@ -209,6 +214,7 @@ impl BookieRecord {
             labels: Labels { zone: stored.zone, rack: stored.rack },
             state: NodeState::of(stored.state).ok_or(DecodeError::State(stored.state))?,
             capacity_bytes: stored.capacity_bytes,
+            entry_bytes_max: stored.entry_bytes_max,
             damage: stored.damage,
             room: Room::of(stored.room),
         })
@@ -246,6 +252,7 @@ mod tests {
             labels: Labels { zone: "z".into(), rack: "r".into() },
             state: NodeState::Draining,
             capacity_bytes: 300,
+            entry_bytes_max: None,
             damage: 0,
             room: Room::Open,
         }
@@ -264,6 +271,9 @@ mod tests {
         let full = BookieRecord { room: Room::RecoveryOnly, ..record() };
         assert_eq!(hex(&full.encode()), "0109110000000000000010031a03683a3122017a2a0172300438ac024802");
         assert_eq!(BookieRecord::decode(&full.encode()), Ok(full));
+        let limited = BookieRecord { entry_bytes_max: Some(5), ..record() };
+        assert_eq!(hex(&limited.encode()), "0109110000000000000010031a03683a3122017a2a0172300438ac025005");
+        assert_eq!(BookieRecord::decode(&limited.encode()), Ok(limited));
         let live = LiveRecord { incarnation: Incarnation(1), address: "h:1".into(), process: 2 };
         assert_eq!(hex(&live.encode()), "010901000000000000001203683a31190200000000000000");
         assert_eq!(LiveRecord::decode(&live.encode()), Ok(live));

@@ -192,6 +192,7 @@ mod tests {
             labels: Default::default(),
             state: NodeState::ReadWrite,
             capacity_bytes: 0,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         };

@@ -138,6 +138,7 @@ mod tests {
                 labels,
                 state: *state,
                 capacity_bytes: 0,
+                entry_bytes_max: None,
                 damage: 0,
                 room: Default::default(),
             };

@@ -21,6 +21,7 @@ fn view(names: &[&str]) -> View {
             labels: Labels { zone: name[..1].into(), rack: String::new() },
             state: NodeState::ReadWrite,
             capacity_bytes: 1,
+            entry_bytes_max: None,
             damage: 0,
             room: Default::default(),
         };

@@ -47,6 +47,17 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// The defaults, widened where entries of so many bytes need it: the last copy of one or two of them may be late without costing its slot.
+    #[must_use]
+    pub fn for_entries(bytes: usize) -> Self {
+        let usual = Self::default();
+        let (entry_bytes_max, lag_bytes_max) =
+            (usual.entry_bytes_max.max(bytes), usual.lag_bytes_max.max(2 * bytes));
+        Self { entry_bytes_max, lag_bytes_max, ..usual }
+    }
+}
+
 /// A bookie's tenure of a slot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Slot {

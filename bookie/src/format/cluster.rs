@@ -1,0 +1,23 @@
+//! `CLUSTER`: the id of the cluster that a store has served. Written once.
+//!
+//! Magic `GMCLUST1` 8, id u64, CRC32C u32 over all before. What the id means: `node::membership`.
+
+use super::Fields;
+use geminga_common::checksum::crc32c;
+
+const MAGIC: &[u8; 8] = b"GMCLUST1";
+
+pub(crate) fn encode(id: u64) -> Vec<u8> {
+    let mut out = [&MAGIC[..], &id.to_le_bytes()].concat();
+    let crc = crc32c(&out);
+    out.extend_from_slice(&crc.to_le_bytes());
+    out
+}
+
+/// `None`: damaged, or of a newer version.
+pub(crate) fn decode(bytes: &[u8]) -> Option<u64> {
+    let mut f = Fields(bytes);
+    let (magic, id, crc) = (f.take(8)?, f.u64()?, f.u32()?);
+    f.end()?;
+    (magic == MAGIC && crc == crc32c(&bytes[..bytes.len() - 4])).then_some(id)
+}

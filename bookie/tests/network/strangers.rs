@@ -1,0 +1,142 @@
+//! Directories in the wrong place: that of another cluster, and a copy of one that runs.
+
+use crate::nodes::{change, config, metadata, parts, record};
+use crate::support::{CLUSTER, entry, id};
+use geminga_bookie::node::{Node, NodeError, run};
+use geminga_bookie_client::registry::record::NodeState;
+use geminga_bookie_client::rpc::{Doubt, Read, ReadAnswer, ReadClass};
+use geminga_common::error::{Code, Coded};
+use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::memory::MemoryStore;
+use geminga_common::metadata::{MetadataStore, Op, Txn, list_all};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+async fn start(dir: &Path, metadata: &Arc<MemoryStore>) -> Result<Node, NodeError> {
+    Node::start(config("b1", dir), parts(metadata)).await
+}
+
+async fn remove(metadata: &MemoryStore, key: String) {
+    metadata.txn(Txn { compares: vec![], ops: vec![Op::delete(key)] }).await.unwrap();
+}
+
+/// Two directories with the same store, which has started once.
+async fn twins(metadata: &Arc<MemoryStore>) -> [tempfile::TempDir; 2] {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    start(dirs[0].path(), metadata).await.unwrap().stop().await;
+    let copied = Command::new("cp").arg("-R").arg(dirs[0].path().join("b1")).arg(dirs[1].path()).status();
+    assert!(copied.unwrap().success());
+    dirs
+}
+
+async fn asked_for_nothing(node: &Node) -> ReadAnswer {
+    let (ledger, first) = (LedgerId(9), EntryId(0));
+    node.bookie().read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_store_of_another_cluster_of_the_same_name_is_refused_and_nothing_changes() {
+    let [(home, own), (dir, other)] = [(); 2].map(|()| (tempfile::tempdir().unwrap(), metadata()));
+    for (dir, metadata) in [(&home, &own), (&dir, &other)] {
+        let node = start(dir.path(), metadata).await.unwrap();
+        node.bookie().store_copies(LedgerId(2), vec![entry(2, 0, 100)]).await.unwrap();
+        node.stop().await;
+    }
+    let before = list_all(&*other, "").await.unwrap();
+    let refused = timeout(PATIENCE, start(home.path(), &other)).await.unwrap().err().unwrap();
+    assert!(matches!(refused, NodeError::OtherCluster { .. }), "{refused}");
+    assert_eq!(refused.code(), Code::DATA_DIRECTORY_FOREIGN);
+    assert_eq!(list_all(&*other, "").await.unwrap(), before);
+    let node = timeout(PATIENCE, start(home.path(), &own)).await.unwrap().unwrap();
+    assert_eq!((node.state(), node.bookie().boot()), (NodeState::ReadWrite, 2), "as if it had not been away");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[allow(clippy::disallowed_methods)] // what a person or a disk does to the file
+async fn the_side_that_lacks_the_clusters_id_gets_it_from_the_other() {
+    let (dir, metadata, key) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER).cluster_id());
+    let file = dir.path().join("b1/CLUSTER");
+    let both = async || {
+        start(dir.path(), &metadata).await.unwrap().stop().await;
+        (std::fs::read(&file).unwrap(), metadata.get(&key).await.unwrap().unwrap().value)
+    };
+    let first = both().await;
+    remove(&metadata, key.clone()).await;
+    assert_eq!(both().await, first, "metadata of a version without ids");
+    std::fs::remove_file(&file).unwrap();
+    assert_eq!(both().await, first, "a store of that version");
+    let mut flipped = first.0.clone();
+    flipped[9] ^= 1;
+    std::fs::write(&file, flipped).unwrap();
+    assert_eq!(both().await, first, "damage is no other cluster");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_store_that_runs_is_refused_and_the_first_stays_sound() {
+    let metadata = metadata();
+    let [first, copy] = twins(&metadata).await;
+    let node = start(first.path(), &metadata).await.unwrap();
+    while metadata.get(&Keys::new(CLUSTER).live_bookie(&id("b1"))).await.unwrap().is_none() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let before = record(&metadata, "b1").await;
+    let refused = start(copy.path(), &metadata).await.err().unwrap();
+    assert_eq!(refused.code(), Code::BOOKIE_NAME_TAKEN);
+    assert!(refused.to_string().contains(&format!("alive at {}", node.address())), "{refused}");
+    assert_eq!(record(&metadata, "b1").await, before);
+    assert!(matches!(asked_for_nothing(&node).await, ReadAnswer::NotFound(_)));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_got_in_makes_both_stores_that_lost_data() {
+    // With as many starts as the first one, and with more.
+    for more_starts in [0, 1] {
+        let metadata = metadata();
+        let [first, copy] = twins(&metadata).await;
+        // Its key is not put again within this test, as if it were paused.
+        let mut paused = config("b1", first.path());
+        paused.lease_ttl = Duration::from_secs(600);
+        let node = Node::start(paused, parts(&metadata)).await.unwrap();
+        let key = Keys::new(CLUSTER).live_bookie(&id("b1"));
+        while metadata.get(&key).await.unwrap().is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        remove(&metadata, key).await;
+        for _ in 0..more_starts {
+            start(copy.path(), &metadata).await.unwrap().stop().await;
+        }
+        let second = start(copy.path(), &metadata).await.unwrap();
+        let ended = timeout(PATIENCE, node.failure()).await.unwrap();
+        assert!(matches!(ended, NodeError::TwinStarted { .. }), "{ended}");
+        assert_eq!(asked_for_nothing(&node).await, ReadAnswer::Unknown(Doubt::DataLoss));
+        assert_eq!(record(&metadata, "b1").await.state, NodeState::DataLoss);
+        let ended = timeout(PATIENCE, second.failure()).await.unwrap();
+        assert!(matches!(ended, NodeError::Condemned(_)), "{ended}");
+        tokio::join!(node.stop(), second.stop());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_record_says_data_loss_starts_again_as_one_that_knows() {
+    let (dir, metadata, shutdown) = (tempfile::tempdir().unwrap(), metadata(), CancellationToken::new());
+    let (tell, mut told) = tokio::sync::mpsc::channel(4);
+    let ready = |node: &Node| tell.try_send(node.state()).unwrap();
+    let story = async {
+        assert_eq!(told.recv().await, Some(NodeState::ReadWrite));
+        change(&metadata, "b1", |record| record.state = NodeState::DataLoss).await;
+        assert_eq!(timeout(PATIENCE, told.recv()).await.unwrap(), Some(NodeState::DataLoss));
+        shutdown.cancel();
+    };
+    let (ended, ()) =
+        tokio::join!(run(config("b1", dir.path()), parts(&metadata), ready, shutdown.clone()), story);
+    ended.unwrap();
+}

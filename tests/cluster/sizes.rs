@@ -1,0 +1,59 @@
+//! Messages as large as `max_message_size` lets them be, and a bookie that is set to less than its broker.
+
+use super::{Cluster, PATIENCE, TOPIC, again, keep, read};
+use anyhow::{Context as _, Result, ensure};
+use geminga_tests::client::Client;
+
+const LARGEST: usize = 64 << 20;
+const BOOKIE_MAX: &str = "GEMINGA_BOOKIE_MAX_MESSAGE_SIZE";
+const SETTINGS: [(&str, &str); 4] = [
+    ("GEMINGA_BROKER_SERVICE_MAX_MESSAGE_SIZE", "64 MiB"),
+    ("GEMINGA_BROKER_SERVICE_PUBLISH_BUDGET", "64 MiB"),
+    (BOOKIE_MAX, "64 MiB"),
+    ("GEMINGA_BOOKIE_STORE_JOURNAL_FILE_SIZE", "72 MiB"),
+];
+
+fn producer(cluster: &Cluster, name: &str) -> Result<(Client, u64)> {
+    again(|| {
+        let mut client = Client::connect(&cluster.pulsar, PATIENCE)?;
+        let producer = client.producer(TOPIC, name)?;
+        Ok((client, producer))
+    })
+}
+
+#[test]
+fn the_largest_message_is_read_back_and_one_that_a_bookie_would_refuse_is_stored_nowhere() -> Result<()> {
+    let Some(mut cluster) = Cluster::up_with("large messages", &SETTINGS)? else { return Ok(()) };
+    let large: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(LARGEST / 251 + 1)[..LARGEST].to_vec();
+    keep(&cluster.pulsar)?;
+    // A disk that others keep busy may miss the deadline of an add: a copy that was not acknowledged may be there as well then.
+    again(|| {
+        let (mut client, id) = producer(&cluster, "large")?;
+        client.write(id, "large", 0, &large)?;
+        client.receipt()?.context("no receipt in time")
+    })
+    .with_context(|| cluster.logs())?;
+    cluster.signal("broker", "-KILL")?;
+    cluster.start()?;
+    ensure!(read(&cluster.pulsar, "from-bookies", 1)?[0].payload == large, "other bytes");
+
+    let (ended, said) = super::run(&["cluster", "down", "bookie-2"], cluster.dir.path())?;
+    ensure!(ended, "{said}");
+    cluster.settings.retain(|(key, _)| key != BOOKIE_MAX);
+    cluster.start()?;
+    again(|| {
+        let told = Client::connect(&cluster.pulsar, PATIENCE)?.message_max();
+        ensure!(told == 5 << 20, "clients are told of {told} bytes");
+        Ok(())
+    })?;
+    let topic = "persistent://public/default/narrow";
+    let mut client = Client::connect(&cluster.pulsar, PATIENCE)?;
+    let id = client.producer(topic, "p")?;
+    client.write(id, "p", 0, &large[..6 << 20])?;
+    let refused = client.receipt().err().context("it is not refused")?.to_string();
+    ensure!(refused.contains("GM-3004") && refused.contains("bookie-2"), "{refused}");
+    client.write(id, "p", 1, b"small")?;
+    let (sequence, _, entry) = client.receipt()?.context("no receipt in time")?;
+    ensure!((sequence, entry) == (1, 0), "message {sequence} is entry {entry}");
+    Ok(())
+}
