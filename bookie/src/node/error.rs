@@ -24,8 +24,8 @@ pub enum NodeError {
     NameTaken(String),
     /// Another process lives under this name, with a copy of this store.
     #[error(
-        "bookie {id} is alive at {address} with this very store: was its machine or its directory copied? Start this one with an empty \
-         data directory and a name of its own; nothing was registered"
+        "bookie {id} is alive at {address} with this very store: was its machine or its directory copied? Nothing was \
+         registered. A copy wants an empty data directory and a name of its own; if nothing runs there, start this one again"
     )]
     TwinLives {
         /// Both their name.
@@ -49,10 +49,14 @@ pub enum NodeError {
         "a copy of the store of bookie {0} ran beside this one, which therefore lacks what that acknowledged"
     )]
     Condemned(String),
+    /// Another store has registered under this name: it starts again, which is refused if that one lives.
+    #[error("another store has registered as bookie {0}")]
+    Replaced(String),
     /// The store has served another cluster of the same name.
     #[error(
-        "the store has served cluster {store:016x}, these metadata are those of {metadata:016x}, of the same name. Correct --metadata or \
-         --data-dir, or start with an empty directory; nothing was changed"
+        "the store has served cluster {store:016x}, these metadata are those of {metadata:016x}, of the same name; nothing was changed. \
+         Correct --metadata or --data-dir. Only if they took the place of this store's own metadata, which were lost: remove the file CLUSTER \
+         from its directory"
     )]
     OtherCluster {
         /// The id on the disk.
@@ -103,7 +107,9 @@ impl Coded for NodeError {
             Self::Open(error) => error.code(),
             Self::Listen { .. } => Code::PORT_IN_USE,
             Self::OtherBookie { .. } | Self::OtherCluster { .. } => Code::DATA_DIRECTORY_FOREIGN,
-            Self::NameTaken(_) | Self::TwinLives { .. } | Self::TwinStarted { .. } => Code::BOOKIE_NAME_TAKEN,
+            Self::NameTaken(_) | Self::Replaced(_) | Self::TwinLives { .. } | Self::TwinStarted { .. } => {
+                Code::BOOKIE_NAME_TAKEN
+            }
             Self::Retired(_) => Code::BOOKIE_RETIRED,
             Self::Record(_) => Code::FORMAT_TOO_NEW,
             Self::Metadata(_) => Code::METADATA_UNAVAILABLE,

@@ -149,8 +149,12 @@ pub async fn run(
         };
         match end {
             Err(NodeError::Released) => renew(&config.store, &parts).await?,
-            Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_))) => {
+            Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_) | NodeError::Replaced(_))) => {
                 tracing::error!(code = %error.code(), "{error}: it starts again");
+                if matches!(error, NodeError::Replaced(_)) {
+                    // The liveness key may have gone with this node's lease: the other puts it again with its next renewal.
+                    shutdown.run_until_cancelled(tokio::time::sleep(config.lease_ttl)).await;
+                }
                 patience = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
             }
             Err(NodeError::Open(OpenError::InUse(_))) if patience > 0 => {
@@ -317,6 +321,7 @@ impl Node {
         let doubt = |view: &View| twin::doubt(view.bookies.get(id)?.record.as_ref()?, &self.registered);
         match self.registry.until(|view| doubt(view).is_some()).await.and_then(|view| doubt(&view)) {
             None => std::future::pending().await,
+            Some(Doubt::Replaced) => NodeError::Replaced(id.to_string()),
             Some(Doubt::DataLoss) => NodeError::Condemned(id.to_string()),
             Some(Doubt::Twin(address)) => {
                 // Its own disk first: that needs no metadata, and holds whether or not it could be written.

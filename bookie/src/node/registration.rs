@@ -173,14 +173,16 @@ pub(super) async fn wait_for_name(
     mine: &LiveRecord,
     ttl: Duration,
 ) -> Result<(), NodeError> {
-    let until = tokio::time::Instant::now() + ttl * 2;
+    let mut since = None;
     let mut told = false;
     patiently(async || {
-        let stored = meta.get(&keys.live_bookie(id)).await?;
+        // An etcd that was away begins every lease anew, those of the dead too: so does the wait.
+        let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
+        let waited = since.get_or_insert_with(tokio::time::Instant::now).elapsed();
         match stored.and_then(|stored| LiveRecord::decode(&stored.value).ok()) {
             None => Ok(Some(())),
             Some(other) if !twin::may_live(&other, mine).await => Ok(Some(())),
-            Some(other) if tokio::time::Instant::now() >= until => Err(match other.incarnation == mine.incarnation {
+            Some(other) if waited >= ttl * 2 => Err(match other.incarnation == mine.incarnation {
                 true => NodeError::TwinLives { id: id.to_string(), address: other.address },
                 false => NodeError::NameTaken(id.to_string()),
             }),

@@ -6,6 +6,7 @@
 //! | the second starts while the first has its lease | the second: [`may_live`] | it waits for the lease to end, and else is refused. The first is sound |
 //! | it got in: the first was paused, or both started at once | the first: a start in its record that is not its own | both have lost data. The first says so in the record, and ends |
 //! | | the second: DataLoss in its record | it starts again as a store that lost data, and is healed |
+//! | two stores got in under one name | the earlier: another incarnation in its record | it starts again, and is refused while the later lives |
 //!
 //! The liveness key is no witness against a store that runs: older metadata, put back, bring the keys of its former processes with them.
 
@@ -42,11 +43,15 @@ pub(super) enum Doubt {
     Twin(String),
     /// It has lost data, which it does not know.
     DataLoss,
+    /// Another store has its name; or had it, in metadata that were put back.
+    Replaced,
 }
 
 /// Holds the record of now against what this process has `registered`.
 pub(super) fn doubt(now: &BookieRecord, registered: &BookieRecord) -> Option<Doubt> {
-    if now.incarnation != registered.incarnation || registered.state == NodeState::DataLoss {
+    if now.incarnation != registered.incarnation {
+        Some(Doubt::Replaced)
+    } else if registered.state == NodeState::DataLoss {
         None
     } else if now.boot > registered.boot || now.boot == registered.boot && now.address != registered.address {
         Some(Doubt::Twin(now.address.clone()))

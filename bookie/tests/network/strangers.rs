@@ -2,17 +2,18 @@
 
 use crate::nodes::{change, config, metadata, parts, record};
 use crate::support::{CLUSTER, entry, id};
-use geminga_bookie::node::{Node, NodeError, run};
-use geminga_bookie_client::registry::record::NodeState;
+use geminga_bookie::node::{Node, NodeError, Parts, run};
+use geminga_bookie_client::registry::record::{LiveRecord, NodeState};
 use geminga_bookie_client::rpc::{Doubt, Read, ReadAnswer, ReadClass};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{MetadataStore, Op, Txn, list_all};
+use geminga_common::metadata::{Answer, MetaError, MetadataStore, Op, Record, Txn, list_all};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -93,6 +94,58 @@ async fn a_copy_of_a_store_that_runs_is_refused_and_the_first_stays_sound() {
     assert!(refused.to_string().contains(&format!("alive at {}", node.address())), "{refused}");
     assert_eq!(record(&metadata, "b1").await, before);
     assert!(matches!(asked_for_nothing(&node).await, ReadAnswer::NotFound(_)));
+    node.stop().await;
+}
+
+/// Metadata that are away for three lives of a lease at the second look at a liveness key, and have lost that key at the fourth.
+struct Outage {
+    inner: Arc<MemoryStore>,
+    looks: AtomicU32,
+    ttl: Duration,
+}
+
+impl MetadataStore for Outage {
+    geminga_common::pass_on!(inner: list txn watch leases);
+
+    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>> {
+        Box::pin(async move {
+            match key.contains("/live/").then(|| self.looks.fetch_add(1, Ordering::Relaxed)) {
+                Some(1) => {
+                    tokio::time::sleep(self.ttl * 3).await;
+                    return Err(MetaError::Unavailable("away".to_owned()));
+                }
+                Some(3) => remove(&self.inner, key.to_owned()).await,
+                _ => {}
+            }
+            self.inner.get(key).await
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_that_outlives_its_process_because_metadata_were_away_is_no_twin() {
+    let (dir, inner) = (tempfile::tempdir().unwrap(), metadata());
+    start(dir.path(), &inner).await.unwrap().stop().await;
+    let somebody = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (incarnation, address) =
+        (record(&inner, "b1").await.incarnation, somebody.local_addr().unwrap().to_string());
+    let dead = Op::put(
+        Keys::new(CLUSTER).live_bookie(&id("b1")),
+        LiveRecord { incarnation, address, process: 1 }.encode(),
+    );
+    inner.txn(Txn { compares: vec![], ops: vec![dead] }).await.unwrap();
+    let config = config("b1", dir.path());
+    let metadata = Arc::new(Outage { inner: inner.clone(), looks: AtomicU32::new(0), ttl: config.lease_ttl });
+    Node::start(config, Parts { metadata, ..parts(&inner) }).await.unwrap().stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_name_another_store_has_taken_ends() {
+    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let node = start(dir.path(), &metadata).await.unwrap();
+    change(&metadata, "b1", |record| record.incarnation.0 ^= 1).await;
+    let ended = timeout(PATIENCE, node.failure()).await.unwrap();
+    assert!(matches!(ended, NodeError::Replaced(_)), "{ended}");
     node.stop().await;
 }
 
