@@ -9,7 +9,7 @@
 //! | `dead_ids` | forgetting what the cluster says is dead |
 //! | `error` | why it does not start, or ends |
 //! | `membership` | whether the store is this cluster's |
-//! | `twin` | whether a copy of the store runs as well |
+//! | `twin` | whether another process runs under its name, or with a copy of its store |
 //! | `history` | whether the metadata are older than what this store has seen |
 //! | `registration` | the record `b/{id}`: what a start may find there and what follows (pure), and the transaction |
 //! | `news` | what is told in that record later: damage, room on the disk |
@@ -233,7 +233,7 @@ impl Node {
             highest: Arc::default(),
         };
         let seen = memory.current().await?;
-        registration::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
+        twin::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         membership.join().await?;
         let registered = BookieRecord { state: register(&memory, mine.clone(), seen).await?, ..mine.record };
         // Copies for repair come from the other bookies.

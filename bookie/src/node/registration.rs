@@ -15,8 +15,8 @@
 //! [`decide`] is pure; the shell writes over the revision it read. A store's starts are counted on its disk before it gets here, so
 //! equal counts are the same start, asked twice because an answer was lost.
 
-use super::{NodeError, twin};
-use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord, NodeState};
+use super::NodeError;
+use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_common::error::Code;
 use geminga_common::ids::{BookieId, Incarnation};
 use geminga_common::metadata::keys::Keys;
@@ -163,41 +163,6 @@ fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
              other bookies. If the data directory was emptied or mistaken, stop this bookie and put the former one back"
         );
     }
-}
-
-/// Waits until no other process lives under this name.
-pub(super) async fn wait_for_name(
-    meta: &dyn MetadataStore,
-    keys: &Keys,
-    id: &BookieId,
-    mine: &LiveRecord,
-    ttl: Duration,
-) -> Result<(), NodeError> {
-    let mut since = None;
-    let mut told = false;
-    patiently(async || {
-        // An etcd that was away begins every lease anew, those of the dead too: so does the wait.
-        let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
-        let waited = since.get_or_insert_with(tokio::time::Instant::now).elapsed();
-        match stored.and_then(|stored| LiveRecord::decode(&stored.value).ok()) {
-            None => Ok(Some(())),
-            Some(other) if !twin::may_live(&other, mine).await => Ok(Some(())),
-            Some(other) if waited >= ttl * 2 => Err(match other.incarnation == mine.incarnation {
-                true => NodeError::TwinLives { id: id.to_string(), address: other.address },
-                false => NodeError::NameTaken(id.to_string()),
-            }),
-            Some(other) => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::info!(
-                        bookie = %id, address = %other.address,
-                        "another process has this name; unless it lives, its lease ends within seconds: waiting for that"
-                    );
-                }
-                Ok(None)
-            }
-        }
-    })
-    .await
 }
 
 /// Asks again while metadata is away, or there is no answer yet.

@@ -3,7 +3,7 @@
 //!
 //! | when | who sees what | what follows |
 //! |---|---|---|
-//! | the second starts while the first has its lease | the second: [`may_live`] | it waits for the lease to end, and else is refused. The first is sound |
+//! | the second starts while the first has its lease | the second: the liveness key ([`wait_for_name`]) | it waits for the lease to end, and else is refused. The first is sound |
 //! | it got in: the first was paused, or both started at once | the first: a start in its record that is not its own | both have lost data. The first says so in the record, and ends |
 //! | | the second: DataLoss in its record | it starts again as a store that lost data, and is healed |
 //! | two stores got in under one name | the earlier: another incarnation in its record | it starts again, and is refused while the later lives |
@@ -23,9 +23,44 @@ use tokio::net::TcpStream;
 /// An address that neither takes nor refuses a connection within this time may be anybody's.
 const KNOCK: Duration = Duration::from_secs(1);
 
+/// Waits until no other process lives under this name.
+pub(super) async fn wait_for_name(
+    meta: &dyn MetadataStore,
+    keys: &Keys,
+    id: &BookieId,
+    mine: &LiveRecord,
+    ttl: Duration,
+) -> Result<(), NodeError> {
+    let mut since = None;
+    let mut told = false;
+    patiently(async || {
+        // An etcd that was away begins every lease anew, those of the dead too: so does the wait.
+        let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
+        let waited = since.get_or_insert_with(tokio::time::Instant::now).elapsed();
+        match stored.and_then(|stored| LiveRecord::decode(&stored.value).ok()) {
+            None => Ok(Some(())),
+            Some(other) if !may_live(&other, mine).await => Ok(Some(())),
+            Some(other) if waited >= ttl * 2 => Err(match other.incarnation == mine.incarnation {
+                true => NodeError::TwinLives { id: id.to_string(), address: other.address },
+                false => NodeError::NameTaken(id.to_string()),
+            }),
+            Some(other) => {
+                if !std::mem::replace(&mut told, true) {
+                    tracing::info!(
+                        bookie = %id, address = %other.address,
+                        "another process has this name; unless it lives, its lease ends within seconds: waiting for that"
+                    );
+                }
+                Ok(None)
+            }
+        }
+    })
+    .await
+}
+
 /// Whether the process that holds the liveness key may be alive beside this one. With the same store it is as a rule a predecessor that was
 /// killed, whose lease is not waited for if this one has its address, or nothing listens there.
-pub(super) async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
+async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
     if holder.incarnation != mine.incarnation {
         return true;
     }
