@@ -8,7 +8,7 @@ use std::time::Duration;
 /// More than any size can sensibly be: a slip of the pen.
 const SIZE_MAX: u64 = 1 << 40;
 /// Bytes that an entry may have beyond its message, for brokers and bookies alike.
-pub(crate) const AROUND_MESSAGE: usize = 64 << 10;
+pub const AROUND_MESSAGE: usize = 64 << 10;
 /// The least that `max_message_size` may be.
 pub(crate) const MESSAGE_MAX_LEAST: usize = 1 << 10;
 

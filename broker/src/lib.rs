@@ -37,6 +37,6 @@ mod service;
 mod topic;
 
 pub use broker::{Addresses, Broker, Deps, Full, Narrowest};
-pub use config::{Config, OutOfRange};
+pub use config::{AROUND_MESSAGE, Config, OutOfRange};
 pub use doors::Bounds;
 pub use namespace::ownership::{GatedStore, Member};

@@ -64,6 +64,12 @@ pub enum NodeError {
         /// The id in the metadata.
         metadata: u64,
     },
+    /// The store cannot tell which cluster it has served, and this one does not know it.
+    #[error(
+        "the file CLUSTER cannot be read, and these metadata do not know the store: it may be another cluster's; nothing was registered. \
+         Correct --metadata or --data-dir. Only if it is this cluster's: remove that file"
+    )]
+    ClusterUnknown,
     /// The store is known to the cluster under another name.
     #[error(
         "the data directory holds the store of bookie {other}, not of {id}: were directories swapped, or was the name changed? \
@@ -106,7 +112,9 @@ impl Coded for NodeError {
         match self {
             Self::Open(error) => error.code(),
             Self::Listen { .. } => Code::PORT_IN_USE,
-            Self::OtherBookie { .. } | Self::OtherCluster { .. } => Code::DATA_DIRECTORY_FOREIGN,
+            Self::OtherBookie { .. } | Self::OtherCluster { .. } | Self::ClusterUnknown => {
+                Code::DATA_DIRECTORY_FOREIGN
+            }
             Self::NameTaken(_) | Self::Replaced(_) | Self::TwinLives { .. } | Self::TwinStarted { .. } => {
                 Code::BOOKIE_NAME_TAKEN
             }

@@ -8,13 +8,16 @@
 //! | nothing | an id | the disk takes it: a new store, or one of a version without ids |
 //! | an id | nothing | the metadata take it, once they are no longer too old for the store ([`super::history`]) |
 //! | nothing | nothing | one is drawn |
+//! | what cannot be read | | as nothing, if they have this very store on record; else refused |
 //!
 //! The metadata come first, so an id on a disk is never one that lost the race for the key. Copies of one cluster's metadata are one cluster.
 
 use super::registration::patiently;
 use super::{NodeError, Parts, on_thread};
+use crate::Bookie;
 use crate::format::cluster as format;
 use crate::store::{read_file, replace_file};
+use geminga_bookie_client::registry::record::BookieRecord;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, Op, Txn};
 use geminga_common::rng::Rng;
@@ -30,6 +33,8 @@ pub(super) struct Membership<'a> {
     data_dir: &'a Path,
     key: String,
     on_disk: Option<u64>,
+    /// There is a file, and it tells no id.
+    unreadable: bool,
 }
 
 impl<'a> Membership<'a> {
@@ -40,19 +45,28 @@ impl<'a> Membership<'a> {
         tasks: &'a TaskGroup,
     ) -> Result<Self, NodeError> {
         let (disk, file) = (parts.disk.clone(), config.data_dir.join(FILE));
-        let read = move || {
-            let Some(bytes) = read_file(&*disk, &file)? else { return Ok(None) };
-            let id = format::decode(&bytes);
-            if id.is_none() {
-                tracing::warn!(file = %file.display(), "cannot be read: the store is taken for one of this cluster");
-            }
-            Ok(id)
-        };
-        let on_disk = on_thread(tasks, "bookie-cluster", read).await?;
+        let bytes = on_thread(tasks, "bookie-cluster", move || Ok(read_file(&*disk, &file)?)).await?;
+        let on_disk = bytes.as_deref().and_then(format::decode);
+        let unreadable = bytes.is_some() && on_disk.is_none();
         let key = Keys::new(&config.cluster).cluster_id();
-        let membership = Self { parts, tasks, data_dir: &config.data_dir, key, on_disk };
+        let membership = Self { parts, tasks, data_dir: &config.data_dir, key, on_disk, unreadable };
         patiently(async || membership.compare().await.map(Some)).await?;
         Ok(membership)
+    }
+
+    /// Refuses a store that cannot tell its cluster, unless this one knows it. Only reads.
+    pub(super) async fn vouch(&self, keys: &Keys, bookie: &Bookie) -> Result<(), NodeError> {
+        if !self.unreadable {
+            return Ok(());
+        }
+        let key = keys.bookie(bookie.id());
+        let stored = patiently(async || Ok(Some(self.parts.metadata.get(&key).await?))).await?;
+        let record = stored.and_then(|stored| BookieRecord::decode(&stored.value).ok());
+        if record.is_none_or(|record| record.incarnation != bookie.incarnation()) {
+            return Err(NodeError::ClusterUnknown);
+        }
+        tracing::warn!(file = %self.data_dir.join(FILE).display(), "cannot be read; the cluster knows this store, so it is written anew");
+        Ok(())
     }
 
     /// Has both sides know the id.

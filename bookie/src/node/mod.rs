@@ -216,6 +216,7 @@ impl Node {
         let address = listener.local_addr().map_err(listen)?;
         let advertised = config.advertised.clone().unwrap_or_else(|| address.to_string());
         let keys = Keys::new(&config.store.cluster);
+        membership.vouch(&keys, &bookie).await?;
         let mine = own_word(&config, &bookie, &advertised);
         let live = LiveRecord {
             incarnation: bookie.incarnation(),

@@ -2,11 +2,11 @@
 //! full its disk is, so that ledgers go elsewhere.
 
 use super::NodeError;
-use super::registration::BACKOFF;
+use super::registration::{BACKOFF, amend};
 use crate::{Bookie, Room};
 use geminga_bookie_client::registry::record::BookieRecord;
+use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetadataStore, Op, Txn, TxnOutcome};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
@@ -65,18 +65,9 @@ async fn tell(
     bookie: &Bookie,
     news: News,
 ) -> Result<Option<()>, NodeError> {
-    let key = keys.bookie(bookie.id());
-    let Some(stored) = meta.get(&key).await? else { return Ok(Some(())) };
-    let record = BookieRecord::decode(&stored.value);
-    let record = record.map_err(|_| NodeError::Record(bookie.id().to_string()))?;
-    let known = News { damage: record.damage, room: record.room };
-    if record.incarnation != bookie.incarnation() || known == news {
-        return Ok(Some(()));
-    }
-    let compare = Compare::ModRevision(key.clone(), stored.mod_revision);
-    let put = Op::put(key, BookieRecord { damage: news.damage, room: news.room, ..record }.encode());
-    match meta.txn(Txn { compares: vec![compare], ops: vec![put] }).await? {
-        TxnOutcome::Committed(_) => Ok(Some(())),
-        TxnOutcome::CompareFailed => Ok(None),
-    }
+    let change = |record: BookieRecord| {
+        let known = News { damage: record.damage, room: record.room };
+        (known != news).then_some(BookieRecord { damage: news.damage, room: news.room, ..record })
+    };
+    amend(meta, keys, (bookie.id(), bookie.incarnation()), change).await
 }

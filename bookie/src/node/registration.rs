@@ -165,6 +165,25 @@ fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
     }
 }
 
+/// Puts what `change` makes of a store's record in its place, if it makes anything of it; another store's is left alone. `None`: somebody
+/// changed the record meanwhile.
+pub(super) async fn amend(
+    meta: &dyn MetadataStore,
+    keys: &Keys,
+    (id, store): (&BookieId, Incarnation),
+    change: impl FnOnce(BookieRecord) -> Option<BookieRecord>,
+) -> Result<Option<()>, NodeError> {
+    let key = keys.bookie(id);
+    let Some(stored) = meta.get(&key).await? else { return Ok(Some(())) };
+    let record = BookieRecord::decode(&stored.value).map_err(|_| NodeError::Record(id.to_string()))?;
+    let Some(next) = Some(record).filter(|record| record.incarnation == store).and_then(change) else {
+        return Ok(Some(()));
+    };
+    let compares = vec![Compare::ModRevision(key.clone(), stored.mod_revision)];
+    let outcome = meta.txn(Txn { compares, ops: vec![Op::put(key, next.encode())] }).await?;
+    Ok(matches!(outcome, TxnOutcome::Committed(_)).then_some(()))
+}
+
 /// Asks again while metadata is away, or there is no answer yet.
 pub(super) async fn patiently<T>(
     mut ask: impl AsyncFnMut() -> Result<Option<T>, NodeError>,

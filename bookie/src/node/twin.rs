@@ -11,11 +11,11 @@
 //! The liveness key is no witness against a store that runs: older metadata, put back, bring the keys of its former processes with them.
 
 use super::NodeError;
-use super::registration::patiently;
+use super::registration::{amend, patiently};
 use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord, NodeState};
 use geminga_common::ids::{BookieId, Incarnation};
+use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetadataStore, Op, Txn, TxnOutcome};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -37,23 +37,27 @@ pub(super) async fn wait_for_name(
         // An etcd that was away begins every lease anew, those of the dead too: so does the wait.
         let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
         let waited = since.get_or_insert_with(tokio::time::Instant::now).elapsed();
-        match stored.and_then(|stored| LiveRecord::decode(&stored.value).ok()) {
-            None => Ok(Some(())),
-            Some(other) if !may_live(&other, mine).await => Ok(Some(())),
-            Some(other) if waited >= ttl * 2 => Err(match other.incarnation == mine.incarnation {
-                true => NodeError::TwinLives { id: id.to_string(), address: other.address },
-                false => NodeError::NameTaken(id.to_string()),
-            }),
-            Some(other) => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::info!(
-                        bookie = %id, address = %other.address,
-                        "another process has this name; unless it lives, its lease ends within seconds: waiting for that"
-                    );
-                }
-                Ok(None)
-            }
+        let Some(stored) = stored else { return Ok(Some(())) };
+        // A key that cannot be read is somebody's all the same, until its lease ends.
+        let other = LiveRecord::decode(&stored.value).ok();
+        if let Some(other) = &other
+            && !may_live(other, mine).await
+        {
+            return Ok(Some(()));
         }
+        if waited >= ttl * 2 {
+            return Err(match other.filter(|other| other.incarnation == mine.incarnation) {
+                Some(twin) => NodeError::TwinLives { id: id.to_string(), address: twin.address },
+                None => NodeError::NameTaken(id.to_string()),
+            });
+        }
+        if !std::mem::replace(&mut told, true) {
+            tracing::info!(
+                bookie = %id, address = other.as_ref().map(|other| other.address.as_str()),
+                "another process has this name; unless it lives, its lease ends within seconds: waiting for that"
+            );
+        }
+        Ok(None)
     })
     .await
 }
@@ -102,16 +106,9 @@ pub(super) async fn condemn(
     id: &BookieId,
     store: Incarnation,
 ) -> Result<(), NodeError> {
-    let key = keys.bookie(id);
-    patiently(async || {
-        let Some(stored) = meta.get(&key).await? else { return Ok(Some(())) };
-        let record = BookieRecord::decode(&stored.value).map_err(|_| NodeError::Record(id.to_string()))?;
-        if record.incarnation != store || matches!(record.state, NodeState::Gone | NodeState::Lost) {
-            return Ok(Some(()));
-        }
-        let compares = vec![Compare::ModRevision(key.clone(), stored.mod_revision)];
-        let ops = vec![Op::put(key.clone(), BookieRecord { state: NodeState::DataLoss, ..record }.encode())];
-        Ok(matches!(meta.txn(Txn { compares, ops }).await?, TxnOutcome::Committed(_)).then_some(()))
-    })
-    .await
+    let change = |record: BookieRecord| {
+        let given_up = matches!(record.state, NodeState::Gone | NodeState::Lost);
+        (!given_up).then_some(BookieRecord { state: NodeState::DataLoss, ..record })
+    };
+    patiently(async || amend(meta, keys, (id, store), change).await).await
 }

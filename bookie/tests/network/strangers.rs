@@ -77,7 +77,9 @@ async fn the_side_that_lacks_the_clusters_id_gets_it_from_the_other() {
     let mut flipped = first.0.clone();
     flipped[9] ^= 1;
     std::fs::write(&file, flipped).unwrap();
-    assert_eq!(both().await, first, "damage is no other cluster");
+    let refused = start(dir.path(), &crate::nodes::metadata()).await.err().unwrap();
+    assert!(matches!(refused, NodeError::ClusterUnknown), "{refused}");
+    assert_eq!(both().await, first, "its own cluster knows it by its incarnation");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,6 +139,14 @@ async fn a_lease_that_outlives_its_process_because_metadata_were_away_is_no_twin
     let config = config("b1", dir.path());
     let metadata = Arc::new(Outage { inner: inner.clone(), looks: AtomicU32::new(0), ttl: config.lease_ttl });
     Node::start(config, Parts { metadata, ..parts(&inner) }).await.unwrap().stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_liveness_key_that_cannot_be_read_is_no_free_name() {
+    let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
+    let newer = Op::put(Keys::new(CLUSTER).live_bookie(&id("b1")), "of a newer version");
+    metadata.txn(Txn { compares: vec![], ops: vec![newer] }).await.unwrap();
+    assert!(matches!(start(dir.path(), &metadata).await, Err(NodeError::NameTaken(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -138,7 +138,7 @@ impl Settings {
         anyhow::ensure!((1..=365).contains(&self.scrub_days), "scrub_days must be 1 to 365");
         config.scrub_period = Duration::from_secs(self.scrub_days * 24 * 3600);
         // Whatever a producer may send must fit, with the metadata around it.
-        config.entry_bytes_max = message_max + (64 << 10);
+        config.entry_bytes_max = message_max + geminga_broker::AROUND_MESSAGE;
         // Small, because a first start waits for it; but large messages make it larger.
         let first = config.journal_file_size_first.max(config.journal_file_min());
         config.journal_file_size_first = first.min(config.journal_file_size);
