@@ -23,6 +23,7 @@ const ROOT: &[&str] = &[
     "common",
     "deny.toml",
     "deploy",
+    "docs",
     "proto",
     "tests",
 ];
