@@ -9,6 +9,7 @@ mod damaged;
 mod disk;
 mod killed;
 mod lifecycle;
+mod log_lines;
 mod lost;
 mod metadata;
 mod offload;

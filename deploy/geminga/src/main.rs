@@ -11,6 +11,7 @@ mod cli;
 mod cluster;
 mod failure;
 mod halves;
+mod log_format;
 mod metadata;
 mod offload;
 mod process;

@@ -1,6 +1,7 @@
 //! What every serving role does alike: settings, log, runtime, listeners, the order of stopping.
 
 use crate::failure;
+use crate::log_format::EscapedFields;
 use anyhow::Context as _;
 use geminga_broker::{Addresses, Bounds, Broker};
 use geminga_common::config::{self, ConfigError};
@@ -93,7 +94,7 @@ pub(crate) fn start_log(directives: &str) -> anyhow::Result<()> {
     })?;
     // Nobody may read the log any more: that is no reason to stop serving.
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
-    log.log_internal_errors(false).init();
+    log.log_internal_errors(false).fmt_fields(EscapedFields::default()).init();
     for target in targets_of_nobody(directives) {
         let own = PARTS.join(", ");
         tracing::warn!(

@@ -1,0 +1,46 @@
+//! Keeps each log event on one line.
+//!
+//! Names, client versions and error texts come from users. Escaping at the formatter covers every call site, so that no such
+//! text can forge a log line or send control sequences to a terminal.
+
+use std::fmt::{self, Write};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+
+/// The default field format, with control characters escaped.
+#[derive(Default)]
+pub(crate) struct EscapedFields(DefaultFields);
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'writer>, fields: R) -> fmt::Result {
+        self.0.format_fields(Writer::new(&mut Escaping(writer)), fields)
+    }
+}
+
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        text.chars().try_for_each(|c| {
+            if needs_escape(c) { write!(self.0, "{}", c.escape_default()) } else { self.0.write_char(c) }
+        })
+    }
+}
+
+/// Control characters, Unicode line and paragraph separators, and the marks that reorder text on screen.
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_breaks_and_control_characters_are_escaped_and_other_text_is_kept() {
+        let mut out = Escaping(String::new());
+        out.write_str("a\nb\r\t\u{1b}[2J\u{85}\u{2028}\u{202e} \"é/日本\"").unwrap();
+        assert_eq!(out.0, r#"a\nb\r\t\u{1b}[2J\u{85}\u{2028}\u{202e} "é/日本""#);
+    }
+}

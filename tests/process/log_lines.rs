@@ -1,0 +1,36 @@
+//! Text from clients cannot forge log lines.
+
+use anyhow::{Result, ensure};
+use geminga_proto::pulsar::command_subscribe::SubType;
+use geminga_tests::process::Standalone;
+use geminga_tests::wire::Wire;
+use std::time::{Duration, Instant};
+
+#[test]
+fn names_with_line_breaks_stay_on_one_log_line() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let log = dir.path().join("log");
+    let server = Standalone::start_logged(&dir.path().join("data"), &["--log", "info"], &log)?;
+    // Exceeding this quota logs the topic's name.
+    let quota = r#"{"limitSize":1,"limitTime":-1,"policy":"producer_exception"}"#;
+    let (status, body) =
+        server.request_with("POST", "/admin/v2/namespaces/public/default/backlogQuota", quota)?;
+    ensure!(status == 204, "{status} {body}");
+    let topic = "persistent://public/default/t\nFORGED\r\u{1b}[2J";
+    let mut wire = Wire::connect(&server.pulsar)?;
+    wire.subscribe(topic, "s", 1, SubType::Shared)?;
+    wire.producer(topic, 1)?;
+    wire.publish(1, 0, b"more than one byte")?;
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let text = loop {
+        let text = std::fs::read_to_string(&log)?;
+        if text.contains("FORGED") {
+            break text;
+        }
+        ensure!(Instant::now() < deadline, "the topic was never logged:\n{text}");
+        std::thread::sleep(Duration::from_millis(20));
+    };
+    ensure!(text.contains(r"public/default/t\nFORGED\r"), "{text}");
+    ensure!(!text.contains(['\r', '\u{1b}']) && !text.contains("\nFORGED"), "{text}");
+    Ok(())
+}
