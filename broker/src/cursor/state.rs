@@ -19,19 +19,13 @@ pub const BATCH_WORDS_MAX: usize = 1 << 14;
 /// What is left of a batch that is acked in part.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Batch {
-    /// Messages of the entry.
+    /// Messages of the entry, or the number of bits in use while that is not known. Never count by it: ask the entry.
     pub size: u32,
     /// A bit per message, lowest first: set = **not** acked (as on the wire). At least one bit is set.
     pub remaining: Box<[u64]>,
 }
 
 impl Batch {
-    /// How many of its messages are acked.
-    #[must_use]
-    pub fn acked(&self) -> u32 {
-        self.size.saturating_sub(self.left())
-    }
-
     fn left(&self) -> u32 {
         self.remaining.iter().map(|word| word.count_ones()).sum()
     }
@@ -125,8 +119,8 @@ impl Delta {
 pub enum Ack {
     /// The entry is fully acked now and was not before.
     Entry,
-    /// So many more messages of the entry are acked; some remain.
-    Part(u32),
+    /// The entry is acked in part, and something changed.
+    Part,
     /// Nothing new.
     Duplicate,
     /// There is no such entry, or the bitmap does not fit it: nothing was done.
@@ -235,9 +229,8 @@ impl AckState {
         Ack::Entry
     }
 
-    /// Acks part of an entry of `batch_size` messages. `ack_set` is the wire's: a set bit stays unacked, missing words are
-    /// acked, and sets of several clients add up. `batch_size` 0 = unknown (the Go client tells none): the set itself tells how many
-    /// messages there are at least.
+    /// Acks part of an entry of `batch_size` messages, 0 if that is not known. `ack_set` is the wire's: a set bit stays unacked,
+    /// missing words are acked, and sets of several clients add up.
     pub fn ack_batch(&mut self, p: Position, ack_set: &[u64], batch_size: u32, log: &impl Log) -> Ack {
         if self.is_acked(p) {
             return Ack::Duplicate;
@@ -247,25 +240,36 @@ impl AckState {
             return Ack::NotFound;
         }
         let before = self.acked.batches.get(&p);
-        let size =
-            batch_size.max(before.map_or(0, |batch| batch.size)).max(size_at_least(ack_set, batch_size));
-        let remaining = match before {
-            Some(batch) => narrow(&batch.remaining, ack_set),
-            None => narrow(&all_of(size), ack_set),
+        let after = match before {
+            Some(batch) => Batch { size: batch.size, remaining: narrow(&batch.remaining, ack_set) },
+            None => {
+                let size = if batch_size > 0 { batch_size } else { bits_in_use(ack_set) };
+                Batch { size, remaining: narrow(&all_of(size), ack_set) }
+            }
         };
-        let after = Batch { size, remaining };
         if after.left() == 0 {
             return self.ack(p, log);
         }
-        let newly = after.acked().saturating_sub(before.map_or(0, Batch::acked));
-        if newly == 0 {
+        if after.left() == before.map_or(batch_size, Batch::left) {
             return Ack::Duplicate;
         }
         self.acked.batches.insert(p, after);
         if let Some(dirty) = &mut self.dirty {
             dirty.batches.insert(p);
         }
-        Ack::Part(newly)
+        Ack::Part
+    }
+
+    /// Fits the state of a partly acked entry to the entry's real size, and returns how many of its messages are unacked.
+    /// With none left, the caller must [`Self::ack`] the entry.
+    pub fn fit_batch(&mut self, p: Position, size: u32) -> u32 {
+        let Some(batch) = self.acked.batches.get_mut(&p) else { return size };
+        let fitted = Batch { size, remaining: narrow(&all_of(size), &batch.remaining) };
+        let left = fitted.left();
+        if left > 0 {
+            *batch = fitted;
+        }
+        left
     }
 
     /// Acks everything up to and with `p`; with an `ack_set` (and its batch size), `p` itself only in part.
@@ -285,7 +289,7 @@ impl AckState {
         }
         let moved = self.advance_floor(p, log);
         match self.ack_batch(p, ack_set, batch_size, log) {
-            Ack::Duplicate if moved => Ack::Part(0),
+            Ack::Duplicate if moved => Ack::Part,
             outcome => outcome,
         }
     }
@@ -347,10 +351,10 @@ impl AckState {
         self.acked.batches.get(&p).map(|batch| &*batch.remaining)
     }
 
-    /// How many messages of an entry that is not fully acked are acked.
+    /// How many messages of a partly acked entry are unacked.
     #[must_use]
-    pub fn acked_in_batch(&self, p: Position) -> u32 {
-        if self.acked.batches.is_empty() { 0 } else { self.acked.batches.get(&p).map_or(0, Batch::acked) }
+    pub fn unacked_in_batch(&self, p: Position) -> Option<u32> {
+        self.acked.batches.get(&p).map(Batch::left)
     }
 
     /// The first unacked entry at or after `from`.
@@ -520,16 +524,10 @@ fn narrow(base: &[u64], with: &[u64]) -> Box<[u64]> {
     base.iter().zip(other).map(|(a, b)| a & b).collect()
 }
 
-/// Messages that a batch of unknown size has at least. An ack set acknowledges something: if no bit below the highest set one is
-/// clear, a message behind it is acknowledged, whose bit is clear because nothing follows.
-fn size_at_least(ack_set: &[u64], batch_size: u32) -> u32 {
-    if batch_size > 0 {
-        return 0;
-    }
-    let Some(nth) = ack_set.iter().rposition(|word| *word != 0) else { return 0 };
-    let used = nth as u32 * 64 + (64 - ack_set[nth].leading_zeros());
-    let left: u32 = ack_set.iter().map(|word| word.count_ones()).sum();
-    (used + u32::from(left == used)).min(BATCH_WORDS_MAX as u32 * 64)
+/// The number of bits up to and including the highest set bit.
+fn bits_in_use(ack_set: &[u64]) -> u32 {
+    let highest = ack_set.iter().rposition(|word| *word != 0);
+    highest.map_or(0, |nth| nth as u32 * 64 + (64 - ack_set[nth].leading_zeros()))
 }
 
 #[cfg(test)]

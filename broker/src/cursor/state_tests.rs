@@ -101,41 +101,45 @@ fn numbers_that_are_no_entries_are_not_acked() {
 fn parts_of_a_batch_add_up() {
     let log = Chain(vec![3]);
     let mut state = start();
-    assert_eq!(state.ack_batch(at(10, 1), &[0b1110], 4, &log), Ack::Part(1));
+    assert_eq!(state.ack_batch(at(10, 1), &[0b1110], 4, &log), Ack::Part);
     assert_eq!(state.remaining(at(10, 1)), Some(&[0b1110][..]));
-    assert_eq!(state.ack_batch(at(10, 1), &[0b0111], 4, &log), Ack::Part(1));
-    assert_eq!(state.acked_in_batch(at(10, 1)), 2);
+    assert_eq!(state.ack_batch(at(10, 1), &[0b0111], 4, &log), Ack::Part);
+    assert_eq!(state.unacked_in_batch(at(10, 1)), Some(2));
     assert_eq!(state.ack_batch(at(10, 1), &[0b1111], 4, &log), Ack::Duplicate);
     assert_eq!(state.ack_batch(at(10, 1), &[0b1001], 4, &log), Ack::Entry);
     assert!(state.is_acked(at(10, 1)) && state.remaining(at(10, 1)).is_none());
-    assert_eq!(state.ack_cumulative(at(10, 2), Some((&[0b10], 2)), &log), Ack::Part(1));
+    assert_eq!(state.ack_cumulative(at(10, 2), Some((&[0b10], 2)), &log), Ack::Part);
     assert_eq!(state.floor(), at(10, 2));
     assert_eq!(state.ack_cumulative(at(10, 2), Some((&[], 2)), &log), Ack::Entry);
     assert_eq!(state.floor(), log.end());
 }
 
 #[test]
-fn an_unknown_batch_size_is_read_from_the_set() {
+fn parts_of_a_batch_of_unknown_size_add_up() {
     let log = Chain(vec![1]);
     let mut state = start();
-    assert_eq!(state.ack_batch(at(10, 0), &[0b1010], 0, &log), Ack::Part(2));
+    assert_eq!(state.ack_batch(at(10, 0), &[0b1010], 0, &log), Ack::Part);
     assert_eq!(state.ack_batch(at(10, 0), &[0b0101], 0, &log), Ack::Entry);
 }
 
-/// The Go client acknowledges the last message of a batch first, and says neither how many there are nor that it is the last.
+/// Clients drop trailing zero bits and often send no batch size, so the set says nothing about the size.
 #[test]
-fn the_last_message_of_a_batch_of_unknown_size_counts_as_acknowledged() {
-    let log = Chain(vec![3]);
+fn unacked_messages_are_counted_by_the_size_of_the_entry() {
+    let log = Chain(vec![4]);
     let mut state = start();
-    assert_eq!(state.ack_batch(at(10, 1), &[0b1], 0, &log), Ack::Part(1), "the second of two");
-    assert_eq!(state.remaining(at(10, 1)), Some(&[0b1][..]));
+    assert_eq!(state.ack_batch(at(10, 1), &[0b1], 0, &log), Ack::Part);
     assert_eq!(state.ack_batch(at(10, 1), &[0b1], 0, &log), Ack::Duplicate);
-    assert_eq!(state.ack_batch(at(10, 2), &[u64::MAX], 0, &log), Ack::Part(1), "the last of 65");
-    assert_eq!(state.remaining(at(10, 2)), Some(&[u64::MAX, 0][..]));
-    assert_eq!(state.ack_batch(at(10, 2), &[u64::MAX << 1], 0, &log), Ack::Part(1));
-    assert_eq!(state.ack(at(10, 2), &log), Ack::Entry);
-    // A set as long as any may be: nothing lies behind it.
-    assert_eq!(state.ack_batch(at(10, 0), &[u64::MAX; BATCH_WORDS_MAX], 0, &log), Ack::Duplicate);
+    assert_eq!(state.fit_batch(at(10, 1), 10), 1);
+    assert_eq!(state.ack_batch(at(10, 2), &[u64::MAX], 0, &log), Ack::Part);
+    assert_eq!(state.fit_batch(at(10, 2), 200), 64);
+    assert_eq!(state.ack_batch(at(10, 2), &[u64::MAX << 1], 0, &log), Ack::Part);
+    assert_eq!(state.unacked_in_batch(at(10, 2)), Some(63));
+    // Bits beyond the end of the batch stand for no message.
+    assert_eq!(state.ack_batch(at(10, 0), &[u64::MAX << 3, u64::MAX], 0, &log), Ack::Part);
+    assert_eq!(state.fit_batch(at(10, 0), 3), 0);
+    assert_eq!(state.fit_batch(at(10, 0), 5), 2);
+    assert_eq!(state.remaining(at(10, 0)), Some(&[0b11000][..]));
+    assert_eq!(state.fit_batch(at(10, 3), 7), 7, "nothing of it is acked");
 }
 
 #[test]
@@ -146,7 +150,7 @@ fn seek_goes_back_and_keeps_the_acked_part_of_a_batch() {
     state.ack(at(10, 4), &log);
     state.reset(at(10, 1), Some((&[0b100], 3)), &log);
     assert_eq!((state.floor(), state.backlog(&log)), (at(10, 1), 4));
-    assert_eq!(state.acked_in_batch(at(10, 1)), 2);
+    assert_eq!(state.unacked_in_batch(at(10, 1)), Some(1));
     assert!(!state.is_dirty(), "a reset is made durable as a reset");
     state.reset(at(77, 7), None, &log);
     assert_eq!(state.floor(), log.end(), "outside the log snaps to its end");
@@ -250,7 +254,7 @@ fn apply(step: &Step, log: &mut Chain, state: &mut AckState, replica: &mut Acked
             let expected = match (newly, model.left[&p]) {
                 (0, _) => Ack::Duplicate,
                 (_, 0) => Ack::Entry,
-                (newly, _) => Ack::Part(newly),
+                _ => Ack::Part,
             };
             assert_eq!(state.ack_batch(p, &[u64::from(*bits)], 8, log), expected);
         }
@@ -315,7 +319,7 @@ fn check(log: &Chain, state: &AckState, model: &Model) {
         assert_eq!(state.is_acked(*p), *left == 0, "{p}");
         assert_eq!(state.next_unacked(*p, log), unacked(*p), "from {p}");
         if *left > 0 {
-            assert_eq!(state.acked_in_batch(*p), left.count_zeros(), "{p}");
+            assert_eq!(state.unacked_in_batch(*p).unwrap_or(8), left.count_ones(), "{p}");
             assert_eq!(state.remaining(*p).map_or(0xff, |words| words[0]), u64::from(*left), "{p}");
         }
     }

@@ -162,7 +162,7 @@ impl Consumers {
         let unacked_max = self.unacked_max;
         self.change(slot, |consumer| {
             let messages = u64::from(entry.messages);
-            consumer.permits -= i64::from(entry.messages);
+            consumer.permits -= consumer.spec.permits_for(entry);
             consumer.unacked += messages;
             consumer.blocked = consumer.unacked >= unacked_max;
             consumer.sent_entries += 1;

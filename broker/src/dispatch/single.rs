@@ -236,7 +236,7 @@ impl Single {
                 reached = entry.position;
                 break;
             }
-            consumer.permits -= i64::from(entry.messages);
+            consumer.permits -= consumer.spec.permits_for(entry);
             consumer.sent_entries += 1;
             consumer.sent_messages += u64::from(entry.messages);
             consumer.sent_bytes += u64::from(entry.size_bytes);

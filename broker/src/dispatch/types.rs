@@ -40,6 +40,8 @@ pub struct EntryMeta {
     pub position: Position,
     /// Messages still to deliver: the batch's size less the indexes already acknowledged. At least 1.
     pub messages: u32,
+    /// Messages of the batch that are already acknowledged. The client receives them and skips them.
+    pub acked_messages: u32,
     /// `hashing::sticky_hash` of the entry's key; only Key_Shared and key-range readers look at it, any value does elsewhere.
     pub sticky_hash: u32,
     /// Not before this wall-clock time in milliseconds; only Shared and Key_Shared honour it.
@@ -277,6 +279,16 @@ pub struct ConsumerSpec {
     pub key_shared: KeySharedMode,
     /// Key_Shared only: keys may be outstanding on two consumers after a change.
     pub allow_out_of_order: bool,
+    /// Whether the client returns permits for the already acknowledged messages of a redelivered batch.
+    pub returns_permits_for_acked: bool,
+}
+
+impl ConsumerSpec {
+    /// The permits that an entry costs: as many as the client will return for it.
+    pub(super) fn permits_for(&self, entry: &EntryMeta) -> i64 {
+        let acked = if self.returns_permits_for_acked { entry.acked_messages } else { 0 };
+        i64::from(entry.messages) + i64::from(acked)
+    }
 }
 
 /// Why a consumer may not join.

@@ -31,6 +31,14 @@ impl Appends {
         self.queue.is_empty()
     }
 
+    /// The count of an [`Output::AppendFailed`] that the owner has not received yet.
+    fn unreported_failures(&mut self) -> Option<&mut u32> {
+        self.out.iter_mut().find_map(|output| match output {
+            Output::AppendFailed { count, .. } => Some(count),
+            _ => None,
+        })
+    }
+
     pub(super) fn nothing_sent(&self) -> bool {
         self.sent.is_empty()
     }
@@ -38,6 +46,7 @@ impl Appends {
 
 impl ManagedLedger {
     /// Takes entries in order; all of them or none. Each is answered by [`Output::Appended`] or [`Output::AppendFailed`].
+    /// A failure always covers the newest entries, including all that were taken before it is reported.
     ///
     /// # Errors
     /// See [`AppendRefused`]; nothing of the call was taken then.
@@ -63,6 +72,11 @@ impl ManagedLedger {
         // One call is always taken when nothing else is pending, or a large batch would never go out.
         if self.appends.bytes > 0 && self.appends.bytes + bytes > self.deps.config.pending_bytes_max {
             return Err(AppendRefused::Busy);
+        }
+        // The owner has not yet heard that earlier entries failed. These must not be stored ahead of their repeats.
+        if let Some(failed) = self.appends.unreported_failures() {
+            *failed += entries.len() as u32;
+            return Ok(());
         }
         let now_ms = self.deps.clock.wall_ms();
         self.appends.bytes += bytes;

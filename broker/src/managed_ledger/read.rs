@@ -69,6 +69,12 @@ impl ManagedLedger {
         from >= self.state.end() || self.cache.get(from, ReadLimit { entries: 1, bytes: 0 }).is_some()
     }
 
+    /// The number of messages in an entry, if the entry is cached.
+    pub fn cached_batch_size(&self, at: Position) -> Option<u32> {
+        let (found, _) = self.cache.get(at, ReadLimit { entries: 1, bytes: 0 })?;
+        found.first().filter(|found| found.position == at).map(|found| found.entry.header.messages)
+    }
+
     /// When a block is nearly used up, the next one is fetched while the reader works on this one.
     fn fetch_ahead(&mut self, last: Position, behind: usize, taken: usize, class: ReadClass) {
         if behind > taken {

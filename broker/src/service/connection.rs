@@ -13,6 +13,7 @@ use super::arriving::Arriving;
 use super::read_ahead::{CHUNK_MIN, ReadAhead};
 use super::{consume, lookup, produce, respond, schemas};
 use crate::broker::Broker;
+use crate::topic::client_library::ClientLibrary;
 use crate::topic::messages::Message;
 use crate::topic::outbox::Outbox;
 use crate::topic::peer::{Announced, ConsumerSlot, Peer, ProducerSlot};
@@ -105,6 +106,7 @@ pub(super) async fn serve(broker: Arc<Broker>, socket: TcpStream, address: Socke
         read_ahead: ReadAhead::new(),
         arriving: Arriving::new(broker.unfinished.clone()),
         burst: produce::Burst::default(),
+        announced_size_limit: 0,
         broker: broker.clone(),
     };
     let end = connection.run(reader).await;
@@ -153,6 +155,8 @@ pub(super) struct Connection {
     pub(super) broker: Arc<Broker>,
     pub(super) peer: Arc<Peer>,
     pub(super) burst: produce::Burst,
+    /// The largest message that CONNECTED allowed, in bytes.
+    pub(super) announced_size_limit: usize,
     buffer: BytesMut,
     read_ahead: ReadAhead,
     arriving: Arriving,
@@ -295,9 +299,10 @@ impl Connection {
     fn connect(&mut self, connect: wire::CommandConnect) {
         let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
         self.read_ahead.open_up();
-        self.peer.announce(Announced { client_version: connect.client_version, protocol_version });
-        let max_message_size =
-            self.broker.sizes.announced(self.broker.config.max_message(), self.broker.clock.mono()) as i32;
+        let library = ClientLibrary::parse(&connect.client_version);
+        self.peer.announce(Announced { client_version: connect.client_version, library, protocol_version });
+        self.announced_size_limit = self.size_limit();
+        let max_message_size = self.announced_size_limit as i32;
         respond::command(&self.peer, Type::Connected, |c| {
             c.connected = Some(Box::new(wire::CommandConnected {
                 server_version: crate::broker::SERVER_VERSION.to_owned(),
@@ -309,6 +314,11 @@ impl Connection {
                 }),
             }));
         });
+    }
+
+    /// The largest message that clients may send now, in bytes.
+    pub(super) fn size_limit(&self) -> usize {
+        self.broker.sizes.announced(self.broker.config.max_message(), self.broker.clock.mono())
     }
 
     fn command(&mut self, kind: Type, c: BaseCommand) -> Result<(), End> {

@@ -8,6 +8,7 @@
 //! | `arriving` | large frames that are not whole yet: who lets them lie ends (pure) |
 //! | `read_ahead` | how much to read next, so that payloads are not moved (pure) |
 //! | `produce` | PRODUCER, SEND, CLOSE_PRODUCER |
+//! | `rejection` | the answer to a rejected SEND, by client library |
 //! | `consume` | SUBSCRIBE, FLOW, ACK, REDELIVER, SEEK and their kin |
 //! | `lookup` | LOOKUP, partition metadata, topic lists |
 //! | `schemas` | GET_SCHEMA, GET_OR_CREATE_SCHEMA |
@@ -21,6 +22,7 @@ mod consume;
 mod lookup;
 mod produce;
 mod read_ahead;
+mod rejection;
 mod respond;
 mod schemas;
 #[cfg(test)]

@@ -4,10 +4,13 @@
 //! waits for storage; the receipt is the topic's to send.
 
 use super::connection::{Connection, End};
+use super::rejection::{Reason, reject};
 use super::wire_error::server_error;
 use super::{known, respond};
 use crate::broker::Broker;
-use crate::topic::messages::{AccessMode, AddProducer, Admission, Admitted, Message, Publish, Send};
+use crate::topic::messages::{
+    AccessMode, AddProducer, Admission, Admitted, Message, Publish, Rejection, Send,
+};
 use crate::topic::peer::{Peer, ProducerSlot};
 use crate::topic::{ProducerRef, TopicError, TopicHandle};
 use bytes::Bytes;
@@ -42,6 +45,8 @@ struct Group {
     id: ProducerId,
     producer: ProducerRef,
     sends: Vec<Send>,
+    /// A rejected send ends the group.
+    rejection: Option<Rejection>,
     bytes: usize,
 }
 
@@ -51,36 +56,44 @@ impl Connection {
         let send = decode_send(&frame.command).map_err(|_| End::Violation("malformed SEND"))?;
         let id = ProducerId(send.producer_id);
         let checked = match self.broker.sizes.refusal(frame.rest.len()) {
-            Some(why) => Err((ServerError::NotAllowedError, why)),
-            None => check(&send, &frame.rest).map_err(|(code, why)| (code, why.to_owned())),
-        };
-        let Checked { members_max, publish_ms, payload } = match checked {
-            Ok(good) => good,
-            Err(refused) => {
-                // The producer must exist all the same: an unknown one is a violation, whatever it sends.
-                self.route(id)?;
-                respond::send_error(&self.peer, id, send.sequence_id, refused.0, refused.1);
-                return Ok(());
+            Some(why) => {
+                Err((Reason::TooLarge { stale_limit: self.size_limit() < self.announced_size_limit }, why))
             }
+            None => check(&send, &frame.rest).map_err(|(reason, why)| (reason, why.to_owned())),
         };
-        let bytes = frame.rest.len() + SEND_OVERHEAD;
-        let send = Send {
-            sequence_id: send.sequence_id,
-            highest_sequence_id: send.highest_sequence_id,
-            // Permits, limits on what is unacknowledged and message indexes are counted by it. A number that the bytes cannot hold would
-            // take them from everybody who shares the subscription.
-            messages: u32::try_from(send.num_messages).unwrap_or(1).clamp(1, members_max),
-            publish_ms,
-            payload,
-            chunk: send.is_chunk,
-        };
-        if let Some(group) = self.burst.groups.iter_mut().find(|group| group.id == id) {
-            group.sends.push(send);
-            group.bytes += bytes;
-        } else if let Some(producer) = self.route(id)? {
-            self.burst.groups.push(Group { id, producer, sends: vec![send], bytes });
+        let Some(at) = self.group_of(id)? else { return Ok(()) };
+        let group = &mut self.burst.groups[at];
+        group.bytes += SEND_OVERHEAD;
+        match checked {
+            Ok(checked) => {
+                group.bytes += frame.rest.len();
+                group.sends.push(checked);
+            }
+            Err((reason, text)) => {
+                let sequence_id = send.sequence_id.max(send.highest_sequence_id.unwrap_or(0));
+                group.rejection = Some(reject(&self.peer, id, sequence_id, reason, text));
+            }
         }
         Ok(())
+    }
+
+    /// The index of the group that takes a producer's next send; `None` while its sends are dropped.
+    fn group_of(&mut self, id: ProducerId) -> Result<Option<usize>, End> {
+        let groups = &self.burst.groups;
+        if let Some(at) = groups.iter().rposition(|group| group.id == id)
+            && groups[at].rejection.is_none()
+        {
+            return Ok(Some(at));
+        }
+        let Some(producer) = self.route(id)? else { return Ok(None) };
+        self.burst.groups.push(Group {
+            id,
+            producer,
+            sends: Vec::with_capacity(1),
+            rejection: None,
+            bytes: 0,
+        });
+        Ok(Some(self.burst.groups.len() - 1))
     }
 
     /// Where a producer of this connection publishes; `None` while its sends are to be dropped.
@@ -98,45 +111,46 @@ impl Connection {
     pub(super) async fn hand_on(&mut self) {
         for group in self.burst.groups.drain(..) {
             let permit = self.broker.publish_budget.take(group.bytes as u64).await;
-            let publish = Publish { producer: group.producer.key, sends: group.sends, permit };
+            let publish = Publish {
+                producer: group.producer.key,
+                sends: group.sends,
+                rejection: group.rejection,
+                permit,
+            };
             group.producer.topic.put(Message::Publish(publish));
         }
     }
 }
 
-/// What a SEND holds that may be stored.
-struct Checked {
-    /// Most messages that the entry may hold.
-    members_max: u32,
-    /// When it was published by the producer's clock, ms since 1970.
-    publish_ms: u64,
-    payload: Payload,
-}
-
-/// What can be refused before the topic sees it.
-fn check(send: &decode::Send, rest: &Bytes) -> Result<Checked, (ServerError, &'static str)> {
+/// Validates a SEND and returns what the topic stores.
+fn check(send: &decode::Send, rest: &Bytes) -> Result<Send, (Reason, &'static str)> {
     let parts = parse_payload(rest.clone())
-        .map_err(|_| (ServerError::MetadataError, "the message's frame cannot be read; it was not stored"))?;
+        .map_err(|_| (Reason::Malformed, "the message's frame cannot be read; it was not stored"))?;
     if parts.verify_checksum().is_err() {
-        return Err((ServerError::ChecksumError, "the message fails its checksum; it was not stored"));
+        return Err((Reason::Checksum, "the message fails its checksum; it was not stored"));
     }
     if parts.broker_entry().is_some() {
-        return Err((ServerError::NotAllowedError, "broker entry metadata is the broker's to set"));
+        return Err((Reason::NotAllowed, "broker entry metadata is the broker's to set"));
     }
-    let view = MetadataView::parse(parts.metadata()).map_err(|_| {
-        (ServerError::MetadataError, "the message's metadata cannot be read; it was not stored")
-    })?;
+    let view = MetadataView::parse(parts.metadata())
+        .map_err(|_| (Reason::Malformed, "the message's metadata cannot be read; it was not stored"))?;
     if send.txnid_least_bits.unwrap_or(0) != 0 || send.txnid_most_bits.unwrap_or(0) != 0 {
-        return Err((ServerError::NotAllowedError, "transactions are not enabled on this broker"));
+        return Err((Reason::NotAllowed, "transactions are not enabled on this broker"));
     }
     if send.has_message_id {
-        return Err((
-            ServerError::NotAllowedError,
-            "only a shadow topic takes messages with an id of their own",
-        ));
+        return Err((Reason::NotAllowed, "only a shadow topic takes messages with an id of their own"));
     }
-    let members_max = view.members_max(parts.payload().len());
-    Ok(Checked { members_max, publish_ms: view.publish_time, payload: summed(&parts) })
+    // Consumers count by the entry's metadata, so permits must too; the number in the command may differ. A number that the
+    // payload cannot hold would take permits from everybody who shares the subscription.
+    let messages = view.num_messages_in_batch.and_then(|count| u32::try_from(count).ok()).unwrap_or(1);
+    Ok(Send {
+        sequence_id: send.sequence_id,
+        highest_sequence_id: send.highest_sequence_id,
+        messages: messages.clamp(1, view.members_max(parts.payload().len())),
+        publish_ms: view.publish_time,
+        payload: summed(&parts),
+        chunk: send.is_chunk,
+    })
 }
 
 /// The entry, with its checksum where the producer's, which holds, covers all but the mark and itself.
@@ -156,6 +170,16 @@ pub(super) fn producer(c: &mut Connection, command: wire::CommandProducer) {
     let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
     {
         let mut slots = c.peer.slots();
+        if let Some(text) = slots.refuse_once.remove(&id) {
+            drop(slots);
+            // The only error after which the Go and C++ clients fail their pending sends and keep the producer.
+            return respond::error(
+                &c.peer,
+                request,
+                ServerError::ProducerBlockedQuotaExceededException,
+                text,
+            );
+        }
         match slots.producers.get(&id) {
             Some(ProducerSlot::Pending(_) | ProducerSlot::Waiting(_)) => {
                 drop(slots);
@@ -313,7 +337,11 @@ fn spec(
 /// CLOSE_PRODUCER: answered once the producer's last send is decided; an unknown one is closed already.
 pub(super) fn close(c: &mut Connection, command: &wire::CommandCloseProducer) {
     let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
-    let slot = c.peer.slots().producers.remove(&id);
+    let slot = {
+        let mut slots = c.peer.slots();
+        slots.refuse_once.remove(&id);
+        slots.producers.remove(&id)
+    };
     match slot {
         Some(ProducerSlot::Ready(producer) | ProducerSlot::Waiting(producer)) => {
             let peer = c.peer.clone();

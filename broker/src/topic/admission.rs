@@ -171,7 +171,8 @@ impl Worker {
         self.next_term();
     }
 
-    fn next_term(&mut self) {
+    /// Gives exclusive access to the next waiting producer, if the topic is free.
+    pub(super) fn next_term(&mut self) {
         if !self.is_ending()
             && let Some((next, spec, epoch)) = self.producers.next_term()
         {

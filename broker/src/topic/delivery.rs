@@ -1,7 +1,7 @@
 //! Entries on their way to consumers: decide, read, offer, queue; and what comes back: flow, acks, redelivery, durability.
 
 use super::error::{Reply, TopicError};
-use super::messages::{Ack, Message, Persisted, Redeliver};
+use super::messages::{Ack, AckedId, Message, Persisted, Redeliver};
 use super::subscription::{InFlight, Reading, Subscription};
 use super::turns::{ReadTurns, keep_out, stand_in_line};
 use super::worker::{ReadFor, Worker};
@@ -224,10 +224,16 @@ impl Worker {
         let needs_metadata = matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
             || sub.consumers.values().any(|c| c.spec.has_ranges());
         for (index, entry) in found.iter().enumerate() {
-            if !sub.acks.is_acked(entry.position) {
-                scratch.metas.push(meta(sub, entry, needs_metadata));
-                scratch.origin.push(index as u32);
+            if sub.acks.is_acked(entry.position) {
+                continue;
             }
+            let unacked = sub.acks.fit_batch(entry.position, entry.entry.header.messages);
+            if unacked == 0 {
+                self.ack_exhausted_batch(sub, entry.position, now_ms);
+                continue;
+            }
+            scratch.metas.push(meta(sub, entry, unacked, needs_metadata));
+            scratch.origin.push(index as u32);
         }
         if !scratch.metas.is_empty() {
             keep_out(&self.handle, sub, &scratch.metas);
@@ -237,6 +243,17 @@ impl Worker {
             self.queue(sub, found, &mut scratch, now_ms);
         }
         self.scratch = scratch;
+    }
+
+    /// Acknowledges a batch whose only unacknowledged indexes lie beyond its end.
+    fn ack_exhausted_batch(&mut self, sub: &mut Subscription, position: Position, now_ms: u64) {
+        let before = sub.acks.floor();
+        acked_one(sub, &self.ledger, &AckedId { position, ack_set: Vec::new(), batch_size: 0 });
+        sub.gaps.changed = true;
+        follow_floor(sub, &mut self.durable, &self.ledger, before, now_ms);
+        if sub.wants_write() {
+            sub.persisting.dirty_since.get_or_insert(self.broker.clock.mono());
+        }
     }
 
     /// Queues deliveries, consumer by consumer as they come, one lock for each stretch.
@@ -271,9 +288,10 @@ impl Worker {
                     };
                     let body = &entry.entry.payload;
                     push.frame_with_body(|out| encode::message_header(&header, body.len(), out), body);
-                    sub.counters.messages_out += u64::from(entry.entry.header.messages);
+                    let messages = u64::from(scratch.metas[delivery.index as usize].messages);
+                    sub.counters.messages_out += messages;
                     sub.counters.bytes_out += body.len() as u64;
-                    sub.counters.redelivered += u64::from(delivery.redelivery_count > 0);
+                    sub.counters.redelivered += if delivery.redelivery_count > 0 { messages } else { 0 };
                 }
                 drop(push);
                 sub.counters.last_consumed_ms = now_ms;
@@ -300,13 +318,7 @@ impl Worker {
         for consumer in sub.consumers.values_mut().filter(|c| !c.told_end) {
             consumer.told_end = true;
             let peer = &consumer.spec.peer;
-            // C++ and Go clients drop the connection on a command they do not know (`pulsar-map` 1.7).
-            let version = peer.announced().map_or("", |a| a.client_version.as_str()).to_ascii_lowercase();
-            if version.contains("cpp")
-                || version.contains("c++")
-                || version.contains("go")
-                || version.contains("python")
-            {
+            if !peer.library().accepts_end_of_topic() {
                 continue;
             }
             let consumer_id = consumer.spec.id.0;
@@ -365,7 +377,7 @@ impl Worker {
         sub.gaps.changed = true;
         if !cumulative {
             for id in &ids {
-                acked_one(sub, ledger, id.position, &id.ack_set, id.batch_size);
+                acked_one(sub, ledger, id);
             }
         } else if matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared) {
             // Nobody may acknowledge what others hold.
@@ -375,20 +387,13 @@ impl Worker {
             }
             return;
         } else if let Some(id) = ids.first() {
-            let part = (!id.ack_set.is_empty()).then_some((id.ack_set.as_slice(), id.batch_size));
+            let part = (!id.ack_set.is_empty()).then(|| (id.ack_set.as_slice(), batch_size(sub, ledger, id)));
             sub.acks.ack_cumulative(id.position, part, ledger);
             if !properties.is_empty() {
                 sub.acks.set_ack_properties(properties);
             }
         }
-        if sub.acks.floor() > before {
-            sub.counters.last_floor_ms = now_ms;
-            if let Some(cursor) = sub.cursor {
-                self.durable.moved(cursor, sub.acks.floor());
-            }
-            let floor = ledger.settle(sub.acks.floor());
-            sub.dispatcher.acked_below(floor);
-        }
+        follow_floor(sub, &mut self.durable, ledger, before, now_ms);
         match receipt {
             Some(receipt) if sub.is_durable() => sub.persisting.receipts.push(receipt),
             Some(receipt) => receipt.send(Ok(())),
@@ -476,27 +481,45 @@ fn replayed(found: &[ReadEntry], last: Position) -> Position {
     found.last().map_or(last, |found| Position::new(found.position.ledger, found.position.entry.next()))
 }
 
-/// One individually acknowledged entry or part of one.
-fn acked_one(
+/// Tells the dispatcher and the durable floor if the subscription's floor has moved past `before`.
+fn follow_floor(
     sub: &mut Subscription,
+    durable: &mut cursor::DurableFloor,
     ledger: &ml::ManagedLedger,
-    p: Position,
-    ack_set: &[u64],
-    batch_size: u32,
+    before: Position,
+    now_ms: u64,
 ) {
-    let ack = if ack_set.is_empty() {
+    if sub.acks.floor() > before {
+        sub.counters.last_floor_ms = now_ms;
+        if let Some(cursor) = sub.cursor {
+            durable.moved(cursor, sub.acks.floor());
+        }
+        sub.dispatcher.acked_below(ledger.settle(sub.acks.floor()));
+    }
+}
+
+/// The size of the batch that an acknowledgement covers in part: the entry's if it is cached, else the client's (0 if it sent
+/// none). Only the first acknowledgement of a batch needs it, and a redelivery corrects it from the entry.
+fn batch_size(sub: &Subscription, ledger: &ml::ManagedLedger, id: &AckedId) -> u32 {
+    let is_first = sub.acks.remaining(id.position).is_none();
+    is_first.then(|| ledger.cached_batch_size(id.position)).flatten().unwrap_or(id.batch_size)
+}
+
+/// One individually acknowledged entry or part of one.
+fn acked_one(sub: &mut Subscription, ledger: &ml::ManagedLedger, id: &AckedId) {
+    let p = id.position;
+    let ack = if id.ack_set.is_empty() {
         sub.acks.ack(p, ledger)
     } else {
-        sub.acks.ack_batch(p, ack_set, batch_size, ledger)
+        sub.acks.ack_batch(p, &id.ack_set, batch_size(sub, ledger, id), ledger)
     };
     match ack {
         cursor::Ack::Entry => {
             sub.counters.acked += 1;
             sub.dispatcher.acked(p);
         }
-        cursor::Ack::Part(_) => {
-            let left = sub.acks.remaining(p).map_or(0, |words| words.iter().map(|w| w.count_ones()).sum());
-            sub.dispatcher.acked_partly(p, left);
+        cursor::Ack::Part => {
+            sub.dispatcher.acked_partly(p, sub.acks.unacked_in_batch(p).unwrap_or(0));
         }
         cursor::Ack::Duplicate | cursor::Ack::NotFound => {}
     }
@@ -554,11 +577,11 @@ pub(super) fn tell(sub: &Subscription, effects: &mut Vec<Effect>) {
     }
 }
 
-fn meta(sub: &Subscription, entry: &ReadEntry, needs_metadata: bool) -> EntryMeta {
-    let acked = sub.acks.acked_in_batch(entry.position);
+fn meta(sub: &Subscription, entry: &ReadEntry, unacked: u32, needs_metadata: bool) -> EntryMeta {
     let mut meta = EntryMeta {
         position: entry.position,
-        messages: entry.entry.header.messages.saturating_sub(acked).max(1),
+        messages: unacked,
+        acked_messages: entry.entry.header.messages - unacked,
         sticky_hash: 0,
         deliver_at_ms: None,
         chunk: None,

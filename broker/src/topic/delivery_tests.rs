@@ -50,7 +50,7 @@ async fn publish(broker: &Arc<Broker>, topic: &TopicHandle, count: u64, size: us
     };
     let permit = broker.publish_budget.take(0).await;
     let sends = (0..count).map(send).collect();
-    topic.put(Message::Publish(Publish { producer: admitted.key, sends, permit }));
+    topic.put(Message::Publish(Publish { producer: admitted.key, sends, rejection: None, permit }));
     let (mut client, _writes) = client(&peer).await;
     for _ in 0..count {
         assert_eq!(client.next().await.unwrap().r#type(), Type::SendReceipt);

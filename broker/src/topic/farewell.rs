@@ -95,6 +95,13 @@ impl Worker {
         }
     }
 
+    /// Closes one producer from this side. Sends that it has already written are dropped; it repeats them after reconnecting.
+    pub(super) fn close_producer(&mut self, key: ProducerKey, why: &TopicError) {
+        let Some(producer) = self.producers.get_mut(key) else { return };
+        Client::new(key, &producer.spec, &self.handle).close(why, self.broker.clock.mono());
+        self.producers.remove(key);
+    }
+
     /// Makes room for an exclusive producer that fences everybody else.
     pub(super) fn fence_producers(&mut self) {
         for (key, spec) in self.producers.evict_all() {

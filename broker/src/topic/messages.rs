@@ -83,8 +83,18 @@ pub(crate) struct Publish {
     pub(crate) producer: ProducerKey,
     /// The sends, in order.
     pub(crate) sends: Vec<Send>,
+    /// The send that followed them, if the connection rejected it.
+    pub(crate) rejection: Option<Rejection>,
     /// Their share of the broker's publish budget; released when they are acknowledged.
     pub(crate) permit: Permit,
+}
+
+/// A send that the connection rejected. The topic answers it after the sends before it.
+pub(crate) struct Rejection {
+    /// Whether the topic drops the producer's later sends, and closes the producer after the answer.
+    pub(crate) closes_producer: bool,
+    /// Tells the client.
+    pub(crate) answer: Box<dyn FnOnce(&Peer) + std::marker::Send + Sync>,
 }
 
 /// One SEND.

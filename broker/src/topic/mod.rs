@@ -7,6 +7,8 @@
 //! | `worker` | the owner task: drains the mailbox, then appends, dispatches and persists once per drain |
 //! | `codes` | which code a failure of storage or metadata has |
 //! | `producers` | access modes, names, epochs (pure) |
+//! | `pending_sends` | sends that wait for a receipt or an error, in order |
+//! | `client_library` | which client library is on a connection |
 //! | `subscription` | one subscription: dispatcher, acknowledgement state, what is dirty |
 //! | `delivery` | entries on their way to consumers |
 //! | `lifecycle` | time to live, backlog quotas, retention (pure) |
@@ -25,6 +27,7 @@
 pub(crate) mod admin;
 mod admission;
 pub(crate) mod aging;
+pub(crate) mod client_library;
 mod codes;
 mod delivery;
 mod error;
@@ -39,6 +42,7 @@ pub(crate) mod meter;
 pub(crate) mod offload;
 pub(crate) mod outbox;
 pub(crate) mod peer;
+mod pending_sends;
 mod producers;
 mod release;
 mod requests;

@@ -5,6 +5,7 @@
 //! slot when they close a producer or consumer). The lock is short and never held across an await; the reader takes it once per
 //! burst of frames.
 
+use super::client_library::ClientLibrary;
 use super::outbox::Outbox;
 use super::{ConsumerRef, ProducerRef};
 use geminga_common::clock::Mono;
@@ -46,6 +47,8 @@ pub(crate) struct Slots {
     pub(crate) ended: bool,
     /// Producers.
     pub(crate) producers: HashMap<ProducerId, ProducerSlot>,
+    /// Producers whose next PRODUCER command is refused with this text, to make the client fail its pending sends.
+    pub(crate) refuse_once: HashMap<ProducerId, String>,
     /// Consumers.
     pub(crate) consumers: HashMap<ConsumerId, ConsumerSlot>,
     /// Consumers that the broker closed and whose clients are about to subscribe again.
@@ -66,6 +69,8 @@ impl Slots {
 pub(crate) struct Announced {
     /// Library and version, for stats.
     pub(crate) client_version: String,
+    /// The library that `client_version` names.
+    pub(crate) library: ClientLibrary,
     /// Protocol version, at most ours.
     pub(crate) protocol_version: i32,
 }
@@ -165,6 +170,11 @@ impl Peer {
     /// What CONNECT said, once it did.
     pub(crate) fn announced(&self) -> Option<&Announced> {
         self.announced.get()
+    }
+
+    /// The client's library.
+    pub(crate) fn library(&self) -> ClientLibrary {
+        self.announced().map_or(ClientLibrary::Other, |announced| announced.library)
     }
 
     /// The slots, locked.

@@ -23,6 +23,8 @@ pub(super) struct Producer {
     pub(super) spec: Box<AddProducer>,
     /// Sends not decided yet.
     pub(super) pending: usize,
+    /// A send was rejected, and the producer is closed once that is answered. Its later sends are dropped.
+    pub(super) stopped: bool,
     /// Closed by its client; gone once nothing is pending.
     pub(super) closing: Vec<super::Reply<()>>,
     /// Figures for stats.
@@ -243,7 +245,7 @@ impl Producers {
 
     fn insert(&mut self, key: ProducerKey, spec: Box<AddProducer>, now: Now) {
         let figures = Figures { connected_ms: now.wall_ms, traffic: Meter::new(now.mono) };
-        self.members.insert(key, Producer { spec, pending: 0, closing: Vec::new(), figures });
+        self.members.insert(key, Producer { spec, pending: 0, stopped: false, closing: Vec::new(), figures });
     }
 
     fn key(&mut self) -> ProducerKey {

@@ -256,6 +256,7 @@ impl Subscription {
             priority: spec.priority,
             key_shared: spec.key_shared.clone(),
             allow_out_of_order: spec.allow_out_of_order,
+            returns_permits_for_acked: spec.peer.library().returns_permits_for_acked(),
         };
         let effects =
             self.dispatcher.add_consumer(consumer, now.wall_ms).map_err(|error| self.refusal(&error))?;

@@ -5,27 +5,24 @@
 //! until the next message or the earliest deadline (an unwritten ack, a delayed message, a failover being settled); an
 //! idle topic has no deadline and costs nothing.
 
+use super::TopicHandle;
 use super::error::{Reply, TopicError};
 use super::mailbox::Inbox;
 use super::messages::{Message, Publish, Send};
 use super::meter::Meter;
-use super::peer::Peer;
+use super::pending_sends::{PendingSends, Run, SequenceIds};
 use super::producers::Producers;
 use super::subscription::Subscription;
 use super::turns::Turn;
-use super::{ProducerKey, TopicHandle};
 use crate::broker::Broker;
 use crate::cursor::{CursorLog, DurableFloor, log::Subscriptions};
 use crate::dispatch::{ConsumerKey, TopicShape};
 use crate::managed_ledger::{self as ml, ManagedLedger};
 use geminga_bookie_client::ledgers::AppendError;
-use geminga_common::budget::Permit;
 use geminga_common::clock::Mono;
 use geminga_common::error::{Code, Coded as _};
-use geminga_common::ids::{Position, ProducerId};
+use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
-use geminga_proto::encode;
-use geminga_proto::pulsar::ServerError;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,21 +44,6 @@ pub(crate) struct Parts {
     pub(crate) cursors: CursorLog,
     /// What that holds for this topic.
     pub(crate) stored: Subscriptions,
-}
-
-/// Sends of one producer waiting for the ledger, in append order across the topic.
-struct Pending {
-    producer: ProducerKey,
-    peer: Arc<Peer>,
-    id: ProducerId,
-    sends: std::vec::IntoIter<Receipt>,
-    /// Share of the publish budget; goes back when the last of the sends is decided.
-    _permit: Permit,
-}
-
-struct Receipt {
-    sequence_id: u64,
-    highest_sequence_id: Option<u64>,
 }
 
 /// Why a ledger read was begun.
@@ -140,7 +122,7 @@ pub(crate) struct Worker {
     pub(super) offloading: super::offload::Offloading,
     /// The bound on publishing, where a policy sets one.
     pub(super) throttle: Option<super::throttle::Throttle>,
-    pending: VecDeque<Pending>,
+    pending: PendingSends,
     appends: Vec<ml::Append>,
     outputs: Vec<ml::Output>,
     ending: Ending,
@@ -188,7 +170,7 @@ impl Worker {
             truncated: None,
             offloading: super::offload::Offloading::default(),
             throttle: None,
-            pending: VecDeque::new(),
+            pending: PendingSends::default(),
             appends: Vec::new(),
             outputs: Vec::new(),
             ending: Ending::None,
@@ -331,20 +313,18 @@ impl Worker {
     }
 
     fn publish(&mut self, publish: Publish) {
-        let Some(producer) = self.producers.get_mut(publish.producer) else {
+        let Some(producer) = self.producers.get_mut(publish.producer).filter(|producer| !producer.stopped)
+        else {
             return; // closed by the broker meanwhile: the client sends again on its next producer
         };
         let (peer, id) = (producer.spec.peer.clone(), producer.spec.id);
         if self.ledger.is_terminated() {
-            for send in &publish.sends {
-                let text = "the topic was terminated";
-                let code = ServerError::TopicTerminatedError;
-                crate::service::send_error(&peer, id, send.sequence_id, code, text);
-            }
-            return;
+            // The client learns why when it reconnects. Go would ignore a SEND_ERROR and leave its sends waiting.
+            return self.close_producer(publish.producer, &TopicError::Terminated);
         }
         producer.pending += publish.sends.len();
-        let mut receipts = Vec::with_capacity(publish.sends.len());
+        producer.stopped = publish.rejection.as_ref().is_some_and(|rejection| rejection.closes_producer);
+        let mut sends = VecDeque::with_capacity(publish.sends.len());
         let before = (self.counters.messages_in, self.counters.bytes_in);
         for send in publish.sends {
             let Send { sequence_id, highest_sequence_id, messages, publish_ms, payload, chunk } = send;
@@ -353,7 +333,7 @@ impl Worker {
             self.counters.bytes_in += bytes;
             self.counters.chunks_in += u64::from(chunk);
             self.appends.push(ml::Append { payload, messages, publish_ms });
-            receipts.push(Receipt { sequence_id, highest_sequence_id });
+            sends.push_back(SequenceIds { first: sequence_id, highest: highest_sequence_id });
         }
         let (messages, bytes) = (self.counters.messages_in - before.0, self.counters.bytes_in - before.1);
         let now = self.broker.clock.mono();
@@ -362,14 +342,9 @@ impl Worker {
         if let Some(until) = self.throttle.as_mut().and_then(|t| t.take(messages, bytes, now)) {
             peer.pause_reading(until);
         }
-        let sends = receipts.into_iter();
-        self.pending.push_back(Pending {
-            producer: publish.producer,
-            peer,
-            id,
-            sends,
-            _permit: publish.permit,
-        });
+        let Publish { producer, rejection, permit, .. } = publish;
+        self.pending.push(Run { producer, peer, id, sends, rejection, _permit: permit });
+        self.finish_answered_runs();
     }
 
     pub(super) fn append(&mut self) {
@@ -415,48 +390,18 @@ impl Worker {
     }
 
     /// The next `count` sends are on stable storage, from `first` on.
-    fn receipts(&mut self, first: Position, count: u32) {
-        let mut entry = first.entry.0;
-        let mut left = count;
+    fn receipts(&mut self, mut first: Position, count: u32) {
+        let mut left = count as usize;
         while left > 0 {
-            let Some(pending) = self.pending.front_mut() else {
+            let Some((key, answered)) = self.pending.acknowledge(first, left) else {
                 debug_assert!(false, "the ledger acknowledged more than was appended");
                 return;
             };
-            let mut decided = 0;
-            {
-                let mut push = pending.peer.outbox.push();
-                for receipt in pending.sends.by_ref().take(left as usize) {
-                    let (ledger, this) = (first.ledger.0, entry);
-                    push.frame(|out| {
-                        let Receipt { sequence_id, highest_sequence_id } = receipt;
-                        encode::send_receipt(
-                            pending.id.0,
-                            sequence_id,
-                            highest_sequence_id,
-                            ledger,
-                            this,
-                            out,
-                        );
-                    });
-                    entry += 1;
-                    decided += 1;
-                }
-            }
-            left -= decided;
-            self.decided(decided as usize);
-        }
-    }
-
-    /// The front producer's next `count` sends are decided.
-    fn decided(&mut self, count: usize) {
-        let Some(front) = self.pending.front() else { return };
-        let (key, done) = (front.producer, front.sends.len() == 0);
-        if done {
-            self.pending.pop_front();
-        }
-        if let Some(producer) = self.producers.get_mut(key) {
-            producer.pending -= count;
+            first.entry = EntryId(first.entry.0 + answered as u64);
+            left -= answered;
+            self.finish_answered_runs();
+            let Some(producer) = self.producers.get_mut(key) else { continue };
+            producer.pending -= answered;
             if producer.pending == 0 && !producer.closing.is_empty() {
                 let replies = std::mem::take(&mut producer.closing);
                 self.drop_producer(key);
@@ -465,21 +410,33 @@ impl Worker {
         }
     }
 
-    fn append_failed(&mut self, count: u32, error: &ml::AppendFailure) {
-        let (code, text) = (ServerError::PersistenceError, failure_text(error));
-        let mut left = count as usize;
-        while left > 0 {
-            let Some(pending) = self.pending.front_mut() else { return };
-            let mut decided = 0;
-            for receipt in pending.sends.by_ref().take(left) {
-                let (peer, id) = (&pending.peer, pending.id);
-                // For a batch clients expect the higher of the two ids.
-                let sequence_id = receipt.sequence_id.max(receipt.highest_sequence_id.unwrap_or(0));
-                crate::service::send_error(peer, id, sequence_id, code, text.clone());
-                decided += 1;
+    /// Answers the rejected sends that no earlier send is waiting before.
+    fn finish_answered_runs(&mut self) {
+        while let Some(run) = self.pending.pop_answered() {
+            let Some(rejection) = run.rejection else { continue };
+            // A producer that is closed already repeats the send, and gets its answer then.
+            if self.producers.get_mut(run.producer).is_none() {
+                continue;
             }
-            left -= decided;
-            self.decided(decided);
+            (rejection.answer)(&run.peer);
+            if rejection.closes_producer {
+                self.close_producer(run.producer, &TopicError::NotReady);
+                self.next_term();
+            }
+        }
+    }
+
+    /// The last `count` appends failed. Clients repeat such sends, so no later send of the same producers may be stored: sends
+    /// not yet appended fail too, and the producers are closed.
+    fn append_failed(&mut self, count: u32, error: &ml::AppendFailure) {
+        let count = count as usize + std::mem::take(&mut self.appends).len();
+        for key in self.pending.fail_newest(count, &failure_text(error)) {
+            self.close_producer(key, &TopicError::NotReady);
+        }
+        self.finish_answered_runs();
+        // After any other failure the topic ends, and closes its waiting producers too.
+        if matches!(error, ml::AppendFailure::NoBookies | ml::AppendFailure::MetadataUnavailable) {
+            self.next_term();
         }
     }
 

@@ -15,6 +15,7 @@ pub(super) fn position(index: u64) -> Position {
 
 pub(super) fn entry(index: u64) -> EntryMeta {
     EntryMeta {
+        acked_messages: 0,
         position: position(index),
         messages: 1,
         sticky_hash: 1,
@@ -26,6 +27,7 @@ pub(super) fn entry(index: u64) -> EntryMeta {
 
 pub(super) fn spec(key: u64) -> ConsumerSpec {
     ConsumerSpec {
+        returns_permits_for_acked: false,
         key: ConsumerKey(key),
         name: format!("consumer-{key}"),
         priority: 0,
