@@ -93,6 +93,9 @@ pub struct Broker {
     pub(crate) setbacks: Mutex<Setbacks>,
     full: Full,
     pub(crate) sizes: sizes::Sizes,
+    pub(crate) health: crate::health::HealthCheck,
+    /// Notified when a topic is unloaded while it waits for a TTL, quota or retention deadline.
+    pub(crate) unloaded_with_timer: tokio::sync::Notify,
 }
 
 impl Broker {
@@ -140,6 +143,8 @@ impl Broker {
             setbacks: Mutex::default(),
             full: deps.full,
             sizes: sizes::Sizes::new(deps.narrowest),
+            health: Default::default(),
+            unloaded_with_timer: Default::default(),
             next_id: AtomicU64::new(1),
             boot: deps.boot,
             bookie_names: deps.bookies,
@@ -308,11 +313,6 @@ impl Broker {
             .map(|id| id.to_string())
             .collect();
         if ids.is_empty() { self.bookie_names.clone() } else { ids }
-    }
-
-    /// The topic that the health check uses.
-    pub(crate) fn health_topic(&self) -> TopicName {
-        TopicName::parse("persistent://pulsar/system/healthcheck").expect("a well-formed name")
     }
 }
 

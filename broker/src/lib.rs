@@ -23,6 +23,7 @@ mod dead_ids;
 pub mod dispatch;
 mod doors;
 mod dormant;
+mod health;
 pub mod loss;
 pub mod managed_ledger;
 pub mod namespace;
@@ -31,6 +32,8 @@ pub mod older;
 pub mod repair;
 mod repair_roll;
 pub mod rest;
+#[cfg(test)]
+mod scenarios;
 pub mod schema;
 mod seldom;
 mod service;

@@ -4,6 +4,7 @@
 
 mod bare;
 mod disks;
+mod health;
 mod older;
 mod repair;
 mod sizes;

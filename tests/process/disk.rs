@@ -135,7 +135,6 @@ fn a_disk_that_fills_up_loses_nothing_and_goes_on_when_there_is_room() -> Result
     reader.subscribe("full", "s", 2, SubType::Shared)?;
     let mut wire = Wire::connect(&server.pulsar)?;
     wire.producer("full", 1)?;
-    // Whoever watches has asked before: the topic that answers needs room to be made.
     ensure!(server.request("GET", "/admin/v2/brokers/health")?.0 == 200, "no health");
     let mut acked = 0;
     let why = loop {
@@ -148,7 +147,7 @@ fn a_disk_that_fills_up_loses_nothing_and_goes_on_when_there_is_room() -> Result
     println!("after {acked} messages of {BODY} bytes: {why}");
     ensure!(acked > 100, "full after {acked} messages");
     ensure!(server.ended()?.is_none(), "the server ended: {:?}", server.ended()?);
-    ensure!(server.request("GET", "/admin/v2/brokers/health")?.0 == 200, "no health on a full disk");
+    ensure!(server.request("GET", "/status.html")?.0 == 200, "not live on a full disk");
     // A publisher that comes back is told why, with a code, and not that it may never come again.
     let again = (|| {
         let mut wire = Wire::connect(&server.pulsar)?;

@@ -156,7 +156,8 @@ fn a_store_that_lost_both_identities_and_was_served_as_it_is_can_still_be_accept
     let damaged = [&killed.args()[..], &["--serve-damaged"]].concat();
     for _ in 0..2 {
         let server = Standalone::start(&killed.data(), &damaged)?;
-        ensure!(server.request("GET", "/admin/v2/brokers/health")?.0 == 200, "no health");
+        ensure!(server.request("GET", "/status.html")?.0 == 200, "not live");
+        ensure!(server.request("GET", "/admin/v2/brokers/health")?.0 == 503, "healthy though read-only");
         server.kill()?;
     }
     let said = refused(&killed.data(), &killed.args())?;

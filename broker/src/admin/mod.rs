@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`mod@self`] | the operations |
 //! | `figures` | snapshots as Pulsar's stats |
+//! | `snapshots` | collecting snapshots from topics, with timeouts |
 
 mod figures;
+mod snapshots;
 
 use crate::broker::Broker;
 use crate::managed_ledger::ReadEntry;
@@ -52,7 +54,13 @@ impl Admin {
     }
 
     async fn snapshot_of(&self, name: &TopicName) -> Result<Snapshot, ApiError> {
-        self.ask(name, None, Request::Snapshot).await
+        let Some(answer) = snapshots::of_topic(&self.topic(name).await?).await else {
+            let code = Code::TIMED_OUT;
+            return Err(ApiError::Unavailable(format!(
+                "{code}: topic {name} did not report its stats in time; try again"
+            )));
+        };
+        answer.map_err(|error| api_error(name, None, error))
     }
 
     fn served(&self) -> Served {
@@ -198,17 +206,8 @@ impl BrokerApi for Admin {
     }
 
     fn health(&self) -> Answer<'_, ()> {
-        async move {
-            // A topic of its own: opening it reads metadata, and its stats come from its task.
-            let name = self.0.health_topic();
-            match self.0.open(&name, true).await {
-                Ok(_) => self.snapshot_of(&name).await.map(drop),
-                // Another broker serves it: that was read from metadata just now, which is what this broker can show.
-                Err(TopicError::NotOwner(_)) => Ok(()),
-                Err(error) => Err(api_error(&name, None, error)),
-            }
-        }
-        .boxed()
+        async { self.0.health.run(&self.0).await.map_err(|error| ApiError::Unavailable(error.to_string())) }
+            .boxed()
     }
 
     fn lookup<'a>(&'a self, topic: &'a TopicName, listener: Option<&'a str>) -> Answer<'a, Served> {
@@ -262,10 +261,12 @@ impl BrokerApi for Admin {
     fn snapshot(&self) -> BoxFuture<'_, Vec<(TopicName, TopicStats)>> {
         async move {
             let mut all = Vec::new();
-            for handle in self.0.loaded() {
-                if let Ok(snapshot) = handle.ask(|reply| Message::Admin(Request::Snapshot(reply))).await {
-                    all.push(((**handle.name()).clone(), figures::topic_stats(&self.0, &snapshot)));
-                }
+            let keep = |name: &TopicName, snapshot| {
+                all.push((name.clone(), figures::topic_stats(&self.0, &snapshot)))
+            };
+            let unanswered = snapshots::of_all(self.0.loaded(), keep).await;
+            if unanswered > 0 {
+                tracing::warn!(unanswered, "topics did not report their stats in time and are left out");
             }
             all
         }

@@ -379,3 +379,18 @@ async fn subscriptions_that_are_made_and_deleted_at_once_leave_the_topic_standin
     assert!(ends.iter().all(Result::is_ok), "{ends:?}");
     admin.terminate_topic(&name).await.expect("answered again");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_topic_holds_up_neither_metrics_nor_stats() {
+    let admin = Admin(Rig::new().broker().await);
+    admin.create_topic(&topic("working")).await.expect("created");
+    let (mailbox, _nobody_reads) = crate::topic::mailbox::mailbox();
+    let stuck = TopicHandle::new(Arc::new(topic("stuck")), mailbox);
+    admin.0.topics.lock().insert(topic("stuck"), Slot::Ready(stuck));
+    let limit = Duration::from_secs(60);
+    let all = tokio::time::timeout(limit, admin.snapshot()).await.expect("a scrape ends");
+    assert_eq!(all.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), [topic("working")]);
+    let stuck = topic("stuck");
+    let one = tokio::time::timeout(limit, admin.topic_stats(&stuck, Default::default())).await;
+    assert!(matches!(one, Ok(Err(ApiError::Unavailable(_)))));
+}

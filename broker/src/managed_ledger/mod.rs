@@ -45,6 +45,7 @@ pub use cache::CacheBudget;
 pub use config::{Config, Retention};
 pub use open::{CreateMode, OpenError};
 pub use stats::{LedgerStats, Stats};
+pub(crate) use tombstones::bury;
 pub use tombstones::sweep_tombstones;
 pub use topic_ids::TopicIds;
 

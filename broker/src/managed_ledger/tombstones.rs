@@ -10,7 +10,7 @@ use geminga_common::tasks::OnFailure;
 use std::time::Duration;
 
 /// Deletes tombstoned ledgers beside the owner.
-pub(super) fn bury(deps: &Deps, gone: Vec<ClosedLedger>) {
+pub(crate) fn bury(deps: &Deps, gone: Vec<ClosedLedger>) {
     let (task, stop) = (deps.clone(), deps.tasks.token());
     deps.tasks.spawn("ledger deletion", OnFailure::Log, async move {
         for ledger in gone {

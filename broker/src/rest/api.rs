@@ -203,7 +203,7 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn leader(&self) -> Answer<'_, Served>;
     /// Ids of the bookies that accept writes or reads.
     fn bookies(&self) -> Answer<'_, Vec<String>>;
-    /// Writes and reads a message end to end.
+    /// Reads metadata, writes a message to the bookies and reads it back.
     fn health(&self) -> Answer<'_, ()>;
     /// Who serves a topic; `listener` names one of several advertised addresses.
     fn lookup<'a>(&'a self, topic: &'a TopicName, listener: Option<&'a str>) -> Answer<'a, Served>;

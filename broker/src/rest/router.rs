@@ -1,7 +1,7 @@
 //! Method and path → handler.
 
 use super::request::{Req, domain_of};
-use super::response::{Answer, RestError, empty};
+use super::response::{Answer, RestError, empty, ok_text};
 use super::{Rest, cluster, namespaces, schemas, tenants, topics};
 use axum::Router;
 use axum::body::Body;
@@ -40,6 +40,8 @@ async fn route(rest: &Rest, req: &Req) -> Answer {
     }
     match path.as_slice() {
         ["metrics"] => metrics(rest, req).await,
+        // Liveness: the process answers. Unlike the health check it asks neither etcd nor bookies.
+        ["status.html"] if matches!(req.method, Method::GET | Method::HEAD) => ok_text("OK"),
         ["lookup", "v2", "topic", path @ ..] => cluster::lookup(rest, req, path).await,
         ["admin", "v2", "clusters", path @ ..] => cluster::clusters(rest, req, path).await,
         ["admin", "v2", "brokers", path @ ..] => cluster::brokers(rest, req, path).await,

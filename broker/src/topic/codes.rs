@@ -28,7 +28,7 @@ impl TopicError {
 }
 
 /// The code of a failed append.
-pub(super) fn append(error: &AppendError) -> Code {
+pub(crate) fn append(error: &AppendError) -> Code {
     match error {
         AppendError::DiskFull => Code::DISK_FULL,
         AppendError::NotEnoughBookies => Code::NOT_ENOUGH_BOOKIES,

@@ -48,14 +48,20 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    fn ask_for_age(&self) -> bool {
+    /// Whether any rule depends on the age of the backlog.
+    pub(super) fn ask_for_age(&self) -> bool {
         self.ttl_ms.is_some() || self.age.is_some()
     }
 
     /// Expires what is older than this, in ms: the time to live, or a quota that evicts.
-    fn expire_after_ms(&self) -> Option<u64> {
+    pub(crate) fn expire_after_ms(&self) -> Option<u64> {
         let evicts = self.age.filter(|q| q.policy == QuotaPolicy::ConsumerBacklogEviction);
         [self.ttl_ms, evicts.map(|q| q.limit)].into_iter().flatten().min()
+    }
+
+    /// The backlog size, in bytes, above which the oldest entries are dropped.
+    pub(crate) fn evict_above_bytes(&self) -> Option<u64> {
+        self.size.filter(|q| q.policy == QuotaPolicy::ConsumerBacklogEviction).map(|q| q.limit)
     }
 
     fn blocking(quota: Option<Quota>) -> Option<Quota> {
@@ -170,6 +176,11 @@ impl Lifecycle {
         self.exceeded
     }
 
+    /// Whether a read or a search for the age of the backlog is in progress.
+    pub(super) fn is_checking_age(&self) -> bool {
+        self.learning || self.expiring
+    }
+
     /// When to decide again although nothing happens, wall clock in ms.
     pub(super) fn wake_ms(&self) -> Option<u64> {
         self.wake_ms
@@ -255,13 +266,14 @@ impl Lifecycle {
     }
 
     fn shrink(&mut self, rules: &Rules, view: &View, out: &mut Vec<Action>) {
-        let evicts = rules.size.filter(|q| q.policy == QuotaPolicy::ConsumerBacklogEviction);
-        let Some(quota) = evicts.filter(|q| view.backlog_bytes > q.limit) else { return };
+        let Some(limit) = rules.evict_above_bytes().filter(|limit| view.backlog_bytes > *limit) else {
+            return;
+        };
         if view.now_ms < self.not_before_ms {
             return self.wake_at(self.not_before_ms);
         }
         // A tenth below the limit, so that not every further message evicts another.
-        out.push(Action::Shrink(quota.limit - quota.limit / 10));
+        out.push(Action::Shrink(limit - limit / 10));
         self.not_before_ms = view.now_ms + PAUSE_MS.0;
         self.wake_at(self.not_before_ms);
     }

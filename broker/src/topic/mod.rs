@@ -13,6 +13,7 @@
 //! | `delivery` | entries on their way to consumers |
 //! | `lifecycle` | time to live, backlog quotas, retention (pure) |
 //! | `aging` | carries out what the lifecycle engine decides; policies as they change |
+//! | `opening` | clients that wait for the first age check after loading |
 //! | `offload`, `release` | closed ledgers on their way to the object store, and their bookie copies let go |
 //! | `left_behind` | ledgers that cannot be offloaded now (pure) |
 //! | `meter` | counters with rates (pure) |
@@ -28,7 +29,7 @@ pub(crate) mod admin;
 mod admission;
 pub(crate) mod aging;
 pub(crate) mod client_library;
-mod codes;
+pub(crate) mod codes;
 mod delivery;
 mod error;
 mod farewell;
@@ -40,6 +41,7 @@ pub(crate) mod mailbox;
 pub(crate) mod messages;
 pub(crate) mod meter;
 pub(crate) mod offload;
+mod opening;
 pub(crate) mod outbox;
 pub(crate) mod peer;
 mod pending_sends;

@@ -10,6 +10,7 @@ use super::error::{Reply, TopicError};
 use super::mailbox::Inbox;
 use super::messages::{Message, Publish, Send};
 use super::meter::Meter;
+use super::opening::Opening;
 use super::pending_sends::{PendingSends, Run, SequenceIds};
 use super::producers::Producers;
 use super::subscription::Subscription;
@@ -122,6 +123,8 @@ pub(crate) struct Worker {
     pub(super) offloading: super::offload::Offloading,
     /// The bound on publishing, where a policy sets one.
     pub(super) throttle: Option<super::throttle::Throttle>,
+    /// Set from loading until the age of the backlog has been checked.
+    opening: Option<Opening>,
     pending: PendingSends,
     appends: Vec<ml::Append>,
     outputs: Vec<ml::Output>,
@@ -170,6 +173,7 @@ impl Worker {
             truncated: None,
             offloading: super::offload::Offloading::default(),
             throttle: None,
+            opening: rules.ask_for_age().then(|| Opening::new(now)),
             pending: PendingSends::default(),
             appends: Vec::new(),
             outputs: Vec::new(),
@@ -215,9 +219,17 @@ impl Worker {
             }
         }
         self.broker.forget(&self.handle);
+        if self.lifecycle.wake_ms().is_some() {
+            self.broker.unloaded_with_timer.notify_one();
+        }
     }
 
     fn handle(&mut self, message: Message) {
+        if let Some(opening) = &mut self.opening
+            && matches!(message, Message::AddProducer(..) | Message::Subscribe(..))
+        {
+            return opening.waiting.push(message);
+        }
         match message {
             Message::Publish(publish) => self.publish(publish),
             Message::Ledger(event) => {
@@ -265,10 +277,21 @@ impl Worker {
         self.give_up_readers();
         self.append();
         self.live();
+        self.finish_opening();
         self.offload();
         self.dispatch_all();
         self.end_turns();
         self.persist_due();
+    }
+
+    /// Admits the clients that waited for the first age check, once it is done.
+    fn finish_opening(&mut self) {
+        let (lifecycle, clock) = (&self.lifecycle, &self.broker.clock);
+        let done =
+            self.opening.take_if(|opening| !lifecycle.is_checking_age() || clock.mono() >= opening.deadline);
+        for message in done.into_iter().flat_map(|opening| opening.waiting) {
+            self.handle(message);
+        }
     }
 
     /// Lets the ledger age, now and then, as long as it has something open.
@@ -302,6 +325,7 @@ impl Worker {
                 [write, wake, again, turns]
             })
             .chain([self.ledger.has_open_ledger().then_some(self.ticked + TICK)])
+            .chain([self.opening.as_ref().map(|opening| opening.deadline)])
             .chain(self.returning.values().copied().map(Some))
             .chain(
                 [self.lifecycle.wake_ms(), self.offloading.wake_ms()]

@@ -1,0 +1,166 @@
+//! Tests of a whole broker through its socket, with bookies and metadata in memory and a clock that can jump ahead.
+#![allow(clippy::disallowed_methods)] // real sockets, so real time
+
+mod batches;
+mod client;
+mod health;
+mod publish_order;
+mod unloaded_topics;
+
+use crate::admin::Admin;
+use crate::namespace::Policies;
+use crate::rest::api::BrokerApi as _;
+use crate::rest::stats::TopicStats;
+use crate::{Broker, Config, Deps};
+use client::Client;
+use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::memory::{Faults, MemoryBookies};
+use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::rpc::BookieRef;
+use geminga_common::clock::{Clock, Mono, SystemClock};
+use geminga_common::ids::BookieId;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::memory::MemoryStore;
+use geminga_common::metadata::{Answer, MetaError, MetadataStore, Record};
+use geminga_common::names::TopicName;
+use geminga_common::rng::Rng;
+use geminga_common::tasks::TaskGroup;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+const TOPIC: &str = "persistent://public/default/t";
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn topic() -> TopicName {
+    TopicName::parse(TOPIC).unwrap()
+}
+
+/// What a test can change while the broker runs.
+#[derive(Default)]
+struct Switches {
+    no_bookies: AtomicBool,
+    metadata_down: AtomicBool,
+    /// The largest entry that the bookie accepts, in bytes; 0 for no limit.
+    entry_limit: AtomicU64,
+    clock_ahead_ms: AtomicU64,
+}
+
+struct JumpingClock(Arc<dyn Clock>, Arc<Switches>);
+
+impl Clock for JumpingClock {
+    fn mono(&self) -> Mono {
+        self.0.mono() + Duration::from_millis(self.1.clock_ahead_ms.load(SeqCst))
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.0.wall_ms() + self.1.clock_ahead_ms.load(SeqCst)
+    }
+}
+
+/// A store whose reads fail while it is down. Each failure takes 30 s on the broker's clock, which uses up any retry deadline.
+struct FailingStore {
+    inner: MemoryStore,
+    switches: Arc<Switches>,
+}
+
+impl MetadataStore for FailingStore {
+    geminga_common::pass_on!(inner: list txn watch leases);
+
+    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>> {
+        if !self.switches.metadata_down.load(SeqCst) {
+            return self.inner.get(key);
+        }
+        self.switches.clock_ahead_ms.fetch_add(30_000, SeqCst);
+        Box::pin(async { Err(MetaError::Unavailable("switched off".into())) })
+    }
+}
+
+struct Server {
+    broker: Arc<Broker>,
+    admin: Admin,
+    address: SocketAddr,
+    bookies: MemoryBookies,
+    switches: Arc<Switches>,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let (tasks, bookies, switches) =
+            (TaskGroup::new(), MemoryBookies::new(1), Arc::<Switches>::default());
+        let inner = MemoryStore::new(SystemClock::shared());
+        let metadata: Arc<dyn MetadataStore> = Arc::new(FailingStore { inner, switches: switches.clone() });
+        let (all, switch) = (bookies.refs(), switches.clone());
+        let placement = move |_: usize, exclude: &[BookieRef]| {
+            let usable = |bookie: &&BookieRef| !switch.no_bookies.load(SeqCst) && !exclude.contains(bookie);
+            all.iter().filter(usable).cloned().collect()
+        };
+        let ledgers = LedgerClient::new(Parts {
+            placement: Arc::new(placement),
+            rpc: Arc::new(bookies.clone()),
+            meta: metadata.clone(),
+            keys: Keys::new("standalone"),
+            quorum: QuorumSpec::SINGLE,
+            limits: Default::default(),
+            recovery: Default::default(),
+            rng: Rng::seeded(1),
+            tasks: tasks.clone(),
+        });
+        let mut deps = Deps::alone(metadata, Arc::new(ledgers), &tasks, "127.0.0.1:1").await;
+        deps.clock = Arc::new(JumpingClock(deps.clock, switches.clone()));
+        let switch = switches.clone();
+        deps.narrowest = Arc::new(move || {
+            let limit = switch.entry_limit.load(SeqCst);
+            (limit > 0).then(|| (BookieId::new("bookie-0").unwrap(), limit))
+        });
+        let broker = Broker::start(Config::default(), deps).await.unwrap();
+        let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pulsar = listen().await;
+        let address = pulsar.local_addr().unwrap();
+        broker.serve(pulsar, listen().await, crate::doors::Bounds::NONE);
+        Self { admin: Admin(broker.clone()), broker, address, bookies, switches }
+    }
+
+    /// A connection that announces this client version.
+    async fn connect(&self, version: &str) -> Client {
+        Client::connect(self.address, version).await
+    }
+
+    fn bookie(&self, change: impl FnOnce(&mut Faults)) {
+        self.bookies.faults(&self.bookies.refs()[0].id, change);
+    }
+
+    async fn set_policies(&self, change: impl Fn(&mut Policies) + Send + Sync) {
+        let change = |policies: &mut Policies| {
+            change(policies);
+            Ok(())
+        };
+        self.broker.namespaces.update_policies(topic().namespace(), change).await.unwrap();
+    }
+
+    async fn stats(&self) -> TopicStats {
+        self.admin.topic_stats(&topic(), Default::default()).await.unwrap()
+    }
+
+    /// The sequence ids of all entries in the topic, in order.
+    async fn stored(&self) -> Vec<u64> {
+        let mut reader = self.connect("reader").await;
+        reader.subscribe("check", Default::default(), 1000).await;
+        let mut ids = Vec::new();
+        for _ in 0..self.stats().await.subscriptions["check"].msg_backlog {
+            ids.push(reader.message().await.sequence_id);
+        }
+        ids
+    }
+}
+
+async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(tokio::time::timeout(TIMEOUT, wait).await.is_ok(), "timed out: {what}");
+}
