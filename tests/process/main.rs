@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // real files and processes
 
 mod accepted;
+mod admin_support;
 mod backlog;
 mod bounds;
 mod cut;
@@ -15,6 +16,7 @@ mod offload;
 mod open_files;
 mod refusals;
 mod rot;
+mod terminated;
 
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::{Standalone, refused, refused_as};

@@ -539,6 +539,11 @@ impl State {
 
     // ---- trimming ------------------------------------------------------------------------------------------------------
 
+    /// The segments that trimming may remove. A terminated topic keeps its last ledger, as in Pulsar.
+    fn trimmable(&self) -> &[Segment] {
+        &self.segments[..self.segments.len().saturating_sub(usize::from(self.terminated))]
+    }
+
     /// How many segments may go from the front, `max` at most: those that lie wholly below `floor`, the smallest position that
     /// some *durably persisted* cursor still needs (`None`: no cursor, all is consumed), and that retention lets go.
     #[must_use]
@@ -551,7 +556,7 @@ impl State {
     ) -> usize {
         let mut left = self.totals().1;
         let mut count = 0;
-        for segment in self.segments.iter().take(max) {
+        for segment in self.trimmable().iter().take(max) {
             let consumed = floor.is_none_or(|f| Position::new(segment.id(), segment.last()) < f);
             let old = retention.time_ms.is_some_and(|t| now_ms.saturating_sub(segment.closed_ms) >= t);
             let over = retention.size_bytes.is_some_and(|s| left - segment.bytes() >= s);
@@ -568,7 +573,7 @@ impl State {
     /// in [`Self::trim_choice`].
     #[must_use]
     pub fn next_trim_ms(&self, floor: Option<Position>, retention: Retention, now_ms: u64) -> Option<u64> {
-        let first = self.segments.first()?;
+        let first = self.trimmable().first()?;
         if self.trim_choice(floor, retention, now_ms, 1) > 0 {
             return Some(now_ms);
         }

@@ -492,6 +492,18 @@ async fn a_topic_is_created_only_while_its_conditions_hold() {
 }
 
 #[test]
+fn a_terminated_topic_keeps_its_last_ledger_and_schedules_no_trim_for_it() {
+    let mut state = State::new(TopicId(1), BTreeMap::new(), 0);
+    let segment = |id: u64| Segment::new(closed(id, 10), MessageIndex(id * 10), 0, 1000).unwrap();
+    assert!(state.set_chain(vec![segment(1), segment(2)], None));
+    state.terminated = true;
+    assert_eq!(state.trim_choice(None, Retention::NONE, 99_000, 10), 1);
+    assert!(state.set_chain(vec![segment(2)], None));
+    assert_eq!(state.trim_choice(None, Retention::NONE, 99_000, 10), 0);
+    assert_eq!(state.next_trim_ms(None, Retention::NONE, 99_000), None);
+}
+
+#[test]
 fn retention_names_its_time_and_eviction_its_place() {
     let mut state = State::new(TopicId(1), BTreeMap::new(), 0);
     let segment =

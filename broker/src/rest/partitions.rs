@@ -5,7 +5,7 @@ use super::api::{ApiError, Target};
 use super::request::{Req, typed};
 use super::response::{Answer, RestError, done, message_id, ok};
 use super::stats::{InternalStats, TopicStats};
-use super::topics::{forget, options, or_unused, partitions_of};
+use super::topics::{self, forget, options, or_unused, partitions_of};
 use crate::namespace::{NamespaceError, Partitioned, lenient};
 use axum::http::Method;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
@@ -247,7 +247,7 @@ pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Answer {
     let mut ends = Map::new();
     for index in 0..count {
         let partition = topic.partition(index);
-        ends.insert(index.to_string(), message_id(rest.broker.terminate_topic(&partition).await?));
+        ends.insert(index.to_string(), message_id(topics::terminate(rest, &partition).await?));
     }
     ok(&ends)
 }

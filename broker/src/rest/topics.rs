@@ -109,7 +109,7 @@ async fn single(rest: &Rest, req: &Req, topic: &TopicName, path: &[&str]) -> Ans
         }
         (&Method::POST, ["terminate"]) => {
             plain_only(rest, topic, "Termination of a partitioned topic is not allowed")?;
-            ok(&message_id(rest.broker.terminate_topic(topic).await?))
+            ok(&message_id(terminate(rest, topic).await?))
         }
         (&Method::GET, ["lastMessageId"]) => {
             not_partitioned_found(rest, topic)?;
@@ -153,6 +153,18 @@ async fn single(rest: &Rest, req: &Req, topic: &TopicName, path: &[&str]) -> Ans
             message::show(&rest.broker.read_entry(topic, at).await?)
         }
         _ => Err(RestError::not_found("Not Found")),
+    }
+}
+
+/// Terminates a plain topic or one partition. A partition that was never used is created first, to store the flag.
+pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<Place, ApiError> {
+    match rest.broker.terminate_topic(topic).await {
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
+        other => return other,
+    }
+    match rest.broker.create_topic(topic).await {
+        Ok(()) | Err(ApiError::Exists(_)) => rest.broker.terminate_topic(topic).await,
+        Err(error) => Err(error),
     }
 }
 
