@@ -18,7 +18,7 @@ fn said(output: &Output) -> (String, String) {
 }
 
 /// A server that offloads into a directory, and forgets at once what bookies have of it.
-fn start(dir: &Path) -> Result<Standalone> {
+pub(crate) fn start(dir: &Path) -> Result<Standalone> {
     let (bucket, file) = (dir.join("bucket"), dir.join("geminga.toml"));
     let settings =
         format!("[standalone.offload]\nurl = \"file://{}\"\ndeletion_lag_s = 0\n", bucket.display());

@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`mod@self`] | the operations |
 //! | `figures` | snapshots as Pulsar's stats |
+//! | `positions` | positions of requests as seek targets |
 
 mod figures;
+mod positions;
 
 use crate::broker::Broker;
 use crate::managed_ledger::ReadEntry;
@@ -16,7 +18,7 @@ use crate::rest::api::{
 };
 use crate::rest::stats::{InternalStats, TopicStats};
 use crate::topic::admin::{Request, Snapshot};
-use crate::topic::messages::{Message, SeekTarget};
+use crate::topic::messages::Message;
 use crate::topic::offload;
 use crate::topic::{Reply, TopicError, TopicHandle};
 use futures::FutureExt;
@@ -143,36 +145,6 @@ fn api_error(topic: &TopicName, subscription: Option<&SubscriptionName>, error: 
 
 fn stored(entry: ReadEntry) -> StoredEntry {
     StoredEntry { position: entry.position, bytes: entry.entry.payload }
-}
-
-fn target(to: Target) -> SeekTarget {
-    match to {
-        Target::Earliest => SeekTarget::Earliest,
-        Target::Latest => SeekTarget::Latest,
-        Target::Time(since) => SeekTarget::Time(since),
-        Target::At { position, batch_index, exclusive } => {
-            let skipped = batch_index.map_or(0, |index| index + u32::from(exclusive));
-            if exclusive && batch_index.is_none() {
-                let next = Position::new(position.ledger, position.entry.next());
-                return SeekTarget::Entry(next, Vec::new());
-            }
-            SeekTarget::Entry(position, ack_set(skipped))
-        }
-    }
-}
-
-/// Bits of a batch whose first `skipped` messages are acknowledged; empty for none. As many further words as any batch has
-/// would be set: one more word is enough, because missing words of a seek count as not acknowledged there.
-fn ack_set(skipped: u32) -> Vec<u64> {
-    if skipped == 0 {
-        return Vec::new();
-    }
-    let words = (skipped as usize).div_ceil(64).max(1) + 16;
-    let mut set = vec![u64::MAX; words];
-    for bit in 0..skipped as usize {
-        set[bit / 64] &= !(1 << (bit % 64));
-    }
-    set
 }
 
 impl BrokerApi for Admin {
@@ -455,7 +427,7 @@ impl BrokerApi for Admin {
         async move {
             // As on Pulsar, a topic that is not there is made where that is allowed.
             let handle = self.0.topic(topic, true).await.map_err(|error| api_error(topic, None, error))?;
-            let (name, at) = (subscription.clone(), target(at));
+            let (name, at) = (subscription.clone(), positions::entry_target(&at));
             let question = |reply| Message::Admin(Request::CreateSubscription(name, at, properties, reply));
             handle.ask(question).await.map_err(|error| api_error(topic, Some(subscription), error))
         }
@@ -518,13 +490,11 @@ impl BrokerApi for Admin {
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
-        at: Position,
-        exclusive: bool,
+        end: Target,
     ) -> Answer<'a, ()> {
         async move {
             let name = subscription.clone();
-            let to = if exclusive { at } else { Position::new(at.ledger, at.entry.next()) };
-            self.ask(topic, Some(subscription), |reply| Request::ExpireTo(name, to, reply)).await
+            self.ask(topic, Some(subscription), |reply| Request::ExpireTo(name, end, reply)).await
         }
         .boxed()
     }
@@ -537,7 +507,15 @@ impl BrokerApi for Admin {
     ) -> Answer<'a, ()> {
         async move {
             let handle = self.topic(topic).await?;
-            let (name, to) = (subscription.clone(), target(to));
+            let to = match to {
+                Target::At { position, batch_index: Some(index), exclusive } => {
+                    let size =
+                        self.entry(topic, position).await?.map_or(0, |read| read.entry.header.messages);
+                    positions::batch_target(position, index, exclusive, size)
+                }
+                other => positions::entry_target(&other),
+            };
+            let name = subscription.clone();
             let sought =
                 handle.ask(|reply| Message::Seek { subscription: name, asks: None, to, reply }).await;
             sought.map_err(|error| api_error(topic, Some(subscription), error))

@@ -28,7 +28,7 @@ pub enum ApiError {
     /// No such message (404).
     #[error("{0}")]
     MessageNotFound(String),
-    /// It is there already (409).
+    /// It exists already, or conflicts with the state of the topic (409).
     #[error("{0}")]
     Exists(String),
     /// Producers, consumers or another operation stand in the way (412).
@@ -322,13 +322,13 @@ pub trait BrokerApi: Send + Sync + 'static {
         subscription: &'a SubscriptionName,
         seconds: u64,
     ) -> Answer<'a, ()>;
-    /// Acknowledges everything up to a message; `exclusive` leaves that message out.
+    /// Acknowledges every entry up to and including `end`, or up to the one before it when `end` is exclusive. Fails with a
+    /// conflict, and changes nothing, when `end` lies after the last entry.
     fn expire_to<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
-        at: Position,
-        exclusive: bool,
+        end: Target,
     ) -> Answer<'a, ()>;
     /// Moves a subscription; its consumers reconnect.
     fn reset_cursor<'a>(

@@ -5,6 +5,7 @@
 //! | `api`, `stats` | what REST asks of the broker ([`BrokerApi`]), and stats in Pulsar's JSON shape |
 //! | `serve` | connections: places, and requests that have to arrive in time |
 //! | `request`, `response` | one request taken apart; the answers and error bodies |
+//! | `position` | a message id in a request body |
 //! | `router` | method and path → handler, by matching on path segments |
 //! | `cluster`, `tenants`, `namespaces`, `topics`, `partitions`, `subscriptions`, `schemas` | handlers |
 //! | `policies`, `enforced` | policy tables of namespaces and topics; which policies this release enforces |
@@ -28,6 +29,7 @@ mod offload;
 mod offload_policies;
 mod partitions;
 mod policies;
+mod position;
 mod request;
 mod response;
 mod router;

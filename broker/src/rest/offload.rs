@@ -2,6 +2,7 @@
 
 use super::Rest;
 use super::api::{OffloadState, OffloadStatus, Place, Target};
+use super::position::PositionBody;
 use super::request::Req;
 use super::response::{Answer, RestError, done, message_id, ok};
 use super::topics::{or_unused, plain_only};
@@ -24,7 +25,7 @@ pub(super) async fn route(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
             if rest.broker.offload_store().is_none() {
                 return Err(RestError::not_implemented(NO_STORE));
             }
-            let Some((Target::At { position, .. }, _)) = req.target()? else {
+            let Target::At { position, .. } = PositionBody::required(req)?.start() else {
                 return Err(RestError::bad("the body is not a message id"));
             };
             rest.broker.offload_topic(topic, position).await?;

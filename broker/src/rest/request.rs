@@ -3,13 +3,11 @@
 //! Topic names in paths are encoded once, subscription names twice; in both `+` means a space, because Pulsar decodes them
 //! as form values.
 
-use super::api::Target;
 use super::response::RestError;
 use crate::namespace::lenient;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
-use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -23,8 +21,6 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The content type of partition metadata with properties.
 const PARTITIONED_METADATA: &str = "application/vnd.partitioned-topic-metadata+json";
-
-type Properties = BTreeMap<String, String>;
 
 pub(super) struct Req {
     pub(super) method: Method,
@@ -134,52 +130,6 @@ impl Req {
     /// The body as a map of texts; empty when there is none.
     pub(super) fn properties(&self) -> Result<BTreeMap<String, String>, RestError> {
         Ok(self.body_as()?.unwrap_or_default())
-    }
-
-    /// The body as the place a subscription is put: a message id, or `"earliest"` or `"latest"`; with the properties a
-    /// message id may carry.
-    pub(super) fn target(&self) -> Result<Option<(Target, Properties)>, RestError> {
-        let Some(value) = self.json()? else {
-            return Ok(None);
-        };
-        match value {
-            Value::String(text) => match text.as_str() {
-                "earliest" => Ok(Some((Target::Earliest, BTreeMap::new()))),
-                "latest" => Ok(Some((Target::Latest, BTreeMap::new()))),
-                other => Err(RestError::bad(format!(
-                    "Invalid value {other} for the position. Allowed values are [latest, earliest]"
-                ))),
-            },
-            Value::Object(map) => {
-                let number = |name: &str| map.get(name).map_or(Some(0), lenient::integer);
-                let wrong = || RestError::bad("the body is not a message id");
-                let (ledger, entry) =
-                    (number("ledgerId").ok_or_else(wrong)?, number("entryId").ok_or_else(wrong)?);
-                let properties = match map.get("properties") {
-                    Some(value) if !value.is_null() => typed(value.clone())?,
-                    _ => BTreeMap::new(),
-                };
-                let exclusive = map.get("isExcluded").or(map.get("excluded")).and_then(lenient::boolean);
-                let batch = map.get("batchIndex").and_then(lenient::integer);
-                let target = match (u64::try_from(ledger), u64::try_from(entry)) {
-                    _ if ledger == i64::MAX || entry == i64::MAX => Target::Latest,
-                    (Ok(ledger), Ok(entry)) => Target::At {
-                        position: Position::new(LedgerId(ledger), EntryId(entry)),
-                        batch_index: batch.and_then(|b| u32::try_from(b).ok()),
-                        exclusive: exclusive.unwrap_or(false),
-                    },
-                    // Before the first entry of a ledger is its first entry.
-                    (Ok(ledger), Err(_)) => Target::At {
-                        position: Position::new(LedgerId(ledger), EntryId(0)),
-                        batch_index: None,
-                        exclusive: false,
-                    },
-                    _ => Target::Earliest,
-                };
-                Ok(Some((target, properties)))
-            }
-            other => Err(RestError::bad(format!("{other} is not a message id"))),
-        }
     }
 }
 

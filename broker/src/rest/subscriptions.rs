@@ -1,6 +1,7 @@
 //! Subscriptions of a topic, and of all partitions of a partitioned one.
 
 use super::api::{ApiError, Target};
+use super::position::PositionBody;
 use super::request::{Req, number, subscription_of};
 use super::response::{Answer, RestError, done, ok};
 use super::topics::{is_partition, or_unused, partitions_of, plain_only};
@@ -64,10 +65,8 @@ async fn one(rest: &Rest, req: &Req, topic: &TopicName, name: &SubscriptionName,
         (&Method::POST, ["expireMessages", seconds]) => expire(rest, topic, name, number(seconds)?).await,
         (&Method::POST, ["expireMessages"]) => {
             plain_only(rest, topic, "Expire message at position is not supported for partitioned-topic")?;
-            let Some((Target::At { position, exclusive, .. }, _)) = req.target()? else {
-                return Err(RestError::bad("the body is not a message id"));
-            };
-            found(rest, topic, name, rest.broker.expire_to(topic, name, position, exclusive).await)?;
+            let end = PositionBody::required(req)?.expiry_end(topic)?;
+            found(rest, topic, name, rest.broker.expire_to(topic, name, end).await)?;
             done()
         }
         (&Method::POST, ["resetcursor", at]) => {
@@ -81,8 +80,7 @@ async fn one(rest: &Rest, req: &Req, topic: &TopicName, name: &SubscriptionName,
         }
         (&Method::POST, ["resetcursor"]) => {
             plain_only(rest, topic, "Reset-cursor at position is not allowed for partitioned-topic")?;
-            let (to, _) =
-                req.target()?.ok_or_else(|| RestError::bad("The request entity cannot be empty."))?;
+            let to = PositionBody::required(req)?.start();
             found(rest, topic, name, rest.broker.reset_cursor(topic, name, to).await)?;
             done()
         }
@@ -155,7 +153,7 @@ fn found<T>(
 
 /// Creates the subscription, and the topic with it where first use may; there on some partitions already, it is completed.
 async fn create(rest: &Rest, req: &Req, topic: &TopicName, name: &SubscriptionName) -> Answer {
-    let (at, properties) = req.target()?.unwrap_or((Target::Latest, Default::default()));
+    let body = PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
     if req.flag("replicated") {
         return Err(RestError::not_implemented("replicated subscriptions"));
     }
@@ -174,7 +172,7 @@ async fn create(rest: &Rest, req: &Req, topic: &TopicName, name: &SubscriptionNa
     }
     let (mut made, mut there) = (false, false);
     for target in targets(rest, topic) {
-        match rest.broker.create_subscription(&target, name, at.clone(), properties.clone()).await {
+        match rest.broker.create_subscription(&target, name, body.start(), body.properties.clone()).await {
             Ok(()) => made = true,
             Err(ApiError::Exists(_)) => there = true,
             Err(error) => return Err(error.into()),

@@ -3,6 +3,7 @@
 
 use super::api::{ApiError, Place, StatsOptions, Target};
 use super::namespaces::{actions, checked_quota, fits_retention, quota_type};
+use super::position::PositionBody;
 use super::request::{Req, namespace_of, number, topic_of};
 use super::response::{Answer, RestError, done, empty, message_id, ok};
 use super::stats::{InternalStats, TopicStats};
@@ -129,9 +130,9 @@ async fn single(rest: &Rest, req: &Req, topic: &TopicName, path: &[&str]) -> Ans
         }
         (&Method::PUT, ["backlogSize"]) => {
             plain_only(rest, topic, "Get backlog size on a partitioned topic is not allowed")?;
-            let from = match req.target()? {
-                Some((Target::At { position, .. }, _)) => Place::from(position),
-                Some((Target::Earliest, _)) => Place::default(),
+            let from = match PositionBody::required(req)?.start() {
+                Target::At { position, .. } => Place::from(position),
+                Target::Earliest => Place::default(),
                 _ => return Err(RestError::bad("the body is not a message id")),
             };
             ok(&rest.broker.backlog_bytes_from(topic, from).await?)

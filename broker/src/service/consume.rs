@@ -187,13 +187,13 @@ fn key_shared(meta: Option<&wire::KeySharedMeta>) -> Result<(KeySharedMode, bool
     Ok((mode, meta.allow_out_of_order_delivery()))
 }
 
-/// A message id as a place to start: −1 fields mean the earliest, 2^63−1 the latest message.
+/// A message id as a place to start. Ids are signed: a negative ledger id means the earliest message, 2^63−1 the latest.
 fn target(id: &MessageIdData) -> SeekTarget {
-    if id.ledger_id == u64::MAX {
+    if (id.ledger_id as i64) < 0 {
         SeekTarget::Earliest
-    } else if id.ledger_id >= i64::MAX as u64 {
+    } else if id.ledger_id == i64::MAX as u64 {
         SeekTarget::Latest
-    } else if id.entry_id == u64::MAX {
+    } else if (id.entry_id as i64) < 0 {
         SeekTarget::Entry(Position::new(LedgerId(id.ledger_id), EntryId(0)), Vec::new())
     } else {
         let position = Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id));
@@ -335,6 +335,7 @@ pub(super) fn seek(c: &Connection, command: wire::CommandSeek) {
     let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
     let to = match (&command.message_id, command.message_publish_time) {
         (Some(id), _) => target(id),
+        (None, Some(time)) if (time as i64) < 0 => SeekTarget::Earliest,
         (None, Some(time)) => SeekTarget::Time(time),
         (None, None) => {
             let text = "SEEK names neither a message id nor a time";

@@ -9,6 +9,8 @@ use super::worker::{FindFor, ReadFor, Worker};
 use crate::cursor::Log as _;
 use crate::dispatch::DispatcherStats;
 use crate::managed_ledger::{self as ml, ReadEntry, ReadOutcome};
+use crate::rest::api::Target;
+use geminga_common::error::Code;
 use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
@@ -25,8 +27,8 @@ pub(crate) enum Request {
     Skip(SubscriptionName, Option<u64>, Reply<()>),
     /// Acknowledge what is older than so many seconds; answers how many entries that was.
     Expire(SubscriptionName, u64, Reply<u64>),
-    /// Acknowledge everything below a position.
-    ExpireTo(SubscriptionName, Position, Reply<()>),
+    /// Acknowledge everything up to a position; refused when that lies after the last entry.
+    ExpireTo(SubscriptionName, Target, Reply<()>),
     /// Replace a subscription's properties.
     SetSubscriptionProperties(SubscriptionName, BTreeMap<String, String>, Reply<()>),
     /// Take no more messages; answers the last position.
@@ -155,10 +157,7 @@ impl Worker {
             }
             Request::Skip(name, count, reply) => self.skip(&name, count, reply),
             Request::Expire(name, secs, reply) => self.expire(&name, secs, reply),
-            Request::ExpireTo(name, to, reply) => {
-                let counted = Reply::new(move |done: Result<u64, TopicError>| reply.send(done.map(drop)));
-                self.expire_below(&name, Ok(to), counted);
-            }
+            Request::ExpireTo(name, end, reply) => self.expire_to(&name, &end, reply),
             Request::SetSubscriptionProperties(name, properties, reply) => {
                 self.set_subscription_properties(name, properties, reply);
             }
@@ -167,6 +166,10 @@ impl Worker {
             Request::Trim(reply) => {
                 self.trim();
                 reply.send(Ok(()));
+            }
+            // The start of the ledger after the last one is valid: it selects every ledger.
+            Request::Offload(to, reply) if to.ledger > self.ledger.end().ledger.next() => {
+                reply.send(Err(self.past_the_end("offload", to)));
             }
             Request::Offload(to, reply) => self.offload_before(to, reply),
             Request::OffloadStatus(reply) => reply.send(Ok(self.offload_status())),
@@ -285,6 +288,30 @@ impl Worker {
         TopicError::SubscriptionNotFound(name.to_string())
     }
 
+    fn past_the_end(&self, action: &str, position: impl std::fmt::Display) -> TopicError {
+        let last = self.ledger.last_confirmed().map_or_else(|| "none".to_owned(), |last| last.to_string());
+        TopicError::Conflict(format!(
+            "{}: cannot {action} up to position {position}: it lies after the last entry of {} (last entry: {last}). \
+             Nothing was changed. Pass the id of a message in this topic.",
+            Code::INVALID_POSITION,
+            self.name
+        ))
+    }
+
+    fn expire_to(&mut self, name: &SubscriptionName, end: &Target, reply: Reply<()>) {
+        let below = match *end {
+            Target::Earliest => Ok(self.ledger.first_position()),
+            Target::Latest | Target::Time(_) => Err(self.past_the_end("expire messages", "latest")),
+            Target::At { position, .. } if Some(position) > self.ledger.last_confirmed() => {
+                Err(self.past_the_end("expire messages", position))
+            }
+            Target::At { position, exclusive: true, .. } => Ok(position),
+            Target::At { position, .. } => Ok(self.ledger.next(position)),
+        };
+        let counted = Reply::new(move |done: Result<u64, TopicError>| reply.send(done.map(drop)));
+        self.expire_below(name, below, counted);
+    }
+
     fn skip(&mut self, name: &SubscriptionName, count: Option<u64>, reply: Reply<()>) {
         let now = self.broker.clock.mono();
         let Some(sub) = self.subscriptions.get_mut(name) else {
@@ -330,12 +357,12 @@ impl Worker {
         reply: Reply<u64>,
     ) {
         let now = self.broker.clock.mono();
+        let Some(sub) = self.subscriptions.get_mut(name) else {
+            return reply.send(Err(Self::missing(name)));
+        };
         let at = match found {
             Ok(at) => at,
             Err(refused) => return reply.send(Err(refused)),
-        };
-        let Some(sub) = self.subscriptions.get_mut(name) else {
-            return reply.send(Err(Self::missing(name)));
         };
         let now = super::producers::Now { mono: now, wall_ms: self.broker.clock.wall_ms() };
         let expired = super::aging::expire_to(sub, &mut self.durable, &self.ledger, at, now);

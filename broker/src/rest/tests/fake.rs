@@ -236,10 +236,9 @@ impl BrokerApi for Fake {
         &'a self,
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
-        at: Position,
-        _: bool,
+        end: Target,
     ) -> Answer<'a, ()> {
-        ready(self.on_sub(&format!("expire_to {at}"), topic, sub))
+        ready(self.on_sub(&format!("expire_to {end:?}"), topic, sub))
     }
     fn reset_cursor<'a>(
         &'a self,
