@@ -14,6 +14,7 @@ mod lost;
 mod metadata;
 mod offload;
 mod open_files;
+mod peek;
 mod positions;
 mod refusals;
 mod rot;

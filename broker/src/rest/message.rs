@@ -1,14 +1,14 @@
 //! A stored entry as REST shows it: the payload uncompressed as body, its metadata as `X-Pulsar-*` headers.
 
 use super::api::StoredEntry;
+use super::header_case::HeaderSpellings;
+use super::message_headers::describe;
 use super::response::{Answer, RestError};
-use super::time::iso_utc;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use geminga_proto::payload::parse_payload;
 use geminga_proto::pulsar::{CompressionType, MessageMetadata};
 use prost::Message as _;
-use std::collections::BTreeMap;
 use std::io::Read as _;
 
 /// Most bytes a payload may unfold to: the metadata's word is not trusted.
@@ -35,53 +35,15 @@ pub(super) fn show(entry: &StoredEntry) -> Answer {
     let mut response = Response::new(Body::from(body));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    for (name, value) in describe(entry, &metadata, encrypted) {
-        // Header values hold no control characters; such a name or key is shown with marks in their place.
-        let safe: String = value.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
-        if let Ok(value) = HeaderValue::from_bytes(safe.as_bytes()) {
-            headers.insert(HeaderName::from_static(name), value);
-        }
+    let mut spellings = Vec::new();
+    for (name, value) in describe(entry, &parts, &metadata) {
+        let header_name = HeaderName::try_from(name).map_err(|error| damaged(&error.to_string()))?;
+        let value = HeaderValue::try_from(value).map_err(|error| damaged(&error.to_string()))?;
+        headers.append(header_name, value);
+        spellings.push(name);
     }
+    response.extensions_mut().insert(HeaderSpellings(spellings));
     Ok(response)
-}
-
-fn describe(entry: &StoredEntry, metadata: &MessageMetadata, encrypted: bool) -> Vec<(&'static str, String)> {
-    let properties: BTreeMap<&str, &str> =
-        metadata.properties.iter().map(|pair| (pair.key.as_str(), pair.value.as_str())).collect();
-    let compression = CompressionType::try_from(metadata.compression.unwrap_or(0));
-    let mut list = vec![
-        ("x-pulsar-message-id", entry.position.to_string()),
-        ("x-pulsar-property", serde_json::to_string(&properties).unwrap_or_default()),
-        ("x-pulsar-publish-time", iso_utc(metadata.publish_time)),
-        ("x-pulsar-is-encrypted", encrypted.to_string()),
-        ("x-pulsar-producer-name", metadata.producer_name.clone()),
-        ("x-pulsar-sequence-id", metadata.sequence_id.to_string()),
-        (
-            "x-pulsar-compression",
-            compression.map_or_else(|_| "UNKNOWN".to_owned(), |c| c.as_str_name().to_uppercase()),
-        ),
-        ("x-pulsar-uncompressed-size", metadata.uncompressed_size.unwrap_or(0).to_string()),
-        (
-            "x-pulsar-partition-key-b64-encoded",
-            metadata.partition_key_b64_encoded.unwrap_or(false).to_string(),
-        ),
-    ];
-    let mut also = |name, value: Option<String>| list.extend(value.map(|value| (name, value)));
-    also("x-pulsar-event-time", metadata.event_time.filter(|ms| *ms != 0).map(iso_utc));
-    also(
-        "x-pulsar-deliver-at-time",
-        metadata.deliver_at_time.and_then(|ms| u64::try_from(ms).ok()).map(iso_utc),
-    );
-    also("x-pulsar-partition-key", metadata.partition_key.clone());
-    also("x-pulsar-num-batch-message", metadata.num_messages_in_batch.map(|n| n.to_string()));
-    also("x-pulsar-replicated-from", metadata.replicated_from.clone());
-    also("x-pulsar-base64-schema-version", metadata.schema_version.as_deref().map(base64));
-    also("x-pulsar-null-value", metadata.null_value.map(|flag| flag.to_string()));
-    also("x-pulsar-chunk-id", metadata.chunk_id.map(|n| n.to_string()));
-    also("x-pulsar-num-chunks-from-msg", metadata.num_chunks_from_msg.map(|n| n.to_string()));
-    also("x-pulsar-total-chunk-msg-size", metadata.total_chunk_msg_size.map(|n| n.to_string()));
-    also("x-pulsar-uuid", metadata.uuid.clone());
-    list
 }
 
 fn unfold(metadata: &MessageMetadata, payload: &[u8]) -> Result<Vec<u8>, String> {
@@ -127,21 +89,6 @@ fn unfold(metadata: &MessageMetadata, payload: &[u8]) -> Result<Vec<u8>, String>
         }
     }
     if out.len() == size { Ok(out) } else { Err(format!("unfolds to {} bytes instead of {size}", out.len())) }
-}
-
-/// Standard base64 with padding.
-pub(super) fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let [a, b, c] = [0, 1, 2].map(|i| u32::from(chunk.get(i).copied().unwrap_or(0)));
-        let bits = a << 16 | b << 8 | c;
-        for i in 0..4 {
-            let sign = ALPHABET[(bits >> (18 - 6 * i) & 63) as usize] as char;
-            out.push(if i <= chunk.len() { sign } else { '=' });
-        }
-    }
-    out
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@
 //! | `cluster`, `tenants`, `namespaces`, `topics`, `partitions`, `subscriptions`, `schemas` | handlers |
 //! | `policies`, `enforced` | policy tables of namespaces and topics; which policies this release enforces |
 //! | `offload`, `offload_policies` | offloading by hand; which of its policies are the broker's configuration |
-//! | `message` | a stored entry as headers and body |
+//! | `message`, `message_headers` | a stored entry as a response: its body, and its metadata as headers |
+//! | `header_case` | response header names in Pulsar's letter case |
 //! | `fuzz` | entry points of fuzz runs |
 //! | `metrics`, `time` | the Prometheus text; ISO times |
 //!
@@ -22,7 +23,9 @@ mod cluster;
 mod enforced;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
+mod header_case;
 mod message;
+mod message_headers;
 mod metrics;
 mod namespaces;
 mod offload;

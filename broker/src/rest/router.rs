@@ -2,7 +2,7 @@
 
 use super::request::{Req, domain_of};
 use super::response::{Answer, RestError, empty};
-use super::{Rest, cluster, namespaces, schemas, tenants, topics};
+use super::{Rest, cluster, header_case, namespaces, schemas, tenants, topics};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -18,7 +18,7 @@ async fn handle(State(rest): State<Rest>, request: Request) -> Response<Body> {
         Ok(req) => route(&rest, &req).await,
         Err(error) => Err(error),
     };
-    answer.unwrap_or_else(|error| {
+    let response = answer.unwrap_or_else(|error| {
         let location = error.elsewhere.as_ref().map(|url| format!("{url}{uri}"));
         if error.is_failure()
             && let Some(others) = rest.failures.again(rest.clock.mono())
@@ -30,7 +30,8 @@ async fn handle(State(rest): State<Rest>, request: Request) -> Response<Body> {
             response.headers_mut().insert(header::LOCATION, location);
         }
         response
-    })
+    });
+    header_case::apply(response).await
 }
 
 async fn route(rest: &Rest, req: &Req) -> Answer {

@@ -84,16 +84,7 @@ async fn one(rest: &Rest, req: &Req, topic: &TopicName, name: &SubscriptionName,
             found(rest, topic, name, rest.broker.reset_cursor(topic, name, to).await)?;
             done()
         }
-        (&Method::GET, ["position", nth]) => {
-            plain_only(rest, topic, "Peek messages on a partitioned topic is not allowed")?;
-            let nth: i64 = number(nth)?;
-            let nth = u64::try_from(nth).ok().filter(|n| *n > 0);
-            let nth = nth.ok_or_else(|| RestError::precondition("Message positions count from 1"))?;
-            match rest.broker.peek(topic, name, nth).await {
-                Err(ApiError::MessageNotFound(_)) => Err(RestError::not_found("Message not found")),
-                other => message::show(&found(rest, topic, name, other)?),
-            }
-        }
+        (&Method::GET, ["position", nth]) => peek(rest, topic, name, nth).await,
         (&Method::POST, ["analyzeBacklog"]) => analyze(rest, topic, name).await,
         (&Method::GET | &Method::PUT, ["properties"]) => properties(rest, req, topic, name).await,
         (_, ["replicatedSubscriptionStatus"]) => Err(RestError::not_implemented("replicated subscriptions")),
@@ -237,6 +228,22 @@ async fn expire_all(rest: &Rest, topic: &TopicName, seconds: i64) -> Answer {
     match idle {
         Some(error) => Err(error),
         None => done(),
+    }
+}
+
+/// Shows the n-th entry of the backlog. A missing subscription is created at the earliest message, as in Pulsar.
+async fn peek(rest: &Rest, topic: &TopicName, name: &SubscriptionName, nth: &str) -> Answer {
+    plain_only(rest, topic, "Peek messages on a partitioned topic is not allowed")?;
+    let nth = u64::try_from(number::<i64>(nth)?).ok().filter(|n| *n > 0);
+    let nth = nth.ok_or_else(|| RestError::precondition("Message positions count from 1"))?;
+    match rest.broker.peek(topic, name, nth).await {
+        Err(ApiError::SubscriptionNotFound { .. }) => {}
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
+        other => return message::show(&other?),
+    }
+    match rest.broker.create_subscription(topic, name, Target::Earliest, Default::default()).await {
+        Ok(()) | Err(ApiError::Exists(_)) => message::show(&rest.broker.peek(topic, name, nth).await?),
+        Err(error) => Err(error.into()),
     }
 }
 

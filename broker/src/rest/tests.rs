@@ -4,7 +4,7 @@
 mod fake;
 
 use super::api::BrokerApi as _;
-use super::{message, metrics, time};
+use super::{metrics, time};
 use fake::server;
 
 const T: &str = "/persistent/public/default";
@@ -580,8 +580,11 @@ async fn metrics_redirect_and_carry_topic_labels() {
 fn small_forms() {
     assert_eq!(time::iso_utc(0), "1970-01-01T00:00:00.000Z");
     assert_eq!(time::iso_utc(951_782_400_000), "2000-02-29T00:00:00.000Z");
-    assert_eq!(message::base64(&[0; 8]), "AAAAAAAAAAA=");
-    assert_eq!(message::base64(b"ab"), "YWI=");
+    assert_eq!(time::iso_java(0), "1970-01-01T00:00:00Z");
+    assert_eq!(time::iso_java(1_700_000_000_120), "2023-11-14T22:13:20.12Z");
+    assert_eq!(time::iso_java(-5), "1969-12-31T23:59:59.995Z");
+    assert_eq!(time::iso_java(253_402_300_800_000), "+10000-01-01T00:00:00Z");
+    assert_eq!(time::iso_java(i64::MIN + 5), "-292275055-05-16T16:47:04.197Z");
     assert_eq!(metrics::cpu_ticks("1 (a ) b) S 2 3 4 5 6 7 8 9 10 11 30 12 13"), Some(42));
 }
 

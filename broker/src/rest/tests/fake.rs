@@ -257,7 +257,7 @@ impl BrokerApi for Fake {
         let found = self.on_sub("peek", topic, sub);
         ready(found.and_then(|()| match nth {
             1 => Ok(entry(Position::new(LedgerId(3), EntryId(0)))),
-            _ => Err(ApiError::MessageNotFound("beyond".into())),
+            _ => Err(ApiError::MessageNotFound("Message not found".into())),
         }))
     }
     fn analyze_backlog<'a>(
