@@ -18,6 +18,7 @@ mod peek;
 mod positions;
 mod refusals;
 mod rot;
+mod stats;
 mod terminated;
 
 use anyhow::{Context as _, Result, ensure};

@@ -1,12 +1,16 @@
 //! Snapshots as Pulsar's stats. Rates are means over the last half to whole minute.
 
 use crate::broker::Broker;
+use crate::dispatch::SubscriptionType;
 use crate::rest::stats::{
-    ConsumerStats, CursorStats, InternalStats, LedgerStats, PublisherStats, SubscriptionStats, TopicStats,
+    ConsumerStats, CursorStats, DrainingHash, InternalStats, LedgerStats, PublisherStats, SubscriptionStats,
+    TopicStats,
 };
-use crate::rest::time::iso_utc;
-use crate::topic::admin::{ConsumerSnapshot, PublisherSnapshot, Snapshot, SubscriptionSnapshot};
+use crate::rest::time::{iso_java, iso_utc};
 use crate::topic::messages::AccessMode;
+use crate::topic::snapshot::{
+    ConsumerSnapshot, PublisherSnapshot, ReadState, Snapshot, SubscriptionSnapshot,
+};
 
 fn ratio(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { part / whole } else { 0.0 }
@@ -16,10 +20,10 @@ fn ratio(part: f64, whole: f64) -> f64 {
 pub(super) fn topic_stats(broker: &Broker, topic: &Snapshot) -> TopicStats {
     let now = broker.clock.wall_ms();
     let subscriptions: Vec<_> = topic.subscriptions.iter().collect();
-    let messages_out = subscriptions.iter().map(|sub| sub.messages_out).sum();
-    let bytes_out = subscriptions.iter().map(|sub| sub.bytes_out).sum();
     let [msg_rate_in, msg_throughput_in] = topic.rates;
-    let backlog_size = subscriptions.iter().map(|sub| sub.backlog_bytes).max().unwrap_or(0);
+    let backlog_size =
+        subscriptions.iter().filter(|sub| sub.durable).map(|sub| sub.backlog_bytes).max().unwrap_or(0);
+    let oldest = topic.oldest_backlog.as_ref();
     let age = |ms: u64| now.saturating_sub(ms) / 1000;
     let limit = |limit: Option<u64>| limit.map_or(-1, |limit| i64::try_from(limit).unwrap_or(i64::MAX));
     let life = &topic.lifecycle;
@@ -30,8 +34,8 @@ pub(super) fn topic_stats(broker: &Broker, topic: &Snapshot) -> TopicStats {
         msg_throughput_out: subscriptions.iter().map(|sub| sub.rates[1]).sum(),
         bytes_in_counter: topic.bytes_in,
         msg_in_counter: topic.messages_in,
-        bytes_out_counter: bytes_out,
-        msg_out_counter: messages_out,
+        bytes_out_counter: topic.bytes_out,
+        msg_out_counter: topic.messages_out,
         average_msg_size: ratio(msg_throughput_in, msg_rate_in),
         msg_chunk_published: topic.chunked,
         storage_size: topic.ledger.bytes,
@@ -43,7 +47,9 @@ pub(super) fn topic_stats(broker: &Broker, topic: &Snapshot) -> TopicStats {
         backlog_size,
         backlog_quota_limit_size: limit(life.size_limit),
         backlog_quota_limit_time: limit(life.age_limit_ms.map(|ms| ms / 1000)),
-        oldest_backlog_message_age_seconds: limit(life.oldest_ms.map(age)),
+        oldest_backlog_message_age_seconds: limit(oldest.map(|oldest| age(oldest.time.ms))),
+        oldest_backlog_message_subscription_name: oldest.map(|oldest| oldest.subscription.to_string()),
+        delayed_message_index_size_in_bytes: subscriptions.iter().map(|sub| sub.delay_index_bytes).sum(),
         publish_wait_reason: life.publish_wait().map(str::to_owned),
         offload_wait_reason: topic.offload.wait.clone(),
         offload_releases_waiting: topic.offload.releases_waiting,
@@ -70,7 +76,7 @@ pub(super) fn topic_stats(broker: &Broker, topic: &Snapshot) -> TopicStats {
 }
 
 fn publisher(p: &PublisherSnapshot) -> PublisherStats {
-    let [msg_rate_in, msg_throughput_in] = p.rates;
+    let [msg_rate_in, msg_throughput_in, chunked_message_rate] = p.rates;
     PublisherStats {
         access_mode: match p.mode {
             AccessMode::Shared => "Shared",
@@ -82,9 +88,9 @@ fn publisher(p: &PublisherSnapshot) -> PublisherStats {
         msg_rate_in,
         msg_throughput_in,
         average_msg_size: ratio(msg_throughput_in, msg_rate_in),
-        chunked_message_rate: 0.0,
+        chunked_message_rate,
         producer_id: p.id,
-        supports_partial_producer: false,
+        supports_partial_producer: p.supports_partial_producer,
         producer_name: p.name.clone(),
         address: p.address.clone(),
         connected_since: iso_utc(p.connected_ms),
@@ -97,6 +103,7 @@ fn subscription(sub: &SubscriptionSnapshot) -> SubscriptionStats {
     let d = &sub.dispatcher;
     let [msg_rate_out, msg_throughput_out, msg_rate_redeliver, message_ack_rate, msg_rate_expired] =
         sub.rates;
+    let key_shared = sub.mode.filter(|mode| mode.kind == SubscriptionType::KeyShared);
     SubscriptionStats {
         msg_rate_out,
         msg_throughput_out,
@@ -106,16 +113,20 @@ fn subscription(sub: &SubscriptionSnapshot) -> SubscriptionStats {
         message_ack_rate,
         msg_rate_expired,
         msg_backlog: sub.backlog,
-        backlog_size: sub.backlog_bytes,
-        msg_backlog_no_delayed: sub.backlog.saturating_sub(d.delayed_entries),
+        backlog_size: sub.backlog_bytes as i64,
+        chunked_message_rate: sub.chunk_rate,
+        msg_backlog_no_delayed: sub.backlog.saturating_sub(sub.delayed),
         blocked_subscription_on_unacked_msgs: d.blocked_on_unacked,
-        msg_delayed: d.delayed_entries,
-        msg_in_replay: d.replay_entries,
+        msg_delayed: sub.delayed,
+        delayed_message_index_size_in_bytes: sub.delay_index_bytes,
+        // Without consumers nothing is being replayed; those entries are plain backlog, as in Pulsar.
+        msg_in_replay: if sub.consumers.is_empty() { 0 } else { d.replay_entries },
         unacked_messages: d.unacked_messages,
-        // Nobody connected: no type, as Pulsar prints it.
-        subscription_type: if sub.consumers.is_empty() { "None".to_owned() } else { sub.kind.clone() },
+        subscription_type: sub.mode.map_or_else(|| "None".to_owned(), |mode| mode.kind.to_string()),
+        key_shared_mode: key_shared.map(|mode| if mode.sticky { "STICKY" } else { "AUTO_SPLIT" }.to_owned()),
+        allow_out_of_order_delivery: key_shared.is_some_and(|mode| mode.out_of_order),
         active_consumer_name: sub.active_consumer.clone(),
-        msg_expired: sub.expired,
+        msg_expired: sub.expired_recently,
         total_msg_expired: sub.expired,
         lost_entries: (sub.lost > 0).then_some(sub.lost),
         last_expire_timestamp: sub.last_expired_ms,
@@ -148,12 +159,29 @@ fn consumer(c: &ConsumerSnapshot, sub: &SubscriptionSnapshot) -> ConsumerStats {
         last_acked_timestamp: c.last_acked_ms,
         last_consumed_timestamp: c.last_consumed_ms,
         last_consumed_flow_timestamp: c.last_flow_ms,
+        last_acked_time: iso_java(c.last_acked_ms as i64),
+        last_consumed_time: iso_java(c.last_consumed_ms as i64),
+        first_messages_sent_timestamp: c.first_consumed_ms,
+        first_consumed_flow_timestamp: c.first_flow_ms,
+        chunked_message_rate: c.chunk_rate,
         metadata: c.metadata.clone(),
         ..ConsumerStats::default()
     };
     let [msg_rate_out, msg_throughput_out, msg_rate_redeliver, message_ack_rate, _] = c.rates;
     let Some(d) = sub.dispatcher.consumers.iter().find(|d| d.key == c.key) else { return stats };
+    let draining: Vec<DrainingHash> = (sub.dispatcher.draining.iter().filter(|hash| hash.holder == c.key))
+        .map(|h| DrainingHash {
+            hash: h.hash,
+            unack_msgs: h.unacked_entries,
+            blocked_attempts: h.blocked_attempts,
+        })
+        .collect();
+    let key_shared = sub.mode.is_some_and(|mode| mode.kind == SubscriptionType::KeyShared);
     ConsumerStats {
+        draining_hashes_count: draining.len() as u64,
+        draining_hashes_cleared_total: c.drained_hashes,
+        draining_hashes_unacked_messages: draining.iter().map(|hash| u64::from(hash.unack_msgs)).sum(),
+        draining_hashes: key_shared.then_some(draining),
         msg_rate_out,
         msg_throughput_out,
         bytes_out_counter: d.sent_bytes,
@@ -162,7 +190,7 @@ fn consumer(c: &ConsumerSnapshot, sub: &SubscriptionSnapshot) -> ConsumerStats {
         message_ack_rate,
         available_permits: d.permits,
         unacked_messages: d.unacked_messages,
-        avg_messages_per_entry: d.sent_messages.checked_div(d.sent_entries).unwrap_or(0),
+        avg_messages_per_entry: ratio(d.sent_messages as f64, d.sent_entries as f64).round() as u64,
         blocked_consumer_on_unacked_msgs: d.blocked_on_unacked,
         key_hash_ranges: d.hash_ranges.iter().map(|r| format!("[{}, {}]", r.start, r.end)).collect(),
         key_hash_range_arrays: d.hash_ranges.iter().map(|r| [u32::from(r.start), u32::from(r.end)]).collect(),
@@ -181,6 +209,10 @@ pub(super) fn internal_stats(topic: &Snapshot) -> InternalStats {
         current_ledger_size: ledger.current_ledger_bytes,
         last_ledger_created_timestamp: (ledger.last_ledger_created_ms > 0)
             .then(|| iso_utc(ledger.last_ledger_created_ms)),
+        last_ledger_creation_failure_timestamp: (ledger.last_ledger_creation_failure_ms > 0)
+            .then(|| iso_utc(ledger.last_ledger_creation_failure_ms)),
+        waiting_cursors_count: topic.subscriptions.iter().filter(|sub| sub.read == ReadState::Waiting).count()
+            as u64,
         pending_add_entries_count: ledger.pending_appends as u64,
         last_confirmed_entry: ledger.last_confirmed.map_or_else(|| "-1:-1".to_owned(), |p| p.to_string()),
         state: ledger.state.to_owned(),
@@ -200,22 +232,28 @@ pub(super) fn internal_stats(topic: &Snapshot) -> InternalStats {
             .subscriptions
             .iter()
             .filter(|sub| sub.durable)
-            .map(|sub| {
-                let (ledger, entry) = sub.mark_delete;
-                let cursor = CursorStats {
-                    mark_delete_position: format!("{ledger}:{entry}"),
-                    read_position: sub.dispatcher.read_position.to_string(),
-                    messages_consumed_counter: sub.acked,
-                    individually_deleted_messages: sub.holes.clone(),
-                    active: !sub.consumers.is_empty(),
-                    total_non_contiguous_deleted_messages_range: sub.hole_ranges,
-                    number_of_entries_since_first_not_acked_message: sub.backlog,
-                    ..CursorStats::default()
-                };
-                (sub.name.to_string(), cursor)
-            })
+            .map(|sub| (sub.name.to_string(), cursor(sub, ledger.entries_added)))
             .collect(),
         properties: topic.properties.clone(),
         ..InternalStats::default()
+    }
+}
+
+fn cursor(sub: &SubscriptionSnapshot, entries_added: u64) -> CursorStats {
+    let (ledger, entry) = sub.mark_delete;
+    CursorStats {
+        mark_delete_position: format!("{ledger}:{entry}"),
+        read_position: sub.dispatcher.read_position.to_string(),
+        waiting_read_op: sub.read == ReadState::Waiting,
+        pending_read_ops: u64::from(matches!(sub.read, ReadState::Forward | ReadState::Replay)),
+        subscription_have_pending_read: matches!(sub.read, ReadState::Forward | ReadState::Waiting),
+        subscription_have_pending_replay_read: sub.read == ReadState::Replay,
+        messages_consumed_counter: entries_added as i64 - sub.backlog as i64,
+        individually_deleted_messages: sub.holes.clone(),
+        active: !sub.consumers.is_empty(),
+        total_non_contiguous_deleted_messages_range: sub.hole_ranges,
+        // Pulsar counts the read position itself.
+        number_of_entries_since_first_not_acked_message: sub.read_ahead + 1,
+        ..CursorStats::default()
     }
 }

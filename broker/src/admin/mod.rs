@@ -5,9 +5,11 @@
 //! | [`mod@self`] | the operations |
 //! | `figures` | snapshots as Pulsar's stats |
 //! | `positions` | positions of requests as seek targets |
+//! | `topic_stats` | the stats of one topic, with the fields that need a read and the query options |
 
 mod figures;
 mod positions;
+mod topic_stats;
 
 use crate::broker::Broker;
 use crate::managed_ledger::ReadEntry;
@@ -17,9 +19,10 @@ use crate::rest::api::{
     StatsOptions, StoredEntry, Target,
 };
 use crate::rest::stats::{InternalStats, TopicStats};
-use crate::topic::admin::{Request, Snapshot};
+use crate::topic::admin::Request;
 use crate::topic::messages::Message;
 use crate::topic::offload;
+use crate::topic::snapshot::Snapshot;
 use crate::topic::{Reply, TopicError, TopicHandle};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -334,21 +337,7 @@ impl BrokerApi for Admin {
     }
 
     fn topic_stats<'a>(&'a self, topic: &'a TopicName, options: StatsOptions) -> Answer<'a, TopicStats> {
-        async move {
-            let snapshot = self.snapshot_of(topic).await?;
-            let mut stats = figures::topic_stats(&self.0, &snapshot);
-            if options.earliest_time_in_backlog {
-                for sub in &snapshot.subscriptions {
-                    let first = if sub.backlog > 0 { self.entry(topic, sub.floor).await? } else { None };
-                    let time = first.map_or(0, |entry| entry.entry.header.timestamp_ms);
-                    if let Some(stats) = stats.subscriptions.get_mut(sub.name.as_str()) {
-                        stats.earliest_msg_publish_time_in_backlog = time;
-                    }
-                }
-            }
-            Ok(stats)
-        }
-        .boxed()
+        topic_stats::collect(self, topic, options).boxed()
     }
 
     fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, InternalStats> {

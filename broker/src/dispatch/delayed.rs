@@ -1,21 +1,35 @@
-//! Entries that wait for their time, in memory, earliest first.
+//! Entries that wait for their delivery time, in memory, earliest first.
 //!
-//! Owned by the machines of Shared and Key_Shared. An entry acknowledged while it waits (clear, skip, TTL) stays until it is
-//! due: the replay that follows finds it acknowledged and drops it. After a take-over the entries are read again from the log.
+//! Owned by the Shared and Key_Shared dispatchers. After a change of owner the entries are read again from the log.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use geminga_common::ids::Position;
 
-#[derive(Default)]
+use super::position_map::PositionMap;
+
+/// Due time in ms, position and sticky hash.
+type Item = Reverse<(u64, Position, u32)>;
+
 pub(super) struct Delayed {
-    heap: BinaryHeap<Reverse<(u64, Position, u32)>>,
+    /// May hold acknowledged entries, but never at the top and never more than half.
+    heap: BinaryHeap<Item>,
+    /// The entries of the heap that are not acknowledged.
+    waiting: PositionMap<()>,
+}
+
+impl Default for Delayed {
+    fn default() -> Self {
+        Self { heap: BinaryHeap::new(), waiting: PositionMap::new() }
+    }
 }
 
 impl Delayed {
     pub(super) fn push(&mut self, due_ms: u64, position: Position, hash: u32) {
-        self.heap.push(Reverse((due_ms, position, hash)));
+        if self.waiting.insert(position, ()).is_none() {
+            self.heap.push(Reverse((due_ms, position, hash)));
+        }
     }
 
     /// The earliest due time.
@@ -25,19 +39,83 @@ impl Delayed {
 
     /// Takes the earliest entry, if its time has come.
     pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<(Position, u32)> {
-        let top = self.heap.peek_mut()?;
-        if top.0.0 > now_ms {
+        if self.first_ms()? > now_ms {
             return None;
         }
-        let Reverse((_, position, hash)) = std::collections::binary_heap::PeekMut::pop(top);
+        let Reverse((_, position, hash)) = self.heap.pop()?;
+        self.waiting.remove(position);
+        self.prune();
         Some((position, hash))
     }
 
+    /// Forgets one entry.
+    pub(super) fn acked(&mut self, position: Position) {
+        if self.waiting.remove(position).is_some() {
+            self.prune();
+        }
+    }
+
+    /// Forgets every entry below `floor`.
+    pub(super) fn acked_below(&mut self, floor: Position) {
+        self.waiting.drain_below(floor, |_, ()| {});
+        self.prune();
+    }
+
+    /// Restores the invariant of `heap`. A rebuild removes half of the heap or more, so the cost per entry is constant.
+    fn prune(&mut self) {
+        if self.heap.len() > 2 * self.len() {
+            self.heap.retain(|Reverse((_, position, _))| self.waiting.contains(*position));
+            self.heap.shrink_to(2 * self.heap.len());
+        }
+        while self.heap.peek().is_some_and(|Reverse((_, position, _))| !self.waiting.contains(*position)) {
+            self.heap.pop();
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
-        self.heap.len()
+        self.waiting.len() as usize
+    }
+
+    /// Entries whose time has not come. Due entries stay in the index while no consumer is connected.
+    pub(super) fn not_due(&self, now_ms: u64) -> u64 {
+        if self.first_ms().is_none_or(|first| first > now_ms) {
+            return self.waiting.len();
+        }
+        let later =
+            |Reverse((due_ms, position, _)): &&Item| *due_ms > now_ms && self.waiting.contains(*position);
+        self.heap.iter().filter(later).count() as u64
+    }
+
+    /// Bytes that the entries of the heap occupy.
+    pub(super) fn size_bytes(&self) -> u64 {
+        (self.heap.len() * size_of::<Item>()) as u64
     }
 
     pub(super) fn clear(&mut self) {
-        self.heap = BinaryHeap::new();
+        *self = Self::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_common::ids::{EntryId, LedgerId};
+
+    fn at(entry: u64) -> Position {
+        Position::new(LedgerId(1), EntryId(entry))
+    }
+
+    #[test]
+    fn acknowledged_entries_are_not_counted_woken_for_or_returned() {
+        let mut delayed = Delayed::default();
+        (0..10).chain([9]).for_each(|entry| delayed.push(100 + entry, at(entry), 0));
+        delayed.acked_below(at(2));
+        delayed.acked(at(5));
+        assert_eq!((delayed.len(), delayed.first_ms()), (7, Some(102)));
+        assert_eq!((delayed.not_due(0), delayed.not_due(103)), (7, 5));
+        let due: Vec<u64> = std::iter::from_fn(|| delayed.pop_due(106)).map(|(p, _)| p.entry.0).collect();
+        assert_eq!(due, [2, 3, 4, 6]);
+        delayed.acked_below(at(10));
+        assert_eq!((delayed.len(), delayed.first_ms(), delayed.size_bytes()), (0, None, 0));
     }
 }

@@ -284,6 +284,37 @@ impl Dispatcher {
         }
     }
 
+    /// Messages sent and not acknowledged; 0 on Exclusive and Failover.
+    #[must_use]
+    pub fn unacked_messages(&self) -> u64 {
+        match &self.0 {
+            Kind::Single(_) => 0,
+            Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
+                core.unacked_messages()
+            }
+        }
+    }
+
+    /// The number of entries that are delayed beyond `now_ms`, and the size of the delay index in bytes.
+    #[must_use]
+    pub fn delayed(&self, now_ms: u64) -> (u64, u64) {
+        match &self.0 {
+            Kind::Single(_) => (0, 0),
+            Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
+                (core.delayed.not_due(now_ms), core.delayed.size_bytes())
+            }
+        }
+    }
+
+    /// Key_Shared: the hashes that a consumer has drained since it joined.
+    #[must_use]
+    pub fn drained_by(&self, key: ConsumerKey) -> u64 {
+        match &self.0 {
+            Kind::KeyShared(keys) => keys.drained_by(key),
+            Kind::Single(_) | Kind::Shared(_) => 0,
+        }
+    }
+
     /// All that is known, for stats, metrics and `explain`.
     #[must_use]
     pub fn stats(&self) -> DispatcherStats {

@@ -37,6 +37,8 @@ pub(super) struct KeyShared {
     /// Hashes given back while a replay is under way: that replay must not overtake them.
     overtaken: Vec<u16>,
     drained_total: u64,
+    /// Hashes that each consumer has drained since it joined, by slot.
+    drained: Vec<u64>,
 }
 
 struct Policy {
@@ -61,6 +63,7 @@ impl KeyShared {
             parked: HashMap::new(),
             overtaken: Vec::new(),
             drained_total: 0,
+            drained: Vec::new(),
         }
     }
 
@@ -95,6 +98,8 @@ impl KeyShared {
         if self.ready.len() <= slot as usize {
             self.ready.resize_with(slot as usize + 1, PositionMap::new);
         }
+        self.drained.resize(self.ready.len(), 0);
+        self.drained[slot as usize] = 0;
         if let Some(policy) = &mut self.policy {
             policy.selector.add(slot, &name, &ranges);
         }
@@ -201,6 +206,7 @@ impl KeyShared {
         cell.blocked_attempts = 0;
         if owner != Some(held.slot) {
             self.drained_total += 1;
+            self.drained[held.slot as usize] += 1;
         }
         for position in self.parked.remove(&hash).unwrap_or_default() {
             if self.replay.contains(position) {
@@ -440,6 +446,10 @@ impl KeyShared {
         }
         self.parked.clear();
         self.overtaken.clear();
+    }
+
+    pub(super) fn drained_by(&self, key: ConsumerKey) -> u64 {
+        self.core.consumers.slot_of(key).map_or(0, |slot| self.drained[slot as usize])
     }
 
     pub(super) fn stats(&self) -> DispatcherStats {

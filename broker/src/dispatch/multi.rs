@@ -59,6 +59,10 @@ impl Core {
         }
     }
 
+    pub(super) fn unacked_messages(&self) -> u64 {
+        self.unacked
+    }
+
     pub(super) fn is_blocked(&self) -> bool {
         self.blocked
     }
@@ -149,6 +153,7 @@ impl Core {
     /// Takes one entry from whoever holds it, for an acknowledgement.
     pub(super) fn take_acked(&mut self, position: Position) -> Option<Held> {
         self.counts.remove(position);
+        self.delayed.acked(position);
         self.pending.remove(position)
     }
 
@@ -170,6 +175,7 @@ impl Core {
             *messages = messages.saturating_add(held.messages);
         });
         self.counts.drain_below(floor, |_, _| {});
+        self.delayed.acked_below(floor);
         self.reader.skip_to(floor);
         by_slot.into_iter().map(|(slot, messages)| self.release(slot, messages)).collect()
     }

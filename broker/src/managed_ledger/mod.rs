@@ -44,7 +44,7 @@ pub(crate) mod topic_ids;
 pub use cache::CacheBudget;
 pub use config::{Config, Retention};
 pub use open::{CreateMode, OpenError};
-pub use stats::{LedgerStats, Stats};
+pub use stats::{EntryTime, LedgerStats, Stats};
 pub use tombstones::sweep_tombstones;
 pub use topic_ids::TopicIds;
 

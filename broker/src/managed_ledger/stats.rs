@@ -1,6 +1,6 @@
-//! A snapshot for `internalStats`.
+//! What stats report of a managed ledger. Nothing here reads storage.
 
-use super::{Life, ManagedLedger};
+use super::{Life, ManagedLedger, ReadLimit};
 use geminga_bookie_client::ledgers::Copies;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_offload::meters::Figures;
@@ -52,6 +52,8 @@ pub struct Stats {
     pub rolls_for_repair: u64,
     /// Appends that are not acknowledged yet.
     pub pending_appends: usize,
+    /// Time stamp of the newest entry, ms since 1970; 0 before the first.
+    pub last_publish_ms: u64,
     /// Last durable entry.
     pub last_confirmed: Option<Position>,
     /// `LedgerOpened`, `NoLedger`, `Terminated`, `Closing` or `Closed`.
@@ -62,7 +64,38 @@ pub struct Stats {
     pub ledgers: Vec<LedgerStats>,
 }
 
+/// When an entry was published.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EntryTime {
+    /// Milliseconds since 1970.
+    pub ms: u64,
+    /// `ms` is an estimate, and a read from bookies would give the exact time.
+    pub worth_reading: bool,
+}
+
 impl ManagedLedger {
+    /// The time stamp of the entry at `at` if it is cached, otherwise interpolated over its ledger.
+    #[must_use]
+    pub fn entry_time(&self, at: Position) -> Option<EntryTime> {
+        let cached = self.cache.get(at, ReadLimit { entries: 1, bytes: 0 });
+        if let Some(read) = cached.as_ref().and_then(|(run, _)| run.first()) {
+            return Some(EntryTime { ms: read.entry.header.timestamp_ms, worth_reading: false });
+        }
+        let newest = self.state.last_stamp_ms;
+        let (first, last, entries, worth_reading) = match self.state.segment(at.ledger) {
+            Some(s) => {
+                (s.first_publish_ms, s.closed_ms.min(newest), s.entries(), s.offload.object().is_none())
+            }
+            None => {
+                let open = self.state.open().filter(|open| open.id == at.ledger)?;
+                (open.first_publish_ms?, newest, open.sent, true)
+            }
+        };
+        let steps = entries.saturating_sub(1).max(1);
+        let offset = last.saturating_sub(first).saturating_mul(at.entry.0.min(steps)) / steps;
+        Some(EntryTime { ms: first + offset, worth_reading })
+    }
+
     /// A snapshot.
     #[must_use]
     pub fn stats(&self) -> Stats {
@@ -100,6 +133,7 @@ impl ManagedLedger {
             last_ledger_creation_failure_ms: self.counters.last_creation_failure_ms,
             rolls_for_repair: self.counters.rolls_for_repair,
             pending_appends: self.pending_entries(),
+            last_publish_ms: self.state.last_stamp_ms,
             last_confirmed: self.state.last,
             state,
             offload: self.deps.tier.as_ref().zip(self.meter.as_ref()).map(|(t, m)| t.meters.figures(m)),

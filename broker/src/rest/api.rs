@@ -108,11 +108,13 @@ pub struct StoredEntry {
     pub bytes: Bytes,
 }
 
-/// What to compute for stats beyond the counters.
+/// What to include in stats. Backlogs are always counted exactly, so `getPreciseBacklog` needs no option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StatsOptions {
-    /// Count backlogs exactly, in messages not acknowledged instead of entries.
-    pub precise_backlog: bool,
+    /// Leave the list of publishers empty.
+    pub exclude_publishers: bool,
+    /// Leave the lists of consumers empty.
+    pub exclude_consumers: bool,
     /// Fill `backlogSize` per subscription.
     pub subscription_backlog_size: bool,
     /// Fill `earliestMsgPublishTimeInBacklog`, which reads an entry per subscription.

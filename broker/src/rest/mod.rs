@@ -3,6 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `api`, `stats` | what REST asks of the broker ([`BrokerApi`]), and stats in Pulsar's JSON shape |
+//! | `partitioned_stats` | the sum of the stats of partitions |
 //! | `serve` | connections: places, and requests that have to arrive in time |
 //! | `request`, `response` | one request taken apart; the answers and error bodies |
 //! | `position` | a message id in a request body |
@@ -30,6 +31,7 @@ mod metrics;
 mod namespaces;
 mod offload;
 mod offload_policies;
+mod partitioned_stats;
 mod partitions;
 mod policies;
 mod position;

@@ -116,14 +116,16 @@ pub struct SubscriptionStats {
     pub chunked_message_rate: f64,
     /// Entries not acknowledged.
     pub msg_backlog: u64,
-    pub backlog_size: u64,
-    pub earliest_msg_publish_time_in_backlog: u64,
+    /// −1 with `subscriptionBacklogSize=false`.
+    pub backlog_size: i64,
+    /// 0 unless requested; −1 without a backlog.
+    pub earliest_msg_publish_time_in_backlog: i64,
     pub msg_backlog_no_delayed: u64,
     pub blocked_subscription_on_unacked_msgs: bool,
     pub msg_delayed: u64,
     pub msg_in_replay: u64,
     pub unacked_messages: u64,
-    /// `Exclusive`, `Shared`, `Failover`, `Key_Shared`, or `None` while nobody has ever consumed.
+    /// `Exclusive`, `Shared`, `Failover`, `Key_Shared`, or `None` if no consumer has connected since the topic was loaded.
     #[serde(rename = "type")]
     pub subscription_type: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -196,6 +198,9 @@ pub struct ConsumerStats {
     pub draining_hashes_count: u64,
     pub draining_hashes_cleared_total: u64,
     pub draining_hashes_unacked_messages: u64,
+    /// Key_Shared only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub draining_hashes: Option<Vec<DrainingHash>>,
     pub address: String,
     /// ISO 8601.
     pub connected_since: String,
@@ -206,11 +211,25 @@ pub struct ConsumerStats {
     pub last_consumed_flow_timestamp: u64,
     pub first_messages_sent_timestamp: u64,
     pub first_consumed_flow_timestamp: u64,
+    /// `last_acked_timestamp` in ISO 8601.
+    pub last_acked_time: String,
+    /// `last_consumed_timestamp` in ISO 8601.
+    pub last_consumed_time: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_hash_ranges: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub key_hash_range_arrays: Vec<[u32; 2]>,
     pub metadata: BTreeMap<String, String>,
+}
+
+/// A key hash that has moved to another consumer while this one still holds messages of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[allow(missing_docs)]
+pub struct DrainingHash {
+    pub hash: u16,
+    pub unack_msgs: u32,
+    pub blocked_attempts: u32,
 }
 
 /// A replicator; there is none in this release, the type keeps `replication` an object.
@@ -292,7 +311,8 @@ pub struct CursorStats {
     pub read_position: String,
     pub waiting_read_op: bool,
     pub pending_read_ops: u64,
-    pub messages_consumed_counter: u64,
+    /// Entries added since the topic was loaded minus the backlog, so it can be negative.
+    pub messages_consumed_counter: i64,
     pub cursor_ledger: i64,
     pub cursor_ledger_last_entry: i64,
     pub individually_deleted_messages: String,
@@ -340,150 +360,5 @@ impl TopicStats {
             oldest_backlog_message_age_seconds: -1,
             ..Self::default()
         }
-    }
-
-    /// Adds a partition's stats to those of the whole topic.
-    pub fn add(&mut self, part: &TopicStats) {
-        self.msg_rate_in += part.msg_rate_in;
-        self.msg_throughput_in += part.msg_throughput_in;
-        self.msg_rate_out += part.msg_rate_out;
-        self.msg_throughput_out += part.msg_throughput_out;
-        self.bytes_in_counter += part.bytes_in_counter;
-        self.msg_in_counter += part.msg_in_counter;
-        self.system_topic_bytes_in_counter += part.system_topic_bytes_in_counter;
-        self.bytes_out_counter += part.bytes_out_counter;
-        self.msg_out_counter += part.msg_out_counter;
-        self.bytes_out_internal_counter += part.bytes_out_internal_counter;
-        self.average_msg_size =
-            if self.msg_rate_in > 0.0 { self.msg_throughput_in / self.msg_rate_in } else { 0.0 };
-        self.msg_chunk_published |= part.msg_chunk_published;
-        self.storage_size += part.storage_size;
-        self.backlog_size += part.backlog_size;
-        self.backlog_quota_limit_size = self.backlog_quota_limit_size.max(part.backlog_quota_limit_size);
-        self.backlog_quota_limit_time = self.backlog_quota_limit_time.max(part.backlog_quota_limit_time);
-        if part.oldest_backlog_message_age_seconds > self.oldest_backlog_message_age_seconds {
-            self.oldest_backlog_message_age_seconds = part.oldest_backlog_message_age_seconds;
-            self.oldest_backlog_message_subscription_name =
-                part.oldest_backlog_message_subscription_name.clone();
-        }
-        if self.publish_wait_reason.is_none() {
-            self.publish_wait_reason.clone_from(&part.publish_wait_reason);
-        }
-        if self.offload_wait_reason.is_none() {
-            self.offload_wait_reason.clone_from(&part.offload_wait_reason);
-        }
-        self.offload_releases_waiting += part.offload_releases_waiting;
-        self.publish_rate_limited_times += part.publish_rate_limited_times;
-        self.earliest_msg_publish_time_in_backlogs =
-            earliest(self.earliest_msg_publish_time_in_backlogs, part.earliest_msg_publish_time_in_backlogs);
-        self.offloaded_storage_size += part.offloaded_storage_size;
-        self.ongoing_txn_count += part.ongoing_txn_count;
-        self.aborted_txn_count += part.aborted_txn_count;
-        self.committed_txn_count += part.committed_txn_count;
-        self.waiting_publishers += part.waiting_publishers;
-        self.non_contiguous_deleted_messages_ranges += part.non_contiguous_deleted_messages_ranges;
-        self.non_contiguous_deleted_messages_ranges_serialized_size +=
-            part.non_contiguous_deleted_messages_ranges_serialized_size;
-        self.delayed_message_index_size_in_bytes += part.delayed_message_index_size_in_bytes;
-        self.topic_creation_time_stamp =
-            earliest(self.topic_creation_time_stamp, part.topic_creation_time_stamp);
-        self.last_publish_time_stamp = self.last_publish_time_stamp.max(part.last_publish_time_stamp);
-        for publisher in &part.publishers {
-            // A client's partitioned producer has one name over all partitions.
-            match self.publishers.iter_mut().find(|p| p.producer_name == publisher.producer_name) {
-                Some(there) => there.add(publisher),
-                None => self.publishers.push(publisher.clone()),
-            }
-        }
-        for (name, subscription) in &part.subscriptions {
-            match self.subscriptions.get_mut(name) {
-                Some(there) => there.add(subscription),
-                None => {
-                    self.subscriptions.insert(name.clone(), subscription.clone());
-                }
-            }
-        }
-    }
-}
-
-impl PublisherStats {
-    fn add(&mut self, part: &PublisherStats) {
-        self.msg_rate_in += part.msg_rate_in;
-        self.msg_throughput_in += part.msg_throughput_in;
-        self.chunked_message_rate += part.chunked_message_rate;
-        self.average_msg_size =
-            if self.msg_rate_in > 0.0 { self.msg_throughput_in / self.msg_rate_in } else { 0.0 };
-    }
-}
-
-impl SubscriptionStats {
-    fn add(&mut self, part: &SubscriptionStats) {
-        self.msg_rate_out += part.msg_rate_out;
-        self.msg_throughput_out += part.msg_throughput_out;
-        self.bytes_out_counter += part.bytes_out_counter;
-        self.msg_out_counter += part.msg_out_counter;
-        self.msg_rate_redeliver += part.msg_rate_redeliver;
-        self.message_ack_rate += part.message_ack_rate;
-        self.chunked_message_rate += part.chunked_message_rate;
-        self.msg_backlog += part.msg_backlog;
-        self.backlog_size += part.backlog_size;
-        self.earliest_msg_publish_time_in_backlog =
-            earliest(self.earliest_msg_publish_time_in_backlog, part.earliest_msg_publish_time_in_backlog);
-        self.msg_backlog_no_delayed += part.msg_backlog_no_delayed;
-        self.blocked_subscription_on_unacked_msgs |= part.blocked_subscription_on_unacked_msgs;
-        self.msg_delayed += part.msg_delayed;
-        self.msg_in_replay += part.msg_in_replay;
-        self.unacked_messages += part.unacked_messages;
-        if self.subscription_type == "None" || self.subscription_type.is_empty() {
-            self.subscription_type = part.subscription_type.clone();
-        }
-        self.msg_rate_expired += part.msg_rate_expired;
-        self.msg_expired += part.msg_expired;
-        self.total_msg_expired += part.total_msg_expired;
-        let lost = self.lost_entries.unwrap_or(0) + part.lost_entries.unwrap_or(0);
-        self.lost_entries = (lost > 0).then_some(lost);
-        self.last_expire_timestamp = self.last_expire_timestamp.max(part.last_expire_timestamp);
-        self.last_consumed_flow_timestamp =
-            self.last_consumed_flow_timestamp.max(part.last_consumed_flow_timestamp);
-        self.last_consumed_timestamp = self.last_consumed_timestamp.max(part.last_consumed_timestamp);
-        self.last_acked_timestamp = self.last_acked_timestamp.max(part.last_acked_timestamp);
-        self.last_mark_delete_advanced_timestamp =
-            self.last_mark_delete_advanced_timestamp.max(part.last_mark_delete_advanced_timestamp);
-        self.draining_hashes_count += part.draining_hashes_count;
-        self.draining_hashes_cleared_total += part.draining_hashes_cleared_total;
-        self.draining_hashes_unacked_messages += part.draining_hashes_unacked_messages;
-        self.non_contiguous_deleted_messages_ranges += part.non_contiguous_deleted_messages_ranges;
-        self.non_contiguous_deleted_messages_ranges_serialized_size +=
-            part.non_contiguous_deleted_messages_ranges_serialized_size;
-        self.delayed_message_index_size_in_bytes += part.delayed_message_index_size_in_bytes;
-        for consumer in &part.consumers {
-            match self.consumers.iter_mut().find(|c| c.consumer_name == consumer.consumer_name) {
-                Some(there) => there.add(consumer),
-                None => self.consumers.push(consumer.clone()),
-            }
-        }
-    }
-}
-
-impl ConsumerStats {
-    fn add(&mut self, part: &ConsumerStats) {
-        self.msg_rate_out += part.msg_rate_out;
-        self.msg_throughput_out += part.msg_throughput_out;
-        self.bytes_out_counter += part.bytes_out_counter;
-        self.msg_out_counter += part.msg_out_counter;
-        self.msg_rate_redeliver += part.msg_rate_redeliver;
-        self.message_ack_rate += part.message_ack_rate;
-        self.chunked_message_rate += part.chunked_message_rate;
-        self.available_permits += part.available_permits;
-        self.unacked_messages += part.unacked_messages;
-        self.blocked_consumer_on_unacked_msgs |= part.blocked_consumer_on_unacked_msgs;
-    }
-}
-
-/// The earlier of two times of which 0 means none.
-fn earliest(a: u64, b: u64) -> u64 {
-    match (a, b) {
-        (0, other) | (other, 0) => other,
-        (a, b) => a.min(b),
     }
 }

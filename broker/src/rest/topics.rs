@@ -220,7 +220,8 @@ async fn known_plain(rest: &Rest, topic: &TopicName, what: &str) -> Result<(), R
 
 pub(super) fn options(req: &Req) -> StatsOptions {
     StatsOptions {
-        precise_backlog: req.flag("getPreciseBacklog"),
+        exclude_publishers: req.flag("excludePublishers"),
+        exclude_consumers: req.flag("excludeConsumers"),
         subscription_backlog_size: req.flag_or("subscriptionBacklogSize", true),
         earliest_time_in_backlog: req.flag("getEarliestTimeInBacklog"),
     }

@@ -295,7 +295,13 @@ impl Connection {
     fn connect(&mut self, connect: wire::CommandConnect) {
         let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
         self.read_ahead.open_up();
-        self.peer.announce(Announced { client_version: connect.client_version, protocol_version });
+        let supports_partial_producer =
+            connect.feature_flags.is_some_and(|flags| flags.supports_partial_producer());
+        self.peer.announce(Announced {
+            client_version: connect.client_version,
+            protocol_version,
+            supports_partial_producer,
+        });
         let max_message_size =
             self.broker.sizes.announced(self.broker.config.max_message(), self.broker.clock.mono()) as i32;
         respond::command(&self.peer, Type::Connected, |c| {

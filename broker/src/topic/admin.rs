@@ -4,11 +4,10 @@ use super::admission::Birth;
 use super::delivery::answer;
 use super::error::{Reply, TopicError};
 use super::messages::SeekTarget;
-use super::requests::mark_delete;
+use super::snapshot::Snapshot;
 use super::worker::{FindFor, ReadFor, Worker};
 use crate::cursor::Log as _;
-use crate::dispatch::DispatcherStats;
-use crate::managed_ledger::{self as ml, ReadEntry, ReadOutcome};
+use crate::managed_ledger::{ReadEntry, ReadOutcome};
 use crate::rest::api::Target;
 use geminga_common::error::Code;
 use geminga_common::ids::Position;
@@ -51,95 +50,6 @@ pub(crate) enum Request {
     Delete(bool, Reply<()>),
 }
 
-/// One producer.
-#[derive(Clone, Debug)]
-pub(crate) struct PublisherSnapshot {
-    pub(crate) id: u64,
-    pub(crate) name: String,
-    pub(crate) mode: super::messages::AccessMode,
-    pub(crate) address: String,
-    pub(crate) client_version: String,
-    pub(crate) connected_ms: u64,
-    /// Messages and bytes a second.
-    pub(crate) rates: [f64; 2],
-    pub(crate) metadata: BTreeMap<String, String>,
-}
-
-/// One consumer; the dispatcher's figures are beside it.
-#[derive(Clone, Debug)]
-pub(crate) struct ConsumerSnapshot {
-    pub(crate) key: crate::dispatch::ConsumerKey,
-    pub(crate) name: String,
-    pub(crate) address: String,
-    pub(crate) client_version: String,
-    pub(crate) connected_ms: u64,
-    pub(crate) last_flow_ms: u64,
-    pub(crate) last_acked_ms: u64,
-    pub(crate) last_consumed_ms: u64,
-    /// As of its subscription.
-    pub(crate) rates: [f64; 5],
-    pub(crate) metadata: BTreeMap<String, String>,
-}
-
-/// One subscription.
-#[derive(Clone, Debug)]
-pub(crate) struct SubscriptionSnapshot {
-    pub(crate) name: SubscriptionName,
-    pub(crate) kind: String,
-    pub(crate) durable: bool,
-    pub(crate) replicated: bool,
-    pub(crate) backlog: u64,
-    pub(crate) floor: Position,
-    pub(crate) mark_delete: (u64, i64),
-    pub(crate) holes: String,
-    pub(crate) hole_ranges: u64,
-    pub(crate) hole_bytes: u64,
-    pub(crate) properties: BTreeMap<String, String>,
-    pub(crate) messages_out: u64,
-    pub(crate) bytes_out: u64,
-    pub(crate) acked: u64,
-    pub(crate) expired: u64,
-    pub(crate) last_expired_ms: u64,
-    /// Entries that were passed because they are lost for good, since the topic was loaded.
-    pub(crate) lost: u64,
-    /// Messages and bytes out, redelivered, acknowledged and expired, a second.
-    pub(crate) rates: [f64; 5],
-    /// Bytes of the backlog, from the floor on.
-    pub(crate) backlog_bytes: u64,
-    pub(crate) last_flow_ms: u64,
-    pub(crate) last_consumed_ms: u64,
-    pub(crate) last_acked_ms: u64,
-    pub(crate) last_floor_ms: u64,
-    pub(crate) active_consumer: Option<String>,
-    pub(crate) wait: Option<String>,
-    pub(crate) dispatcher: DispatcherStats,
-    pub(crate) consumers: Vec<ConsumerSnapshot>,
-}
-
-/// A topic as it stands.
-#[derive(Clone, Debug)]
-pub(crate) struct Snapshot {
-    pub(crate) messages_in: u64,
-    pub(crate) bytes_in: u64,
-    pub(crate) entries_in: u64,
-    /// Messages and bytes in, a second.
-    pub(crate) rates: [f64; 2],
-    pub(crate) chunked: bool,
-    pub(crate) last_publish_ms: u64,
-    pub(crate) topic_epoch: Option<u64>,
-    pub(crate) created_ms: u64,
-    pub(crate) properties: BTreeMap<String, String>,
-    pub(crate) waiting_producers: usize,
-    pub(crate) publishers: Vec<PublisherSnapshot>,
-    pub(crate) subscriptions: Vec<SubscriptionSnapshot>,
-    pub(crate) lifecycle: super::aging::LifecycleFigures,
-    pub(crate) offload: super::offload::OffloadFigures,
-    pub(crate) ledger: ml::Stats,
-}
-
-/// Most ranges of acknowledged entries printed in internal stats.
-const HOLES_SHOWN: usize = 100;
-
 impl Worker {
     pub(super) fn admin(&mut self, request: Request) {
         match request {
@@ -180,86 +90,6 @@ impl Worker {
                 self.finds.insert(token, FindFor::Answer(reply));
             }
             Request::Delete(force, reply) => self.delete(force, reply),
-        }
-    }
-
-    fn snapshot(&self) -> Snapshot {
-        let now = self.broker.clock.mono();
-        let version =
-            |peer: &super::peer::Peer| peer.announced().map(|a| a.client_version.clone()).unwrap_or_default();
-        let publishers = self.producers.iter().map(|(_, p)| PublisherSnapshot {
-            id: p.spec.id.0,
-            name: p.spec.name.clone(),
-            mode: p.spec.mode,
-            address: p.spec.peer.address.clone(),
-            client_version: version(&p.spec.peer),
-            connected_ms: p.figures.connected_ms,
-            rates: p.figures.traffic.rates(now),
-            metadata: p.spec.metadata.clone(),
-        });
-        Snapshot {
-            messages_in: self.counters.messages_in,
-            bytes_in: self.counters.bytes_in,
-            entries_in: self.counters.entries_in,
-            rates: self.traffic.rates(now),
-            chunked: self.counters.chunks_in > 0,
-            last_publish_ms: self.counters.last_publish_ms,
-            topic_epoch: self.producers.topic_epoch(),
-            created_ms: self.ledger.created_ms(),
-            properties: self.ledger.properties().clone(),
-            waiting_producers: self.producers.waiting(),
-            publishers: publishers.collect(),
-            subscriptions: self.subscriptions.values().map(|sub| self.subscription_snapshot(sub)).collect(),
-            lifecycle: self.lifecycle_figures(),
-            offload: self.offload_figures(),
-            ledger: self.ledger.stats(),
-        }
-    }
-
-    fn subscription_snapshot(&self, sub: &super::subscription::Subscription) -> SubscriptionSnapshot {
-        let floor = self.ledger.settle(sub.acks.floor());
-        let now = self.broker.clock.mono();
-        let consumers = sub.consumers.iter().map(|(key, c)| ConsumerSnapshot {
-            key: *key,
-            name: c.spec.name.clone(),
-            address: c.spec.peer.address.clone(),
-            client_version: c.spec.peer.announced().map(|a| a.client_version.clone()).unwrap_or_default(),
-            connected_ms: c.connected_ms,
-            last_flow_ms: c.last_flow_ms,
-            last_acked_ms: c.last_acked_ms,
-            last_consumed_ms: c.last_consumed_ms,
-            rates: c.traffic.rates(now),
-            metadata: c.spec.metadata.clone(),
-        });
-        let active = sub.dispatcher.active_consumer().and_then(|key| sub.consumers.get(&key));
-        SubscriptionSnapshot {
-            name: sub.name.clone(),
-            kind: sub.kind.to_string(),
-            durable: sub.is_durable(),
-            replicated: sub.replicated,
-            backlog: sub.acks.backlog(&self.ledger),
-            floor,
-            mark_delete: mark_delete(floor, &self.ledger),
-            holes: sub.acks.individually_deleted(HOLES_SHOWN),
-            hole_ranges: sub.acks.deleted_ranges_count(),
-            hole_bytes: sub.acks.size() as u64,
-            properties: sub.properties.clone(),
-            messages_out: sub.counters.messages_out,
-            bytes_out: sub.counters.bytes_out,
-            acked: sub.counters.acked,
-            expired: sub.counters.expired,
-            last_expired_ms: sub.counters.last_expired_ms,
-            lost: sub.counters.lost,
-            rates: sub.traffic.rates(now),
-            backlog_bytes: self.ledger.size_between(floor, self.ledger.end()),
-            last_flow_ms: sub.counters.last_flow_ms,
-            last_consumed_ms: sub.counters.last_consumed_ms,
-            last_acked_ms: sub.counters.last_acked_ms,
-            last_floor_ms: sub.counters.last_floor_ms,
-            active_consumer: active.map(|c| c.spec.name.clone()),
-            wait: sub.unreadable.why().or_else(|| sub.wait_reason().map(|why| why.to_string())),
-            dispatcher: sub.dispatcher.stats(),
-            consumers: consumers.collect(),
         }
     }
 
@@ -318,6 +148,7 @@ impl Worker {
             return reply.send(Err(Self::missing(name)));
         };
         sub.gaps.changed = true;
+        let before = sub.acks.backlog(&self.ledger);
         match count {
             Some(count) => {
                 sub.acks.skip(count, &self.ledger);
@@ -325,6 +156,9 @@ impl Worker {
             None => {
                 sub.acks.advance_floor(self.ledger.end(), &self.ledger);
             }
+        }
+        if sub.acks.backlog(&self.ledger) < before {
+            sub.counters.last_floor_ms = self.broker.clock.wall_ms();
         }
         let floor = self.ledger.settle(sub.acks.floor());
         sub.dispatcher.acked_below(floor);
@@ -426,7 +260,10 @@ impl Worker {
         let now = self.broker.clock.mono();
         let end = self.ledger.end();
         for sub in self.subscriptions.values_mut() {
-            sub.acks.advance_floor(end, &self.ledger);
+            if sub.acks.advance_floor(end, &self.ledger) {
+                sub.gaps.changed = true;
+                sub.counters.last_floor_ms = self.broker.clock.wall_ms();
+            }
             sub.dispatcher.acked_below(end);
             if sub.wants_write() {
                 sub.persisting.dirty_since.get_or_insert(now);

@@ -246,6 +246,7 @@ impl Worker {
         let dispatch = self.broker.dispatch(&self.name);
         let mut sub =
             Subscription::new(name.clone(), incarnation, None, Acked::below(at), &self.shape, dispatch);
+        sub.properties = properties;
         if !ack_set.is_empty() {
             sub.acks.reset(at, Some((&ack_set, 0)), &self.ledger);
         }

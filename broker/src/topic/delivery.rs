@@ -243,12 +243,15 @@ impl Worker {
     fn queue(&mut self, sub: &mut Subscription, found: &[ReadEntry], scratch: &mut Scratch, now_ms: u64) {
         let mono = self.broker.clock.mono();
         let old = found.first().is_some_and(|first| self.ledger.has_closed(first.position.ledger));
+        // Exclusive and Failover dispatch does not parse metadata; do so for stats only where chunks were published.
+        let find_chunks = self.counters.chunks_in > 0;
         let mut at = 0;
         while at < scratch.deliveries.len() {
             let key = scratch.deliveries[at].consumer;
             let stretch = scratch.deliveries[at..].iter().take_while(|d| d.consumer == key).count();
             if let Some(consumer) = sub.consumers.get_mut(&key) {
-                consumer.last_consumed_ms = now_ms;
+                consumer.note_delivery(now_ms);
+                let mut chunks = 0;
                 let before = (sub.counters.messages_out, sub.counters.bytes_out, sub.counters.redelivered);
                 let mut push = consumer.spec.peer.outbox.push();
                 if old {
@@ -273,7 +276,10 @@ impl Worker {
                     push.frame_with_body(|out| encode::message_header(&header, body.len(), out), body);
                     sub.counters.messages_out += u64::from(entry.entry.header.messages);
                     sub.counters.bytes_out += body.len() as u64;
-                    sub.counters.redelivered += u64::from(delivery.redelivery_count > 0);
+                    let meta = &scratch.metas[delivery.index as usize];
+                    sub.counters.redelivered +=
+                        u64::from(meta.messages) * u64::from(delivery.redelivery_count > 0);
+                    chunks += u64::from(meta.chunk.is_some() || (find_chunks && is_chunk(entry)));
                 }
                 drop(push);
                 sub.counters.last_consumed_ms = now_ms;
@@ -286,6 +292,10 @@ impl Worker {
                 ];
                 sub.traffic.add(sent, mono);
                 consumer.traffic.add(sent, mono);
+                sub.chunks.add([chunks], mono);
+                consumer.chunks.add([chunks], mono);
+                self.counters.messages_out += sent[0];
+                self.counters.bytes_out += sent[1];
                 stand_in_line(&self.handle, key, consumer, &mut sub.dispatcher, sent[1]);
             }
             at += stretch;
@@ -327,7 +337,7 @@ impl Worker {
             sub.dispatcher.flow(key, permits);
             sub.counters.last_flow_ms = now_ms;
             if let Some(consumer) = sub.consumers.get_mut(&key) {
-                consumer.last_flow_ms = now_ms;
+                consumer.note_flow(now_ms);
             }
         }
     }
@@ -354,13 +364,7 @@ impl Worker {
             }
             return;
         };
-        sub.counters.last_acked_ms = now_ms;
-        let acked = ids.len() as u64;
-        sub.traffic.add([0, 0, 0, acked, 0], mono);
-        if let Some(consumer) = sub.consumers.get_mut(&consumer) {
-            consumer.last_acked_ms = now_ms;
-            consumer.traffic.add([0, 0, 0, acked, 0], mono);
-        }
+        let unacked_before = sub.dispatcher.unacked_messages();
         let before = sub.acks.floor();
         sub.gaps.changed = true;
         if !cumulative {
@@ -381,6 +385,9 @@ impl Worker {
                 sub.acks.set_ack_properties(properties);
             }
         }
+        // On Shared and Key_Shared one id may stand for a whole batch.
+        let acked = unacked_before.saturating_sub(sub.dispatcher.unacked_messages()).max(ids.len() as u64);
+        sub.note_acks(consumer, acked, mono, now_ms);
         if sub.acks.floor() > before {
             sub.counters.last_floor_ms = now_ms;
             if let Some(cursor) = sub.cursor {
@@ -491,7 +498,6 @@ fn acked_one(
     };
     match ack {
         cursor::Ack::Entry => {
-            sub.counters.acked += 1;
             sub.dispatcher.acked(p);
         }
         cursor::Ack::Part(_) => {
@@ -585,6 +591,11 @@ fn meta(sub: &Subscription, entry: &ReadEntry, needs_metadata: bool) -> EntryMet
         });
     }
     meta
+}
+
+fn is_chunk(entry: &ReadEntry) -> bool {
+    let Ok(parts) = parse_payload(entry.entry.payload.clone()) else { return false };
+    MetadataView::parse(parts.metadata()).is_ok_and(|view| view.num_chunks_from_msg > Some(1))
 }
 
 /// The hash of an entry's key: the ordering key, else the partition key, else what names the message itself. A batch carries the

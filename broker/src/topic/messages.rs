@@ -320,6 +320,12 @@ pub(crate) struct ConsumerFigures {
     pub(crate) msg_rate_out: f64,
     /// Bytes a second.
     pub(crate) msg_throughput_out: f64,
+    /// Redelivered messages a second.
+    pub(crate) msg_rate_redeliver: f64,
+    /// Acknowledged messages a second.
+    pub(crate) message_ack_rate: f64,
+    /// Entries of its subscription that expire, a second.
+    pub(crate) msg_rate_expired: f64,
     /// Entries not acknowledged.
     pub(crate) backlog: u64,
 }

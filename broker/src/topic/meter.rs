@@ -47,6 +47,12 @@ impl<const N: usize> Meter<N> {
         std::array::from_fn(|n| self.totals[n].saturating_sub(self.from.totals[n]) as f64 / seconds)
     }
 
+    /// What was counted within the window of the rates.
+    pub(crate) fn recent(mut self, now: Mono) -> [u64; N] {
+        self.roll(now);
+        std::array::from_fn(|n| self.totals[n].saturating_sub(self.from.totals[n]))
+    }
+
     fn roll(&mut self, now: Mono) {
         if now < self.next.at + HALF {
             return;
@@ -85,6 +91,7 @@ mod tests {
         meter.add([600], at(1));
         assert!(meter.rates(at(10))[0] >= 60.0);
         assert!(meter.rates(at(40))[0] >= 15.0);
+        assert_eq!((meter.recent(at(40)), meter.recent(at(61))), ([600], [0]));
         assert_eq!(meter.rates(at(61)), [0.0], "nothing happened for a minute");
         meter.add([1], at(3600));
         assert!(meter.rates(at(3600))[0] <= 1.0, "the hour before does not count");

@@ -14,6 +14,7 @@
 //! | `offload`, `release` | closed ledgers on their way to the object store, and their bookie copies let go |
 //! | `left_behind` | ledgers that cannot be offloaded now (pure) |
 //! | `meter` | counters with rates (pure) |
+//! | `snapshot` | a copy of the counters and state, for stats |
 //! | `throttle` | the bound on publishing (pure) |
 //! | `requests` | subscribe, seek, unsubscribe and what REST asks |
 //! | `peer`, `outbox`, `turns`, `sending` | the client at the other end, which consumer may queue next for it, and who writes it |
@@ -44,6 +45,7 @@ mod release;
 mod requests;
 pub(crate) mod sending;
 pub(crate) mod setbacks;
+pub(crate) mod snapshot;
 mod subscription;
 mod throttle;
 mod turns;

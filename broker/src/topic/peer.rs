@@ -68,6 +68,8 @@ pub(crate) struct Announced {
     pub(crate) client_version: String,
     /// Protocol version, at most ours.
     pub(crate) protocol_version: i32,
+    /// Its partitioned producers use one name on all partitions and may connect to only some of them.
+    pub(crate) supports_partial_producer: bool,
 }
 
 /// A connected client.

@@ -32,8 +32,8 @@ pub(super) struct Producer {
 /// What a producer has sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Figures {
-    /// Messages and bytes.
-    pub(super) traffic: Meter<2>,
+    /// Messages, bytes and chunks.
+    pub(super) traffic: Meter<3>,
     /// When it connected, ms since 1970.
     pub(super) connected_ms: u64,
 }

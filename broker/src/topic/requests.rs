@@ -303,7 +303,10 @@ impl Worker {
         let consumer = sub.consumers.get(&key).ok_or(TopicError::NotReady)?;
         let stats = sub.dispatcher.stats();
         let mine = stats.consumers.iter().find(|c| c.key == key).ok_or(TopicError::NotReady)?;
-        let [msg_rate_out, msg_throughput_out, ..] = consumer.traffic.rates(self.broker.clock.mono());
+        let now = self.broker.clock.mono();
+        let [msg_rate_out, msg_throughput_out, msg_rate_redeliver, message_ack_rate, _] =
+            consumer.traffic.rates(now);
+        let [.., msg_rate_expired] = sub.traffic.rates(now);
         Ok(ConsumerFigures {
             name: consumer.spec.name.clone(),
             address: consumer.spec.peer.address.clone(),
@@ -314,6 +317,9 @@ impl Worker {
             blocked: mine.blocked_on_unacked,
             msg_rate_out,
             msg_throughput_out,
+            msg_rate_redeliver,
+            message_ack_rate,
+            msg_rate_expired,
             backlog: sub.acks.backlog(&self.ledger),
         })
     }

@@ -22,7 +22,7 @@ use geminga_common::names::SubscriptionName;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Messages out, bytes out, messages sent again, entries acknowledged, entries expired.
+/// Messages out, bytes out, messages sent again, messages acknowledged, entries expired.
 pub(crate) type Traffic = Meter<5>;
 
 /// What a client says of a consumer each time that it subscribes. Names are made up at random where the user gives none, but for the
@@ -55,14 +55,46 @@ pub(super) struct Consumer {
     pub(super) last_acked_ms: u64,
     /// See `last_flow_ms`.
     pub(super) last_consumed_ms: u64,
+    /// First FLOW, ms since 1970; 0 before it.
+    pub(super) first_flow_ms: u64,
+    /// First delivery, ms since 1970; 0 before it.
+    pub(super) first_consumed_ms: u64,
     /// What it was sent and acknowledged.
     pub(super) traffic: Traffic,
+    /// Chunks sent to it.
+    pub(super) chunks: Meter<1>,
     /// Was told that the topic has ended.
     pub(super) told_end: bool,
     /// Stands in line for room on its connection.
     pub(super) in_line: bool,
     /// It was its turn to read from storage, and it has queued nothing since.
     pub(super) had_turn: bool,
+}
+
+impl Consumer {
+    pub(super) fn note_flow(&mut self, now_ms: u64) {
+        self.last_flow_ms = now_ms;
+        if self.first_flow_ms == 0 {
+            self.first_flow_ms = now_ms;
+        }
+    }
+
+    pub(super) fn note_delivery(&mut self, now_ms: u64) {
+        self.last_consumed_ms = now_ms;
+        if self.first_consumed_ms == 0 {
+            self.first_consumed_ms = now_ms;
+        }
+    }
+}
+
+/// How the most recent consumer subscribed. Stats keep showing this after the consumers have left.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mode {
+    pub(crate) kind: SubscriptionType,
+    /// Key_Shared: consumers name their hash ranges.
+    pub(crate) sticky: bool,
+    /// Key_Shared: out-of-order delivery is allowed.
+    pub(crate) out_of_order: bool,
 }
 
 /// What is under way for a subscription's next entries.
@@ -88,8 +120,6 @@ pub(super) struct Counters {
     pub(super) bytes_out: u64,
     /// Messages sent again.
     pub(super) redelivered: u64,
-    /// Messages acknowledged.
-    pub(super) acked: u64,
     /// Entries expired: by time to live, by a backlog quota, or over REST.
     pub(super) expired: u64,
     /// Entries that were passed because they are lost for good.
@@ -173,6 +203,8 @@ pub(super) struct Subscription {
     pub(super) dispatcher: Dispatcher,
     /// Type of the consumers connected now, or of the last.
     pub(super) kind: SubscriptionType,
+    /// `None` until a consumer has joined since the topic was loaded.
+    pub(super) mode: Option<Mode>,
     /// Consumers.
     pub(super) consumers: BTreeMap<ConsumerKey, Consumer>,
     /// The read under way.
@@ -195,6 +227,8 @@ pub(super) struct Subscription {
     pub(super) counters: Counters,
     /// What all its consumers were sent and acknowledged.
     pub(super) traffic: Traffic,
+    /// Chunks sent to all its consumers.
+    pub(super) chunks: Meter<1>,
 }
 
 impl Subscription {
@@ -217,6 +251,7 @@ impl Subscription {
             acks: if cursor.is_some() { AckState::new(acked) } else { AckState::non_durable(acked) },
             dispatcher,
             kind,
+            mode: None,
             consumers: BTreeMap::new(),
             reading: None,
             unreadable: Unreadable::default(),
@@ -228,6 +263,7 @@ impl Subscription {
             properties: BTreeMap::new(),
             counters: Counters::default(),
             traffic: Traffic::new(Mono::ZERO),
+            chunks: Meter::new(Mono::ZERO),
         }
     }
 
@@ -259,6 +295,8 @@ impl Subscription {
         };
         let effects =
             self.dispatcher.add_consumer(consumer, now.wall_ms).map_err(|error| self.refusal(&error))?;
+        self.mode =
+            Some(Mode { kind: spec.kind, sticky: spec.has_ranges(), out_of_order: spec.allow_out_of_order });
         let epoch = spec.epoch;
         self.consumers.insert(
             key,
@@ -267,6 +305,9 @@ impl Subscription {
                 epoch,
                 connected_ms: now.wall_ms,
                 traffic: Traffic::new(now.mono),
+                chunks: Meter::new(now.mono),
+                first_flow_ms: 0,
+                first_consumed_ms: 0,
                 last_flow_ms: 0,
                 last_acked_ms: 0,
                 last_consumed_ms: 0,
@@ -303,6 +344,16 @@ impl Subscription {
             AddError::AlreadyAttached { .. } => {
                 Joining::Refused(TopicError::ConsumerBusy("the consumer is connected already"))
             }
+        }
+    }
+
+    /// Counts messages that a consumer has acknowledged.
+    pub(super) fn note_acks(&mut self, key: ConsumerKey, messages: u64, mono: Mono, now_ms: u64) {
+        self.counters.last_acked_ms = now_ms;
+        self.traffic.add([0, 0, 0, messages, 0], mono);
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.last_acked_ms = now_ms;
+            consumer.traffic.add([0, 0, 0, messages, 0], mono);
         }
     }
 

@@ -100,6 +100,9 @@ pub(super) struct Counters {
     pub(super) entries_in: u64,
     pub(super) chunks_in: u64,
     pub(super) last_publish_ms: u64,
+    /// Sent to consumers, including those of subscriptions that no longer exist.
+    pub(super) messages_out: u64,
+    pub(super) bytes_out: u64,
 }
 
 /// The owner of a topic.
@@ -345,7 +348,7 @@ impl Worker {
         }
         producer.pending += publish.sends.len();
         let mut receipts = Vec::with_capacity(publish.sends.len());
-        let before = (self.counters.messages_in, self.counters.bytes_in);
+        let before = (self.counters.messages_in, self.counters.bytes_in, self.counters.chunks_in);
         for send in publish.sends {
             let Send { sequence_id, highest_sequence_id, messages, publish_ms, payload, chunk } = send;
             let bytes = payload.len() as u64;
@@ -358,7 +361,7 @@ impl Worker {
         let (messages, bytes) = (self.counters.messages_in - before.0, self.counters.bytes_in - before.1);
         let now = self.broker.clock.mono();
         self.traffic.add([messages, bytes], now);
-        producer.figures.traffic.add([messages, bytes], now);
+        producer.figures.traffic.add([messages, bytes, self.counters.chunks_in - before.2], now);
         if let Some(until) = self.throttle.as_mut().and_then(|t| t.take(messages, bytes, now)) {
             peer.pause_reading(until);
         }
