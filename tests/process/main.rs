@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // real files and processes
 
 mod accepted;
+mod admin_support;
 mod backlog;
 mod bounds;
 mod cut;
@@ -14,8 +15,12 @@ mod lost;
 mod metadata;
 mod offload;
 mod open_files;
+mod peek;
+mod positions;
 mod refusals;
 mod rot;
+mod stats;
+mod terminated;
 
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::{Standalone, refused, refused_as};

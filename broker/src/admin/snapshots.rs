@@ -1,7 +1,8 @@
 //! Collecting stats from topic tasks without letting one stuck topic hold up the caller.
 
-use crate::topic::admin::{Request, Snapshot};
+use crate::topic::admin::Request;
 use crate::topic::messages::Message;
+use crate::topic::snapshot::Snapshot;
 use crate::topic::{TopicError, TopicHandle};
 use futures::StreamExt as _;
 use geminga_common::names::TopicName;

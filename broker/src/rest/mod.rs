@@ -3,13 +3,16 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `api`, `stats` | what REST asks of the broker ([`BrokerApi`]), and stats in Pulsar's JSON shape |
+//! | `partitioned_stats` | the sum of the stats of partitions |
 //! | `serve` | connections: places, and requests that have to arrive in time |
 //! | `request`, `response` | one request taken apart; the answers and error bodies |
+//! | `position` | a message id in a request body |
 //! | `router` | method and path → handler, by matching on path segments |
 //! | `cluster`, `tenants`, `namespaces`, `topics`, `partitions`, `subscriptions`, `schemas` | handlers |
 //! | `policies`, `enforced` | policy tables of namespaces and topics; which policies this release enforces |
 //! | `offload`, `offload_policies` | offloading by hand; which of its policies are the broker's configuration |
-//! | `message` | a stored entry as headers and body |
+//! | `message`, `message_headers` | a stored entry as a response: its body, and its metadata as headers |
+//! | `header_case` | response header names in Pulsar's letter case |
 //! | `fuzz` | entry points of fuzz runs |
 //! | `metrics`, `time` | the Prometheus text; ISO times |
 //!
@@ -21,13 +24,17 @@ mod cluster;
 mod enforced;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
+mod header_case;
 mod message;
+mod message_headers;
 mod metrics;
 mod namespaces;
 mod offload;
 mod offload_policies;
+mod partitioned_stats;
 mod partitions;
 mod policies;
+mod position;
 mod request;
 mod response;
 mod router;

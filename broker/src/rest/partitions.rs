@@ -5,9 +5,10 @@ use super::api::{ApiError, Target};
 use super::request::{Req, typed};
 use super::response::{Answer, RestError, done, message_id, ok};
 use super::stats::{InternalStats, TopicStats};
-use super::topics::{forget, options, or_unused, partitions_of};
+use super::topics::{self, forget, options, or_unused, partitions_of};
 use crate::namespace::{NamespaceError, Partitioned, lenient};
 use axum::http::Method;
+use futures::{Stream, StreamExt as _};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -204,13 +205,24 @@ fn count_of(rest: &Rest, topic: &TopicName) -> Result<u32, RestError> {
         .ok_or_else(|| RestError::not_found(format!("Partitioned Topic {topic} not found")))
 }
 
+/// Asks several partitions at a time, and yields their answers in partition order.
+fn each_partition<F: Future>(
+    topic: &TopicName,
+    count: u32,
+    ask: impl Fn(TopicName) -> F,
+) -> impl Stream<Item = F::Output> {
+    const CONCURRENCY: usize = 32;
+    futures::stream::iter(0..count).map(move |index| ask(topic.partition(index))).buffered(CONCURRENCY)
+}
+
 pub(super) async fn stats(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
     let count = count_of(rest, topic)?;
     let mut whole = TopicStats { oldest_backlog_message_age_seconds: 0, ..TopicStats::unused() };
     let mut parts = Map::new();
-    for index in 0..count {
-        let partition = topic.partition(index);
-        let answer = rest.broker.topic_stats(&partition, options(req)).await;
+    let mut answers = each_partition(topic, count, |partition| async move {
+        (rest.broker.topic_stats(&partition, options(req)).await, partition)
+    });
+    while let Some((answer, partition)) = answers.next().await {
         let stats = or_unused(rest, &partition, answer, TopicStats::unused)?;
         whole.add(&stats);
         if req.flag_or("perPartition", true) {
@@ -228,9 +240,10 @@ pub(super) async fn stats(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
 pub(super) async fn internal_stats(rest: &Rest, topic: &TopicName) -> Answer {
     let count = count_of(rest, topic)?;
     let mut parts = Map::new();
-    for index in 0..count {
-        let partition = topic.partition(index);
-        let answer = rest.broker.internal_stats(&partition).await;
+    let mut answers = each_partition(topic, count, |partition| async move {
+        (rest.broker.internal_stats(&partition).await, partition)
+    });
+    while let Some((answer, partition)) = answers.next().await {
         let stats = or_unused(rest, &partition, answer, InternalStats::default)?;
         parts.insert(partition.to_string(), json!(stats));
     }
@@ -247,7 +260,7 @@ pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Answer {
     let mut ends = Map::new();
     for index in 0..count {
         let partition = topic.partition(index);
-        ends.insert(index.to_string(), message_id(rest.broker.terminate_topic(&partition).await?));
+        ends.insert(index.to_string(), message_id(topics::terminate(rest, &partition).await?));
     }
     ok(&ends)
 }

@@ -3,6 +3,7 @@
 
 use super::api::{ApiError, Place, StatsOptions, Target};
 use super::namespaces::{actions, checked_quota, fits_retention, quota_type};
+use super::position::PositionBody;
 use super::request::{Req, namespace_of, number, topic_of};
 use super::response::{Answer, RestError, done, empty, message_id, ok};
 use super::stats::{InternalStats, TopicStats};
@@ -109,7 +110,7 @@ async fn single(rest: &Rest, req: &Req, topic: &TopicName, path: &[&str]) -> Ans
         }
         (&Method::POST, ["terminate"]) => {
             plain_only(rest, topic, "Termination of a partitioned topic is not allowed")?;
-            ok(&message_id(rest.broker.terminate_topic(topic).await?))
+            ok(&message_id(terminate(rest, topic).await?))
         }
         (&Method::GET, ["lastMessageId"]) => {
             not_partitioned_found(rest, topic)?;
@@ -129,9 +130,9 @@ async fn single(rest: &Rest, req: &Req, topic: &TopicName, path: &[&str]) -> Ans
         }
         (&Method::PUT, ["backlogSize"]) => {
             plain_only(rest, topic, "Get backlog size on a partitioned topic is not allowed")?;
-            let from = match req.target()? {
-                Some((Target::At { position, .. }, _)) => Place::from(position),
-                Some((Target::Earliest, _)) => Place::default(),
+            let from = match PositionBody::required(req)?.start() {
+                Target::At { position, .. } => Place::from(position),
+                Target::Earliest => Place::default(),
                 _ => return Err(RestError::bad("the body is not a message id")),
             };
             ok(&rest.broker.backlog_bytes_from(topic, from).await?)
@@ -153,6 +154,18 @@ async fn single(rest: &Rest, req: &Req, topic: &TopicName, path: &[&str]) -> Ans
             message::show(&rest.broker.read_entry(topic, at).await?)
         }
         _ => Err(RestError::not_found("Not Found")),
+    }
+}
+
+/// Terminates a plain topic or one partition. A partition that was never used is created first, to store the flag.
+pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<Place, ApiError> {
+    match rest.broker.terminate_topic(topic).await {
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
+        other => return other,
+    }
+    match rest.broker.create_topic(topic).await {
+        Ok(()) | Err(ApiError::Exists(_)) => rest.broker.terminate_topic(topic).await,
+        Err(error) => Err(error),
     }
 }
 
@@ -207,7 +220,8 @@ async fn known_plain(rest: &Rest, topic: &TopicName, what: &str) -> Result<(), R
 
 pub(super) fn options(req: &Req) -> StatsOptions {
     StatsOptions {
-        precise_backlog: req.flag("getPreciseBacklog"),
+        exclude_publishers: req.flag("excludePublishers"),
+        exclude_consumers: req.flag("excludeConsumers"),
         subscription_backlog_size: req.flag_or("subscriptionBacklogSize", true),
         earliest_time_in_backlog: req.flag("getEarliestTimeInBacklog"),
     }

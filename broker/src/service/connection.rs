@@ -299,8 +299,15 @@ impl Connection {
     fn connect(&mut self, connect: wire::CommandConnect) {
         let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
         self.read_ahead.open_up();
+        let supports_partial_producer =
+            connect.feature_flags.is_some_and(|flags| flags.supports_partial_producer());
         let library = ClientLibrary::parse(&connect.client_version);
-        self.peer.announce(Announced { client_version: connect.client_version, library, protocol_version });
+        self.peer.announce(Announced {
+            client_version: connect.client_version,
+            library,
+            protocol_version,
+            supports_partial_producer,
+        });
         self.announced_size_limit = self.size_limit();
         let max_message_size = self.announced_size_limit as i32;
         respond::command(&self.peer, Type::Connected, |c| {

@@ -236,10 +236,9 @@ impl BrokerApi for Fake {
         &'a self,
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
-        at: Position,
-        _: bool,
+        end: Target,
     ) -> Answer<'a, ()> {
-        ready(self.on_sub(&format!("expire_to {at}"), topic, sub))
+        ready(self.on_sub(&format!("expire_to {end:?}"), topic, sub))
     }
     fn reset_cursor<'a>(
         &'a self,
@@ -258,7 +257,7 @@ impl BrokerApi for Fake {
         let found = self.on_sub("peek", topic, sub);
         ready(found.and_then(|()| match nth {
             1 => Ok(entry(Position::new(LedgerId(3), EntryId(0)))),
-            _ => Err(ApiError::MessageNotFound("beyond".into())),
+            _ => Err(ApiError::MessageNotFound("Message not found".into())),
         }))
     }
     fn analyze_backlog<'a>(
