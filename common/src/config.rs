@@ -15,8 +15,11 @@ use std::fmt;
 use std::str::FromStr;
 use toml::{Table, Value};
 
+mod size;
 #[cfg(test)]
 mod tests;
+
+pub use size::ByteSize;
 
 /// Where a setting came from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -264,17 +267,23 @@ fn overlay<T: DeserializeOwned>(
                     inner.into_iter().map(|(key, value)| ([path.clone(), vec![key]].concat(), value)),
                 );
             }
-            (Some(_), value) => set::<T>(merged, &path, value).map_err(|reason| ConfigError::Value {
-                key: dotted,
-                reason,
-                source_of,
-            })?,
+            (Some(now), value) => {
+                let invalid = |reason| ConfigError::Value { key: dotted.clone(), reason, source_of };
+                // Templates often put every value in quotes.
+                let value = match (now, value) {
+                    (Value::Integer(_) | Value::Float(_) | Value::Boolean(_), Value::String(text)) => {
+                        value_like(now, &text).map_err(invalid)?
+                    }
+                    (_, value) => value,
+                };
+                set::<T>(merged, &path, value).map_err(invalid)?;
+            }
         }
     }
     Ok(())
 }
 
-/// Reads an environment variable as the kind of value that the key has now. A list is separated by commas.
+/// Reads a text as the kind of value that the key has now. A list is separated by commas.
 fn value_like(now: &Value, text: &str) -> Result<Value, String> {
     let text = text.trim();
     let bad = |kind: &str| format!("'{text}' is not {kind}");
@@ -318,7 +327,7 @@ fn distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
-/// Splits `8MiB` into 8 and `MiB`.
+/// Splits `500ms` into 500 and `ms`.
 /// A number with more digits than any that is allowed is the largest there is.
 fn number_and_unit(text: &str) -> Option<(u128, &str)> {
     let text = text.trim();
@@ -341,7 +350,7 @@ fn scaled(text: &str, unit: impl Fn(&str) -> Option<u64>) -> Option<Result<u64, 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnitError {
     /// Not a size.
-    #[error("'{0}' is not a size; it should look like 512KiB, 8MiB, 1GiB or 4096 (bytes)")]
+    #[error("'{0}' is not a size; it should look like 512M, 8MiB, 0.5GiB or 4096 (bytes)")]
     Size(String),
     /// Not a duration.
     #[error("'{0}' is not a duration; it should look like 500ms, 30s, 10m, 12h or 7d")]
@@ -349,72 +358,6 @@ pub enum UnitError {
     /// More than can be counted, whatever the setting.
     #[error("'{0}' is too large; no size is above 16777215TiB and no duration above 213503d")]
     TooLarge(String),
-}
-
-/// A number of bytes that reads and prints as `8MiB`. A bare number is bytes; KB, MB and GB are powers of 1000.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct ByteSize(pub u64);
-
-const SIZES: [(&str, u64); 10] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1000),
-    ("B", 1),
-    ("", 1),
-];
-
-impl ByteSize {
-    /// That many KiB.
-    #[must_use]
-    pub const fn kib(n: u64) -> Self {
-        Self(n << 10)
-    }
-
-    /// That many MiB.
-    #[must_use]
-    pub const fn mib(n: u64) -> Self {
-        Self(n << 20)
-    }
-
-    /// That many GiB.
-    #[must_use]
-    pub const fn gib(n: u64) -> Self {
-        Self(n << 30)
-    }
-
-    /// The number of bytes.
-    #[must_use]
-    pub const fn bytes(self) -> u64 {
-        self.0
-    }
-}
-
-impl FromStr for ByteSize {
-    type Err = UnitError;
-
-    fn from_str(text: &str) -> Result<Self, UnitError> {
-        let unit = |unit: &str| SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).map(|of| of.1);
-        scaled(text, unit).ok_or_else(|| UnitError::Size(text.to_owned()))?.map(Self)
-    }
-}
-
-impl fmt::Display for ByteSize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let whole = |(_, bytes): &&(&str, u64)| self.0 > 0 && self.0.is_multiple_of(*bytes);
-        let (unit, bytes) = SIZES[..4].iter().find(whole).unwrap_or(&("B", 1));
-        write!(f, "{}{unit}", self.0 / bytes)
-    }
-}
-
-impl fmt::Debug for ByteSize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
 }
 
 /// A length of time that reads and prints as `500ms`. A bare number is refused: its unit would be a guess.
@@ -476,31 +419,9 @@ impl fmt::Debug for Duration {
     }
 }
 
-macro_rules! serde_as_text {
-    ($name:ident) => {
-        impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                serializer.collect_str(self)
-            }
-        }
-    };
-}
-
-serde_as_text!(ByteSize);
-serde_as_text!(Duration);
-
-impl<'de> Deserialize<'de> for ByteSize {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged, expecting = "a size should look like 8MiB or 4096 (bytes)")]
-        enum Form {
-            Bytes(u64),
-            Text(String),
-        }
-        match Form::deserialize(deserializer)? {
-            Form::Bytes(bytes) => Ok(Self(bytes)),
-            Form::Text(text) => text.parse().map_err(D::Error::custom),
-        }
+impl Serialize for Duration {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 

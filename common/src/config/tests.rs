@@ -79,6 +79,19 @@ fn later_layers_win_key_by_key() {
 }
 
 #[test]
+fn numbers_may_be_quoted() {
+    let file = "[standalone]\npulsar_port = '7'\ncache = '4096'\nverbose = 'true'\ndata_dir = '8'\n\
+                journal = { files = ' 9', size = '512M' }";
+    let role = try_load(file, &[], "").unwrap();
+    assert_eq!((role.pulsar_port, role.cache, role.verbose, &*role.data_dir), (7, ByteSize(4096), true, "8"));
+    assert_eq!(role.journal, Journal { size: ByteSize::mib(512), files: 9 });
+    for bad in ["'70000'", "'1.5'", "''"] {
+        let error = try_load(&format!("[standalone]\npulsar_port = {bad}"), &[], "").unwrap_err();
+        assert!(error.to_string().contains("'standalone.pulsar_port'"), "{error}");
+    }
+}
+
+#[test]
 fn unknown_keys_are_errors_that_help() {
     let error = try_load("[standalone]\npulsar_prot = 1", &[], "").unwrap_err();
     assert_eq!(
@@ -132,7 +145,7 @@ fn units() {
     assert_eq!(size("8MiB"), Ok(ByteSize(8 << 20)));
     assert_eq!(size("4096"), Ok(ByteSize(4096)));
     assert_eq!(size(" 2 kb "), Ok(ByteSize(2000)));
-    for bad in ["", "MiB", "-1", "1.5GiB", "8XB"] {
+    for bad in ["", "MiB", "-1", "1.5", "8XB"] {
         assert_eq!(size(bad), Err(UnitError::Size(bad.into())), "{bad}");
     }
     assert_eq!(size("16777215 TiB"), Ok(ByteSize(16_777_215 << 40)));

@@ -1,7 +1,13 @@
 //! The command line of `geminga perf`. Pure data and its checks; every option acts or is refused.
 
 use anyhow::{Result, ensure};
+use geminga_common::config::ByteSize;
 use std::time::Duration;
+
+/// Parses a size such as `1024` or `1K`.
+fn bytes(text: &str) -> Result<usize> {
+    Ok(usize::try_from(text.parse::<ByteSize>()?.0)?)
+}
 
 /// Measures a Pulsar-protocol server under load.
 #[derive(clap::Args, Clone, Debug)]
@@ -58,8 +64,8 @@ pub struct ProduceArgs {
     /// Messages per second over all producers; 0 for as fast as receipts allow.
     #[arg(long, default_value_t = 1000.0)]
     pub rate: f64,
-    /// Payload size in bytes. From 16 bytes on the payload carries its intended send time.
-    #[arg(long, default_value_t = 1024)]
+    /// Payload size, such as 100 (bytes) or 4K. From 16 bytes on the payload carries its intended send time.
+    #[arg(long, default_value_t = 1024, value_parser = bytes)]
     pub size: usize,
     /// Producers per topic or partition.
     #[arg(long, default_value_t = 1)]
@@ -74,7 +80,7 @@ pub struct ProduceArgs {
     #[arg(long, default_value_t = 1000)]
     pub batch_messages: u32,
     /// Most payload bytes in a batch.
-    #[arg(long, default_value_t = 131_072)]
+    #[arg(long, default_value_t = 131_072, value_parser = bytes)]
     pub batch_bytes: usize,
     /// Longest time the first message of a batch waits for others, in milliseconds.
     #[arg(long, default_value_t = 1.0)]
