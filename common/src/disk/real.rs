@@ -1,13 +1,11 @@
-//! Files on the machine's own file systems. The only file with Linux-only calls.
+//! Files on the machine's own file systems. Linux only: `build.rs` refuses other systems.
 //!
 //! Owner: whoever opened it; everything is stateless but the open files. Direct writes use `O_DIRECT | O_DSYNC`; a file system
 //! without direct I/O (tmpfs) gets `O_DSYNC` alone, which promises the same and only costs the page cache. Alignment is checked
 //! either way, so that code tried on tmpfs does not first fail on a real disk.
 
 use super::{ALIGN, Disk, DiskFile, OpenMode, Space};
-#[cfg(target_os = "linux")]
-use rustix::fs::{FallocateFlags, fallocate};
-use rustix::fs::{FlockOperation, flock, statvfs};
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs};
 use rustix::io::Errno;
 use std::any::Any;
 use std::fs::{File, OpenOptions};
@@ -18,21 +16,12 @@ use std::sync::Arc;
 
 /// `O_DSYNC`, spelled here because rustix's constant of that name is `O_SYNC` on Linux, which also makes every write wait for
 /// the file's time stamps.
-#[cfg(all(
-    target_os = "linux",
-    any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64")
-))]
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64"))]
 const DSYNC: u32 = 0o10000;
-#[cfg(not(all(
-    target_os = "linux",
-    any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64")
-)))]
-const DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits() as u32;
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64")))]
+const DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
-#[cfg(target_os = "linux")]
 const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
-#[cfg(not(target_os = "linux"))]
-const DIRECT: u32 = 0;
 
 /// The machine's file systems.
 #[derive(Clone, Copy, Debug, Default)]
@@ -196,13 +185,11 @@ impl DiskFile for RealFile {
         named(&self.path, self.file.set_len(len))
     }
 
-    #[cfg(target_os = "linux")]
     fn allocate(&self, len: u64) -> io::Result<()> {
         // The room must be there: unlike the C library, nothing here falls back to writing zeros.
         named(&self.path, fallocate(&self.file, FallocateFlags::empty(), 0, len).map_err(io::Error::from))
     }
 
-    #[cfg(target_os = "linux")]
     fn punch(&self, offset: u64, len: u64) -> io::Result<()> {
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         named(&self.path, fallocate(&self.file, hole, offset, len).map_err(io::Error::from))
@@ -272,7 +259,20 @@ mod tests {
     }
 
     #[test]
-    #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+    fn the_build_is_refused_for_other_systems() {
+        use std::process::Command;
+        let dir = tempfile::tempdir().unwrap();
+        let (source, script) = (concat!(env!("CARGO_MANIFEST_DIR"), "/build.rs"), dir.path().join("build"));
+        let built = Command::new("rustc").args(["--edition", "2024", source, "-o"]).arg(&script).status();
+        assert!(built.unwrap().success());
+        let run = |system| Command::new(&script).env("CARGO_CFG_TARGET_OS", system).output().unwrap();
+        assert!(run("linux").status.success());
+        let macos = run("macos");
+        assert!(!macos.status.success() && String::from_utf8_lossy(&macos.stderr).contains("Linux only"));
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
     fn journal_files_are_dsync_and_not_sync() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
