@@ -142,6 +142,7 @@ codes! {
     5004 NOT_OWNER: "this broker does not serve the topic; look it up again", pulsar 6, http 503, grpc 9, retry true;
     5005 SHUTTING_DOWN: "the service is shutting down", pulsar 6, http 503, grpc 14, retry true;
     5006 TIMED_OUT: "the request took too long", pulsar 6, http 503, grpc 4, retry true;
+    5007 METADATA_FULL: "the metadata store has reached its storage quota", pulsar 1, http 503, grpc 8, retry true;
     5021 WRONG_CLUSTER: "the peer belongs to another cluster", pulsar 0, http 409, grpc 9, retry false;
     5022 WRONG_BOOKIE: "another bookie answers at this address", pulsar 0, http 409, grpc 9, retry false;
     5023 WRONG_PROTOCOL: "the peers have no protocol version in common", pulsar 0, http 409, grpc 9, retry false;

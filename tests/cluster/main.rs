@@ -4,6 +4,7 @@
 
 mod bare;
 mod disks;
+mod etcd;
 mod older;
 mod repair;
 mod sizes;

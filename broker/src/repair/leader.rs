@@ -34,7 +34,10 @@ pub(super) async fn elected(
 
 /// The broker that leads, or led and is dead under a lease that has not ended. A key that another version wrote in another form is told
 /// as it is: it keeps all others from leading just the same.
-pub(super) async fn who(store: &dyn MetadataStore, keys: &Keys) -> Result<Option<String>, MetaError> {
+///
+/// # Errors
+/// As [`MetadataStore::get`].
+pub async fn who(store: &dyn MetadataStore, keys: &Keys) -> Result<Option<String>, MetaError> {
     let stored = store.get(&keys.repair_leader()).await?;
     Ok(stored.map(|stored| {
         let text = String::from_utf8_lossy(&stored.value);

@@ -35,6 +35,7 @@ use geminga_common::metadata::session::Session;
 use geminga_common::metadata::{MetadataStore, WatchEvent, WatchStream};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+pub use leader::who as leader_name;
 use parking_lot::Mutex;
 pub(crate) use roll_call::RollCall;
 use round::Round;

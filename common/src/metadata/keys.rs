@@ -37,6 +37,9 @@ use crate::names::{Bundle, Domain, NamespaceName, TenantName, TopicName};
 use crate::names::{percent_decode, percent_encode, topic_hash};
 use std::sync::Arc;
 
+/// The prefix of all keys of all clusters.
+pub const ALL_CLUSTERS: &str = "/geminga/";
+
 const NON_PERSISTENT_MARK: &str = "~np";
 
 /// Spells and reads the keys of one cluster. Cheap to clone.
@@ -90,7 +93,14 @@ impl Keys {
     /// The keys of a cluster.
     #[must_use]
     pub fn new(cluster: &str) -> Self {
-        Self { root: format!("/geminga/{}/v1/", percent_encode(cluster)).into() }
+        Self { root: format!("{ALL_CLUSTERS}{}/v1/", percent_encode(cluster)).into() }
+    }
+
+    /// The name of the cluster that a key belongs to.
+    #[must_use]
+    pub fn cluster_of_key(key: &str) -> Option<String> {
+        let name = percent_decode(key.strip_prefix(ALL_CLUSTERS)?.split_once('/')?.0)?;
+        key.starts_with(Self::new(&name).root()).then_some(name)
     }
 
     /// What every key of the cluster starts with.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::fmt;
 
+pub mod clusters;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
 pub mod etcd;
@@ -246,7 +247,8 @@ pub type Answer<'a, T> = BoxFuture<'a, Result<T, MetaError>>;
 pub trait MetadataStore: Send + Sync + 'static {
     /// The record of a key.
     fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>>;
-    /// Records whose key starts with `prefix` and is above `after` (exclusive), in key order, at most `limit`.
+    /// Records whose key starts with `prefix` and is above `after` (exclusive), in key order, at most `limit`, all from
+    /// one revision.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Record>>;
     /// Runs a transaction.
     fn txn(&self, txn: Txn) -> Answer<'_, TxnOutcome>;

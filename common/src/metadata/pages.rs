@@ -4,14 +4,11 @@ use super::{MetaError, MetadataStore, Record};
 
 /// Records in a page of those who work on each before they read on.
 const PAGE: usize = 256;
-/// Records in a page of those who keep them all.
-const PAGE_OF_ALL: usize = 1000;
 
 /// The records under a prefix in the order of their keys, a page at a time. It is no snapshot: each page is as new as the call that brought it.
 pub struct Pages<'a> {
     store: &'a dyn MetadataStore,
     prefix: &'a str,
-    size: usize,
     after: Option<String>,
 }
 
@@ -19,7 +16,7 @@ impl<'a> Pages<'a> {
     /// Before the first key under `prefix`. Nothing is asked yet.
     #[must_use]
     pub fn new(store: &'a dyn MetadataStore, prefix: &'a str) -> Self {
-        Self { store, prefix, size: PAGE, after: None }
+        Self { store, prefix, after: None }
     }
 
     /// The next page, never an empty one; `None` behind the last. A short page is not the end: keys may have come while it was worked on.
@@ -27,27 +24,19 @@ impl<'a> Pages<'a> {
     /// # Errors
     /// As [`MetadataStore::list`]. The next call then asks for the same page, as it does after one that was dropped.
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>, MetaError> {
-        let page = self.store.list(self.prefix, self.after.as_deref(), self.size).await?;
+        let page = self.store.list(self.prefix, self.after.as_deref(), PAGE).await?;
         let Some(last) = page.last() else { return Ok(None) };
         self.after = Some(last.key.clone());
         Ok(Some(page))
     }
 }
 
-/// Lists a whole prefix.
+/// Lists a whole prefix at one revision.
 ///
 /// # Errors
 /// As [`MetadataStore::list`].
 pub async fn list_all(store: &dyn MetadataStore, prefix: &str) -> Result<Vec<Record>, MetaError> {
-    let (mut pages, mut all) = (Pages { size: PAGE_OF_ALL, ..Pages::new(store, prefix) }, Vec::new());
-    while let Some(page) = pages.next().await? {
-        let last = page.len() < PAGE_OF_ALL;
-        all.extend(page);
-        if last {
-            break;
-        }
-    }
-    Ok(all)
+    store.list(prefix, None, usize::MAX).await
 }
 
 #[cfg(test)]
@@ -70,7 +59,7 @@ mod tests {
     async fn every_record_comes_once_and_so_do_those_behind_a_short_page() {
         let store = MemoryStore::new(Arc::new(ManualClock::at_wall_ms(0)));
         put(&store, "p/", 0..PAGE + 1).await;
-        put(&store, "q/", 0..PAGE_OF_ALL + 1).await;
+        put(&store, "q/", 0..4 * PAGE).await;
         let mut pages = Pages::new(&store, "p/");
         let mut seen = pages.next().await.unwrap().unwrap();
         assert_eq!(seen.len(), PAGE);
@@ -79,6 +68,6 @@ mod tests {
         seen.extend(pages.next().await.unwrap().unwrap());
         assert_eq!(pages.next().await.unwrap(), None);
         assert_eq!(seen, list_all(&store, "p/").await.unwrap());
-        assert_eq!(list_all(&store, "q/").await.unwrap().len(), PAGE_OF_ALL + 1);
+        assert_eq!(list_all(&store, "q/").await.unwrap().len(), 4 * PAGE);
     }
 }

@@ -162,8 +162,13 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let dir = process::absolute(&config.data_dir)?;
     let node = config.node(&dir)?;
     let other_way = how_to_start_empty(&node.store);
+    let open = async {
+        let store = metadata::open(&config.metadata, &config.cluster, &tasks).await?;
+        metadata::check_cluster_name(&store, &config.cluster, metadata::Expect::MaybeNew).await;
+        anyhow::Ok(store)
+    };
     let metadata = tokio::select! {
-        opened = metadata::open(&config.metadata, &tasks) => opened?,
+        opened = open => opened?,
         () = told.told() => return Ok(()),
     };
     let parts = node::Parts { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };

@@ -5,7 +5,7 @@
 
 use crate::admin::Storage;
 use crate::cli::BrokerArgs;
-use crate::{failure, metadata, process};
+use crate::{compaction, failure, metadata, process};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
@@ -54,6 +54,8 @@ pub(crate) struct Config {
     threads: usize,
     /// Where metadata is.
     metadata: metadata::Settings,
+    /// Compaction of etcd's history.
+    etcd_compaction: compaction::Settings,
     /// Life of the lease in milliseconds. Default 10 000, 3 000 to 120 000, and at least three of `metadata.call_timeout_ms`. A
     /// shorter one notices a dead broker sooner and a stalled one too.
     lease_ms: u64,
@@ -85,6 +87,7 @@ impl Default for Config {
             insecure: false,
             threads: 0,
             metadata: metadata::Settings::default(),
+            etcd_compaction: compaction::Settings::default(),
             lease_ms: 10_000,
             bookie_grace_ms: 5_000,
             quorum: "3/3/2".to_owned(),
@@ -117,6 +120,7 @@ impl Config {
 
     fn validate(&self) -> anyhow::Result<()> {
         self.quorum()?;
+        self.etcd_compaction.validate()?;
         self.service.validate().map_err(|error| {
             failure::coded(Code::CONFIG_INVALID, format_args!("[broker.service] {error}"))
         })?;
@@ -179,7 +183,8 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
 /// Opens the metadata of a cluster, for whoever looks after it.
 pub(crate) async fn storage(file: Option<&Path>, tasks: &TaskGroup) -> anyhow::Result<Storage> {
     let config: Config = process::load("broker", file, [])?;
-    let metadata = metadata::open(&config.metadata, tasks).await?;
+    let metadata = metadata::open(&config.metadata, &config.cluster, tasks).await?;
+    metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::MaybeNew).await;
     Ok(Storage { metadata, cluster: config.cluster, offload: config.offload, lock: None })
 }
 
@@ -187,8 +192,11 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let mut told_to_stop = process::Stop::listen()?;
     let (tasks, below) = (TaskGroup::new(), TaskGroup::new());
     let start = async {
-        let metadata = metadata::open(&config.metadata, &below).await?;
-        let (broker, addresses) = start_broker(&config, metadata, &tasks, &below).await?;
+        let metadata = metadata::open(&config.metadata, &config.cluster, &below).await?;
+        metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
+        let (broker, addresses) = start_broker(&config, metadata.clone(), &tasks, &below).await?;
+        let identity = (Keys::new(&config.cluster), addresses.member().id);
+        compaction::start(&config.etcd_compaction, metadata, identity, SystemClock::shared(), &tasks);
         let Addresses { pulsar, http, .. } = &addresses;
         process::say_ready(format_args!("{pulsar} {http} metadata {}", config.metadata.url));
         anyhow::Ok(broker)

@@ -1,8 +1,9 @@
 //! Opening the metadata store of a cluster by its URL: `etcd:http://host:port[,http://host:port...]`, or `https`.
 
 use anyhow::Context as _;
-use geminga_common::metadata::MetadataStore;
+use geminga_common::metadata::clusters;
 use geminga_common::metadata::etcd::{Config, EtcdStore, Tls};
+use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -89,10 +90,46 @@ impl Settings {
     }
 }
 
-/// Opens the store; waits for etcd as long as the settings say. Its tasks end with `tasks`.
-pub(crate) async fn open(settings: &Settings, tasks: &TaskGroup) -> anyhow::Result<Arc<dyn MetadataStore>> {
-    let store = EtcdStore::connect(settings.etcd()?, tasks).await;
+/// Opens the store for a cluster; waits for etcd as long as the settings say. Its tasks end with `tasks`.
+pub(crate) async fn open(
+    settings: &Settings,
+    cluster: &str,
+    tasks: &TaskGroup,
+) -> anyhow::Result<Arc<EtcdStore>> {
+    let config = Config { prefix: Keys::new(cluster).root().to_owned(), ..settings.etcd()? };
+    let store = EtcdStore::connect(config, tasks).await;
     Ok(Arc::new(store.context("GM-5001: opening the metadata store")?))
+}
+
+/// What a process expects of its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expect {
+    /// Bookies have registered.
+    Bookies,
+    /// The cluster may be new, which is suspicious only beside other clusters.
+    MaybeNew,
+}
+
+/// Warns if the cluster name looks mistyped, and names the clusters that etcd holds.
+pub(crate) async fn check_cluster_name(store: &EtcdStore, cluster: &str, expect: Expect) {
+    // If etcd fails now, the caller's next call reports it.
+    if clusters::has_bookies(store, cluster).await.unwrap_or(true) {
+        return;
+    }
+    let others = clusters::with_bookies(store).await.map(|mut names| {
+        // Its first bookie may have registered since the check above.
+        names.retain(|name| name != cluster);
+        names
+    });
+    let held = match others {
+        Ok(names) if !names.is_empty() => format!("This etcd holds the clusters {names:?}"),
+        _ if expect == Expect::MaybeNew => return,
+        Ok(_) => "This etcd holds no other cluster".to_owned(),
+        Err(error) => format!("The other clusters in this etcd cannot be listed ({error})"),
+    };
+    tracing::warn!(
+        "cluster {cluster:?} has no bookies yet. {held}. Unless the cluster is new, check --cluster and --metadata"
+    );
 }
 
 #[cfg(test)]

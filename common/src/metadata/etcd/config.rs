@@ -1,5 +1,6 @@
 //! Where etcd is and how to log in. Pure data; whoever reads files and flags fills it in.
 
+use super::super::keys::ALL_CLUSTERS;
 use super::ConnectError;
 use etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
 use std::time::Duration;
@@ -11,9 +12,10 @@ const PING_INTERVAL: Duration = Duration::from_secs(6);
 /// How to reach etcd.
 #[derive(Clone)]
 pub struct Config {
-    /// Client URLs of members, `http://host:port` or `https://host:port`. At least one; all of them is better, because calls go
-    /// round those that answer.
+    /// Client URLs of members, `http://host:port` or `https://host:port`. List all of them: calls fail over between them.
     pub endpoints: Vec<String>,
+    /// The key prefix that the user may read and write. Health probes read this key.
+    pub prefix: String,
     /// Name and password, where etcd's authentication is on.
     pub user: Option<(String, String)>,
     /// Needed for `https`.
@@ -51,6 +53,7 @@ impl Config {
     pub fn plain(endpoints: Vec<String>) -> Self {
         Self {
             endpoints,
+            prefix: ALL_CLUSTERS.to_owned(),
             user: None,
             tls: None,
             call_timeout: Duration::from_secs(2),
@@ -58,7 +61,7 @@ impl Config {
         }
     }
 
-    pub(super) fn options(&self) -> Result<ConnectOptions, ConnectError> {
+    pub(super) fn check(&self) -> Result<(), ConnectError> {
         let refuse = |why: String| Err(ConnectError::Config(why));
         if self.endpoints.is_empty() {
             return refuse("no endpoint is given".to_owned());
@@ -77,15 +80,17 @@ impl Config {
                 (None, None) => return refuse(format!("`{endpoint}` is no http:// or https:// URL")),
             }
         }
+        Ok(())
+    }
+
+    /// The options of a connection. They hold no user: each member logs in on first use.
+    pub(super) fn options(&self) -> ConnectOptions {
         // Pings find a peer that is gone without a word; a member without leader says so instead of keeping calls.
         let mut options = ConnectOptions::new()
             .with_keep_alive(PING_INTERVAL, self.call_timeout)
             .with_keep_alive_while_idle(false)
             .with_connect_timeout(self.call_timeout)
             .with_require_leader(true);
-        if let Some((name, password)) = &self.user {
-            options = options.with_user(name, password).with_auto_token_refresh(true);
-        }
         if let Some(tls) = &self.tls {
             let mut with = TlsOptions::new().ca_certificate(Certificate::from_pem(&tls.ca));
             if let Some((certificate, key)) = &tls.identity {
@@ -93,11 +98,7 @@ impl Config {
             }
             options = options.with_tls(with);
         }
-        Ok(options)
-    }
-
-    pub(super) fn no_answer(&self, error: String) -> ConnectError {
-        ConnectError::NoAnswer { endpoints: self.endpoints.join(", "), error }
+        options
     }
 }
 
@@ -110,7 +111,7 @@ mod tests {
         let mut config = Config::plain(vec!["http://127.0.0.1:1".to_owned()]);
         config.call_timeout = Duration::from_millis(100);
         // The crate shows its settings in no other way.
-        let options = format!("{:?}", config.options().unwrap());
+        let options = format!("{:?}", config.options());
         assert!(options.contains("keep_alive: Some((6s, 100ms))"), "{options}");
     }
 }

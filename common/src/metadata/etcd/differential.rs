@@ -192,7 +192,7 @@ async fn scripts_on(version: &str, first_seed: u64) {
         let etcd = server.take().expect("it goes from script to script");
         let store = super::tests::connect(&etcd, &tasks).await;
         let all = etcd_client::DeleteOptions::new().with_from_key();
-        store.client.kv_client().delete("\0", Some(all)).await.unwrap();
+        store.client().kv_client().delete("\0", Some(all)).await.unwrap();
         let memory = MemoryStore::new(Arc::new(ManualClock::default()));
         let watches = (memory.watch("a").await.unwrap(), store.watch("a").await.unwrap());
         let base = store.revision().await.unwrap().0;

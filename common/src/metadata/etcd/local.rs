@@ -1,6 +1,10 @@
 //! A real etcd for tests: found on this machine, started on the loopback with a data directory of its own, stopped by its id.
 #![allow(clippy::disallowed_methods)] // real files, processes and clocks: this is the other side of the seam
 
+mod admin;
+
+pub use admin::{Admin, PASSWORD};
+
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -58,6 +62,8 @@ pub struct LocalEtcd {
     dir: PathBuf,
     ports: (u16, u16),
     tls: bool,
+    /// Further flags. They override the defaults.
+    flags: Vec<String>,
     child: Option<Child>,
 }
 
@@ -68,7 +74,36 @@ impl LocalEtcd {
     /// When it does not come up.
     #[must_use]
     pub fn start(binary: &Path) -> Self {
-        Self::begin(binary, false)
+        Self::start_with(binary, &[])
+    }
+
+    /// The same with further flags.
+    ///
+    /// # Panics
+    /// When it does not come up.
+    #[must_use]
+    pub fn start_with(binary: &Path, flags: &[&str]) -> Self {
+        let mut etcd = Self::prepare(binary, crate::ports::free().expect("free ports"));
+        etcd.flags = flags.iter().map(ToString::to_string).collect();
+        etcd.resume();
+        etcd
+    }
+
+    /// Starts a cluster of three members and waits until they listen.
+    ///
+    /// # Panics
+    /// When one does not come up.
+    #[must_use]
+    pub fn start_three(binary: &Path) -> [Self; 3] {
+        let ports: [u16; 6] = crate::ports::free().expect("free ports");
+        let mut members = [0, 2, 4].map(|at| Self::prepare(binary, [ports[at], ports[at + 1]]));
+        let peers = members.each_ref().map(Self::peer).join(",");
+        for member in &mut members {
+            member.flags = vec![format!("--initial-cluster={peers}")];
+            member.spawn();
+        }
+        members.iter_mut().for_each(Self::wait_until_listening);
+        members
     }
 
     /// The same with TLS both ways: an authority of its own vouches for the server, and clients need a certificate of it.
@@ -84,21 +119,29 @@ impl LocalEtcd {
             assert!(std::env::var_os("CI").is_none(), "TLS to etcd needs openssl");
             return None;
         }
-        Some(Self::begin(binary, true))
+        let mut etcd = Self::prepare(binary, crate::ports::free().expect("free ports"));
+        etcd.tls = true;
+        etcd.certify();
+        etcd.resume();
+        Some(etcd)
     }
 
-    fn begin(binary: &Path, tls: bool) -> Self {
+    fn prepare(binary: &Path, [clients, peers]: [u16; 2]) -> Self {
         let memory = Path::new("/dev/shm");
         let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-        let [clients, peers] = crate::ports::free().expect("the loopback has free ports");
         let dir = parent.join(format!("geminga-etcd-{}-{}", std::process::id(), clients));
         std::fs::create_dir_all(&dir).expect("a directory for etcd");
-        let mut etcd = Self { binary: binary.to_owned(), dir, ports: (clients, peers), tls, child: None };
-        if tls {
-            etcd.certify();
-        }
-        etcd.resume();
-        etcd
+        let ports = (clients, peers);
+        Self { binary: binary.to_owned(), dir, ports, tls: false, flags: Vec::new(), child: None }
+    }
+
+    fn name(&self) -> String {
+        format!("member-{}", self.ports.0)
+    }
+
+    /// Its entry in `--initial-cluster`.
+    fn peer(&self) -> String {
+        format!("{}=http://127.0.0.1:{}", self.name(), self.ports.1)
     }
 
     /// Its client URL.
@@ -152,14 +195,20 @@ impl LocalEtcd {
     /// # Panics
     /// When it does not come up.
     pub fn resume(&mut self) {
+        self.spawn();
+        self.wait_until_listening();
+    }
+
+    fn spawn(&mut self) {
         let (client, peer) = (self.url(), format!("http://127.0.0.1:{}", self.ports.1));
         let child = Command::new(&self.binary)
-            .args(["--name", "one", "--log-level", "error", "--heartbeat-interval", "100"])
+            .args(["--name", &self.name(), "--log-level", "error", "--heartbeat-interval", "100"])
             .args(["--election-timeout", "1000", "--data-dir"])
             .arg(self.dir.join("data"))
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("one={peer}")])
+            .args(["--initial-cluster", &self.peer()])
+            .args(&self.flags)
             .args(if self.tls { TLS_FLAGS } else { &[] })
             .current_dir(&self.dir)
             .stdin(Stdio::null())
@@ -168,6 +217,9 @@ impl LocalEtcd {
             .spawn()
             .expect("etcd starts");
         self.child = Some(child);
+    }
+
+    fn wait_until_listening(&mut self) {
         let begun = Instant::now();
         while TcpStream::connect(("127.0.0.1", self.ports.0)).is_err() {
             let status = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());

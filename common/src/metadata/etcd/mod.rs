@@ -3,7 +3,12 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `config` | where etcd is and how to log in |
-//! | `call` | one call: time limit, what its failure means, when it may be made again |
+//! | `member` | the connection to one member, and its login |
+//! | `failover` | which member receives the calls |
+//! | `call` | one call: its timeout, and when it may be repeated |
+//! | `failure` | what an error of etcd means for the caller |
+//! | `quota` | writes while etcd is full |
+//! | `compaction` | compacting old history |
 //! | `txn` | transactions in etcd's terms |
 //! | `watch` | a watch that outlives connections and compactions |
 //! | `local` | a real etcd for tests; `differential` holds the store in memory against it |
@@ -19,11 +24,16 @@
 //! - A watch begins at the revision of a linearizable read; after a gap it says [`super::WatchEvent::Resync`].
 
 mod call;
+pub mod compaction;
 mod config;
 #[cfg(test)]
 mod differential;
+mod failover;
+mod failure;
 #[cfg(any(test, feature = "test-util"))]
 pub mod local;
+mod member;
+mod quota;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -32,14 +42,17 @@ mod watch;
 pub use config::{Config, Tls};
 
 use super::{LeaseId, MetaError, MetadataStore, Record, Revision, Txn, TxnOutcome, WatchStream};
-use crate::retry::Reminders;
 use crate::tasks::{OnFailure, TaskGroup};
-use call::{Calls, Failure};
+use call::Calls;
 use etcd_client::{Client, GetOptions, KeyValue};
+use failover::Members;
+use failure::Failure;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use quota::Quota;
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -62,12 +75,25 @@ pub enum ConnectError {
         /// The last failure.
         error: String,
     },
+    /// etcd rejected the login or the first read.
+    #[error(
+        "etcd at {endpoints} refused access: {error}. Check metadata.user, its password and the cluster name; the user needs \
+         readwrite permission on the prefix {prefix}"
+    )]
+    Refused {
+        /// The configured endpoints.
+        endpoints: String,
+        /// etcd's message.
+        error: String,
+        /// The cluster's key prefix.
+        prefix: String,
+    },
 }
 
 /// A handle to the store.
 pub struct EtcdStore {
-    client: Client,
     calls: Calls,
+    quota: Quota,
     tasks: TaskGroup,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
@@ -87,26 +113,26 @@ impl EtcdStore {
     /// # Errors
     /// A configuration that cannot be used, or nobody answers.
     pub async fn connect(config: Config, tasks: &TaskGroup) -> Result<Self, ConnectError> {
-        let options = config.options()?;
         let (send, started) = tokio::sync::oneshot::channel();
         let stop = tasks.token();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| ConnectError::Config(format!("no runtime: {error}")))?;
-        let (handle, until, settings) = (runtime.handle().clone(), stop.clone(), config.clone());
+        let (handle, until) = (runtime.handle().clone(), stop.clone());
         tasks.thread("etcd-client", OnFailure::StopProcess, move || {
             runtime.block_on(async move {
                 // Connections belong to the runtime on which they are made.
-                let connected = connect(&settings, options).await;
-                if send.send(connected).is_ok() {
-                    until.cancelled().await;
+                let connected = Members::connect(&config).await.map(Arc::new);
+                let members = connected.as_ref().ok().cloned();
+                if let (Ok(()), Some(members)) = (send.send(connected), members) {
+                    until.run_until_cancelled(members.monitor()).await;
                 }
             });
         });
         let stopped = |_| ConnectError::Config("shutting down".to_owned());
-        let client = started.await.map_err(stopped)??;
+        let members = started.await.map_err(stopped)??;
         Ok(Self {
-            client,
-            calls: Calls::new(config.call_timeout),
+            calls: Calls { members },
+            quota: Quota::default(),
             tasks: tasks.clone(),
             runtime: handle,
             stop,
@@ -120,16 +146,25 @@ impl EtcdStore {
     /// As any call.
     #[cfg(any(test, feature = "test-util"))]
     pub async fn compact(&self) -> Result<(), MetaError> {
-        let now = self.revision().await?;
-        let call = || {
-            let mut kv = self.client.kv_client();
-            async move { kv.compact(now.0 as i64, None).await.map(drop) }
+        self.compact_to(self.revision().await?).await.map_err(Failure::of_read)
+    }
+
+    async fn compact_to(&self, revision: Revision) -> Result<(), Failure> {
+        let call = |client: &Client| {
+            let mut kv = client.kv_client();
+            async move { kv.compact(revision.0 as i64, None).await.map(drop) }
         };
         match self.calls.idempotent(call).await {
-            // Compacted to there already.
-            Ok(()) | Err(Failure::TooFar) => Ok(()),
-            Err(failure) => Err(failure.of_read()),
+            // Already compacted that far.
+            Err(Failure::TooFar) => Ok(()),
+            outcome => outcome,
         }
+    }
+
+    /// The client of the member that receives the calls.
+    #[cfg(test)]
+    fn client(&self) -> &Client {
+        &self.calls.members.member(self.calls.members.route()).client
     }
 
     fn check(&self) -> Result<(), MetaError> {
@@ -142,7 +177,7 @@ impl EtcdStore {
 
     /// The newest revision.
     async fn revision(&self) -> Result<Revision, MetaError> {
-        watch::revision(&self.client, &self.calls).await
+        self.calls.revision().await
     }
 
     async fn get_one(&self, key: &str) -> Result<Option<Record>, MetaError> {
@@ -150,8 +185,8 @@ impl EtcdStore {
         if key.is_empty() {
             return Ok(None);
         }
-        let call = || {
-            let mut kv = self.client.kv_client();
+        let call = |client: &Client| {
+            let mut kv = client.kv_client();
             async move { kv.get(key, None).await }
         };
         self.calls.read(call).await?.kvs().first().map(record).transpose()
@@ -184,12 +219,15 @@ impl EtcdStore {
             let wanted = page.min(limit - records.len());
             let options =
                 GetOptions::new().with_range(end.clone()).with_limit(wanted as i64).with_revision(revision);
-            let call = || {
-                let (mut kv, from, options) = (self.client.kv_client(), from.clone(), options.clone());
+            let call = |client: &Client| {
+                let (mut kv, from, options) = (client.kv_client(), from.clone(), options.clone());
                 async move { kv.get(from, Some(options)).await }
             };
             let mut answer = self.calls.idempotent(call).await?;
-            revision = answer.header().map_or(revision, |header| header.revision().max(revision));
+            // A header holds the newest revision, not the one that was read. Only for the first page are they the same.
+            if revision == 0 {
+                revision = answer.header().map_or(0, |header| header.revision());
+            }
             if let Some(last) = answer.kvs().last() {
                 from = after(last.key());
             }
@@ -199,62 +237,6 @@ impl EtcdStore {
             if records.len() >= limit || !answer.more() {
                 return Ok(records);
             }
-            // The first page decides at which revision the rest is read.
-        }
-    }
-}
-
-async fn connect(config: &Config, options: etcd_client::ConnectOptions) -> Result<Client, ConnectError> {
-    let calls = Calls::new(config.call_timeout);
-    let attempt = async || {
-        let client = tokio::time::timeout(
-            config.call_timeout,
-            Client::connect(&config.endpoints, Some(options.clone())),
-        );
-        let client = match client.await {
-            Ok(Ok(client)) => client,
-            Ok(Err(etcd_client::Error::InvalidUri(error))) => {
-                return Err(ConnectError::Config(error.to_string()));
-            }
-            Ok(Err(etcd_client::Error::InvalidArgs(error))) => return Err(ConnectError::Config(error)),
-            Ok(Err(error)) => return Err(config.no_answer(error.to_string())),
-            Err(_) => return Err(config.no_answer("timed out".to_owned())),
-        };
-        watch::revision(&client, &calls).await.map_err(|error| config.no_answer(error.to_string()))?;
-        Ok(client)
-    };
-    let last = Mutex::new(String::new());
-    let patience = async || {
-        let (begun, mut reminders) = (tokio::time::Instant::now(), Reminders::default());
-        let endpoints = config.endpoints.join(", ");
-        loop {
-            let settled = attempt().await;
-            let waited = begun.elapsed();
-            match settled {
-                Err(ConnectError::NoAnswer { error, .. }) => {
-                    if reminders.due(waited) {
-                        tracing::warn!(%error, %endpoints, ?waited, "waiting for etcd");
-                    }
-                    *last.lock() = error;
-                    tokio::time::sleep(Duration::from_millis(200)).await;
-                }
-                settled => {
-                    if settled.is_ok() && reminders.has_spoken() {
-                        tracing::info!(%endpoints, ?waited, "etcd answers");
-                    }
-                    return settled;
-                }
-            }
-        }
-    };
-    match tokio::time::timeout(config.start_timeout, patience()).await {
-        Ok(settled) => settled,
-        Err(_) => {
-            let waited = config.start_timeout.as_secs_f32();
-            let why = last.lock();
-            Err(config.no_answer(format!(
-                "waited {waited} s; is it running, and is this its client URL? Last: {why}"
-            )))
         }
     }
 }
@@ -324,7 +306,7 @@ impl MetadataStore for EtcdStore {
             self.check()?;
             let from = self.revision().await?;
             let (told, stream) = super::watches::Watch::new(prefix);
-            let run = watch::run(self.client.clone(), self.calls, told, from, self.stop.clone());
+            let run = watch::run(self.calls.clone(), told, from, self.stop.clone());
             // On the store's own thread, whatever thread asks.
             let _here = self.runtime.enter();
             self.tasks.spawn(format!("watch {prefix}"), OnFailure::StopProcess, run);
@@ -338,8 +320,8 @@ impl MetadataStore for EtcdStore {
             self.check()?;
             // Whole seconds, never less than asked for.
             let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
-            let call = || {
-                let mut lease = self.client.lease_client();
+            let call = |client: &Client| {
+                let mut lease = client.lease_client();
                 async move { lease.grant(seconds as i64, None).await }
             };
             // A lease that was granted unheard runs out by itself.
@@ -351,8 +333,8 @@ impl MetadataStore for EtcdStore {
     fn lease_keep_alive(&self, lease: LeaseId) -> BoxFuture<'_, Result<(), MetaError>> {
         async move {
             self.check()?;
-            let call = || {
-                let mut client = self.client.lease_client();
+            let call = |client: &Client| {
+                let mut client = client.lease_client();
                 async move { client.keep_alive(lease.0 as i64).await.map(drop) }
             };
             self.calls.idempotent(call).await.map_err(|failure| failure.of_lease(lease))
@@ -363,8 +345,8 @@ impl MetadataStore for EtcdStore {
     fn lease_revoke(&self, lease: LeaseId) -> BoxFuture<'_, Result<(), MetaError>> {
         async move {
             self.check()?;
-            let call = || {
-                let mut client = self.client.lease_client();
+            let call = |client: &Client| {
+                let mut client = client.lease_client();
                 async move { client.revoke(lease.0 as i64).await.map(drop) }
             };
             self.calls.idempotent(call).await.map_err(|failure| failure.of_lease(lease))

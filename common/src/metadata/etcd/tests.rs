@@ -1,10 +1,13 @@
 //! The etcd store against real etcd: the common suite, and what only a server can do: restart, compact, be away, ask for a login.
 
+mod access;
+mod failover;
+mod history;
+
 use super::local::{LocalEtcd, find};
 use super::*;
 use crate::metadata::conformance::{self, Fixture};
 use crate::metadata::{Compare, Op, WatchEvent, list_all};
-use std::sync::Arc;
 
 pub(super) async fn connect(etcd: &LocalEtcd, tasks: &TaskGroup) -> EtcdStore {
     EtcdStore::connect(Config::plain(vec![etcd.url()]), tasks).await.unwrap()
@@ -19,7 +22,7 @@ fn emptied(etcd: &LocalEtcd, tasks: &TaskGroup) -> EtcdStore {
     let empty = async || {
         let store = connect(etcd, tasks).await;
         let all = etcd_client::DeleteOptions::new().with_from_key();
-        store.client.kv_client().delete("\0", Some(all)).await.unwrap();
+        store.client().kv_client().delete("\0", Some(all)).await.unwrap();
         store
     };
     // The suite makes its stores outside of async code.
@@ -139,7 +142,7 @@ async fn a_lost_watch_revision_is_a_resync() {
     }
     w.store.compact().await.unwrap();
     let (told, mut stream) = crate::metadata::watches::Watch::new("w/");
-    let run = watch::run(w.store.client.clone(), w.store.calls, told, old, w.store.stop.clone());
+    let run = watch::run(w.store.calls.clone(), told, old, w.store.stop.clone());
     w.tasks.spawn("old watch", OnFailure::Log, run);
     assert_eq!(next(&mut stream).await, WatchEvent::Resync);
     w.put("w/2", "after").await.unwrap();
@@ -212,7 +215,7 @@ async fn a_bound_that_appears_and_vanishes_is_compared_right() {
 #[tokio::test]
 async fn a_login_is_needed_where_etcd_wants_one() {
     let Some(w) = world("login to etcd").await else { return };
-    let mut auth = w.store.client.auth_client();
+    let mut auth = w.store.client().auth_client();
     auth.user_add("root", "secret", None).await.unwrap();
     auth.role_add("root").await.unwrap();
     auth.user_grant_role("root", "root").await.unwrap();
@@ -236,13 +239,17 @@ async fn a_login_is_needed_where_etcd_wants_one() {
 
 #[tokio::test]
 async fn nobody_there_is_said_with_the_address() {
+    // Bound but not listening: connections are refused, and no other process can take the port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = closed.local_addr().unwrap().to_string();
     let config = Config {
         start_timeout: Duration::from_millis(300),
-        ..Config::plain(vec!["http://127.0.0.1:1".to_owned()])
+        ..Config::plain(vec![format!("http://{address}")])
     };
     let error = EtcdStore::connect(config, &TaskGroup::new()).await.unwrap_err();
-    assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
-    let config = Config::plain(vec!["127.0.0.1:2379".to_owned()]);
+    assert!(error.to_string().contains(&address), "{error}");
+    let config = Config::plain(vec![address]);
     let error = EtcdStore::connect(config, &TaskGroup::new()).await.unwrap_err();
     assert!(matches!(error, ConnectError::Config(_)), "{error}");
 }

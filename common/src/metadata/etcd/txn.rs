@@ -7,7 +7,7 @@
 
 use super::super::{Compare, LeaseId, MetaError, Op, Revision, Txn, TxnOutcome};
 use super::EtcdStore;
-use super::call::Failure;
+use super::failure::Failure;
 use etcd_client as etcd;
 use etcd_client::{CompareOp, GetOptions, PutOptions, TxnOp, TxnOpResponse};
 use std::collections::BTreeMap;
@@ -53,14 +53,15 @@ fn op(op: &Op) -> TxnOp {
     }
 }
 
-fn request(txn: &Txn, ways: &Ways) -> etcd::Txn {
+/// `readable` is any key that the user may read.
+fn request(txn: &Txn, ways: &Ways, readable: &str) -> etcd::Txn {
     let look = |key: &str| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
     let mut ops: Vec<TxnOp> = txn.ops.iter().map(op).collect();
     let mut otherwise: Vec<TxnOp> = ways.keys().map(|key| look(key)).collect();
     if ops.is_empty() {
         // etcd takes a transaction without any read or write for one that may be answered from old data.
-        ops.push(look("\0"));
-        otherwise.push(look("\0"));
+        ops.push(look(readable));
+        otherwise.push(look(readable));
     }
     let compares: Vec<_> = txn.compares.iter().map(|c| compare(c, ways)).collect();
     etcd::Txn::new().when(compares).and_then(ops).or_else(otherwise)
@@ -99,13 +100,15 @@ impl EtcdStore {
     }
 
     pub(super) async fn run(&self, txn: Txn) -> Result<TxnOutcome, MetaError> {
+        self.quota.admit(&txn)?;
         let mut ways = self.first_ways(&txn);
         for _ in 0..TURNS {
-            let call = || {
-                let (mut kv, request) = (self.client.kv_client(), request(&txn, &ways));
+            let call = |client: &etcd::Client| {
+                let (mut kv, request) =
+                    (client.kv_client(), request(&txn, &ways, &self.calls.members.prefix));
                 async move { kv.txn(request).await }
             };
-            let answer = self.calls.at_most_once(call).await.map_err(|f| failure(f, &txn))?;
+            let answer = self.calls.at_most_once(call).await.map_err(|f| self.error_of(f, &txn))?;
             if answer.succeeded() {
                 let header = answer.header().ok_or_else(no_header)?;
                 return Ok(TxnOutcome::Committed(Revision(header.revision() as u64)));
@@ -117,17 +120,21 @@ impl EtcdStore {
         }
         Err(MetaError::Unavailable("a bound appears and vanishes all the time".to_owned()))
     }
+
+    fn error_of(&self, failure: Failure, txn: &Txn) -> MetaError {
+        match failure {
+            Failure::Doubt(why) => MetaError::Unknown(why),
+            Failure::NoSpace => self.quota.exceeded(),
+            Failure::LeaseGone => MetaError::LeaseGone(txn.leases().next().unwrap_or(LeaseId(0))),
+            Failure::TooFar => MetaError::Unknown("the answer to a transaction is too large".to_owned()),
+            Failure::NotSent(why)
+            | Failure::Refused(why)
+            | Failure::StaleToken(why)
+            | Failure::Denied(why) => MetaError::Unavailable(why),
+        }
+    }
 }
 
 fn no_header() -> MetaError {
     MetaError::Unknown("etcd answered without a header".to_owned())
-}
-
-fn failure(failure: Failure, txn: &Txn) -> MetaError {
-    match failure {
-        Failure::Doubt(why) => MetaError::Unknown(why),
-        Failure::LeaseGone => MetaError::LeaseGone(txn.leases().next().unwrap_or(LeaseId(0))),
-        Failure::TooFar => MetaError::Unknown("the answer to a transaction is too large".to_owned()),
-        Failure::NotSent(why) | Failure::Refused(why) => MetaError::Unavailable(why),
-    }
 }

@@ -7,10 +7,11 @@
 //! Revisions of events decide where to resume, never the header's: a header may run ahead of the events still to come.
 
 use super::super::watches::Watch;
-use super::super::{MetaError, Revision, WatchEvent};
-use super::call::{Calls, OUT_OF_RANGE};
+use super::super::{Revision, WatchEvent};
+use super::call::Calls;
+use super::failure::OUT_OF_RANGE;
 use super::record;
-use etcd_client::{Client, EventType, GetOptions, WatchOptions, WatchResponse};
+use etcd_client::{Client, EventType, WatchOptions, WatchResponse};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -18,18 +19,6 @@ use tokio_util::sync::CancellationToken;
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Largest answer that is taken: a watch that catches up gets many events at once.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-
-/// The newest revision, by a linearizable read.
-pub(super) async fn revision(client: &Client, calls: &Calls) -> Result<Revision, MetaError> {
-    let call = || {
-        let mut kv = client.kv_client();
-        async move { kv.get("\0", Some(GetOptions::new().with_keys_only())).await }
-    };
-    let answer = calls.read(call).await?;
-    let header =
-        answer.header().ok_or_else(|| MetaError::Unavailable("an answer without header".to_owned()))?;
-    Ok(Revision(header.revision() as u64))
-}
 
 /// Why one stream of events ended.
 enum End {
@@ -42,20 +31,26 @@ enum End {
 }
 
 /// Tells the changes below the watch's prefix after revision `from`, until its reader leaves or `stop`.
-pub(super) async fn run(client: Client, calls: Calls, told: Watch, from: Revision, stop: CancellationToken) {
+pub(super) async fn run(calls: Calls, told: Watch, from: Revision, stop: CancellationToken) {
     let mut last = from;
     let mut pause = PAUSE.0;
     loop {
-        let before = last;
+        let (before, route) = (last, calls.members.route());
         let end = tokio::select! {
             () = stop.cancelled() => return,
             () = told.left() => return,
-            end = follow(&client, &told, &mut last) => end,
+            // A frozen member keeps the stream open and sends nothing.
+            () = calls.members.moved_from(route) => continue,
+            end = follow(&calls.members.member(route).client, &told, &mut last) => end,
         };
         match end {
             End::Left => return,
-            End::Broken => tracing::debug!(prefix = told.prefix(), %last, "watch broke, resuming"),
-            End::Gap => match revision(&client, &calls).await {
+            End::Broken => {
+                // The read replaces a stale token and finds a healthy member; opening a watch does neither.
+                let read = stop.run_until_cancelled(calls.revision()).await;
+                tracing::debug!(prefix = told.prefix(), %last, ?read, "watch broke, resuming");
+            }
+            End::Gap => match calls.revision().await {
                 Ok(now) => {
                     last = now;
                     if !told.tell(&[WatchEvent::Resync]) {

@@ -1,0 +1,76 @@
+//! The connection to one etcd member, and its login.
+
+use super::failure::Failure;
+use super::{Config, ConnectError};
+use etcd_client::{Client, Error, GetOptions, GetResponse};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Logins for one call. Every change to etcd's users or roles invalidates a JWT, and such changes come in bursts.
+const LOGINS_MAX: usize = 3;
+
+/// One endpoint. It connects and logs in on first use.
+pub(super) struct Member {
+    pub(super) url: String,
+    pub(super) client: Client,
+    user: Option<(String, String)>,
+    /// Number of successful logins.
+    logins: AtomicU64,
+    /// Held during a login, so that calls that fail together log in once.
+    logging_in: tokio::sync::Mutex<()>,
+}
+
+impl Member {
+    /// Sends nothing. The connection will belong to the current runtime.
+    pub(super) async fn new(url: &str, config: &Config) -> Result<Self, ConnectError> {
+        let client = Client::connect([url], Some(config.options())).await;
+        let client = client.map_err(|error| ConnectError::Config(format!("{url}: {error}")))?;
+        let (logins, logging_in) = Default::default();
+        Ok(Self { url: url.to_owned(), client, user: config.user.clone(), logins, logging_in })
+    }
+
+    /// Makes a call, without a timeout. If etcd rejects the token, nothing was applied: logs in and repeats the call.
+    pub(super) async fn call<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: &impl Fn(&Client) -> F,
+    ) -> Result<T, Failure> {
+        if self.logins.load(Ordering::Acquire) == 0 {
+            self.log_in(0).await?;
+        }
+        for _ in 0..LOGINS_MAX {
+            let logins = self.logins.load(Ordering::Acquire);
+            match call(&self.client).await.map_err(Failure::from) {
+                Err(Failure::StaleToken(_)) if self.user.is_some() => self.log_in(logins).await?,
+                outcome => return outcome,
+            }
+        }
+        Ok(call(&self.client).await?)
+    }
+
+    /// Gets a new token, unless another call got one since the count of logins was `stale`.
+    async fn log_in(&self, stale: u64) -> Result<(), Failure> {
+        let Some(user) = &self.user else { return Ok(()) };
+        let _one_at_a_time = self.logging_in.lock().await;
+        if self.logins.load(Ordering::Acquire) != stale {
+            return Ok(());
+        }
+        // Clones of a client share its token.
+        match self.client.clone().update_user(Some(user.clone())).await.map_err(Failure::from) {
+            Ok(()) => {
+                self.logins.fetch_add(1, Ordering::Release);
+                Ok(())
+            }
+            // The caller's own request was not sent.
+            Err(Failure::Doubt(why)) => Err(Failure::NotSent(why)),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// A linearizable read that returns no value. Its header holds the newest revision and the Raft term.
+pub(super) fn read_header(
+    client: &Client,
+    key: &str,
+) -> impl Future<Output = Result<GetResponse, Error>> + use<> {
+    let (mut kv, key) = (client.kv_client(), key.to_owned());
+    async move { kv.get(key, Some(GetOptions::new().with_keys_only())).await }
+}

@@ -1,0 +1,48 @@
+//! Holds writes back briefly after etcd has reported that its quota is reached (NOSPACE).
+//!
+//! The outcome of the write that got NOSPACE is unknown, and callers respond to that by reading back and trying again. Their
+//! next attempt fails here without being sent, so they get a definite error that names the cause.
+
+use super::super::{MetaError, Op, Txn};
+use super::failure::NO_SPACE;
+use crate::error::Code;
+use crate::retry::Reminders;
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long puts fail locally after a NOSPACE.
+const HOLD: Duration = Duration::from_secs(1);
+
+/// Whether etcd was recently full.
+#[derive(Default)]
+pub(super) struct Quota(Mutex<Option<Exceeded>>);
+
+struct Exceeded {
+    first: Instant,
+    last: Instant,
+    reminders: Reminders,
+}
+
+impl Quota {
+    /// Fails a transaction with puts during the hold. A full etcd still serves reads and deletes.
+    pub(super) fn admit(&self, txn: &Txn) -> Result<(), MetaError> {
+        let held = self.0.lock().as_ref().is_some_and(|exceeded| exceeded.last.elapsed() < HOLD);
+        if held && txn.ops.iter().any(|op| matches!(op, Op::Put { .. })) {
+            return Err(MetaError::Unavailable(NO_SPACE.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Records and logs a NOSPACE. Returns the error of the transaction that got it.
+    pub(super) fn exceeded(&self) -> MetaError {
+        let (now, mut state) = (Instant::now(), self.0.lock());
+        let exceeded =
+            state.get_or_insert(Exceeded { first: now, last: now, reminders: Reminders::default() });
+        exceeded.last = now;
+        if exceeded.reminders.due(now - exceeded.first) {
+            tracing::error!(code = %Code::METADATA_FULL, "{NO_SPACE}");
+        }
+        MetaError::Unknown(NO_SPACE.to_owned())
+    }
+}

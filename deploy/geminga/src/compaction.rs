@@ -1,0 +1,92 @@
+//! The broker's task that compacts etcd, and its settings.
+
+use geminga_common::clock::Clock;
+use geminga_common::metadata::etcd::EtcdStore;
+use geminga_common::metadata::etcd::compaction::{Compactor, Mode, Obstacle};
+use geminga_common::metadata::keys::Keys;
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Table `[broker.etcd_compaction]`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// `auto` compacts only while etcd verifiably holds no keys outside `/geminga/`, `on` always, `off` never. Default `auto`.
+    mode: Mode,
+    /// History to keep, in milliseconds. Default 3 600 000, 1 000 to 604 800 000.
+    history_ms: u64,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { mode: Mode::Auto, history_ms: 3_600_000 }
+    }
+}
+
+impl Settings {
+    pub(crate) fn validate(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            (1_000..=604_800_000).contains(&self.history_ms),
+            "GM-6004: etcd_compaction.history_ms is {}; it must be 1000 to 604800000",
+            self.history_ms
+        );
+        Ok(())
+    }
+}
+
+/// Compacts whenever the broker named `member` is the leader.
+pub(crate) fn start(
+    settings: &Settings,
+    store: Arc<EtcdStore>,
+    (keys, member): (Keys, String),
+    clock: Arc<dyn Clock>,
+    tasks: &TaskGroup,
+) {
+    if settings.mode == Mode::Off {
+        return;
+    }
+    let mut compactor = Compactor::new(settings.mode, Duration::from_millis(settings.history_ms));
+    let run = async move {
+        // Every broker checks at its start, so that the operator need not wait an hour for the warning.
+        let mut reported = None;
+        if let Err(obstacle) = compactor.check(&store).await {
+            report(obstacle, &mut reported);
+        }
+        loop {
+            let leader = geminga_broker::repair::leader_name(&*store, &keys).await;
+            let leads = leader.is_ok_and(|leader| leader.as_ref() == Some(&member));
+            match compactor.step(&store, || clock.mono(), leads).await {
+                Ok(None) => {}
+                Ok(Some(revision)) => {
+                    reported = None;
+                    tracing::debug!(%revision, "compacted etcd");
+                }
+                Err(obstacle) => report(obstacle, &mut reported),
+            }
+            tokio::time::sleep(compactor.interval()).await;
+        }
+    };
+    let stop = tasks.token();
+    tasks.spawn("etcd compaction", OnFailure::StopProcess, async move {
+        stop.run_until_cancelled(run).await;
+    });
+}
+
+/// Logs an obstacle, unless it was the last one logged.
+fn report(obstacle: Obstacle, reported: &mut Option<Obstacle>) {
+    let advice = match &obstacle {
+        _ if reported.as_ref() == Some(&obstacle) => return,
+        Obstacle::Unavailable(error) => return tracing::warn!(%error, "etcd compaction failed; will retry"),
+        Obstacle::ForeignKeys | Obstacle::Unverifiable => {
+            "or set it to \"on\" if no other application needs etcd's history"
+        }
+        Obstacle::NotPermitted => "or give the user etcd's root role",
+    };
+    tracing::warn!(
+        "not compacting etcd: {obstacle}. Without compaction etcd fills its quota. Start etcd with \
+         --auto-compaction-retention=1h and set broker.etcd_compaction.mode to \"off\", {advice}"
+    );
+    *reported = Some(obstacle);
+}

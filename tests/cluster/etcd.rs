@@ -1,0 +1,187 @@
+//! Brokers and bookies on an etcd that an operator runs: with a limited user, without auto-compaction, with three members.
+//!
+//! `GEMINGA_ETCD_FREEZE_S=30` makes the test of frozen members an acceptance run, which also limits each topic creation to 3 s.
+
+use super::{PATIENCE, again};
+use anyhow::{Context as _, Result, ensure};
+use geminga_common::metadata::etcd::local::{self, Admin, LocalEtcd, PASSWORD};
+use geminga_common::metadata::etcd::{Config, EtcdStore};
+use geminga_common::metadata::{Record, list_all};
+use geminga_common::tasks::TaskGroup;
+use geminga_tests::client::Client;
+use geminga_tests::process::binary;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+
+const CLUSTER: &str = "prod";
+
+/// A broker or bookie. Dropping it kills it.
+struct Node {
+    child: Child,
+    dir: tempfile::TempDir,
+    /// The second word of the ready line: a broker's service URL.
+    url: String,
+}
+
+impl Node {
+    /// `settings` are environment variables without their `GEMINGA_ROLE_` prefix.
+    fn start(role: &str, cluster: &str, etcd: &[LocalEtcd], settings: &[(&str, &str)]) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let urls: Vec<String> = etcd.iter().map(LocalEtcd::url).collect();
+        let mut command = Command::new(binary()?);
+        command.args([role, "--cluster", cluster, "--metadata", &format!("etcd:{}", urls.join(","))]);
+        match role {
+            "broker" => command.args(["--pulsar-port", "0", "--http-port", "0", "--quorum", "1/1/1"]),
+            _ => command.args(["--port", "0", "--data-dir"]).arg(dir.path().join("data")),
+        };
+        let variable = |name| format!("GEMINGA_{}_{name}", role.to_uppercase());
+        command.envs(settings.iter().map(|(name, value)| (variable(name), value)));
+        let log = std::fs::File::create(dir.path().join("log"))?;
+        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
+        let (mut node, mut line) = (Self { child, dir, url: String::new() }, String::new());
+        BufReader::new(node.child.stdout.take().context("standard output is piped")?).read_line(&mut line)?;
+        let url = line.split_whitespace().nth(1).with_context(|| format!("no ready line: {}", node.log()))?;
+        node.url = url.to_owned();
+        Ok(node)
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
+    /// Waits for a log line with all of these words.
+    fn logs(&self, words: &[&str]) -> Result<()> {
+        again(|| {
+            let log = self.log();
+            ensure!(
+                log.lines().any(|line| words.iter().all(|word| line.contains(word))),
+                "no {words:?} in {log}"
+            );
+            Ok(())
+        })
+    }
+
+    /// Creates a topic and publishes to it. Retries as a client does; returns the time with all retries.
+    fn create_topic(&self, name: &str) -> Result<Duration> {
+        let (begun, topic) = (Instant::now(), format!("persistent://public/default/{name}"));
+        let created = again(|| {
+            let mut client = Client::connect(&self.url, PATIENCE)?;
+            client.lookup(&topic)?;
+            let producer = client.producer(&topic, &format!("p{}", begun.elapsed().as_nanos()))?;
+            client.write(producer, "p", 0, b"first")?;
+            client.receipt()?.context("no receipt")
+        });
+        created.with_context(|| self.log())?;
+        Ok(begun.elapsed())
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _gone_already = self.child.kill();
+        let _status = self.child.wait();
+    }
+}
+
+#[test]
+fn nodes_run_as_an_etcd_user_limited_to_their_prefix() -> Result<()> {
+    let Some(binary) = local::find("a limited etcd user", None) else { return Ok(()) };
+    let etcd = [LocalEtcd::start_with(&binary, &["--bcrypt-cost=4"])];
+    let restrict = async { Admin::connect(&etcd[0].url()).await.restrict("geminga", "/geminga/prod/").await };
+    Runtime::new()?.block_on(restrict);
+    let password = tempfile::NamedTempFile::new()?;
+    std::fs::write(password.path(), PASSWORD)?;
+    let file = password.path().to_str().context("the path is text")?;
+    let login = [("METADATA_USER", "geminga"), ("METADATA_PASSWORD_FILE", file)];
+    let _bookie = Node::start("bookie", CLUSTER, &etcd, &login)?;
+    let broker = Node::start("broker", CLUSTER, &etcd, &login)?;
+    broker.create_topic("limited")?;
+    broker.logs(&["WARN", "not compacting etcd", "may not check", "broker.etcd_compaction.mode"])
+}
+
+#[test]
+fn a_mistyped_cluster_name_gets_a_warning_that_names_the_others() -> Result<()> {
+    let Some(binary) = local::find("a mistyped cluster name", None) else { return Ok(()) };
+    let etcd = [LocalEtcd::start(&binary)];
+    let first = Node::start("bookie", CLUSTER, &etcd, &[])?;
+    for role in ["broker", "broker", "bookie"] {
+        let mistyped = Node::start(role, "prdo", &etcd, &[])?;
+        mistyped.logs(&["WARN", "\"prdo\" has no bookies", "[\"prod\"]", "--cluster"])?;
+    }
+    for right in [Node::start("broker", CLUSTER, &etcd, &[])?, first] {
+        ensure!(!right.log().contains("has no bookies"), "{}", right.log());
+    }
+    Ok(())
+}
+
+#[test]
+fn the_leader_compacts_etcd_while_it_holds_no_foreign_keys() -> Result<()> {
+    let Some(binary) = local::find("compaction of etcd", None) else { return Ok(()) };
+    let (etcd, runtime) = ([LocalEtcd::start(&binary)], Runtime::new()?);
+    let mut admin = runtime.block_on(Admin::connect(&etcd[0].url()));
+    let old = runtime.block_on(admin.put("/registry/pods"));
+    let broker = Node::start("broker", CLUSTER, &etcd, &[("ETCD_COMPACTION_HISTORY_MS", "1000")])?;
+    broker.logs(&["WARN", "keys outside /geminga/", "broker.etcd_compaction.mode"])?;
+    ensure!(!runtime.block_on(admin.is_compacted(old)), "a shared etcd was compacted");
+    runtime.block_on(admin.delete("/registry/pods"));
+    again(|| runtime.block_on(admin.is_compacted(old)).then_some(()).with_context(|| broker.log()))
+}
+
+/// The liveness keys. A node that loses its lease writes its key again, at a new revision.
+async fn liveness_keys(member: &LocalEtcd) -> Result<Vec<Record>> {
+    let tasks = TaskGroup::new();
+    let store = EtcdStore::connect(Config::plain(vec![member.url()]), &tasks).await?;
+    let keys = list_all(&store, "/geminga/prod/v1/live/").await;
+    tasks.stop();
+    Ok(keys?)
+}
+
+/// Whether each member is the leader.
+async fn leaders(etcd: &[LocalEtcd]) -> Vec<bool> {
+    let is_leader = async |member: &LocalEtcd| Admin::connect(&member.url()).await.is_leader().await;
+    futures::future::join_all(etcd.iter().map(is_leader)).await
+}
+
+/// Creates topics for `time`, at least five. Returns their number and the longest creation.
+fn create_topics(broker: &Node, prefix: &str, time: Duration) -> Result<(usize, Duration)> {
+    let (begun, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
+    while count < 5 || begun.elapsed() < time {
+        longest = longest.max(broker.create_topic(&format!("{prefix}-{count}"))?);
+        count += 1;
+        std::thread::sleep(time / 600);
+    }
+    Ok((count, longest))
+}
+
+#[test]
+fn a_frozen_etcd_member_costs_no_lease_and_delays_no_topic() -> Result<()> {
+    let Some(binary) = local::find("a frozen etcd member", None) else { return Ok(()) };
+    let acceptance =
+        std::env::var("GEMINGA_ETCD_FREEZE_S").ok().map(|seconds| seconds.parse()).transpose()?;
+    let freeze = Duration::from_secs(acceptance.unwrap_or(0));
+    let (etcd, runtime) = (LocalEtcd::start_three(&binary), Runtime::new()?);
+    let bookie = Node::start("bookie", CLUSTER, &etcd, &[])?;
+    let broker = Node::start("broker", CLUSTER, &etcd, &[])?;
+    broker.create_topic("before")?;
+    let live = runtime.block_on(liveness_keys(&etcd[0]))?;
+    ensure!(live.len() == 2, "{live:?}");
+    // Each member in turn, the leader last, so that the member in use is among them.
+    let mut members: Vec<_> = runtime.block_on(leaders(&etcd)).into_iter().zip(0..).collect();
+    members.sort_unstable();
+    for (_, member) in members {
+        let role = if runtime.block_on(leaders(&etcd))[member] { "leader" } else { "follower" };
+        etcd[member].signal("-STOP");
+        let (count, frozen) = create_topics(&broker, &format!("frozen-{member}"), freeze)?;
+        etcd[member].signal("-CONT");
+        let (_, thawed) = create_topics(&broker, &format!("thawed-{member}"), freeze / 6)?;
+        println!(
+            "{role} frozen: {count} topics, longest {frozen:.2?}; after it resumed: longest {thawed:.2?}"
+        );
+        let logs = format!("{}\n{}", broker.log(), bookie.log());
+        ensure!(runtime.block_on(liveness_keys(&etcd[member]))? == live, "a lease was lost: {logs}");
+        ensure!(acceptance.is_none() || frozen.max(thawed) <= Duration::from_secs(3), "too slow: {logs}");
+    }
+    broker.logs(&["WARN", "etcd member is slow or unreachable"])
+}
