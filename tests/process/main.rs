@@ -4,6 +4,7 @@
 mod accepted;
 mod backlog;
 mod bounds;
+mod credentials;
 mod cut;
 mod damaged;
 mod disk;

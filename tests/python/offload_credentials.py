@@ -65,7 +65,7 @@ def certificates(root):
 
 
 class Front(Proxy):
-    """https before the S3 server."""
+    """https before the S3 server. Like a bucket with Object Lock, it refuses uploads without a checksum."""
 
     def __init__(self, upstream, tls):
         self.tokens, self.encrypted, self.expired = set(), set(), False
@@ -77,6 +77,9 @@ class Front(Proxy):
         if self.expired:
             request.rfile.read(int(request.headers.get("content-length", 0)))
             return self.answer(request, 400, {}, b"<Error><Code>ExpiredToken</Code><Message>injected</Message></Error>", None)
+        if request.command == "PUT" and "content-md5" not in request.headers:
+            request.rfile.read(int(request.headers.get("content-length", 0)))
+            return self.answer(request, 400, {}, b"<Error><Code>InvalidRequest</Code><Message>no checksum</Message></Error>", None)
         return super().handle(request)
 
     def answer(self, request, status, *rest):
@@ -140,14 +143,19 @@ class Drill:
     def __init__(self, binary, root):
         self.binary, self.root, self.topics, self.starts = binary, pathlib.Path(root), [], 0
         self.tls = certificates(self.root)
+        # The S3 server is restarted later and must find its cache without HOME.
+        os.environ.setdefault("XDG_CACHE_HOME", str(pathlib.Path.home() / ".cache"))
         self.s3 = S3(f"{root}/s3").start({"GEMINGA_TEST_S3_TOKENS": "1"})
-        self.front = Front(self.s3.port, self.tls)
+        self.front, self.machine = Front(self.s3.port, self.tls), Issuer()
 
     @contextlib.contextmanager
     def server(self, ledger_mb=2, **environment):
         """A server with nothing of Amazon's in its environment but this."""
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
+        (self.root / "home").mkdir(exist_ok=True)
+        # No profile of the user is read, and the real metadata service is never asked.
+        os.environ.update({"HOME": str(self.root / "home"), "AWS_METADATA_ENDPOINT": self.machine.url})
         os.environ.update({"SSL_CERT_FILE": str(self.root / "ca.pem"), **environment})
         self.starts += 1
         config = self.root / f"{self.starts}.toml"
@@ -246,7 +254,7 @@ def main():
             without_the_ca(drill)
             for token in ("workload", "pod"):
                 (drill.root / token).write_text(token)
-            sts, machine = Issuer(drill.tls), Issuer()
+            sts, machine = Issuer(drill.tls), drill.machine
             drill.there_and_back("a web identity", sts, "web", ledger_mb=6, AWS_ENDPOINT_URL_STS=sts.url, AWS_ROLE_ARN="arn:tier",
                                  AWS_WEB_IDENTITY_TOKEN_FILE=str(drill.root / "workload"))
             drill.there_and_back("a machine's role", machine, "machine", AWS_METADATA_ENDPOINT=machine.url)

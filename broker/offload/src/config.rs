@@ -22,11 +22,12 @@ pub struct Config {
     /// start. Keys in the environment stay as they are until a restart; all others are renewed by themselves, those of a profile
     /// within seconds of a change of its files. `AWS_SERVER_SIDE_ENCRYPTION` (`AES256`, `aws:kms`) and `AWS_SSE_KMS_KEY_ID` go with
     /// every object. Other settings of a client of S3 (`AWS_…`) are refused at the start where they would be ignored; `AWS_CA_BUNDLE` is
-    /// not looked at, see `endpoint`, and `AWS_CONTAINER_CREDENTIALS_FULL_URI` counts only with `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE`.
+    /// not looked at, see `endpoint`. `AWS_CONTAINER_CREDENTIALS_FULL_URI` needs `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE`. A profile
+    /// with `role_arn`, SSO or `credential_process` is refused, and so is `AWS_EC2_METADATA_DISABLED=true` without other credentials.
     ///
-    /// Google: `GOOGLE_APPLICATION_CREDENTIALS`, a service account's file; else what `gcloud auth application-default login` left;
-    /// else the account of the machine or of the workload in GKE, which needs the role Service Account Token Creator on itself,
-    /// because every write is signed.
+    /// Google: `GOOGLE_APPLICATION_CREDENTIALS`, a service account's file; else the account
+    /// of the machine or of the workload in GKE, which needs the role Service Account Token Creator on itself,
+    /// because every write is signed. User credentials from `gcloud` cannot sign and are refused.
     ///
     /// Azure: `AZURE_STORAGE_ACCOUNT_NAME`, and `AZURE_STORAGE_ACCOUNT_KEY`; or `AZURE_TENANT_ID` and `AZURE_CLIENT_ID` with
     /// `AZURE_CLIENT_SECRET` or `AZURE_FEDERATED_TOKEN_FILE` (a workload identity); else the machine's managed identity. The last

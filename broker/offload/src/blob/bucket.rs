@@ -2,8 +2,10 @@
 //! leaves out is here:
 //!
 //! - A whole object and the begin of an upload are sent by ourselves, so that they expire (`signed`).
+//! - To S3, every request with a body carries a checksum header (`checksummed`).
 //! - Uploads in parts under a key, which a begin whose answer was lost leaves unnamed.
 
+use super::checksummed;
 use super::pace::{Paced, Throttled};
 use super::signed::{Call, Sender, opened};
 use super::store::{self, absent_is_fine, blob_error, payload};
@@ -26,6 +28,8 @@ pub(super) struct Bucket<S> {
     pub(super) prefix: String,
     /// Sent with what makes an object, signed.
     pub(super) of_new: Vec<(&'static str, String)>,
+    /// Whether uploads carry `Content-MD5`.
+    pub(super) checksums: bool,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +63,12 @@ impl<S> Bucket<S> {
         Path::from(format!("{}{key}", self.prefix))
     }
 
+    /// A `PUT` without a deadline of its own.
+    fn upload<'a>(&self, key: &'a str, bytes: Vec<Bytes>) -> Call<'a> {
+        let until_ms = self.sender.now_ms() + checksummed::VALID_MS;
+        Call { body: payload(bytes), ..Call::new(Method::PUT, key, self.path(key), until_ms) }
+    }
+
     /// A page of the uploads in parts under a path, behind a place.
     async fn uploads_page(&self, prefix: &str, after: &(String, String)) -> Result<Uploads, BlobError> {
         let mut call = Call::new(Method::GET, prefix, Path::default(), self.sender.soon_ms());
@@ -77,6 +87,10 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+        if self.checksums {
+            let call = Call { headers: self.of_new.clone(), ..self.upload(key, vec![bytes]) };
+            return checksummed::create(&self.sender, call).boxed();
+        }
         store::create(&self.store, self.path(key), key, bytes)
     }
 
@@ -89,6 +103,9 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = self.of_new.clone();
             call.body = payload(bytes);
+            if self.checksums {
+                checksummed::add_checksum(&mut call);
+            }
             self.sender.call(call).await?;
             Ok(())
         }
@@ -113,6 +130,9 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         bytes: Vec<Bytes>,
     ) -> Answer<'a, Part> {
         async move {
+            if self.checksums {
+                return checksummed::part(&self.sender, self.upload(key, bytes), upload, number).await;
+            }
             let part = self.store.put_part(&self.path(key), &upload.0, number, payload(bytes)).await;
             part.map(|part| Part(part.content_id)).map_err(|error| blob_error(key, error))
         }

@@ -29,6 +29,7 @@ pub(super) fn settings(
         if let Some(why) = refused(key, &value) {
             return Err(SetUpError::Environment(variable, why.to_owned()));
         }
+        let value = if key == Key::MetadataEndpoint { value.trim_end_matches('/') } else { &value };
         settings = settings.with_config(key, value);
     }
     let has = |variable: &str| value(&settings, variable).is_some();
@@ -43,6 +44,10 @@ pub(super) fn settings(
 
 /// What the client calls a variable; `None` if it does not know it.
 fn key(variable: &str) -> Option<Key> {
+    if variable == "AWS_EC2_METADATA_SERVICE_ENDPOINT" {
+        // The name that AWS's own tools use.
+        return Some(Key::MetadataEndpoint);
+    }
     variable.starts_with("AWS_").then(|| variable.to_ascii_lowercase().parse().ok()).flatten()
 }
 
@@ -57,7 +62,7 @@ fn refused(key: Key, value: &str) -> Option<&'static str> {
             "encryption with a customer's key is not supported; unset it and set AWS_SERVER_SIDE_ENCRYPTION to AES256 or aws:kms, or the \
              bucket's default encryption"
         }
-        Key::Checksum => "objects have checksums of their own and are read back before they count; unset it",
+        Key::Checksum => "every upload carries Content-MD5, which buckets with Object Lock accept; unset it",
         Key::SkipSignature if on(value) => "every request is signed; unset it and give credentials",
         Key::S3Express if on(value) => "directory buckets are not supported; unset it and use another bucket",
         Key::ConditionalPut if value != "etag" => {

@@ -1,7 +1,7 @@
 //! Google Cloud Storage, by the XML interface that it shares with S3: where it is and who asks. The rest is `bucket`.
 //!
-//! Who asks is said the way Google's tools do: a service account's file, what `gcloud auth application-default login` left, or the
-//! machine's own account, which is what a workload in GKE has as well. Without a file each signature is made by Google's IAM.
+//! Credentials are a service account's key, or the account of the machine or GKE workload. Without a key, Google's IAM makes each
+//! signature. Uploads use signed URLs, which a user account cannot sign, so `gcloud` user credentials are refused.
 
 use super::bucket::Bucket;
 use super::pace::Paced;
@@ -10,6 +10,7 @@ use super::store::{SetUpError, below};
 use crate::config::Config;
 use geminga_common::clock::Clock;
 use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The host that signatures are made for, whatever the endpoint is called.
@@ -17,9 +18,43 @@ const SIGNED_HOST: &str = "storage.googleapis.com";
 
 /// What a store waits for to which the environment gives no credentials; `None` when something there does.
 pub(super) fn wanting_credentials() -> Option<String> {
-    let home = std::env::var("HOME").unwrap_or_default();
-    let of_gcloud = std::path::Path::new(&home).join(".config/gcloud/application_default_credentials.json");
-    without_credentials(&GoogleCloudStorageBuilder::from_env(), of_gcloud.exists())
+    without_credentials(
+        &GoogleCloudStorageBuilder::from_env(),
+        gcloud_file().is_some_and(|file| file.exists()),
+    )
+}
+
+/// Where the client looks for the file that `gcloud auth application-default login` writes.
+fn gcloud_file() -> Option<PathBuf> {
+    Some(PathBuf::from(std::env::var_os("HOME")?).join(".config/gcloud/application_default_credentials.json"))
+}
+
+/// Refuses credentials that cannot sign URLs. The client reports files that are missing or malformed.
+#[allow(clippy::disallowed_methods)] // the client reads the same file from the real disk
+fn check_can_sign(builder: &GoogleCloudStorageBuilder, gcloud_file: Option<PathBuf>) -> Result<(), String> {
+    use GoogleConfigKey as Key;
+    #[derive(serde::Deserialize)]
+    struct Credentials {
+        r#type: String,
+    }
+    const ADVICE: &str = "cannot sign upload URLs. Set GOOGLE_APPLICATION_CREDENTIALS to a service account's key file, or remove \
+                          these credentials to use the machine's service account";
+    let value = |key| builder.get_config_value(&key);
+    if value(Key::ServiceAccount).or(value(Key::ServiceAccountKey)).is_some() {
+        return Ok(());
+    }
+    if value(Key::BearerToken).is_some() {
+        return Err(format!("GOOGLE_BEARER_TOKEN {ADVICE}"));
+    }
+    let Some(file) = value(Key::ApplicationCredentials).map(PathBuf::from).or(gcloud_file) else {
+        return Ok(());
+    };
+    match serde_json::from_slice::<Credentials>(&std::fs::read(&file).unwrap_or_default()) {
+        Ok(Credentials { r#type }) if r#type != "service_account" => {
+            Err(format!("{} holds credentials of type {:?}, which {ADVICE}", file.display(), r#type))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn without_credentials(builder: &GoogleCloudStorageBuilder, of_gcloud: bool) -> Option<String> {
@@ -49,6 +84,7 @@ pub(super) fn open(
         .with_bucket_name(bucket)
         .with_client_options(options.clone())
         .with_retry(repeating());
+    check_can_sign(&builder, gcloud_file()).map_err(SetUpError::Credentials)?;
     if !config.endpoint.is_empty() {
         builder = builder.with_base_url(config.endpoint.trim_end_matches('/'));
     }
@@ -57,12 +93,32 @@ pub(super) fn open(
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&paced, &options), clock, Query::Signed).map_err(refused)?;
     let sender = sender.with_header("host", SIGNED_HOST);
-    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new: Vec::new() })
+    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new: Vec::new(), checksums: false })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[allow(clippy::disallowed_methods)] // a file of a test
+    fn credentials_that_cannot_sign_are_refused() {
+        let (dir, plain) = (tempfile::tempdir().unwrap(), GoogleCloudStorageBuilder::new);
+        let file = dir.path().join("credentials.json");
+        let named = plain().with_application_credentials(file.to_str().unwrap());
+        assert_eq!(check_can_sign(&plain(), Some(file.clone())), Ok(()), "no file: the machine's account");
+        for kind in ["authorized_user", "impersonated_service_account", "external_account"] {
+            std::fs::write(&file, format!(r#"{{"type": "{kind}", "refresh_token": "hidden"}}"#)).unwrap();
+            for refused in [check_can_sign(&plain(), Some(file.clone())), check_can_sign(&named, None)] {
+                let refused = refused.unwrap_err();
+                assert!(refused.contains(kind) && !refused.contains("hidden"), "{refused}");
+            }
+            assert_eq!(check_can_sign(&plain().with_service_account_path("key"), Some(file.clone())), Ok(()));
+        }
+        std::fs::write(&file, r#"{"type": "service_account"}"#).unwrap();
+        assert_eq!(check_can_sign(&named, None), Ok(()));
+        assert!(check_can_sign(&plain().with_bearer_token("t"), None).unwrap_err().contains("BEARER_TOKEN"));
+    }
 
     #[test]
     fn who_gives_no_credentials_is_told_what_is_waited_for_and_how_to_give_them() {

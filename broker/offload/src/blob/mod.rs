@@ -22,6 +22,7 @@
 
 mod azure;
 mod bucket;
+mod checksummed;
 #[cfg(test)]
 mod conformance;
 mod directory;

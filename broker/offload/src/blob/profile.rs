@@ -1,14 +1,27 @@
 //! Credentials from the files that AWS's tools share, `~/.aws/credentials` and `~/.aws/config`, or where `AWS_SHARED_CREDENTIALS_FILE` and
-//! `AWS_CONFIG_FILE` say. The profile is that of `AWS_PROFILE`, else `default`.
+//! `AWS_CONFIG_FILE` say. The profile is that of `AWS_PROFILE` or `AWS_DEFAULT_PROFILE`, else `default`.
 //!
-//! Taken are keys that lie there, and the region. What would have to be asked for elsewhere (`role_arn`, `sso_session`,
-//! `credential_process`) is refused when the profile is named, for it would be ignored otherwise.
+//! Only static keys and the region are supported. A profile that gets its credentials another way is refused, because the server
+//! would otherwise run under a different identity than AWS's tools on the same machine.
 //! Source of names and places: the AWS SDKs and Tools reference guide, "Shared config and credentials files".
 
 use configparser::ini::{Ini, IniDefault};
 use object_store::aws::AwsCredential;
 use std::io::ErrorKind;
 use std::path::PathBuf;
+
+/// Keys that show that a profile is meant to provide credentials.
+const CREDENTIAL_KEYS: [&str; 9] = [
+    "role_arn",
+    "web_identity_token_file",
+    "sso_session",
+    "sso_start_url",
+    "login_session",
+    "credential_process",
+    "credential_source",
+    "aws_access_key_id",
+    "aws_secret_access_key",
+];
 
 /// What an environment variable says.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -21,13 +34,14 @@ pub(super) struct Profile {
     pub(super) region: Option<String>,
 }
 
-/// The profile that the environment means; `None`: it names none and there are no keys in the default one.
+/// The profile that the environment means; `None`: it names none and the default profile says nothing about credentials.
 ///
 /// # Errors
-/// A file that cannot be read, or a named profile that holds no keys: what, and what to do.
+/// A file that cannot be read, a named profile without keys, or a profile with unsupported credentials.
 pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, String> {
-    let named = environment("AWS_PROFILE").filter(|name| !name.is_empty());
-    let name = named.as_deref().unwrap_or("default");
+    let named_by = |variable| Some((variable, environment(variable).filter(|name| !name.is_empty())?));
+    let named = named_by("AWS_PROFILE").or_else(|| named_by("AWS_DEFAULT_PROFILE"));
+    let name = named.as_ref().map_or("default", |(_, name)| name);
     let (credentials, credentials_at) = file(environment, "AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
     let (config, config_at) = file(environment, "AWS_CONFIG_FILE", "config")?;
     let long = format!("profile {name}");
@@ -36,18 +50,27 @@ pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, Stri
             || config.get(&long, key).or_else(|| config.get(name, key).filter(|_| name == "default"));
         credentials.get(name, key).or_else(of_config).filter(|value| !value.is_empty())
     };
-    match (get("aws_access_key_id"), get("aws_secret_access_key")) {
-        (Some(key_id), Some(secret_key)) => {
-            let keys = AwsCredential { key_id, secret_key, token: get("aws_session_token") };
-            Ok(Some(Profile { keys, region: get("region") }))
-        }
-        _ if named.is_none() => Ok(None),
-        _ => Err(format!(
-            "AWS_PROFILE is '{name}', which has no aws_access_key_id and aws_secret_access_key in {credentials_at} or {config_at}; set \
-             both there, or give credentials by the environment, a web identity or the machine's role (role_arn, sso_session and \
-             credential_process of a profile are not supported)"
-        )),
+    let keys = get("aws_access_key_id").zip(get("aws_secret_access_key"));
+    // With `role_arn`, static keys only serve to assume the role.
+    if let Some((key_id, secret_key)) = keys.filter(|_| get("role_arn").is_none()) {
+        let keys = AwsCredential { key_id, secret_key, token: get("aws_session_token") };
+        return Ok(Some(Profile { keys, region: get("region") }));
     }
+    let problem = match (CREDENTIAL_KEYS.into_iter().find(|key| get(key).is_some()), &named) {
+        (None, None) => return Ok(None),
+        (None, Some((variable, _))) => {
+            format!("{variable} is '{name}', which has no aws_access_key_id and aws_secret_access_key")
+        }
+        (Some(key), _) if key.starts_with("aws_") => {
+            format!("profile '{name}' has only one of its two keys, {key},")
+        }
+        (Some(key), _) => format!("profile '{name}' uses {key}, which is not supported,"),
+    };
+    Err(format!(
+        "{problem} in {credentials_at} or {config_at}. Use a profile with only aws_access_key_id and aws_secret_access_key, keys in \
+         the environment or a web identity. To use the machine's role, name no profile and set AWS_CONFIG_FILE and \
+         AWS_SHARED_CREDENTIALS_FILE to /dev/null"
+    ))
 }
 
 /// A file's sections, and where it lies; one that is absent has none.
@@ -131,11 +154,28 @@ mod tests {
 
     #[test]
     fn nothing_there_is_no_error_unless_a_profile_is_named() {
-        let machine = Machine::new("", "[default]\nrole_arn = arn\nregion = x\n");
+        let machine = Machine::new("", "[default]\nregion = x\n[profile other]\nrole_arn = arn\n");
         assert_eq!(machine.read(None), Ok(None));
-        assert!(machine.read(Some("default")).unwrap_err().contains("role_arn"));
+        assert!(machine.read(Some("default")).unwrap_err().contains("has no aws_access_key_id"));
         assert_eq!(read(&|_| None), Ok(None));
         assert_eq!(read(&|name| (name == "HOME").then(|| "/nowhere".into())), Ok(None));
+    }
+
+    #[test]
+    fn a_default_profile_with_unsupported_credentials_is_refused() {
+        for key in CREDENTIAL_KEYS {
+            let section = format!("[default]\n{key} = hidden\n");
+            for machine in [Machine::new("", &section), Machine::new(&section, "")] {
+                let refused = machine.read(None).unwrap_err();
+                let problem = refused.split(" in /").next().unwrap();
+                assert!(problem.contains(key) && !refused.contains("hidden"), "{refused}");
+            }
+        }
+        let keys = "[default]\naws_access_key_id = A\naws_secret_access_key = s\n";
+        let assumes = Machine::new(keys, "[default]\nrole_arn = arn\nsource_profile = default\n");
+        assert!(assumes.read(None).unwrap_err().contains("uses role_arn"));
+        let legacy = read(&|name| (name == "AWS_DEFAULT_PROFILE").then(|| "team".into())).unwrap_err();
+        assert!(legacy.starts_with("AWS_DEFAULT_PROFILE is 'team'"), "{legacy}");
     }
 
     #[test]

@@ -47,6 +47,9 @@ fn with_profile(
         return Ok((settings, None));
     }
     let profile = profile::read(environment).map_err(SetUpError::Credentials)?;
+    if profile.is_none() {
+        check_machine_role(&settings, environment).map_err(SetUpError::Credentials)?;
+    }
     let region = profile.as_ref().and_then(|profile| profile.region.clone());
     Ok(match region.filter(|_| settings.get_config_value(&Key::Region).is_none()) {
         Some(region) => (settings.with_region(region), profile),
@@ -54,15 +57,42 @@ fn with_profile(
     })
 }
 
+/// Refuses to fall back to the machine's role where the environment forbids it or asks for another identity.
+fn check_machine_role(
+    settings: &AmazonS3Builder,
+    environment: profile::Environment<'_>,
+) -> Result<(), String> {
+    use AmazonS3ConfigKey as Key;
+    for (key, set, missing) in [
+        (Key::RoleArn, "AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"),
+        (
+            Key::ContainerCredentialsFullUri,
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        ),
+    ] {
+        if settings.get_config_value(&key).is_some() {
+            return Err(format!(
+                "{set} is set without {missing}. Set both, or unset it to use the machine's role"
+            ));
+        }
+    }
+    if environment("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+    {
+        return Err("none are given, and AWS_EC2_METADATA_DISABLED forbids using the machine's role. Set AWS_ACCESS_KEY_ID and \
+                    AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or unset AWS_EC2_METADATA_DISABLED"
+            .to_owned());
+    }
+    Ok(())
+}
+
 fn without_credentials(builder: &AmazonS3Builder) -> Option<String> {
     use AmazonS3ConfigKey as Key;
-    let ways = [
-        Key::AccessKeyId,
-        Key::WebIdentityTokenFile,
-        Key::ContainerCredentialsRelativeUri,
-        Key::ContainerCredentialsFullUri,
-    ];
-    let given = ways.iter().any(|key| builder.get_config_value(key).is_some());
+    let has = |key| builder.get_config_value(&key).is_some();
+    let given = [Key::AccessKeyId, Key::WebIdentityTokenFile, Key::ContainerCredentialsRelativeUri]
+        .into_iter()
+        .any(has)
+        || (has(Key::ContainerCredentialsFullUri) && has(Key::ContainerAuthorizationTokenFile));
     (!given).then(|| {
         ". No credentials are given, so the machine's own role is asked for, at 169.254.169.254. On a machine without one set \
          AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, in the server's environment"
@@ -113,7 +143,7 @@ pub(super) fn open(
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&paced, &options), clock, Query::Signed).map_err(refused)?;
-    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new })
+    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new, checksums: true })
 }
 
 /// An endpoint with the bucket in its host's name. The client takes one as it is then, and would use the first name of the path as the bucket.
@@ -151,6 +181,33 @@ mod tests {
         assert_eq!(with(AmazonS3Builder::new().with_region("own")), (some("A"), some("own")));
         let own = AmazonS3Builder::new().with_access_key_id("own").with_secret_access_key("t");
         assert_eq!(with(own), (None, None));
+    }
+
+    /// The settings of an environment that has only these variables.
+    fn resolve(variables: &[(&str, &str)]) -> Result<AmazonS3Builder, String> {
+        let owned = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let variable = |name: &str| owned.clone().find(|(key, _)| key == name).map(|(_, value)| value);
+        let resolved = with_profile(environment::settings(owned.clone()).unwrap(), &variable);
+        resolved.map(|(settings, _)| settings).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_machine_role_is_not_used_against_the_environment() {
+        for (variable, value) in [
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+            ("AWS_EC2_METADATA_DISABLED", "TRUE"),
+            ("AWS_ROLE_ARN", "arn:tier"),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent"),
+        ] {
+            let refused = resolve(&[(variable, value)]).map(drop).unwrap_err();
+            assert!(refused.contains(variable), "{refused}");
+            let keys = [(variable, value), ("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s")];
+            assert!(resolve(&keys).is_ok(), "{variable}");
+        }
+        let allowed =
+            [("AWS_EC2_METADATA_DISABLED", "false"), ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://own/")];
+        let endpoint = resolve(&allowed).unwrap().get_config_value(&AmazonS3ConfigKey::MetadataEndpoint);
+        assert_eq!(endpoint.as_deref(), Some("http://own"));
     }
 
     #[test]

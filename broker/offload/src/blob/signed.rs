@@ -146,6 +146,11 @@ impl Sender {
         self.clock.wall_ms() + RETRIES.1.as_millis() as u64
     }
 
+    /// The time, ms since 1970.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.clock.wall_ms()
+    }
+
     /// A signature that ends with the call's time, or before.
     pub(super) async fn signed(&self, call: &Call<'_>) -> Result<Signed, BlobError> {
         let (of_query, added) = match self.query {
