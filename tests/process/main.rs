@@ -5,6 +5,7 @@ mod accepted;
 mod admin_support;
 mod backlog;
 mod bounds;
+mod credentials;
 mod cut;
 mod damaged;
 mod disk;
