@@ -46,11 +46,14 @@ fn pulsar(out: &PathBuf) -> Result<(), Box<dyn Error>> {
 
 fn bookie(out: &PathBuf) -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile([BOOKIE], ["."])?;
-    tonic_prost_build::configure()
-        .bytes(".")
+    prost_build::Config::new()
+        .bytes(["."])
         // By hand, so that payloads go out without being gathered first.
         .extern_path(".geminga.bookie.v1.Packed", "crate::packed::Packed")
-        .codec_path("crate::codec::Codec")
+        .service_generator(Box::new(tonic_prost_build::Services {
+            codec: "crate::codec::Codec",
+            servers: true,
+        }))
         .out_dir(out)
         .compile_fds(descriptors)?;
     Ok(())

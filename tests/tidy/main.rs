@@ -17,6 +17,7 @@ use std::process::Command;
 const ROOT: &[&str] = &[
     "Cargo.toml",
     "Cargo.lock",
+    "LICENSE",
     "README.md",
     "broker",
     "bookie",

@@ -33,6 +33,11 @@ pub(crate) enum Role {
     Admin(AdminCommand),
     /// Publish or consume load and report latencies.
     Perf(geminga_perf::Args),
+    /// Print the completion script for a shell.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
 }
 
 /// Flags of `standalone`. A flag beats `GEMINGA_STANDALONE_<KEY>`, which beats the file, which beats the default.

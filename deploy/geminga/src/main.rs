@@ -18,7 +18,8 @@ mod offload;
 mod process;
 mod standalone;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser as _};
+use std::io::Write as _;
 
 fn main() -> std::process::ExitCode {
     geminga_allocator::set_up();
@@ -30,6 +31,7 @@ fn main() -> std::process::ExitCode {
         cli::Role::Bookie(args) => bookie::main(*args),
         cli::Role::Admin(command) => return ended(admin::main(command)),
         cli::Role::Perf(args) => perf(args),
+        cli::Role::Completions { shell } => completions(shell),
     };
     ended(outcome.map(|()| std::process::ExitCode::SUCCESS))
 }
@@ -38,12 +40,18 @@ fn ended(outcome: anyhow::Result<std::process::ExitCode>) -> std::process::ExitC
     match outcome {
         Ok(code) => code,
         Err(error) => {
-            use std::io::Write as _;
             // For people: what failed, which object, what to do next; never a back-trace.
             let _stderr_may_be_closed = writeln!(std::io::stderr(), "geminga: {}", failure::line(&error));
             std::process::ExitCode::FAILURE
         }
     }
+}
+
+fn completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
+    // The generator panics when a write fails, so it writes to memory.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut cli::Cli::command(), "geminga", &mut script);
+    Ok(std::io::stdout().write_all(&script)?)
 }
 
 fn perf(args: geminga_perf::Args) -> anyhow::Result<()> {

@@ -1,0 +1,53 @@
+//! Turns the services that prost finds in a schema into tonic clients and servers.
+
+use tonic_build::CodeGenBuilder;
+use tonic_build::manual::{Method, Service};
+
+/// A service generator for `prost_build::Config`.
+#[derive(Debug)]
+pub struct Services {
+    /// The Rust path of the codec.
+    pub codec: &'static str,
+    /// Whether servers are generated as well as clients.
+    pub servers: bool,
+}
+
+impl prost_build::ServiceGenerator for Services {
+    fn generate(&mut self, schema: prost_build::Service, out: &mut String) {
+        let start = Service::builder().name(&schema.name).package(&schema.package);
+        let service =
+            schema.methods.iter().fold(start, |service, rpc| service.method(self.method(rpc))).build();
+        let generator = CodeGenBuilder::new();
+        out.push_str(&generator.generate_client(&service, "").to_string());
+        if self.servers {
+            out.push_str(&generator.generate_server(&service, "").to_string());
+        }
+    }
+}
+
+impl Services {
+    fn method(&self, rpc: &prost_build::Method) -> Method {
+        let mut method = Method::builder()
+            .name(&rpc.name)
+            .route_name(&rpc.proto_name)
+            .input_type(from_submodule(&rpc.input_type))
+            .output_type(from_submodule(&rpc.output_type))
+            .codec_path(self.codec);
+        if rpc.client_streaming {
+            method = method.client_streaming();
+        }
+        if rpc.server_streaming {
+            method = method.server_streaming();
+        }
+        method.build()
+    }
+}
+
+/// Clients and servers are generated one module below the messages.
+fn from_submodule(path: &str) -> String {
+    if path.starts_with("crate::") || path.starts_with("::") {
+        path.to_owned()
+    } else {
+        format!("super::{path}")
+    }
+}
