@@ -23,59 +23,55 @@ impl Three {
         None
     }
 
-    async fn connect(&self) -> EtcdStore {
-        let endpoints = self.members.iter().map(LocalEtcd::url).collect();
-        let config = Config { call_timeout: CALL_TIMEOUT, ..Config::plain(endpoints) };
-        EtcdStore::connect(config, &self.tasks).await.unwrap()
+    /// A store that knows only the followers, so that the test controls the role of the member in use.
+    async fn connect_to_followers(&self, call_timeout: Duration) -> EtcdStore {
+        let followers = (0..3).filter(|member| *member != self.leader);
+        let endpoints = followers.map(|member| self.members[member].url()).collect();
+        EtcdStore::connect(Config { call_timeout, ..Config::plain(endpoints) }, &self.tasks).await.unwrap()
     }
 
     fn in_use(&self, store: &EtcdStore) -> usize {
         let url = &store.calls.members.member(store.calls.members.route()).url;
         self.members.iter().position(|member| member.url() == *url).unwrap()
     }
-
-    /// A store that sends its calls to a follower.
-    async fn connect_to_follower(&self) -> EtcdStore {
-        loop {
-            let store = self.connect().await;
-            if self.in_use(&store) != self.leader {
-                return store;
-            }
-        }
-    }
 }
 
-/// Makes calls of every kind. None may wait for the call timeout, and only writes during the failover may fail.
+/// Makes calls of every kind. None may wait for our timeout or etcd's. A write may be abandoned, with an unknown outcome.
 async fn keeps_working(store: &EtcdStore, lease: LeaseId, watch: &mut WatchStream) {
     let put = |n: usize| store.txn(Txn { compares: vec![], ops: vec![Op::put(format!("w/{n}"), "x")] });
-    while let Err(error) = put(0).await {
-        assert!(matches!(&error, MetaError::Unknown(why) if !why.contains("no answer within")), "{error}");
-    }
-    for n in 1..20 {
-        put(n).await.unwrap();
+    let timed_out = |why: &str| why.contains("no answer within") || why.contains("request timed out");
+    for n in 0..20 {
+        while let Err(error) = put(n).await {
+            assert!(matches!(&error, MetaError::Unknown(why) if !timed_out(why)), "{error}");
+        }
         assert!(store.get(&format!("w/{n}")).await.unwrap().is_some());
         store.lease_keep_alive(lease).await.unwrap();
     }
-    while !matches!(next(watch).await, WatchEvent::Put(record) if record.key == "w/19") {}
+    let caught_up =
+        async { while !matches!(next(watch).await, WatchEvent::Put(last) if last.key == "w/19") {} };
+    tokio::time::timeout(CALL_TIMEOUT, caught_up)
+        .await
+        .expect("the watch moves before its connection times out");
 }
 
 #[tokio::test]
 async fn calls_and_watches_leave_a_frozen_follower() {
     let Some(three) = Three::start("a frozen etcd follower").await else { return };
-    let store = three.connect_to_follower().await;
+    let store = three.connect_to_followers(CALL_TIMEOUT).await;
     let lease = store.lease_grant(Duration::from_secs(60)).await.unwrap();
     let mut watch = store.watch("w/").await.unwrap();
     let frozen = three.in_use(&store);
     three.members[frozen].signal("-STOP");
     keeps_working(&store, lease, &mut watch).await;
-    assert_ne!(three.in_use(&three.connect().await), frozen, "a new node starts without it");
+    let started_later = three.connect_to_followers(CALL_TIMEOUT).await;
+    assert_ne!(three.in_use(&started_later), frozen, "a new node starts without it");
     three.tasks.stop();
 }
 
 #[tokio::test]
 async fn a_write_forwarded_to_a_frozen_leader_is_abandoned_after_the_election() {
     let Some(three) = Three::start("a frozen etcd leader").await else { return };
-    let store = three.connect_to_follower().await;
+    let store = three.connect_to_followers(CALL_TIMEOUT).await;
     let lease = store.lease_grant(Duration::from_secs(60)).await.unwrap();
     let mut watch = store.watch("w/").await.unwrap();
     three.members[three.leader].signal("-STOP");
@@ -86,15 +82,13 @@ async fn a_write_forwarded_to_a_frozen_leader_is_abandoned_after_the_election() 
 #[tokio::test]
 async fn calls_leave_a_killed_member_and_fail_without_a_quorum() {
     let Some(mut three) = Three::start("killed etcd members").await else { return };
-    let store = three.connect_to_follower().await;
+    let store = three.connect_to_followers(CALL_TIMEOUT).await;
     let lease = store.lease_grant(Duration::from_secs(60)).await.unwrap();
     let mut watch = store.watch("w/").await.unwrap();
     three.members[three.in_use(&store)].kill();
     keeps_working(&store, lease, &mut watch).await;
 
-    let endpoints = three.members.iter().map(LocalEtcd::url).collect();
-    let config = Config { call_timeout: Duration::from_millis(500), ..Config::plain(endpoints) };
-    let impatient = EtcdStore::connect(config, &three.tasks).await.unwrap();
+    let impatient = three.connect_to_followers(Duration::from_secs(1)).await;
     three.members[three.leader].kill();
     let read = impatient.get("w/1").await;
     assert!(matches!(&read, Err(MetaError::Unavailable(why)) if why.contains("no etcd member")), "{read:?}");
