@@ -241,6 +241,12 @@ mod tests {
     }
 
     #[test]
+    fn sizes_may_have_units() {
+        let args = produce("x produce --size 4K --batch-bytes 0.5M");
+        assert_eq!((args.size, args.batch_bytes), (4096, 512 << 10));
+    }
+
+    #[test]
     fn nonsense_is_refused() {
         for line in
             ["--topics 0", "--producers 0", "--max-pending 0", "--rate -1", "--duration NaN", "--warmup=-3"]
