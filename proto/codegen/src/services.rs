@@ -17,6 +17,7 @@ impl prost_build::ServiceGenerator for Services {
         let start = Service::builder().name(&schema.name).package(&schema.package);
         let service =
             schema.methods.iter().fold(start, |service, rpc| service.method(self.method(rpc))).build();
+        let service = NamedService { service, wire_name: schema.proto_name };
         let generator = CodeGenBuilder::new();
         out.push_str(&generator.generate_client(&service, "").to_string());
         if self.servers {
@@ -40,6 +41,37 @@ impl Services {
             method = method.server_streaming();
         }
         method.build()
+    }
+}
+
+/// A service whose name on the wire may differ from its Rust name: etcd's `KV` is `Kv` in Rust.
+struct NamedService {
+    service: Service,
+    wire_name: String,
+}
+
+impl tonic_build::Service for NamedService {
+    type Comment = String;
+    type Method = Method;
+
+    fn identifier(&self) -> &str {
+        &self.wire_name
+    }
+
+    fn name(&self) -> &str {
+        self.service.name()
+    }
+
+    fn package(&self) -> &str {
+        self.service.package()
+    }
+
+    fn methods(&self) -> &[Method] {
+        self.service.methods()
+    }
+
+    fn comment(&self) -> &[String] {
+        self.service.comment()
     }
 }
 
