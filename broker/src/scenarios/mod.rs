@@ -5,6 +5,7 @@ mod batches;
 mod client;
 mod health;
 mod publish_order;
+mod rates;
 mod unloaded_topics;
 
 use crate::admin::Admin;

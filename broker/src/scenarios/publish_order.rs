@@ -3,8 +3,10 @@
 use super::client::Event::{Disconnected, ProducerClosed, Receipt, SendError};
 use super::client::{CPP, GO, JAVA, send_frame};
 use super::*;
+use crate::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
 use geminga_bookie_client::rpc::AddError;
 use geminga_proto::pulsar::ServerError;
+use geminga_proto::pulsar::command_subscribe::SubType;
 
 /// Fails the first send of a new topic, ends the fault, and sends more before reconnecting, as a pipelining client does.
 async fn later_sends_wait_for_the_reconnect(fault: impl Fn(&Server, bool)) {
@@ -100,5 +102,37 @@ async fn go_and_cpp_clients_are_made_to_fail_an_oversized_send() {
         client.producer().await.unwrap();
         client.publish(3..4).await;
         assert_eq!(server.stored().await, [0, 3], "{library}");
+    }
+}
+
+/// A client ignores receipts that follow CLOSE_PRODUCER, and would repeat or fail sends that were stored.
+#[tokio::test]
+async fn a_producer_gets_its_receipts_before_a_quota_or_an_unload_closes_it() {
+    for by_quota in [true, false] {
+        let server = Server::start().await;
+        let mut client = server.connect(CPP).await;
+        let mut consumer = server.connect(CPP).await;
+        consumer.subscribe("s", SubType::Shared, 0).await;
+        client.producer().await.unwrap();
+        client.publish(0..1).await;
+        server.bookie(|faults| faults.hold_answers = true);
+        client.send(1).await;
+        eventually("the send arrives", async || server.stats().await.msg_in_counter == 2).await;
+        if by_quota {
+            let quota =
+                BacklogQuota { limit_size: 1, limit_time: -1, policy: Some(QuotaPolicy::ProducerException) };
+            let set = |policies: &mut Policies| {
+                policies.backlog_quota_map.insert(BacklogQuotaType::DestinationStorage, quota.clone());
+            };
+            server.set_policies(set).await;
+            eventually("the quota acts", async || server.stats().await.publish_wait_reason.is_some()).await;
+        } else {
+            let topic = server.broker.topic_if_loaded(&topic()).unwrap();
+            topic.put(crate::topic::messages::Message::Unload(crate::topic::Reply::new(drop)));
+        }
+        server.bookie(|faults| faults.hold_answers = false);
+        server.bookies.release(&server.bookies.refs()[0].id);
+        assert_eq!(client.event().await, Receipt(1), "by quota: {by_quota}");
+        assert_eq!(client.event().await, ProducerClosed, "by quota: {by_quota}");
     }
 }

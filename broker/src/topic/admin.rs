@@ -243,6 +243,7 @@ impl Worker {
         if self.ledger.is_terminated() {
             return reply.send(Ok(self.ledger.last_confirmed()));
         }
+        self.drain_producers(&TopicError::Terminated);
         let token = self.ledger.terminate();
         let then = move |worker: &mut Worker, done: Result<(), TopicError>| {
             let last = worker.ledger.last_confirmed();

@@ -26,8 +26,15 @@ impl Worker {
             let key = self.next_incarnation();
             let dispatch = self.broker.dispatch(&self.name);
             self.durable.add(cursor, image.acked.floor);
-            let mut sub =
-                Subscription::new(name.clone(), key, Some(cursor), image.acked, &self.shape, dispatch);
+            let mut sub = Subscription::new(
+                name.clone(),
+                key,
+                Some(cursor),
+                image.acked,
+                &self.shape,
+                dispatch,
+                self.broker.clock.mono(),
+            );
             sub.properties = image.properties;
             sub.replicated = image.replicated;
             self.subscriptions.insert(name, sub);
@@ -245,8 +252,15 @@ impl Worker {
         }
         let incarnation = self.next_incarnation();
         let dispatch = self.broker.dispatch(&self.name);
-        let mut sub =
-            Subscription::new(name.clone(), incarnation, None, Acked::below(at), &self.shape, dispatch);
+        let mut sub = Subscription::new(
+            name.clone(),
+            incarnation,
+            None,
+            Acked::below(at),
+            &self.shape,
+            dispatch,
+            self.broker.clock.mono(),
+        );
         sub.properties = properties;
         if !ack_set.is_empty() {
             sub.acks.reset(at, Some((&ack_set, 0)), &self.ledger);
@@ -394,6 +408,7 @@ impl Worker {
                 Acked::below(birth.at),
                 &self.shape,
                 dispatch,
+                self.broker.clock.mono(),
             );
             sub.properties = birth.properties;
             sub.replicated = birth.replicated;

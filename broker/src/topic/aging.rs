@@ -92,8 +92,7 @@ impl Worker {
             Action::Block(exceeded) => {
                 let why = exceeded.name();
                 tracing::info!(topic = %self.name, why, "backlog quota exceeded: producers are closed");
-                self.append();
-                self.send_producers_away(&TopicError::QuotaExceeded(exceeded));
+                self.drain_producers(&TopicError::QuotaExceeded(exceeded));
             }
             Action::Trim => self.trim(),
         }

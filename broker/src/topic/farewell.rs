@@ -79,6 +79,11 @@ impl Worker {
     /// Closes every producer and consumer from this side.
     pub(super) fn send_away(&mut self, why: &TopicError) {
         self.send_producers_away(why);
+        self.close_consumers();
+    }
+
+    /// Closes every consumer from this side.
+    pub(super) fn close_consumers(&mut self) {
         for sub in self.subscriptions.values_mut() {
             for (key, consumer) in std::mem::take(&mut sub.consumers) {
                 self.consumers.remove(&key);
@@ -91,6 +96,16 @@ impl Worker {
     pub(super) fn send_producers_away(&mut self, why: &TopicError) {
         let now = self.broker.clock.mono();
         for (key, spec) in self.producers.evict_all() {
+            Client::new(key, &spec, &self.handle).close(why, now);
+        }
+    }
+
+    /// Takes no more sends, and closes each producer after its last receipt. A client that is closed earlier ignores the receipts,
+    /// and then repeats or fails sends that were stored.
+    pub(super) fn drain_producers(&mut self, why: &TopicError) {
+        self.append();
+        let now = self.broker.clock.mono();
+        for (key, spec) in self.producers.drain(why) {
             Client::new(key, &spec, &self.handle).close(why, now);
         }
     }

@@ -25,10 +25,19 @@ pub(super) struct Producer {
     pub(super) pending: usize,
     /// A send was rejected, and the producer is closed once that is answered. Its later sends are dropped.
     pub(super) stopped: bool,
+    /// The broker closes it, for this reason, once nothing is pending. Its later sends are dropped.
+    pub(super) draining: Option<super::TopicError>,
     /// Closed by its client; gone once nothing is pending.
     pub(super) closing: Vec<super::Reply<()>>,
     /// Figures for stats.
     pub(super) figures: Figures,
+}
+
+impl Producer {
+    /// Whether its sends are stored.
+    pub(super) fn may_send(&self) -> bool {
+        !self.stopped && self.draining.is_none()
+    }
 }
 
 /// What a producer has sent.
@@ -175,6 +184,15 @@ impl Producers {
         members.chain(std::mem::take(&mut self.waiting)).collect()
     }
 
+    /// Marks producers with pending sends as draining, and takes out all others, those who wait too.
+    pub(super) fn drain(&mut self, why: &super::TopicError) -> Vec<(ProducerKey, Box<AddProducer>)> {
+        let idle = self.members.extract_if(.., |_, producer| producer.pending == 0);
+        let closed = idle.map(|(key, producer)| (key, producer.spec)).chain(self.waiting.drain(..)).collect();
+        self.members.values_mut().for_each(|producer| producer.draining = Some(why.clone()));
+        self.exclusive = self.exclusive.filter(|key| self.members.contains_key(key));
+        closed
+    }
+
     /// Starts an exclusive term whose epoch is stored.
     pub(super) fn begin_term(
         &mut self,
@@ -245,7 +263,10 @@ impl Producers {
 
     fn insert(&mut self, key: ProducerKey, spec: Box<AddProducer>, now: Now) {
         let figures = Figures { connected_ms: now.wall_ms, traffic: Meter::new(now.mono) };
-        self.members.insert(key, Producer { spec, pending: 0, stopped: false, closing: Vec::new(), figures });
+        self.members.insert(
+            key,
+            Producer { spec, pending: 0, stopped: false, draining: None, closing: Vec::new(), figures },
+        );
     }
 
     fn key(&mut self) -> ProducerKey {

@@ -240,6 +240,7 @@ impl Subscription {
         acked: Acked,
         shape: &TopicShape,
         config: DispatchConfig,
+        now: Mono,
     ) -> Self {
         let kind = SubscriptionType::Exclusive;
         let floor = acked.floor;
@@ -262,8 +263,8 @@ impl Subscription {
             replicated: false,
             properties: BTreeMap::new(),
             counters: Counters::default(),
-            traffic: Traffic::new(Mono::ZERO),
-            chunks: Meter::new(Mono::ZERO),
+            traffic: Traffic::new(now),
+            chunks: Meter::new(now),
         }
     }
 

@@ -340,7 +340,7 @@ impl Worker {
     }
 
     fn publish(&mut self, publish: Publish) {
-        let Some(producer) = self.producers.get_mut(publish.producer).filter(|producer| !producer.stopped)
+        let Some(producer) = self.producers.get_mut(publish.producer).filter(|producer| producer.may_send())
         else {
             return; // closed by the broker meanwhile: the client sends again on its next producer
         };
@@ -429,7 +429,10 @@ impl Worker {
             self.finish_answered_runs();
             let Some(producer) = self.producers.get_mut(key) else { continue };
             producer.pending -= answered;
-            if producer.pending == 0 && !producer.closing.is_empty() {
+            if let Some(why) = producer.draining.take_if(|_| producer.pending == 0) {
+                self.close_producer(key, &why);
+                self.next_term();
+            } else if producer.pending == 0 && !producer.closing.is_empty() {
                 let replies = std::mem::take(&mut producer.closing);
                 self.drop_producer(key);
                 replies.into_iter().for_each(|reply| reply.send(Ok(())));
@@ -508,8 +511,8 @@ impl Worker {
             Ending::Over => return,
             Ending::None => self.ending = Ending::Draining(reply.into_iter().collect()),
         }
-        self.append();
-        self.send_away(&TopicError::NotReady);
+        self.drain_producers(&TopicError::NotReady);
+        self.close_consumers();
         self.persist_all();
         let token = self.ledger.close();
         // Closed or not: a ledger that could not be closed is recovered at the next start.
@@ -532,6 +535,7 @@ impl Worker {
 
     /// Ends the topic on this broker; whoever waits for that is answered.
     pub(super) fn end(&mut self) {
+        self.send_producers_away(&TopicError::NotReady);
         if let Ending::Draining(replies) = std::mem::replace(&mut self.ending, Ending::Over) {
             self.broker.forget(&self.handle);
             replies.into_iter().for_each(|reply| reply.send(Ok(())));
