@@ -18,8 +18,12 @@
 //! - [`checksum`], [`murmur`]: CRC32C and the key hash
 //! - [`test_support`]: the entry point of fuzz runs
 //!
+//! Admin REST API:
+//! - [`admin`]: the JSON bodies that the broker and the CLI share
+//!
 //! `wire` holds the protobuf primitives under the hand-written codecs.
 
+pub mod admin;
 pub mod batch;
 pub mod broker_entry;
 pub mod checksum;

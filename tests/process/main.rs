@@ -8,6 +8,7 @@ mod bounds;
 mod cut;
 mod damaged;
 mod disk;
+mod http;
 mod killed;
 mod lifecycle;
 mod log_lines;

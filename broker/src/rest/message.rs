@@ -3,7 +3,7 @@
 use super::api::StoredEntry;
 use super::header_case::HeaderSpellings;
 use super::message_headers::describe;
-use super::response::{Answer, RestError};
+use super::response::{Answer, Payload, RestError};
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use geminga_proto::payload::parse_payload;
@@ -16,8 +16,8 @@ const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
 /// Window of 8 MiB, which the format recommends every decoder to support.
 const ZSTD_WINDOW_LOG_MIN: u32 = 23;
 
-/// The answer for an entry.
-pub(super) fn show(entry: &StoredEntry) -> Answer {
+/// The response for an entry.
+pub(super) fn show(entry: &StoredEntry) -> Answer<Payload> {
     let damaged = |what: &str| {
         RestError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -43,7 +43,7 @@ pub(super) fn show(entry: &StoredEntry) -> Answer {
         spellings.push(name);
     }
     response.extensions_mut().insert(HeaderSpellings(spellings));
-    Ok(response)
+    Ok(Payload(response))
 }
 
 fn unfold(metadata: &MessageMetadata, payload: &[u8]) -> Result<Vec<u8>, String> {

@@ -1,52 +1,41 @@
 //! Admin REST, HTTP lookup and `/metrics`: the paths, bodies and status codes of Pulsar 4.2's admin API.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `api`, `stats` | what REST asks of the broker ([`BrokerApi`]), and stats in Pulsar's JSON shape |
+//! | `routing` | the ordered route table, dispatch, permissions, OpenAPI, gzip |
+//! | `resources` | routes and handlers, one file per resource |
+//! | `api`, `stats` | the interface to the broker ([`BrokerApi`]), and stats in Pulsar's JSON shape |
+//! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
+//! | `response`, `stored` | typed responses and errors; schemas of stored records |
+//! | `enforced` | the policies that the broker enforces |
 //! | `partitioned_stats` | the sum of the stats of partitions |
-//! | `serve` | connections: places, and requests that have to arrive in time |
-//! | `request`, `response` | one request taken apart; the answers and error bodies |
-//! | `position` | a message id in a request body |
-//! | `router` | method and path → handler, by matching on path segments |
-//! | `cluster`, `tenants`, `namespaces`, `topics`, `partitions`, `subscriptions`, `schemas` | handlers |
-//! | `policies`, `enforced` | policy tables of namespaces and topics; which policies this release enforces |
-//! | `offload`, `offload_policies` | offloading by hand; which of its policies are the broker's configuration |
+//! | `serve` | connection limit and timeouts |
 //! | `message`, `message_headers` | a stored entry as a response: its body, and its metadata as headers |
 //! | `header_case` | response header names in Pulsar's letter case |
 //! | `fuzz` | entry points of fuzz runs |
 //! | `metrics`, `time` | the Prometheus text; ISO times |
-//!
-//! Why one `match` instead of a route tree: Pulsar's paths overlap (a topic may be called `partitioned`), names are decoded
-//! in their own ways, and unknown paths answer 404 here and 405 there; a match says all this in one place and order.
 
 pub mod api;
-mod cluster;
 mod enforced;
+mod extract;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
 mod header_case;
 mod message;
 mod message_headers;
 mod metrics;
-mod namespaces;
-mod offload;
-mod offload_policies;
 mod partitioned_stats;
-mod partitions;
-mod policies;
 mod position;
 mod request;
+mod resources;
 mod response;
-mod router;
-mod schemas;
+mod routing;
 mod serve;
 pub mod stats;
-mod subscriptions;
-mod tenants;
+mod stored;
 #[cfg(test)]
 mod tests;
 pub mod time;
-mod topics;
 
 pub use api::{ApiError, BrokerApi};
 pub use response::RestError;
@@ -72,16 +61,16 @@ pub struct Rest {
     pub version: Arc<str>,
     /// Where metadata is kept, as `/admin/v2/brokers/internal-configuration` shows it.
     pub metadata_url: Arc<str>,
-    /// When the log last spoke of requests that failed.
+    /// Limits the rate of log lines about failed requests.
     pub(crate) failures: Arc<crate::seldom::Seldom>,
-    /// How many clients are connected, and may be.
+    /// Connection counts and limits.
     pub(crate) doors: crate::doors::Doors,
 }
 
 impl Rest {
-    /// Serves on a bound listener until told to stop; requests under way are finished.
+    /// Serves on a bound listener until `stop` is cancelled, then finishes the requests in progress.
     pub async fn serve(self, listener: tokio::net::TcpListener, stop: CancellationToken) {
         let (door, clock) = (self.doors.http.clone(), self.clock.clone());
-        serve::serve(listener, door, clock, router::router(self), serve::HEAD_TIMEOUT, stop).await;
+        serve::serve(listener, door, clock, routing::dispatch::router(self), serve::HEAD_TIMEOUT, stop).await;
     }
 }

@@ -4,13 +4,16 @@
 //! entry of its ledger.
 
 use super::api::Target;
-use super::request::{Req, typed};
+use super::request::{Request, typed};
 use super::response::RestError;
 use crate::namespace::lenient;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
-use serde_json::{Map, Value};
+use geminga_proto::admin::MessageId;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// A parsed message id.
@@ -24,9 +27,26 @@ pub(super) struct PositionBody {
     pub(super) properties: BTreeMap<String, String>,
 }
 
+impl JsonSchema for PositionBody {
+    fn schema_name() -> Cow<'static, str> {
+        "Position".into()
+    }
+
+    /// A [`MessageId`] with optional fields and two additional ones, or a keyword.
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut id = MessageId::json_schema(generator);
+        id.remove("required");
+        if let Some(Value::Object(fields)) = id.get_mut("properties") {
+            fields.insert("excluded".into(), json!(generator.subschema_for::<bool>()));
+            fields.insert("properties".into(), json!(generator.subschema_for::<BTreeMap<String, String>>()));
+        }
+        json_schema!({ "oneOf": [id, { "type": "string", "enum": ["earliest", "latest"] }] })
+    }
+}
+
 impl PositionBody {
     /// Parses the request body; `None` when it is empty.
-    pub(super) fn of(req: &Req) -> Result<Option<Self>, RestError> {
+    pub(super) fn of(req: &Request) -> Result<Option<Self>, RestError> {
         match req.json()? {
             None => Ok(None),
             Some(Value::Object(fields)) => Self::from_fields(&fields).map(Some),
@@ -42,7 +62,7 @@ impl PositionBody {
     }
 
     /// Parses a request body that must be present.
-    pub(super) fn required(req: &Req) -> Result<Self, RestError> {
+    pub(super) fn required(req: &Request) -> Result<Self, RestError> {
         Self::of(req)?.ok_or_else(|| RestError::bad("The request entity cannot be empty."))
     }
 

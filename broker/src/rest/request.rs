@@ -1,13 +1,13 @@
-//! One request taken apart: path segments, query, and a body read by Pulsar's lenient rules.
+//! A parsed request: path segments, query, and a body that is read by Pulsar's lenient rules.
 //!
 //! Topic names in paths are encoded once, subscription names twice; in both `+` means a space, because Pulsar decodes them
 //! as form values.
 
 use super::response::RestError;
+use super::routing::route::{Query, QueryKind, Route};
 use crate::namespace::lenient;
 use axum::body::{Body, Bytes};
-use axum::extract::Request;
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -22,8 +22,9 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The content type of partition metadata with properties.
 const PARTITIONED_METADATA: &str = "application/vnd.partitioned-topic-metadata+json";
 
-pub(super) struct Req {
-    pub(super) method: Method,
+pub(super) struct Request {
+    /// The matched route, which names the path parameters. Set by dispatch.
+    pub(super) route: Option<&'static Route>,
     pub(super) segments: Vec<String>,
     pub(super) trailing_slash: bool,
     query: BTreeMap<String, String>,
@@ -35,11 +36,15 @@ fn form_decode(text: &str) -> Option<String> {
     percent_decode(&text.replace('+', " "))
 }
 
-impl Req {
-    pub(super) async fn read(request: Request) -> Result<Self, RestError> {
+/// Splits a path. Empty segments are dropped, as in Pulsar; the Go client's tests send doubled slashes.
+pub(super) fn path_segments(path: &str) -> Vec<String> {
+    path.split('/').filter(|segment| !segment.is_empty()).map(str::to_owned).collect()
+}
+
+impl Request {
+    pub(super) async fn read(request: axum::extract::Request) -> Result<Self, RestError> {
         let (parts, body) = request.into_parts();
-        // Doubled slashes are let through: the Go client's tests send them, and Pulsar's container drops them too.
-        let segments = parts.uri.path().split('/').filter(|s| !s.is_empty()).map(str::to_owned).collect();
+        let segments = path_segments(parts.uri.path());
         if parts.uri.path().contains("%00") {
             return Err(RestError::bad("a path must not hold %00"));
         }
@@ -52,20 +57,53 @@ impl Req {
             query.insert(key, value);
         }
         let body = read_body(&parts.headers, body).await?;
-        Ok(Self { method: parts.method, segments, trailing_slash, query, headers: parts.headers, body })
+        Ok(Self { route: None, segments, trailing_slash, query, headers: parts.headers, body })
     }
 
-    pub(super) fn query(&self, name: &str) -> Option<&str> {
-        self.query.get(name).map(String::as_str)
+    fn find_param(&self, name: &str) -> Option<&str> {
+        self.segments.get(self.route?.pattern.index_of(name)?).map(String::as_str)
     }
 
-    /// A flag of the query; absent is false, as is anything but `true`.
-    pub(super) fn flag(&self, name: &str) -> bool {
-        self.query(name).is_some_and(|text| text.eq_ignore_ascii_case("true"))
+    pub(super) fn has_param(&self, name: &str) -> bool {
+        self.find_param(name).is_some()
     }
 
-    pub(super) fn flag_or(&self, name: &str, default: bool) -> bool {
-        if self.query(name).is_some() { self.flag(name) } else { default }
+    /// A path parameter, still percent-encoded. The route's pattern must capture it.
+    pub(super) fn param(&self, name: &str) -> &str {
+        debug_assert!(self.has_param(name), "the route has no path parameter {name}");
+        self.find_param(name).unwrap_or_default()
+    }
+
+    pub(super) fn tenant(&self) -> Result<TenantName, RestError> {
+        tenant_of(self.param("tenant"))
+    }
+
+    pub(super) fn namespace(&self) -> Result<NamespaceName, RestError> {
+        namespace_of(self.param("tenant"), self.param("namespace"))
+    }
+
+    /// The topic domain. Paths without one, such as those of schemas, name persistent topics.
+    pub(super) fn domain(&self) -> Result<Domain, RestError> {
+        let Some(text) = self.find_param("domain") else { return Ok(Domain::Persistent) };
+        Domain::parse(text).map_err(|_| RestError::precondition(format!("unknown topic domain '{text}'")))
+    }
+
+    pub(super) fn topic(&self) -> Result<TopicName, RestError> {
+        topic_of(self.domain()?, self.namespace()?, self.param("topic"))
+    }
+
+    pub(super) fn subscription(&self) -> Result<SubscriptionName, RestError> {
+        subscription_of(self.param("subscription"))
+    }
+
+    pub(super) fn query(&self, parameter: Query) -> Option<&str> {
+        self.query.get(parameter.name).map(String::as_str)
+    }
+
+    /// A boolean query parameter. Any value other than `true` is false.
+    pub(super) fn flag(&self, parameter: Query) -> bool {
+        let default = matches!(parameter.kind, QueryKind::Flag { default: true });
+        self.query(parameter).map_or(default, |text| text.eq_ignore_ascii_case("true"))
     }
 
     pub(super) fn has_body(&self) -> bool {
@@ -99,7 +137,7 @@ impl Req {
         Ok(if value.is_null() { None } else { Some(value) })
     }
 
-    /// The body as JSON, where Pulsar insists on one.
+    /// The body as JSON; 400 when it is empty.
     pub(super) fn json_required(&self) -> Result<Value, RestError> {
         if self.body.is_empty() {
             return Err(RestError::bad("The request entity cannot be empty."));
@@ -127,7 +165,7 @@ impl Req {
         lenient::integer(&value).ok_or_else(|| RestError::bad(format!("{value} is not a whole number")))
     }
 
-    /// The body as a map of texts; empty when there is none.
+    /// The body as a string map; empty without a body.
     pub(super) fn properties(&self) -> Result<BTreeMap<String, String>, RestError> {
         Ok(self.body_as()?.unwrap_or_default())
     }
@@ -169,10 +207,6 @@ pub(super) fn namespace_of(tenant: &str, local: &str) -> Result<NamespaceName, R
     NamespaceName::new(TenantName::parse(&tenant).map_err(wrong)?, &local).map_err(wrong)
 }
 
-pub(super) fn domain_of(text: &str) -> Option<Domain> {
-    Domain::parse(text).ok()
-}
-
 pub(super) fn topic_of(
     domain: Domain,
     namespace: NamespaceName,
@@ -192,7 +226,7 @@ pub(super) fn subscription_of(encoded: &str) -> Result<SubscriptionName, RestErr
     SubscriptionName::parse(&twice).map_err(|_| wrong())
 }
 
-/// A number in a path; another text there is another path (404).
+/// Parses a number in a path. Other text answers 404, as in Pulsar.
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, RestError> {
     text.parse().map_err(|_| RestError::not_found(format!("'{text}' is not a number in range")))
 }

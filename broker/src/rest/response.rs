@@ -1,6 +1,7 @@
-//! Answers and error bodies, and the one place where errors of the rooms below become status codes.
+//! Typed responses, and the mapping of errors to status codes.
 
 use super::api::{ApiError, Place};
+use super::routing::route::SchemaFn;
 use crate::namespace::{NamespaceError, ResolveError};
 use crate::schema::{Refusal, SchemaError};
 use axum::body::Body;
@@ -8,18 +9,23 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::NameError;
+use geminga_proto::admin::{ErrorBody, MessageId};
+use schemars::{JsonSchema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde_json::json;
 
-/// What a handler answers.
-pub(super) type Answer = Result<Response<Body>, RestError>;
+/// The result of a handler.
+pub(super) type Answer<T = NoContent> = Result<T, RestError>;
+pub(super) type HttpResponse = Response<Body>;
 
-/// An error answer.
+const JSON: &str = "application/json";
+
+/// An error response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestError {
     /// Status code.
     pub status: StatusCode,
-    /// Why, for people.
+    /// What failed, for a person to read.
     pub reason: String,
     /// HTTP service URL of the broker to ask instead; the path stays the same.
     pub elsewhere: Option<String>,
@@ -44,6 +50,14 @@ impl RestError {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, reason)
     }
 
+    pub(super) fn unknown_path() -> Self {
+        Self::not_found("Not Found")
+    }
+
+    pub(super) fn wrong_method() -> Self {
+        Self::not_allowed("Method Not Allowed")
+    }
+
     pub(super) fn conflict(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, reason)
     }
@@ -56,7 +70,7 @@ impl RestError {
         Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not part of this release"))
     }
 
-    /// Metadata that cannot be had now, or a change too large for them, with the code: their text says what to do.
+    /// A metadata store error, with its error code.
     fn metadata(error: &MetaError) -> Self {
         let status = match error {
             MetaError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
@@ -65,74 +79,174 @@ impl RestError {
         Self::new(status, format!("{}: {error}", error.code()))
     }
 
-    /// Whether people should know: something here failed, the request is not to blame.
+    /// Whether the broker is at fault, so that the error should be logged.
     pub(super) fn is_failure(&self) -> bool {
         self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
-        with_type(self.status, "application/json", json!({ "reason": self.reason }).to_string())
+        with_type(self.status, JSON, json!(ErrorBody { reason: self.reason }).to_string())
     }
 }
 
-fn with_type(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
+pub(super) fn with_type(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Body>,
+) -> Response<Body> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-/// 200 with JSON.
-pub(super) fn ok(value: &impl Serialize) -> Answer {
-    let body = serde_json::to_vec(value)
-        .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    Ok(with_type(StatusCode::OK, "application/json", body))
-}
-
-/// Any status with JSON.
-pub(super) fn status_json(status: StatusCode, value: &impl Serialize) -> Answer {
-    let mut response = ok(value)?;
+pub(super) fn empty_response(status: StatusCode) -> HttpResponse {
+    let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
-    Ok(response)
+    response
 }
 
-/// 200 with bare text, which Pulsar labels as JSON.
-pub(super) fn ok_text(text: impl Into<String>) -> Answer {
-    Ok(with_type(StatusCode::OK, "application/json", text.into()))
+/// The OpenAPI description of one successful response.
+pub(super) struct ResponseSpec {
+    pub(super) status: StatusCode,
+    pub(super) description: &'static str,
+    /// The media type and schema of the body.
+    pub(super) content: Option<(&'static str, SchemaFn)>,
 }
 
-/// 200 with a body of a named type.
-pub(super) fn ok_typed(content_type: &'static str, body: impl Into<Body>) -> Answer {
-    Ok(with_type(StatusCode::OK, content_type, body))
+impl ResponseSpec {
+    pub(super) fn empty(status: StatusCode, description: &'static str) -> Self {
+        Self { status, description, content: None }
+    }
+
+    pub(super) fn ok(description: &'static str, media_type: &'static str, schema: SchemaFn) -> Self {
+        Self { status: StatusCode::OK, description, content: Some((media_type, schema)) }
+    }
+}
+
+/// The successful result of a handler. The type determines both the response and its OpenAPI description.
+pub(super) trait Reply: Send + 'static {
+    fn into_response(self) -> Answer<HttpResponse>;
+
+    fn responses() -> Vec<ResponseSpec>;
+}
+
+/// A JSON body, with status 200 unless another is given.
+pub(super) struct Json<T, const STATUS: u16 = 200>(pub(super) T);
+
+impl<T, const STATUS: u16> Json<T, STATUS> {
+    fn status() -> StatusCode {
+        StatusCode::from_u16(STATUS).unwrap_or(StatusCode::OK)
+    }
+}
+
+impl<T: Serialize + JsonSchema + Send + 'static, const STATUS: u16> Reply for Json<T, STATUS> {
+    fn into_response(self) -> Answer<HttpResponse> {
+        let body = serde_json::to_vec(&self.0)
+            .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        Ok(with_type(Self::status(), JSON, body))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let spec = ResponseSpec::ok("Success.", JSON, SchemaGenerator::subschema_for::<T>);
+        vec![ResponseSpec { status: Self::status(), ..spec }]
+    }
+}
+
+/// 200 with unquoted text, which Pulsar labels as JSON.
+pub(super) struct Text(pub(super) String);
+
+impl Reply for Text {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(with_type(StatusCode::OK, JSON, self.0))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let description = "Unquoted text. As in Pulsar, its Content-Type header says application/json.";
+        vec![ResponseSpec::ok(description, "text/plain", SchemaGenerator::subschema_for::<String>)]
+    }
 }
 
 /// 204.
-pub(super) fn done() -> Answer {
-    empty(StatusCode::NO_CONTENT)
+pub(super) struct NoContent;
+
+impl Reply for NoContent {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(empty_response(StatusCode::NO_CONTENT))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        vec![ResponseSpec::empty(StatusCode::NO_CONTENT, "Success.")]
+    }
 }
 
-/// A status without body.
-pub(super) fn empty(status: StatusCode) -> Answer {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = status;
-    Ok(response)
+/// 200 without a body.
+pub(super) struct EmptyOk;
+
+impl Reply for EmptyOk {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(empty_response(StatusCode::OK))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        vec![ResponseSpec::empty(StatusCode::OK, "Success, without a body.")]
+    }
 }
 
-/// An unset policy: 200 without body or content type.
-pub(super) fn unset() -> Answer {
-    empty(StatusCode::OK)
+/// A value that may be unset. `None` is 200 without a body, as in Pulsar.
+impl<R: Reply> Reply for Option<R> {
+    fn into_response(self) -> Answer<HttpResponse> {
+        self.map_or_else(|| EmptyOk.into_response(), R::into_response)
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let description = "The value, or an empty body if it is not set.";
+        R::responses().into_iter().map(|spec| ResponseSpec { description, ..spec }).collect()
+    }
 }
 
-/// A message id as REST prints it.
-pub(super) fn message_id(place: Place) -> serde_json::Value {
+/// A stored message: the payload as the body, the metadata as headers.
+pub(super) struct Payload(pub(super) HttpResponse);
+
+/// A response extension that turns off compression. Clients parse a payload by its headers and length.
+#[derive(Clone)]
+pub(super) struct Verbatim;
+
+impl Reply for Payload {
+    fn into_response(mut self) -> Answer<HttpResponse> {
+        self.0.extensions_mut().insert(Verbatim);
+        Ok(self.0)
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let description = "The payload bytes, with the metadata in X-Pulsar-* headers. As in Pulsar, the \
+            Content-Type header says application/json.";
+        let bytes: SchemaFn = |_| json_schema!({ "type": "string", "format": "binary" });
+        vec![ResponseSpec::ok(description, "application/octet-stream", bytes)]
+    }
+}
+
+/// The result type of a handler that always fails.
+pub(super) enum Refused {}
+
+impl Reply for Refused {
+    fn into_response(self) -> Answer<HttpResponse> {
+        match self {}
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        Vec::new()
+    }
+}
+
+/// A JSON list of names.
+pub(super) fn names<T: ToString>(names: impl IntoIterator<Item = T>) -> Json<Vec<String>> {
+    Json(names.into_iter().map(|name| name.to_string()).collect())
+}
+
+pub(super) fn message_id(place: Place) -> MessageId {
     let number = |n: Option<u64>| n.and_then(|n| i64::try_from(n).ok()).unwrap_or(-1);
-    json!({
-        "ledgerId": number(place.ledger.map(|l| l.0)),
-        "entryId": number(place.entry.map(|e| e.0)),
-        "partitionIndex": -1,
-        "batchSize": 0,
-        "batchIndex": -1,
-    })
+    MessageId::of_entry(number(place.ledger.map(|l| l.0)), number(place.entry.map(|e| e.0)))
 }
 
 impl From<ApiError> for RestError {
@@ -192,7 +306,7 @@ impl From<SchemaError> for RestError {
     fn from(error: SchemaError) -> Self {
         let status = match &error {
             SchemaError::NotFound => StatusCode::NOT_FOUND,
-            // Pulsar answers these two as a page of its web container; the status is kept.
+            // Pulsar sends an HTML page for these two, with the same status.
             SchemaError::Incompatible(Refusal::AutoUpdateOff | Refusal::AlwaysIncompatible)
             | SchemaError::Incompatible(Refusal::OtherType | Refusal::NotJudged)
             | SchemaError::Conflict => StatusCode::CONFLICT,

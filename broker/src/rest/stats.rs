@@ -1,13 +1,16 @@
 //! Stats as Pulsar's admin API prints them. Field names are Pulsar's in camel case; counters are integers (Go and KEDA read
 //! them strictly), rates are floats, maps and lists are never null.
 //!
-//! Whoever fills these keeps the counters anyway; rates come from differences over the last period.
+//! Rates are computed from the difference of the counters over the last period.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+pub use geminga_proto::admin::{CompactedLedger, CursorStats, InternalStats, LedgerStats};
+
 /// A topic's stats. Times are milliseconds since 1970, 0 for never.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)] // the field names are Pulsar's own and documented there
 pub struct TopicStats {
@@ -55,22 +58,22 @@ pub struct TopicStats {
     pub owner_broker: Option<String>,
     pub topic_creation_time_stamp: u64,
     pub last_publish_time_stamp: u64,
-    /// What offloading has done and cost, for `/metrics`.
+    /// Offload metrics, for `/metrics`.
     #[serde(skip)]
     pub offload: Option<geminga_offload::meters::Figures>,
-    /// Ours: why producers are kept out or slowed down at the moment, `None` while they are not.
+    /// Geminga extension: why producers are blocked or throttled. Absent when they are not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_wait_reason: Option<String>,
-    /// Ours: why a ledger is not offloaded, or its bookie copies not let go, although it is due; `None` while nothing waits.
+    /// Geminga extension: why a due offload, or the deletion of its bookie copies, is delayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offload_wait_reason: Option<String>,
-    /// Ledgers whose bookie copies wait for that, for `/metrics`.
+    /// Offloaded ledgers whose bookie copies await deletion, for `/metrics`.
     #[serde(skip)]
     pub offload_releases_waiting: u64,
 }
 
 /// The last compaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct CompactionStats {
@@ -81,7 +84,7 @@ pub struct CompactionStats {
 }
 
 /// A producer.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct PublisherStats {
@@ -103,7 +106,7 @@ pub struct PublisherStats {
 }
 
 /// A subscription.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct SubscriptionStats {
@@ -166,16 +169,16 @@ pub struct SubscriptionStats {
     pub durable: bool,
     /// The same as `isReplicated`; Pulsar prints both.
     pub replicated: bool,
-    /// Ours: why nothing is being delivered at the moment, `None` while something is.
+    /// Geminga extension: why dispatch is paused. Absent while messages are delivered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_reason: Option<String>,
-    /// Ours: entries that it passed since the topic was loaded because they are lost for good, `None` for none.
+    /// Geminga extension: permanently lost entries skipped since the topic was loaded. Absent if none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<u64>,
 }
 
 /// A consumer.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct ConsumerStats {
@@ -223,7 +226,7 @@ pub struct ConsumerStats {
 }
 
 /// A key hash that has moved to another consumer while this one still holds messages of it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct DrainingHash {
@@ -233,7 +236,7 @@ pub struct DrainingHash {
 }
 
 /// A replicator; there is none in this release, the type keeps `replication` an object.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub struct ReplicatorStats {
@@ -241,113 +244,6 @@ pub struct ReplicatorStats {
     pub msg_rate_out: f64,
     pub replication_backlog: u64,
     pub connected: bool,
-}
-
-/// Ledgers and cursors of a topic.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[allow(missing_docs)]
-pub struct InternalStats {
-    pub entries_added_counter: u64,
-    pub number_of_entries: u64,
-    pub total_size: u64,
-    pub current_ledger_entries: u64,
-    pub current_ledger_size: u64,
-    /// ISO 8601.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_ledger_created_timestamp: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_ledger_creation_failure_timestamp: Option<String>,
-    pub waiting_cursors_count: u64,
-    pub pending_add_entries_count: u64,
-    /// `ledger:entry`; `ledger:-1` when the ledger is empty.
-    pub last_confirmed_entry: String,
-    pub state: String,
-    pub ledgers: Vec<LedgerStats>,
-    pub cursors: BTreeMap<String, CursorStats>,
-    pub properties: BTreeMap<String, String>,
-    pub schema_ledgers: Vec<LedgerStats>,
-    pub compacted_ledger: CompactedLedger,
-}
-
-/// A ledger of a topic.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[allow(missing_docs)]
-pub struct LedgerStats {
-    pub ledger_id: u64,
-    pub entries: u64,
-    pub size: u64,
-    pub offloaded: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub metadata: Option<String>,
-    pub under_replicated: bool,
-}
-
-/// The compacted ledger; −1 throughout while there is none.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[allow(missing_docs)]
-pub struct CompactedLedger {
-    pub ledger_id: i64,
-    pub entries: i64,
-    pub size: i64,
-    pub offloaded: bool,
-    pub under_replicated: bool,
-}
-
-impl Default for CompactedLedger {
-    fn default() -> Self {
-        Self { ledger_id: -1, entries: -1, size: -1, offloaded: false, under_replicated: false }
-    }
-}
-
-/// A cursor of a topic. `cursor_ledger` is −1: cursors share a log per bundle here.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[allow(missing_docs)]
-pub struct CursorStats {
-    pub mark_delete_position: String,
-    pub read_position: String,
-    pub waiting_read_op: bool,
-    pub pending_read_ops: u64,
-    /// Entries added since the topic was loaded minus the backlog, so it can be negative.
-    pub messages_consumed_counter: i64,
-    pub cursor_ledger: i64,
-    pub cursor_ledger_last_entry: i64,
-    pub individually_deleted_messages: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_ledger_switch_timestamp: Option<String>,
-    pub state: String,
-    pub active: bool,
-    pub number_of_entries_since_first_not_acked_message: u64,
-    pub total_non_contiguous_deleted_messages_range: u64,
-    pub subscription_have_pending_read: bool,
-    pub subscription_have_pending_replay_read: bool,
-    pub properties: BTreeMap<String, i64>,
-}
-
-impl Default for CursorStats {
-    fn default() -> Self {
-        Self {
-            mark_delete_position: String::new(),
-            read_position: String::new(),
-            waiting_read_op: false,
-            pending_read_ops: 0,
-            messages_consumed_counter: 0,
-            cursor_ledger: -1,
-            cursor_ledger_last_entry: -1,
-            individually_deleted_messages: "[]".to_owned(),
-            last_ledger_switch_timestamp: None,
-            state: "Open".to_owned(),
-            active: false,
-            number_of_entries_since_first_not_acked_message: 0,
-            total_non_contiguous_deleted_messages_range: 0,
-            subscription_have_pending_read: false,
-            subscription_have_pending_replay_read: false,
-            properties: BTreeMap::new(),
-        }
-    }
 }
 
 impl TopicStats {

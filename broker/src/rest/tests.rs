@@ -2,6 +2,7 @@
 //! keeps topics and subscriptions in memory.
 
 mod fake;
+mod routing;
 
 use super::api::BrokerApi as _;
 use super::{metrics, time};

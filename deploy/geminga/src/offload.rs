@@ -1,20 +1,22 @@
-//! `geminga admin offload`: asks a running broker over REST to offload a topic by hand, and tells how far that is.
+//! `geminga admin offload`: starts a manual offload over REST and reports its progress.
 
 use crate::cli::OffloadArgs;
 use crate::failure;
 use anyhow::Context as _;
 use geminga_common::error::Code;
 use geminga_common::names::TopicName;
+use geminga_proto::admin::{
+    ErrorBody, InternalStats, LedgerStats, MessageId, OffloadProgress, OperationState,
+    PartitionedTopicMetadata,
+};
 use reqwest::{Method, StatusCode};
-use serde::Deserialize;
-use std::fmt;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// Pause between two questions how far it is.
+/// Interval between progress requests.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Longest wait for one answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of one request.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the command for a topic, or for each of its partitions.
 pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
@@ -30,76 +32,34 @@ pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
         }
     }
     for topic in &topics {
-        let told = if args.wait { broker.wait(topic).await? } else { broker.status(topic).await? };
-        writeln!(std::io::stdout(), "{topic}: {told}")?;
+        let progress = if args.wait { broker.wait(topic).await? } else { broker.status(topic).await? };
+        writeln!(std::io::stdout(), "{topic}: {}", describe(&progress))?;
     }
     Ok(())
 }
 
-/// The answer about one topic.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Told {
-    status: Status,
-    last_error: String,
-    ledgers: u64,
-    bytes: u64,
-    offloaded_ledgers: u64,
-    offloaded_bytes: u64,
-    wait_reason: Option<String>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-enum Status {
-    NotRun,
-    Running,
-    Success,
-    Error,
-}
-
-impl fmt::Display for Told {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mb = |bytes: u64| bytes as f64 / 1e6;
-        let Self { ledgers, offloaded_ledgers, .. } = self;
-        let state = match self.status {
-            Status::NotRun => {
-                return f.write_str("nobody has asked for offloading since the topic was loaded");
-            }
-            Status::Running => "running",
-            Status::Success => "done",
-            Status::Error => "failed",
-        };
-        let (done, all) = (mb(self.offloaded_bytes), mb(self.bytes));
-        write!(f, "{state}, {offloaded_ledgers} of {ledgers} ledgers offloaded, {done:.1} of {all:.1} MB")?;
-        match (self.status, &self.wait_reason) {
-            (Status::Error, _) => write!(f, "; {}", self.last_error),
-            (Status::Running, Some(reason)) => write!(f, "; it waits: {reason}"),
-            _ => Ok(()),
+/// One line of output about an offload.
+fn describe(progress: &OffloadProgress) -> String {
+    let state = match progress.status {
+        OperationState::NotRun => {
+            return "nobody has asked for offloading since the topic was loaded".to_owned();
         }
-    }
+        OperationState::Running => "running",
+        OperationState::Success => "done",
+        OperationState::Error => "failed",
+    };
+    let detail = match (progress.status, &progress.wait_reason) {
+        (OperationState::Error, _) => format!("; {}", progress.last_error),
+        (OperationState::Running, Some(reason)) => format!("; it waits: {reason}"),
+        _ => String::new(),
+    };
+    let OffloadProgress { ledgers, offloaded_ledgers, .. } = progress;
+    let (done, all) = (progress.offloaded_bytes as f64 / 1e6, progress.bytes as f64 / 1e6);
+    format!("{state}, {offloaded_ledgers} of {ledgers} ledgers offloaded, {done:.1} of {all:.1} MB{detail}")
 }
 
-/// What internal stats tell of a ledger.
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Ledger {
-    ledger_id: u64,
-    size: u64,
-}
-
-#[derive(Deserialize)]
-struct Internal {
-    ledgers: Vec<Ledger>,
-}
-
-#[derive(Deserialize)]
-struct Partitions {
-    partitions: u32,
-}
-
-/// The first ledger that stays, so that no more than `keep` bytes do. Of ledgers that are still written none goes, whatever this says.
-fn first_kept(ledgers: &[Ledger], keep: u64) -> u64 {
+/// The first ledger to keep, so that at most `keep` bytes stay. The broker never offloads an open ledger.
+fn first_kept(ledgers: &[LedgerStats], keep: u64) -> u64 {
     let mut newer = 0;
     let goes = ledgers.iter().rev().find(|ledger| {
         newer += ledger.size;
@@ -108,7 +68,7 @@ fn first_kept(ledgers: &[Ledger], keep: u64) -> u64 {
     goes.map_or(0, |newest| newest.ledger_id + 1)
 }
 
-/// REST of a broker.
+/// A client for one broker's REST API.
 struct Broker {
     client: reqwest::Client,
     http: String,
@@ -116,12 +76,12 @@ struct Broker {
 
 impl Broker {
     fn new(http: &str) -> anyhow::Result<Self> {
-        // Brokers are asked directly, as all of Pulsar's tools do.
-        let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build()?;
+        // Connect without a proxy, as Pulsar's tools do.
+        let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build()?;
         Ok(Self { client, http: http.trim_end_matches('/').to_owned() })
     }
 
-    /// The body of the answer, where it is a good one.
+    /// Sends a request and returns the body of a successful response.
     async fn ask(
         &self,
         method: Method,
@@ -149,42 +109,45 @@ impl Broker {
         })
     }
 
-    /// The partitions of a topic; of one that has none, itself.
+    /// The partitions of a partitioned topic, or else the topic itself.
     async fn partitions(&self, topic: &TopicName) -> anyhow::Result<Vec<TopicName>> {
-        let Partitions { partitions } = self.get(topic, "partitions").await?;
+        let PartitionedTopicMetadata { partitions, .. } = self.get(topic, "partitions").await?;
         let all = (0..partitions).map(|index| topic.partition(index)).collect();
         Ok(if partitions == 0 { vec![topic.clone()] } else { all })
     }
 
     async fn offload(&self, topic: &TopicName, keep: u64) -> anyhow::Result<()> {
-        let Internal { ledgers } = self.get(topic, "internalStats").await?;
-        let before = serde_json::json!({ "ledgerId": first_kept(&ledgers, keep), "entryId": 0 });
-        self.ask(Method::PUT, topic, "offload", before.to_string()).await.map(drop)
+        let InternalStats { ledgers, .. } = self.get(topic, "internalStats").await?;
+        let before = MessageId::of_entry(i64::try_from(first_kept(&ledgers, keep))?, 0);
+        self.ask(Method::PUT, topic, "offload", serde_json::to_string(&before)?).await.map(drop)
     }
 
-    async fn status(&self, topic: &TopicName) -> anyhow::Result<Told> {
+    async fn status(&self, topic: &TopicName) -> anyhow::Result<OffloadProgress> {
         self.get(topic, "offload").await
     }
 
-    /// Waits for the end, and tells on standard error how far it is.
-    async fn wait(&self, topic: &TopicName) -> anyhow::Result<Told> {
+    /// Waits until the offload ends, and prints its progress to standard error.
+    async fn wait(&self, topic: &TopicName) -> anyhow::Result<OffloadProgress> {
         let mut last = None;
         loop {
-            let told = self.status(topic).await?;
-            let (code, why) = match told.status {
-                Status::Success => return Ok(told),
-                Status::Running => {
-                    if last.as_ref() != Some(&told) {
-                        let _stderr_may_be_closed = writeln!(std::io::stderr(), "{topic}: {told}");
-                        last = Some(told);
+            let progress = self.status(topic).await?;
+            let line = describe(&progress);
+            let (code, why) = match progress.status {
+                OperationState::Success => return Ok(progress),
+                OperationState::Running => {
+                    if last.as_ref() != Some(&progress) {
+                        let _stderr_may_be_closed = writeln!(std::io::stderr(), "{topic}: {line}");
+                        last = Some(progress);
                     }
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
-                Status::Error if told.last_error.contains("GM-") => anyhow::bail!("{topic}: {told}"),
-                Status::Error => (Code::PERSISTENCE, told.to_string()),
-                Status::NotRun if last.is_none() => (Code::PRECONDITION_FAILED, told.to_string()),
-                Status::NotRun => {
+                OperationState::Error if progress.last_error.contains("GM-") => {
+                    anyhow::bail!("{topic}: {line}")
+                }
+                OperationState::Error => (Code::PERSISTENCE, line),
+                OperationState::NotRun if last.is_none() => (Code::PRECONDITION_FAILED, line),
+                OperationState::NotRun => {
                     (Code::NOT_OWNER, "the topic was loaded anew meanwhile; ask once more".to_owned())
                 }
             };
@@ -193,10 +156,10 @@ impl Broker {
     }
 }
 
-/// A broker's refusal, whose body says why.
+/// Converts an error response to a coded error.
 fn refused(topic: &TopicName, status: StatusCode, body: &str) -> anyhow::Error {
-    let body: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-    let why = body["reason"].as_str().map_or_else(|| format!("the broker answers {status}"), str::to_owned);
+    let why = serde_json::from_str::<ErrorBody>(body)
+        .map_or_else(|_| format!("the broker answers {status}"), |body| body.reason);
     let code = match status {
         StatusCode::NOT_FOUND => Code::TOPIC_NOT_FOUND,
         StatusCode::CONFLICT => Code::CONFLICT,
@@ -218,8 +181,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_stays_than_is_to_be_kept() {
-        let ledgers = [(3, 10), (5, 10), (9, 5)].map(|(ledger_id, size)| Ledger { ledger_id, size });
+    fn at_most_the_requested_bytes_are_kept() {
+        let ledgers = [(3, 10), (5, 10), (9, 5)].map(|(ledger_id, size)| LedgerStats {
+            ledger_id,
+            size,
+            ..LedgerStats::default()
+        });
         let kept = [0, 4, 5, 14, 15, 24, 25].map(|keep| first_kept(&ledgers, keep));
         assert_eq!(kept, [10, 10, 6, 6, 4, 4, 0]);
         assert_eq!(first_kept(&[], 0), 0);

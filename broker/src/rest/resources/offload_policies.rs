@@ -1,16 +1,17 @@
-//! Offload policies as Pulsar's clients send them. When ledgers go is a policy; where they go is the broker's configuration. But clients send
-//! every field of theirs with each policy, set or not, and `pulsar-admin` asks for a driver and a bucket: what says nothing, and what says
-//! what holds anyway, is taken.
+//! Offload policies as Pulsar's clients send them.
+//!
+//! When ledgers are offloaded is a policy; the destination is broker configuration. Clients send all their fields
+//! with every policy, so a field is accepted if it has the client's default or matches the configuration.
 
-use super::Rest;
-use super::api::OffloadStore;
 use super::offload::NO_STORE;
-use super::policies::{Check, check};
-use super::response::RestError;
+use super::policy_table::{Check, check};
 use crate::namespace::Policies;
+use crate::rest::Rest;
+use crate::rest::api::OffloadStore;
+use crate::rest::response::RestError;
 use serde_json::{Value, json};
 
-/// Offloading is enforced where there is an object store.
+/// Refuses an offload policy if there is no object store, or if it names another one.
 pub(super) fn needs_store(rest: &Rest, path: &str, value: &Value, is_off: bool) -> Result<(), RestError> {
     if !path.starts_with("offload") || is_off {
         return Ok(());
@@ -28,22 +29,22 @@ pub(super) fn needs_store(rest: &Rest, path: &str, value: &Value, is_off: bool) 
     }
 }
 
-/// Whether a field is a policy, says nothing, or says what the broker does.
+/// Whether a field is a policy, has its default value, or matches the configuration.
 fn holds(store: &OffloadStore, name: &str, value: &Value) -> bool {
     let text = value.as_str().unwrap_or_default();
     match name {
         "managedLedgerOffloadThresholdInBytes"
         | "managedLedgerOffloadThresholdInSeconds"
         | "managedLedgerOffloadDeletionLagInMillis" => true,
-        // Amazon's store, or one that speaks as it does.
+        // `S3` is Pulsar's driver for S3-compatible stores.
         "managedLedgerOffloadDriver" => {
             text.eq_ignore_ascii_case(store.driver) || (text == "S3" && store.driver == "aws-s3")
         }
-        // They follow from the driver.
+        // Derived from the driver.
         "s3Driver" | "gcsDriver" | "fileSystemDriver" => value.is_boolean(),
         "managedLedgerOffloadedReadPriority" => ["tiered-storage-first", "bookkeeper-first"]
             .contains(&text.to_ascii_lowercase().replace('_', "-").as_str()),
-        // The bucket says where it is.
+        // The bucket determines the region.
         _ if name.ends_with("OffloadRegion") => value.is_string(),
         _ if name.ends_with("OffloadBucket") => text == store.bucket,
         _ if name.ends_with("OffloadServiceEndpoint") => text.trim_end_matches('/') == store.endpoint,
@@ -51,7 +52,7 @@ fn holds(store: &OffloadStore, name: &str, value: &Value) -> bool {
     }
 }
 
-/// What clients of Pulsar 4.2 send where nothing was set.
+/// Whether the value is what Pulsar 4.2 clients send for an unset field.
 fn is_default(name: &str, value: &Value) -> bool {
     match name {
         "offloadersDirectory" => *value == json!("./offloaders"),
@@ -67,7 +68,7 @@ fn is_default(name: &str, value: &Value) -> bool {
     }
 }
 
-/// The fields that are numbers.
+/// Validates the numeric fields.
 pub(super) fn check_offload(value: &Value) -> Result<(), RestError> {
     let rules = [
         ("managedLedgerOffloadThresholdInBytes", Check::OffOrMore("managedLedgerOffloadThresholdInBytes")),
@@ -84,8 +85,8 @@ pub(super) fn check_offload(value: &Value) -> Result<(), RestError> {
     rules.iter().try_for_each(|(name, rule)| given(name).map_or(Ok(()), |value| check(*rule, value)))
 }
 
-/// A namespace has its thresholds and its lag twice: by themselves, and in its offload policies. As in Pulsar, what was set last holds in both, and
-/// who replaces or removes the policies does so with all.
+/// Synchronizes the thresholds and deletion lag, which a namespace stores both as separate fields and inside its
+/// offload policies. As in Pulsar, the last write applies to both.
 pub(super) fn agree(policies: &mut Policies, changed: &str) {
     let Policies { offload_threshold, offload_threshold_in_seconds, offload_deletion_lag_ms, .. } = policies;
     match (changed, &mut policies.offload_policies) {
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_official_clients_send_with_a_threshold_is_taken_and_another_place_is_not() {
+    fn client_defaults_are_accepted_and_another_store_is_refused() {
         // The Java client of 4.2.4, with a driver, a bucket, an endpoint and one threshold set.
         let sent = json!({
             "offloadersDirectory": "./offloaders", "managedLedgerOffloadDriver": "aws-s3",
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_last_holds_whichever_way() {
+    fn the_last_write_applies_to_both_copies() {
         let shared = |bytes| OffloadPolicies {
             managed_ledger_offload_threshold_in_bytes: Some(bytes),
             ..OffloadPolicies::default()
@@ -172,7 +173,7 @@ mod tests {
         agree(&mut policies, "offload_threshold");
         policies.offload_policies = Some(OffloadPolicies::default());
         agree(&mut policies, "offload_policies");
-        assert_eq!(policies.offload_threshold, -1, "who sets policies without one has none");
+        assert_eq!(policies.offload_threshold, -1, "policies without a threshold clear it");
         policies.offload_threshold = 0;
         policies.offload_deletion_lag_ms = Some(7);
         policies.offload_policies = None;

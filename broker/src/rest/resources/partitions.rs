@@ -1,42 +1,61 @@
-//! Partitioned topics as a whole.
+//! Partitioned topics: their partition count, creation, growth and deletion.
 
-use super::Rest;
-use super::api::{ApiError, Target};
-use super::request::{Req, typed};
-use super::response::{Answer, RestError, done, message_id, ok};
-use super::stats::{InternalStats, TopicStats};
-use super::topics::{self, forget, options, or_unused, partitions_of};
-use crate::namespace::{NamespaceError, Partitioned, lenient};
-use axum::http::Method;
-use futures::{Stream, StreamExt as _};
-use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TopicName};
-use serde_json::{Map, Value, json};
+use super::topic_path;
+use super::topics::{self, DELETE_SCHEMA, FORCE, delete_metadata, or_unused, partitions_of};
+use crate::namespace::{NamespaceError, lenient};
+use crate::rest::Rest;
+use crate::rest::api::{ApiError, Target};
+use crate::rest::extract::KnownNamespace;
+use crate::rest::request::{Request, typed};
+use crate::rest::response::{Answer, Json, NoContent, RestError, message_id, names};
+use crate::rest::routing::permission::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
+use crate::rest::routing::route::{DELETE, GET, POST, PUT, Query, Route};
+use axum::http::StatusCode;
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 const MORE_THAN_0: &str = "Number of partitions should be more than 0";
 
-pub(super) fn list(rest: &Rest, domain: Domain, namespace: &NamespaceName) -> Answer {
-    rest.namespaces.policies(namespace).ok_or_else(|| RestError::not_found("Namespace does not exist"))?;
-    let all = rest.namespaces.partitioned_topics(namespace);
-    let of_domain: Vec<TopicName> =
-        all.into_iter().map(|(topic, _)| topic).filter(|t| t.domain() == domain).collect();
-    ok(&of_domain)
+const AUTO_CREATE: Query =
+    Query::flag("checkAllowAutoCreation", "Apply the topic auto-creation policy if the topic is missing.");
+
+pub(in crate::rest) fn routes() -> Vec<Route> {
+    use NamespaceOperation::{CreateTopic, GetTopics};
+    use Permission::{Namespace, Topic, TopicPolicy};
+    use TopicOperation::{Delete, Lookup, Terminate};
+    let path = topic_path("/partitions");
+    vec![
+        Route::new(GET, super::topics_path("/partitioned"), Namespace(GetTopics), list)
+            .doc("List partitioned topics"),
+        Route::new(GET, &path, Topic(Lookup), metadata).query(&[AUTO_CREATE]).doc("Get the partition count"),
+        Route::new(PUT, &path, Namespace(CreateTopic), create)
+            .body::<u32>()
+            .doc("Create a partitioned topic"),
+        Route::new(POST, &path, TopicPolicy(PolicyOperation::Write("partitions")), grow)
+            .body::<u32>()
+            .doc("Increase the partition count"),
+        Route::new(DELETE, &path, Topic(Delete), delete)
+            .query(&[FORCE, DELETE_SCHEMA])
+            .doc("Delete a partitioned topic"),
+        Route::other_methods::<TopicName>(&path, Topic(Lookup)),
+        Route::new(POST, topic_path("/createMissedPartitions"), Namespace(CreateTopic), create_missed)
+            .doc("Check that a partitioned topic exists; partitions are created on first use"),
+        Route::new(POST, topic_path("/terminate/partitions"), Topic(Terminate), terminate)
+            .doc("Terminate all partitions and return their last message ids"),
+    ]
 }
 
-pub(super) async fn route(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
-    match req.method {
-        Method::GET => metadata(rest, req, topic).await,
-        Method::PUT => create(rest, req, topic).await,
-        Method::POST => grow(rest, req, topic).await,
-        Method::DELETE => delete(rest, req, topic).await,
-        _ => Err(RestError::not_allowed("Method Not Allowed")),
-    }
+async fn list(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Json<Vec<String>>> {
+    let domain = req.domain()?;
+    let topics = rest.namespaces.partitioned_topics(&namespace.name).into_iter().map(|(topic, _)| topic);
+    Ok(names(topics.filter(|topic| topic.domain() == domain)))
 }
 
-/// New partitions get the subscriptions that the others have, as in Pulsar: what is published there before a subscriber looks for
-/// new partitions is for it too. A growth that was cut short is completed by asking for the same count again.
-async fn grow(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
+/// Adds partitions and copies the existing subscriptions to them, as in Pulsar, so that subscribers miss no
+/// messages. Repeating the request with the same count completes an interrupted one.
+async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     let wanted = req.integer()?;
     let no_topic = || RestError::conflict(format!("Topic {topic} is not the partitioned topic."));
     rest.namespaces.live_policies(topic.namespace())?;
@@ -44,12 +63,12 @@ async fn grow(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
     let wanted = u32::try_from(wanted).unwrap_or(0);
     rest.namespaces.grow_partitioned(topic, wanted).await?;
     if topic.is_persistent() {
-        // Asked for only now: who subscribed before the count rose is found, who does after it finds the new partitions.
+        // Listed after the count is stored: any later subscriber sees the new partitions itself.
         let subscriptions = subscriptions(rest, topic, current).await.map_err(not_completed)?;
         let lacking = if wanted > current { current..wanted } else { 0..wanted };
         for partition in lacking.map(|index| topic.partition(index)) {
             for (name, properties) in &subscriptions {
-                // From the begin: somebody may have published there already.
+                // Start at the earliest message, because a producer may already use the partition.
                 let made =
                     rest.broker.create_subscription(&partition, name, Target::Earliest, properties.clone());
                 match made.await {
@@ -59,16 +78,16 @@ async fn grow(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
             }
         }
     }
-    done()
+    Ok(NoContent)
 }
 
-/// The count has risen: sent on to the broker of one partition, the request would come back from there for the next.
+/// Turns a redirect into 501. The count is already stored, and the brokers would redirect to each other forever.
 fn not_completed(error: RestError) -> RestError {
     if error.elsewhere.is_none() {
         return error;
     }
     RestError::new(
-        axum::http::StatusCode::NOT_IMPLEMENTED,
+        StatusCode::NOT_IMPLEMENTED,
         "this release does not make subscriptions on new partitions of a topic that several brokers serve: the partitions are there; create each subscription on \
          each of them at 'earliest'",
     )
@@ -101,12 +120,22 @@ async fn subscriptions(
     Ok(all)
 }
 
-async fn metadata(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
+/// The metadata of a topic, if it is partitioned.
+pub(super) fn stored_metadata(rest: &Rest, topic: &TopicName) -> Option<PartitionedTopicMetadata> {
+    let record = rest.namespaces.partitioned(topic)?;
+    Some(PartitionedTopicMetadata {
+        partitions: record.partitions,
+        deleted: record.deleted,
+        properties: record.properties.clone(),
+    })
+}
+
+async fn metadata(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<PartitionedTopicMetadata>> {
     rest.namespaces.live_policies(topic.namespace())?;
-    if let Some(record) = rest.namespaces.partitioned(topic) {
-        return ok(&*record);
+    if let Some(metadata) = stored_metadata(rest, topic) {
+        return Ok(Json(metadata));
     }
-    let partitions = if req.flag("checkAllowAutoCreation") {
+    let partitions = if req.flag(AUTO_CREATE) {
         rest.namespaces.partition_metadata(topic, true).await?
     } else {
         let loaded = !topic.is_persistent() && rest.broker.loaded_topics(topic.namespace()).contains(topic);
@@ -115,11 +144,11 @@ async fn metadata(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
         }
         0
     };
-    ok(&Partitioned { partitions, deleted: false, properties: Default::default() })
+    Ok(Json(PartitionedTopicMetadata { partitions, ..Default::default() }))
 }
 
-/// The count is a bare number, a quoted one, or, with its own content type, an object with properties.
-async fn create(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
+/// The body is a number, a quoted number or, with its own content type, an object with properties.
+async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     rest.namespaces.live_policies(topic.namespace())?;
     let value = req.json_even_as_text()?;
     let (count, properties) = if req.is_partitioned_metadata() && value.is_object() {
@@ -134,19 +163,19 @@ async fn create(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
         return Err(NamespaceError::PartitionOfPartition(topic.clone()).into());
     }
     if count <= 0 {
-        return Err(RestError::new(axum::http::StatusCode::NOT_ACCEPTABLE, MORE_THAN_0));
+        return Err(RestError::new(StatusCode::NOT_ACCEPTABLE, MORE_THAN_0));
     }
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     if !topic.is_persistent() && rest.broker.loaded_topics(topic.namespace()).contains(topic) {
         return Err(NamespaceError::TopicExists(topic.clone()).into());
     }
     rest.namespaces.create_partitioned(topic, count, properties).await?;
-    done()
+    Ok(NoContent)
 }
 
-/// Deletes the partitions first and their count last, so that a deletion that was cut short can be asked for again. The count is
-/// marked before: a producer that was sent away comes back at once, and would make a partition anew that nobody deletes.
-async fn delete(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
+/// Deletes the partitions first and the metadata last, so that an interrupted deletion can be repeated. The
+/// metadata is marked beforehand; otherwise a reconnecting producer would recreate a partition.
+async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     let deletion = match rest.namespaces.begin_deletion(topic).await {
         Ok(deletion) => deletion,
         Err(NamespaceError::NotPartitioned(_)) => {
@@ -160,9 +189,9 @@ async fn delete(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
         }
         Err(error) => return Err(error.into()),
     };
-    let force = req.flag("force");
+    let force = req.flag(FORCE);
     if let Err(error) = delete_partitions(rest, topic, deletion.partitions, force).await {
-        // Sent on with force, the deletion goes on at another broker: on the way nothing may appear again.
+        // A redirected forced deletion continues on another broker, so the mark must stay.
         if !force || error.elsewhere.is_none() {
             let kept = rest.namespaces.abandon_deletion(topic, deletion).await;
             if let Err(error) = kept {
@@ -172,95 +201,45 @@ async fn delete(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
         return Err(error);
     }
     match rest.namespaces.delete_partitioned(topic, deletion).await {
-        // Somebody else finished the same deletion.
+        // Another request finished the same deletion.
         Err(NamespaceError::NotPartitioned(_)) | Ok(()) => {}
         Err(error) => return Err(error.into()),
     }
-    forget(rest, req, topic).await?;
-    done()
+    delete_metadata(rest, req, topic).await?;
+    Ok(NoContent)
 }
 
 async fn delete_partitions(rest: &Rest, topic: &TopicName, count: u32, force: bool) -> Result<(), RestError> {
     for partition in (0..count).map(|index| topic.partition(index)) {
         let deleted = rest.broker.delete_topic(&partition, force).await;
-        // Another broker's partition that is gone stays so: sent on for it, the request would go round without end.
-        let away = matches!(deleted, Err(ApiError::Elsewhere(_)));
-        if !away || rest.namespaces.topic_stored(&partition).await? {
+        // Do not redirect for a partition that is already deleted, or the redirects would never end.
+        let remote = matches!(deleted, Err(ApiError::Elsewhere(_)));
+        if !remote || rest.namespaces.topic_stored(&partition).await? {
             or_unused(rest, &partition, deleted, || ())?;
         }
     }
     Ok(())
 }
 
-/// Partitions exist by their count alone and come to life with first use, so none is ever missed.
-pub(super) fn create_missed(rest: &Rest, topic: &TopicName) -> Answer {
+/// Partitions exist by their count and are created on first use, so none is ever missing.
+async fn create_missed(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
     match partitions_of(rest, topic) {
-        Some(_) => done(),
+        Some(_) => Ok(NoContent),
         None => Err(RestError::not_found(format!("Topic {topic} does not exist"))),
     }
 }
 
-fn count_of(rest: &Rest, topic: &TopicName) -> Result<u32, RestError> {
-    partitions_of(rest, topic)
-        .ok_or_else(|| RestError::not_found(format!("Partitioned Topic {topic} not found")))
-}
-
-/// Asks several partitions at a time, and yields their answers in partition order.
-fn each_partition<F: Future>(
-    topic: &TopicName,
-    count: u32,
-    ask: impl Fn(TopicName) -> F,
-) -> impl Stream<Item = F::Output> {
-    const CONCURRENCY: usize = 32;
-    futures::stream::iter(0..count).map(move |index| ask(topic.partition(index))).buffered(CONCURRENCY)
-}
-
-pub(super) async fn stats(rest: &Rest, req: &Req, topic: &TopicName) -> Answer {
-    let count = count_of(rest, topic)?;
-    let mut whole = TopicStats { oldest_backlog_message_age_seconds: 0, ..TopicStats::unused() };
-    let mut parts = Map::new();
-    let mut answers = each_partition(topic, count, |partition| async move {
-        (rest.broker.topic_stats(&partition, options(req)).await, partition)
-    });
-    while let Some((answer, partition)) = answers.next().await {
-        let stats = or_unused(rest, &partition, answer, TopicStats::unused)?;
-        whole.add(&stats);
-        if req.flag_or("perPartition", true) {
-            parts.insert(partition.to_string(), json!(stats));
-        }
-    }
-    let Value::Object(mut shown) = json!(whole) else {
-        return Err(RestError::not_found("Not Found"));
-    };
-    shown.insert("metadata".into(), json!(rest.namespaces.partitioned(topic).as_deref()));
-    shown.insert("partitions".into(), Value::Object(parts));
-    ok(&shown)
-}
-
-pub(super) async fn internal_stats(rest: &Rest, topic: &TopicName) -> Answer {
-    let count = count_of(rest, topic)?;
-    let mut parts = Map::new();
-    let mut answers = each_partition(topic, count, |partition| async move {
-        (rest.broker.internal_stats(&partition).await, partition)
-    });
-    while let Some((answer, partition)) = answers.next().await {
-        let stats = or_unused(rest, &partition, answer, InternalStats::default)?;
-        parts.insert(partition.to_string(), json!(stats));
-    }
-    ok(&json!({ "metadata": rest.namespaces.partitioned(topic).as_deref(), "partitions": parts }))
-}
-
-pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Answer {
+async fn terminate(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<BTreeMap<String, MessageId>>> {
     let Some(count) = partitions_of(rest, topic) else {
         rest.namespaces.check_known(topic).await?;
         return Err(RestError::not_allowed(
             "Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands",
         ));
     };
-    let mut ends = Map::new();
+    let mut ends = BTreeMap::new();
     for index in 0..count {
         let partition = topic.partition(index);
         ends.insert(index.to_string(), message_id(topics::terminate(rest, &partition).await?));
     }
-    ok(&ends)
+    Ok(Json(ends))
 }

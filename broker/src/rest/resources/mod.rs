@@ -1,0 +1,51 @@
+//! Routes and handlers, one file per resource. Each `routes` function is one section of the route table.
+
+pub(super) mod backlog_quotas;
+pub(super) mod bookies;
+pub(super) mod broker_stats;
+pub(super) mod brokers;
+pub(super) mod bundles;
+pub(super) mod clusters;
+pub(super) mod disabled;
+pub(super) mod lookup;
+pub(super) mod messages;
+pub(super) mod namespaces;
+pub(super) mod offload;
+mod offload_policies;
+pub(super) mod partitions;
+pub(super) mod permissions;
+pub(super) mod policies;
+mod policy_table;
+pub(super) mod properties;
+pub(super) mod schemas;
+pub(super) mod server;
+pub(super) mod subscriptions;
+pub(super) mod tenants;
+pub(super) mod topic_stats;
+pub(super) mod topics;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// User-defined keys and values.
+type Properties = BTreeMap<String, String>;
+
+/// Always empty.
+#[derive(Serialize, JsonSchema)]
+struct EmptyObject {}
+
+/// The pattern of a path below a namespace.
+fn namespace_path(suffix: &str) -> String {
+    format!("/admin/v2/namespaces/{{tenant}}/{{namespace}}{suffix}")
+}
+
+/// The pattern of a path below the topics of a namespace, in either domain.
+fn topics_path(suffix: &str) -> String {
+    format!("/admin/v2/{{domain:persistent|non-persistent}}/{{tenant}}/{{namespace}}{suffix}")
+}
+
+/// The pattern of a path below a topic.
+fn topic_path(suffix: &str) -> String {
+    topics_path(&format!("/{{topic}}{suffix}"))
+}
