@@ -153,6 +153,21 @@ impl<T: Serialize + JsonSchema + Send + 'static, const STATUS: u16> Reply for Js
     }
 }
 
+/// 200 with a JSON body whose keys are sorted at every level.
+pub(super) struct SortedJson<T>(pub(super) T);
+
+impl<T: Serialize + JsonSchema + Send + 'static> Reply for SortedJson<T> {
+    fn into_response(self) -> Answer<HttpResponse> {
+        let sorted = serde_json::to_value(&self.0)
+            .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        Ok(with_type(StatusCode::OK, JSON, sorted.to_string()))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        Json::<T>::responses()
+    }
+}
+
 /// 200 with unquoted text, which Pulsar labels as JSON.
 pub(super) struct Text(pub(super) String);
 

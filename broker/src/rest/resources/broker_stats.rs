@@ -3,7 +3,7 @@
 use super::bundles::range_of;
 use crate::rest::Rest;
 use crate::rest::request::Request;
-use crate::rest::response::{Answer, Json, RestError};
+use crate::rest::response::{Answer, RestError, SortedJson};
 use crate::rest::routing::permission::Permission;
 use crate::rest::routing::route::{GET, Route};
 use crate::rest::stats::{PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
@@ -76,7 +76,7 @@ async fn topics(
     rest: &Rest,
     _: &Request,
     _: &(),
-) -> Answer<Json<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
+) -> Answer<SortedJson<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
     let mut namespaces: ByName<ByName<ByName<ByName<TopicSummary>>>> = BTreeMap::new();
     for (topic, stats) in rest.broker.snapshot().await {
         let bundles = namespaces.entry(topic.namespace().to_string()).or_default();
@@ -84,5 +84,5 @@ async fn topics(
         let topics = domains.entry(topic.domain().as_str().to_owned()).or_default();
         topics.insert(topic.to_string(), stats.into());
     }
-    Ok(Json(namespaces))
+    Ok(SortedJson(namespaces))
 }

@@ -6,7 +6,7 @@ use super::topics::{hide_partitioned, or_unused, partitions_of};
 use crate::rest::Rest;
 use crate::rest::api::StatsOptions;
 use crate::rest::request::Request;
-use crate::rest::response::{Answer, Json, RestError};
+use crate::rest::response::{Answer, Json, RestError, SortedJson};
 use crate::rest::routing::permission::{Permission, TopicOperation};
 use crate::rest::routing::route::{GET, Query, QueryKind, Route};
 use crate::rest::stats::{InternalStats, TopicStats};
@@ -149,7 +149,11 @@ fn each_partition<F: Future>(
     futures::stream::iter(0..count).map(move |index| ask(topic.partition(index))).buffered(CONCURRENCY)
 }
 
-async fn partitioned_stats(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<PartitionedStats>> {
+async fn partitioned_stats(
+    rest: &Rest,
+    req: &Request,
+    topic: &TopicName,
+) -> Answer<SortedJson<PartitionedStats>> {
     let count = count_of(rest, topic)?;
     let mut total = TopicStats { oldest_backlog_message_age_seconds: 0, ..TopicStats::unused() };
     let mut partitions = BTreeMap::new();
@@ -163,14 +167,14 @@ async fn partitioned_stats(rest: &Rest, req: &Request, topic: &TopicName) -> Ans
             partitions.insert(partition.to_string(), stats);
         }
     }
-    Ok(Json(PartitionedStats { total, metadata: stored_metadata(rest, topic), partitions }))
+    Ok(SortedJson(PartitionedStats { total, metadata: stored_metadata(rest, topic), partitions }))
 }
 
 async fn partitioned_internal_stats(
     rest: &Rest,
     _: &Request,
     topic: &TopicName,
-) -> Answer<Json<PartitionedInternalStats>> {
+) -> Answer<SortedJson<PartitionedInternalStats>> {
     let count = count_of(rest, topic)?;
     let mut partitions = BTreeMap::new();
     let mut answers = each_partition(topic, count, |partition| async move {
@@ -180,5 +184,5 @@ async fn partitioned_internal_stats(
         partitions
             .insert(partition.to_string(), or_unused(rest, &partition, answer, InternalStats::default)?);
     }
-    Ok(Json(PartitionedInternalStats { metadata: stored_metadata(rest, topic), partitions }))
+    Ok(SortedJson(PartitionedInternalStats { metadata: stored_metadata(rest, topic), partitions }))
 }
