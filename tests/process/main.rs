@@ -9,6 +9,7 @@ mod credentials;
 mod cut;
 mod damaged;
 mod disk;
+mod http;
 mod killed;
 mod lifecycle;
 mod log_lines;
