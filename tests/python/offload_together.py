@@ -278,9 +278,13 @@ def trimmed(drill, topic):
         check(context.status("DELETE", path + "/retention") == 204, "the topic keeps no longer what is consumed")
         all_of_it = [ledger["entries"] for ledger in ledgers(context, topic.name)]
         # Into the middle of the ledgers, and of one of them.
-        floor = sum(all_of_it[:len(all_of_it) // 2])
+        # Objects are named after their first ledger. The kills decide their sizes, so the first may hold more than half.
+        named = {int(name.rsplit("/", 1)[1].split("-")[0]) for name in drill.s3.objects()}
+        starts = [n for n, ledger in enumerate(ledgers(context, topic.name)) if ledger["ledgerId"] in named]
+        floor = sum(all_of_it[:max(len(all_of_it) // 2, starts[1])])
         check(context.status("POST", f"{path}/subscription/keeps/skip/{floor + 7}") in (200, 204), f"{floor + 7} messages are consumed")
         until("half of the ledgers are trimmed", lambda: sum(l["entries"] for l in ledgers(context, topic.name)) == sum(all_of_it) - floor, 30)
+        until("an object is removed", lambda: len(drill.s3.objects()) < before, 60)
         time.sleep(3)
         topic.read(client, floor)
         left = len(drill.s3.objects())
