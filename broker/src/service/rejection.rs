@@ -1,4 +1,4 @@
-//! How a client is told that one of its sends was rejected before it reached storage.
+//! The response to a send that is rejected before it reaches storage.
 //!
 //! No SEND_ERROR code means the same to all clients, so the answer depends on the client library. The goals are the same for
 //! each: a send that can never be stored fails in the application, and a send that the client repeats is not overtaken by later
@@ -22,7 +22,7 @@ pub(super) enum Reason {
     NotAllowed,
     /// The message is larger than a bookie accepts.
     TooLarge {
-        /// The limit was lowered after this connection was told of it.
+        /// The limit was lowered after this connection was opened.
         stale_limit: bool,
     },
 }
@@ -46,7 +46,7 @@ fn response(reason: Reason, library: ClientLibrary) -> Response {
         (Reason::Checksum, Java | Go(_)) => Response::ErrorAndClose(ServerError::ChecksumError),
         (Reason::Checksum, Cpp(_) | Other) => Response::Error(ServerError::ChecksumError),
         (Reason::TooLarge { stale_limit: true }, Go(_) | Cpp(_)) => Response::Disconnect,
-        // After NotAllowedError, Go ignores the producer for good and C++ repeats the send forever.
+        // After NotAllowedError, Go ignores the producer permanently and C++ repeats the send forever.
         (_, Go(_) | Cpp(_)) => Response::FailPending,
         (Reason::Malformed, Other) => Response::Error(ServerError::MetadataError),
         (_, Java | Other) => Response::Error(ServerError::NotAllowedError),

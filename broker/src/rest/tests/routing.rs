@@ -149,7 +149,7 @@ async fn documented_operations_answer_with_a_documented_status_or_a_client_error
     let document = openapi::document("1");
     let mut all = operations(&document);
     // Deletions come last, longest path first, so that the other requests find their resources.
-    all.sort_by_key(|(method, path, _)| (*method == "delete").then(|| std::cmp::Reverse(path.len())));
+    all.sort_by_key(|(method, path, _)| (*method == "delete").then_some(std::cmp::Reverse(path.len())));
     s.table(&[("PUT", "/persistent/public/default/1", "", 204, "=")]).await;
     for (method, template, operation) in all {
         let path = format!("/{}", fill(template).join("/"));
