@@ -31,7 +31,7 @@ pub(super) async fn of_all(topics: Vec<TopicHandle>, mut each: impl FnMut(&Topic
     let mut answers = futures::stream::iter(asked).buffer_unordered(CONCURRENCY);
     while let Ok(Some((answer, topic))) = tokio::time::timeout(SCRAPE_IDLE_TIMEOUT, answers.next()).await {
         unanswered -= 1;
-        // An error means that the topic was unloaded meanwhile.
+        // A topic that has been unloaded since it was listed returns an error.
         if let Ok(snapshot) = answer {
             each(topic.name(), snapshot);
         }

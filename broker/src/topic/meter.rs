@@ -47,7 +47,7 @@ impl<const N: usize> Meter<N> {
         std::array::from_fn(|n| self.totals[n].saturating_sub(self.from.totals[n]) as f64 / seconds)
     }
 
-    /// What was counted within the window of the rates.
+    /// The increase of each counter within the rate window.
     pub(crate) fn recent(mut self, now: Mono) -> [u64; N] {
         self.roll(now);
         std::array::from_fn(|n| self.totals[n].saturating_sub(self.from.totals[n]))

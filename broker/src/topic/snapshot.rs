@@ -72,7 +72,7 @@ pub(crate) struct SubscriptionSnapshot {
     /// Entries expired within the window of the rates.
     pub(crate) expired_recently: u64,
     pub(crate) last_expired_ms: u64,
-    /// Entries that were passed because they are lost for good, since the topic was loaded.
+    /// Permanently lost entries that were skipped since the topic was loaded.
     pub(crate) lost: u64,
     /// Messages and bytes out, redelivered, acknowledged and expired, a second.
     pub(crate) rates: [f64; 5],
