@@ -59,7 +59,7 @@ const LEAVE: Duration = Duration::from_secs(1);
 pub struct Broker {
     pub(crate) config: Config,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) strangers: crate::seldom::Seldom,
+    pub(crate) strangers: geminga_common::log_limit::LogLimiter,
     pub(crate) tasks: TaskGroup,
     pub(crate) namespaces: Namespaces,
     pub(crate) schemas: SchemaRegistry,
@@ -151,7 +151,7 @@ impl Broker {
             namespaces,
             config,
             clock: deps.clock,
-            strangers: crate::seldom::Seldom::default(),
+            strangers: geminga_common::log_limit::LogLimiter::default(),
             tasks: deps.tasks,
             metadata: deps.metadata,
             ledgers: deps.ledgers,
@@ -171,7 +171,7 @@ impl Broker {
         self: &Arc<Self>,
         pulsar: tokio::net::TcpListener,
         http: tokio::net::TcpListener,
-        bounds: crate::doors::Bounds,
+        bounds: geminga_common::connections::ConnectionLimits,
     ) {
         self.tasks.spawn("sweep of deleted ledgers", OnFailure::Log, crate::bookies::sweep(self.clone()));
         self.tasks.spawn("dead ledger ids", OnFailure::Log, crate::dead_ids::raise(self.clone()));
@@ -205,8 +205,8 @@ impl Broker {
             };
             crate::repair::Controller::start(deps, &self.tasks);
         }
-        let doors = crate::doors::Doors::new(bounds);
-        let accept = crate::service::accept(self.clone(), pulsar, doors.pulsar.clone());
+        let limiters = geminga_common::connections::PortLimiters::new(bounds);
+        let accept = crate::service::accept(self.clone(), pulsar, limiters.pulsar.clone());
         self.tasks.spawn("pulsar listener", OnFailure::StopProcess, accept);
         let rest = crate::rest::Rest {
             namespaces: self.namespaces.clone(),
@@ -216,7 +216,7 @@ impl Broker {
             version: SERVER_VERSION.into(),
             metadata_url: self.metadata_url.as_str().into(),
             failures: Arc::default(),
-            doors,
+            limiters,
         };
         let stop = self.tasks.token();
         self.tasks.spawn("http listener", OnFailure::StopProcess, async move {

@@ -21,7 +21,6 @@ mod config;
 pub mod cursor;
 mod dead_ids;
 pub mod dispatch;
-mod doors;
 mod dormant;
 mod health;
 pub mod loss;
@@ -35,11 +34,9 @@ pub mod rest;
 #[cfg(test)]
 mod scenarios;
 pub mod schema;
-mod seldom;
 mod service;
 mod topic;
 
 pub use broker::{Addresses, Broker, Deps, Full, Narrowest};
 pub use config::{AROUND_MESSAGE, Config, OutOfRange};
-pub use doors::Bounds;
 pub use namespace::ownership::{GatedStore, Member};

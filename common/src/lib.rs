@@ -14,6 +14,8 @@
 //! | [`lane`] | threads of a lower priority, for what no acknowledgement waits for |
 //! | [`watermark`], [`budget`], [`retry`] | progress that only moves forward, byte budgets, backoff |
 //! | [`checksum`] | CRC32C over several slices |
+//! | [`connections`] | connection limits for listeners |
+//! | [`log_limit`] | rate limiting for log lines |
 //! | [`ports`] | free ports for processes that come back on the same one |
 //! | [`copies`] | counts payload bytes that are copied, for tests |
 
@@ -21,11 +23,13 @@ pub mod budget;
 pub mod checksum;
 pub mod clock;
 pub mod config;
+pub mod connections;
 pub mod copies;
 pub mod disk;
 pub mod error;
 pub mod ids;
 pub mod lane;
+pub mod log_limit;
 pub mod metadata;
 pub mod museum;
 pub mod names;

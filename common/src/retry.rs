@@ -20,11 +20,28 @@ pub struct Backoff {
 }
 
 impl Backoff {
+    /// A backoff without a limit on attempts.
+    #[must_use]
+    pub const fn new(first: Duration, max: Duration) -> Self {
+        Self { first, max, attempts_max: None }
+    }
+
+    /// The wait after failure number `failure` (counted from 0), without jitter.
+    #[must_use]
+    pub fn bound(&self, failure: u32) -> Duration {
+        self.first.saturating_mul(2_u32.checked_pow(failure).unwrap_or(u32::MAX)).min(self.max)
+    }
+
+    /// Starts counting failures, for a retry loop that needs no jitter.
+    #[must_use]
+    pub const fn start(self) -> Retries {
+        Retries { backoff: self, failures: 0 }
+    }
+
     /// The wait after failure number `failure`, counted from 0; between half and the whole of its bound.
     #[must_use]
     pub fn delay(&self, failure: u32, rng: &mut Rng) -> Duration {
-        let factor = 2_u32.checked_pow(failure).unwrap_or(u32::MAX);
-        let bound = self.first.saturating_mul(factor).min(self.max);
+        let bound = self.bound(failure);
         let fixed = bound / 2;
         let random_nanos = u64::try_from((bound - fixed).as_nanos()).unwrap_or(u64::MAX - 1);
         fixed + Duration::from_nanos(rng.below(random_nanos.saturating_add(1)))
@@ -35,6 +52,27 @@ impl Backoff {
         let backoff = *self;
         let waits_max = backoff.attempts_max.map_or(u32::MAX, |attempts| attempts.saturating_sub(1));
         (0..waits_max).map(move |failure| backoff.delay(failure, rng))
+    }
+}
+
+/// A [`Backoff`] and the number of consecutive failures.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Retries {
+    backoff: Backoff,
+    failures: u32,
+}
+
+impl Retries {
+    /// Records a failure and returns the wait before the next attempt.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.backoff.bound(self.failures);
+        self.failures = self.failures.saturating_add(1);
+        delay
+    }
+
+    /// Records a success.
+    pub fn reset(&mut self) {
+        self.failures = 0;
     }
 }
 
@@ -97,6 +135,14 @@ mod tests {
     use crate::rng::Rng;
     use proptest::prelude::*;
     use std::cell::Cell;
+
+    #[test]
+    fn retries_double_up_to_the_maximum_and_start_over_after_a_success() {
+        let mut retries = Backoff::new(Duration::from_secs(1), Duration::from_secs(5)).start();
+        assert_eq!([(); 5].map(|()| retries.next_delay().as_secs()), [1, 2, 4, 5, 5]);
+        retries.reset();
+        assert_eq!(retries.next_delay(), Duration::from_secs(1));
+    }
 
     #[test]
     fn reminders_come_at_once_and_then_ever_more_seldom() {

@@ -3,27 +3,27 @@
 
 use super::deps::Narrowest;
 use crate::config::{AROUND_MESSAGE, MESSAGE_MAX_LEAST};
-use crate::seldom::Seldom;
 use geminga_bookie_client::entry::HEADER_LEN;
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
+use geminga_common::log_limit::LogLimiter;
 
 /// What bookies say to the size of messages.
 pub(crate) struct Sizes {
     narrowest: Narrowest,
-    told: Seldom,
+    told: LogLimiter,
 }
 
 impl Sizes {
     pub(super) fn new(narrowest: Narrowest) -> Self {
-        Self { narrowest, told: Seldom::default() }
+        Self { narrowest, told: LogLimiter::default() }
     }
 
     /// The largest message that a client is told of, in bytes, by a broker that is set to `own`.
     pub(crate) fn announced(&self, own: usize, now: Mono) -> usize {
         let Some((bookie, entry)) = (self.narrowest)() else { return own };
         let takes = message_in(entry);
-        if takes < own && self.told.again(now).is_some() {
+        if takes < own && self.told.admit(now).is_some() {
             tracing::warn!(%bookie, takes, own, "a bookie's max_message_size is below this broker's: clients are held to the bookie's");
         }
         takes.min(own)

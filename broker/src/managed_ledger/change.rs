@@ -6,10 +6,10 @@
 use super::commit::{Committed, Outcome, Transaction};
 use super::state::{Change, OpenTail};
 use super::*;
-use crate::seldom::Seldom;
 use geminga_bookie_client::ledgers::{ClosePlan, CreatePlan, ID_LIFE};
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerKind};
 use geminga_common::clock::Mono;
+use geminga_common::log_limit::LogLimiter;
 use geminga_common::metadata::{MetaError, Op, Txn};
 use geminga_common::tasks::OnFailure;
 use geminga_offload::state::chain::unnamed;
@@ -87,7 +87,7 @@ pub(super) struct Changes {
     /// A roll could not be done: the open ledger takes more than its fill until this time.
     hold_off: Option<Mono>,
     /// No ledger could be created, and clients come back at once and for ever.
-    no_ledger: Seldom,
+    no_ledger: LogLimiter,
 }
 
 impl ManagedLedger {
@@ -317,8 +317,8 @@ impl ManagedLedger {
         let plan = match self.deps.ledgers.plan_create(id, self.attributes()) {
             Ok(plan) => plan,
             Err(error) => {
-                if let Some(untold) = self.changes.no_ledger.again(self.deps.clock.mono()) {
-                    tracing::warn!(topic = %self.topic.as_str(), %error, untold, "no ledger can be created");
+                if let Some(suppressed) = self.changes.no_ledger.admit(self.deps.clock.mono()) {
+                    tracing::warn!(topic = %self.topic.as_str(), %error, suppressed, "no ledger can be created");
                 }
                 return self.creation_failed(AppendFailure::NoBookies);
             }

@@ -199,7 +199,7 @@ pub(super) fn render(rest: &Rest, topics: &[(TopicName, TopicStats)]) -> String 
     let version = format!("{cluster},version=\"{}\"", escape(&rest.version));
     families.add("pulsar_version_info", "gauge", &version, 1.0);
     process_lines(&mut families, &cluster);
-    connection_lines(&mut families, &cluster, &rest.doors);
+    connection_lines(&mut families, &cluster, &rest.limiters);
     let reasons = topics.iter().filter_map(|(_, stats)| stats.offload_wait_reason.as_deref());
     waiting_lines(&mut families, &cluster, reasons);
     if let Some(figures) = rest.broker.offload_of_others() {
@@ -297,9 +297,14 @@ fn subscription_lines(families: &mut Families, labels: &str, stats: &Subscriptio
 }
 
 /// Clients connected, clients that may be, and clients closed for want of a place, by port.
-fn connection_lines(families: &mut Families, cluster: &str, doors: &crate::doors::Doors) {
-    for door in [&doors.pulsar, &doors.http] {
-        let (port, taken, max, refused) = door.figures();
+fn connection_lines(
+    families: &mut Families,
+    cluster: &str,
+    limiters: &geminga_common::connections::PortLimiters,
+) {
+    for limiter in [&limiters.pulsar, &limiters.http] {
+        let geminga_common::connections::ConnectionStats { port, open: taken, max, refused } =
+            limiter.stats();
         let labels = format!("{cluster},port=\"{port}\"");
         families.add("geminga_connections", "gauge", &labels, taken as f64);
         families.add("geminga_connections_max", "gauge", &labels, max as f64);

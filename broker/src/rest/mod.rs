@@ -62,15 +62,16 @@ pub struct Rest {
     /// Where metadata is kept, as `/admin/v2/brokers/internal-configuration` shows it.
     pub metadata_url: Arc<str>,
     /// Limits the rate of log lines about failed requests.
-    pub(crate) failures: Arc<crate::seldom::Seldom>,
+    pub(crate) failures: Arc<geminga_common::log_limit::LogLimiter>,
     /// Connection counts and limits.
-    pub(crate) doors: crate::doors::Doors,
+    pub(crate) limiters: geminga_common::connections::PortLimiters,
 }
 
 impl Rest {
     /// Serves on a bound listener until `stop` is cancelled, then finishes the requests in progress.
     pub async fn serve(self, listener: tokio::net::TcpListener, stop: CancellationToken) {
-        let (door, clock) = (self.doors.http.clone(), self.clock.clone());
-        serve::serve(listener, door, clock, routing::dispatch::router(self), serve::HEAD_TIMEOUT, stop).await;
+        let (limiter, clock) = (self.limiters.http.clone(), self.clock.clone());
+        serve::serve(listener, limiter, clock, routing::dispatch::router(self), serve::HEAD_TIMEOUT, stop)
+            .await;
     }
 }

@@ -3,9 +3,9 @@
 //! Places are few. A client that opens a connection and does not go on would keep one as long as it likes, and with all of them
 //! health checks and metrics out: so a request's head has [`HEAD_TIMEOUT`], and its body as long (`request`).
 
-use crate::doors::{Door, Place};
 use axum::Router;
 use geminga_common::clock::Clock;
+use geminga_common::connections::{ConnectionLimiter, ConnectionPermit};
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -22,7 +22,7 @@ pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Serves until told to stop; requests under way are finished.
 pub(super) async fn serve(
     listener: TcpListener,
-    door: Arc<Door>,
+    limiter: Arc<ConnectionLimiter>,
     clock: Arc<dyn Clock>,
     router: Router,
     head_timeout: Duration,
@@ -34,8 +34,8 @@ pub(super) async fn serve(
             biased;
             () = stop.cancelled() => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            (stream, _, place) = door.accept(&listener, &*clock) => {
-                connections.spawn(connection(stream, place, router.clone(), head_timeout, stop.clone()));
+            (stream, _, permit) = limiter.accept(&listener, &*clock) => {
+                connections.spawn(connection(stream, permit, router.clone(), head_timeout, stop.clone()));
             }
         }
     }
@@ -45,7 +45,7 @@ pub(super) async fn serve(
 
 async fn connection(
     stream: TcpStream,
-    _place: Place,
+    _permit: ConnectionPermit,
     router: Router,
     head_timeout: Duration,
     stop: CancellationToken,
@@ -69,9 +69,9 @@ async fn connection(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doors::{Bounds, Doors};
     use axum::routing::get;
     use geminga_common::clock::SystemClock;
+    use geminga_common::connections::{ConnectionLimits, PortLimiters};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// With every place taken by a head that does not end, others are let in once its time is up.
@@ -79,12 +79,12 @@ mod tests {
     async fn a_request_that_never_arrives_gives_its_place_back() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let doors = Doors::new(Bounds { pulsar: 1, http: 2 });
+        let limiters = PortLimiters::new(ConnectionLimits { pulsar: 1, http: 2 });
         let router = Router::new().route("/here", get(async || "yes"));
         let stop = CancellationToken::new();
         let patience = Duration::from_millis(300);
         let serving =
-            serve(listener, doors.http.clone(), SystemClock::shared(), router, patience, stop.clone());
+            serve(listener, limiters.http.clone(), SystemClock::shared(), router, patience, stop.clone());
         let clients = async {
             let mut held = Vec::new();
             for head in ["GET /here HTTP/1.1\r\nHost: a\r\n", ""] {
@@ -102,7 +102,7 @@ mod tests {
             for _ in 0..100 {
                 if asked().await.is_ok_and(|answer| answer.ends_with("yes")) {
                     stop.cancel();
-                    return doors.http.figures().3;
+                    return limiters.http.stats().refused;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -120,7 +120,7 @@ impl Server {
         let listen = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let pulsar = listen().await;
         let address = pulsar.local_addr().unwrap();
-        broker.serve(pulsar, listen().await, crate::doors::Bounds::NONE);
+        broker.serve(pulsar, listen().await, geminga_common::connections::ConnectionLimits::NONE);
         Self { admin: Admin(broker.clone()), broker, address, bookies, switches }
     }
 

@@ -13,8 +13,8 @@
 //! Invariants: time in which the broker did not read is held against nobody; a frame is counted once, until it is whole or its connection ends;
 //! no more connections end than bring the count below its limit.
 
-use crate::seldom::Seldom;
 use geminga_common::clock::Mono;
+use geminga_common::log_limit::LogLimiter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -32,12 +32,12 @@ pub(crate) struct Unfinished {
     bytes: AtomicU64,
     limit: u64,
     /// Connections that ended for it.
-    pub(super) ended: Seldom,
+    pub(super) ended: LogLimiter,
 }
 
 impl Unfinished {
     pub(crate) fn new(limit: u64) -> Self {
-        Self { bytes: AtomicU64::new(0), limit, ended: Seldom::default() }
+        Self { bytes: AtomicU64::new(0), limit, ended: LogLimiter::default() }
     }
 }
 

@@ -112,17 +112,17 @@ pub(super) async fn serve(broker: Arc<Broker>, socket: TcpStream, address: Socke
     let end = connection.run(reader).await;
     tracing::debug!(%address, %end, "connection ended");
     if end.by_what_it_sent()
-        && let Some(untold) = broker.strangers.again(broker.clock.mono())
+        && let Some(suppressed) = broker.strangers.admit(broker.clock.mono())
     {
         tracing::info!(
-            %address, reason = %end, untold,
+            %address, reason = %end, suppressed,
             "a connection was closed for what it sent: is it a client of the Pulsar protocol, with TLS on neither side or both?"
         );
     }
     if matches!(end, End::TooSlow)
-        && let Some(untold) = broker.unfinished.ended.again(broker.clock.mono())
+        && let Some(suppressed) = broker.unfinished.ended.admit(broker.clock.mono())
     {
-        tracing::warn!(%address, untold, "a connection was closed: {end}");
+        tracing::warn!(%address, suppressed, "a connection was closed: {end}");
     }
     leave(&peer);
     let _closed_in_any_case = tokio::time::timeout(broker.config.keep_alive_interval(), written).await;

@@ -33,8 +33,8 @@ pub(crate) use arriving::Unfinished;
 pub(crate) use respond::{close_consumer, close_producer, command, refusal, send_error};
 
 use crate::broker::Broker;
-use crate::doors::Door;
 use crate::topic::TopicError;
+use geminga_common::connections::ConnectionLimiter;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -45,17 +45,17 @@ fn known<T: TryFrom<i32>>(number: i32, what: &str) -> Result<T, TopicError> {
 }
 
 /// Accepts clients until the broker stops.
-pub(crate) async fn accept(broker: Arc<Broker>, listener: TcpListener, door: Arc<Door>) {
+pub(crate) async fn accept(broker: Arc<Broker>, listener: TcpListener, limiter: Arc<ConnectionLimiter>) {
     let stop = broker.tasks.token();
     loop {
-        let (socket, address, place) = tokio::select! {
+        let (socket, address, permit) = tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            accepted = door.accept(&listener, &*broker.clock) => accepted,
+            accepted = limiter.accept(&listener, &*broker.clock) => accepted,
         };
         let serve = connection::serve(broker.clone(), socket, address);
         broker.tasks.spawn(format!("connection {address}"), OnFailure::Log, async move {
-            let _until_it_ends = place;
+            let _until_it_ends = permit;
             serve.await;
         });
     }

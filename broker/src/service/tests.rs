@@ -92,7 +92,7 @@ async fn broker_of(config: Config, metadata: Arc<Stalling>) -> SocketAddr {
     let pulsar = socket.listen(16).unwrap();
     let http = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = pulsar.local_addr().unwrap();
-    broker.serve(pulsar, http, crate::doors::Bounds::NONE);
+    broker.serve(pulsar, http, geminga_common::connections::ConnectionLimits::NONE);
     address
 }
 

@@ -108,7 +108,11 @@ impl Heard {
 async fn serve(broker: &Arc<Broker>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    broker.serve(listener, TcpListener::bind("127.0.0.1:0").await.unwrap(), crate::doors::Bounds::NONE);
+    broker.serve(
+        listener,
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        geminga_common::connections::ConnectionLimits::NONE,
+    );
     address
 }
 

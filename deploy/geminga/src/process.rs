@@ -3,8 +3,9 @@
 use crate::failure;
 use crate::log_format::EscapedFields;
 use anyhow::Context as _;
-use geminga_broker::{Addresses, Bounds, Broker};
+use geminga_broker::{Addresses, Broker};
 use geminga_common::config::{self, ConfigError};
+use geminga_common::connections::ConnectionLimits;
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::lane::Lane;
 use geminga_common::tasks::TaskGroup;
@@ -150,9 +151,9 @@ pub(crate) fn raise_open_files() {
 }
 
 /// How many clients the limit on open files leaves room for.
-pub(crate) fn bounds() -> Bounds {
+pub(crate) fn bounds() -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let bounds = Bounds::of_open_files(limit);
+    let bounds = ConnectionLimits::of_open_files(limit);
     tracing::debug!(limit, bounds.pulsar, bounds.http, "clients that may be connected at once");
     bounds
 }

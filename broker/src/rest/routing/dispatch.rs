@@ -76,7 +76,7 @@ fn allow(served: &[Method], refused: Option<&Method>) -> String {
 
 fn error_response(rest: &Rest, method: &Method, uri: &Uri, error: RestError) -> HttpResponse {
     if error.is_failure()
-        && let Some(others) = rest.failures.again(rest.clock.mono())
+        && let Some(others) = rest.failures.admit(rest.clock.mono())
     {
         tracing::warn!(status = error.status.as_u16(), reason = %error.reason, others, "rest request failed");
     }

@@ -1,0 +1,203 @@
+//! Connection limits for listeners.
+//!
+//! Every connection is an open file, and the store fails when it cannot open one. A connection over the limit is
+//! therefore closed right after it is accepted, and is logged and counted. Each port has its own limit, so that
+//! health checks and metrics still answer while the Pulsar port is full.
+
+use crate::clock::{Clock, Mono};
+use crate::error::Code;
+use crate::log_limit::LogLimiter;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+
+/// File descriptors reserved for the store and for outgoing connections, if the open-file limit allows that many.
+const RESERVE_MIN: usize = 128;
+/// Connections that every port allows, however low the open-file limit is.
+const CONNECTIONS_MIN: usize = 4;
+/// More than REST clients and metric scrapers need.
+const HTTP_MAX: usize = 256;
+/// Pause after a failed `accept`, so that the loop does not spin while descriptors are exhausted.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Maximum number of concurrent connections for each port of a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConnectionLimits {
+    /// The Pulsar port.
+    pub pulsar: usize,
+    /// The HTTP port.
+    pub http: usize,
+}
+
+impl ConnectionLimits {
+    /// No limits, for servers inside a test process.
+    pub const NONE: Self = Self { pulsar: usize::MAX, http: usize::MAX };
+
+    /// Derives the limits from the open-file limit. A quarter of it (at least 128, at most half) is reserved for
+    /// the store. The HTTP port gets an eighth of the rest, at most 256, and the Pulsar port gets the remainder.
+    #[must_use]
+    pub fn of_open_files(limit: u64) -> Self {
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let reserve = (limit / 4).max(RESERVE_MIN).min(limit / 2);
+        let clients = limit - reserve;
+        let http = (clients / 8).clamp(CONNECTIONS_MIN, HTTP_MAX);
+        Self { pulsar: clients.saturating_sub(http).max(CONNECTIONS_MIN), http }
+    }
+}
+
+/// Counts and limits the connections of one port.
+#[derive(Debug)]
+pub struct ConnectionLimiter {
+    port: &'static str,
+    max: usize,
+    open: AtomicUsize,
+    refused: AtomicU64,
+    refusal_log: LogLimiter,
+    failure_log: LogLimiter,
+}
+
+/// Counts one connection against the limit until it is dropped.
+#[derive(Debug)]
+pub struct ConnectionPermit(Arc<ConnectionLimiter>);
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The counters of one port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConnectionStats {
+    /// The port's name, such as `pulsar`.
+    pub port: &'static str,
+    /// Open connections.
+    pub open: usize,
+    /// The limit.
+    pub max: usize,
+    /// Connections closed because the limit was reached.
+    pub refused: u64,
+}
+
+impl ConnectionLimiter {
+    /// Creates a limiter; `port` names it in logs and metrics.
+    #[must_use]
+    pub fn new(port: &'static str, max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            port,
+            max,
+            open: AtomicUsize::new(0),
+            refused: AtomicU64::new(0),
+            refusal_log: LogLimiter::default(),
+            failure_log: LogLimiter::default(),
+        })
+    }
+
+    /// Accepts the next connection within the limit. Closes those over the limit and retries after errors.
+    pub async fn accept(
+        self: &Arc<Self>,
+        listener: &TcpListener,
+        clock: &dyn Clock,
+    ) -> (TcpStream, SocketAddr, ConnectionPermit) {
+        loop {
+            match listener.accept().await {
+                Ok((socket, address)) => {
+                    if let Some(permit) = self.admit(address, clock.mono()) {
+                        return (socket, address, permit);
+                    }
+                }
+                Err(error) => {
+                    // Out of file descriptors or a peer that vanished: neither ends the listener.
+                    if let Some(suppressed) = self.failure_log.admit(clock.mono()) {
+                        tracing::warn!(port = self.port, %error, suppressed, "a connection could not be accepted");
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn admit(self: &Arc<Self>, address: SocketAddr, now: Mono) -> Option<ConnectionPermit> {
+        if self.open.fetch_add(1, Ordering::Relaxed) < self.max {
+            return Some(ConnectionPermit(self.clone()));
+        }
+        self.open.fetch_sub(1, Ordering::Relaxed);
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        if let Some(suppressed) = self.refusal_log.admit(now) {
+            tracing::warn!(
+                port = self.port,
+                max = self.max,
+                %address,
+                suppressed,
+                "{}: connection refused: this port has reached its connection limit, which is derived from the \
+                 open-file limit (`ulimit -n`; at most {HTTP_MAX} for HTTP). Find the client that holds the \
+                 connections, or raise the limit and restart.",
+                Code::TOO_MANY_CONNECTIONS
+            );
+        }
+        None
+    }
+
+    /// The current counters.
+    #[must_use]
+    pub fn stats(&self) -> ConnectionStats {
+        ConnectionStats {
+            port: self.port,
+            open: self.open.load(Ordering::Relaxed).min(self.max),
+            max: self.max,
+            refused: self.refused.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The limiters of a broker's ports.
+#[derive(Clone, Debug)]
+pub struct PortLimiters {
+    /// The Pulsar port.
+    pub pulsar: Arc<ConnectionLimiter>,
+    /// The HTTP port.
+    pub http: Arc<ConnectionLimiter>,
+}
+
+impl PortLimiters {
+    /// Creates one limiter for each port.
+    #[must_use]
+    pub fn new(limits: ConnectionLimits) -> Self {
+        Self {
+            pulsar: ConnectionLimiter::new("pulsar", limits.pulsar),
+            http: ConnectionLimiter::new("http", limits.http),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_open_file_limit_leaves_room_for_the_store_and_for_clients() {
+        assert_eq!(ConnectionLimits::of_open_files(1024), ConnectionLimits { pulsar: 672, http: 96 });
+        assert_eq!(ConnectionLimits::of_open_files(160), ConnectionLimits { pulsar: 70, http: 10 });
+        assert_eq!(ConnectionLimits::of_open_files(100), ConnectionLimits { pulsar: 44, http: 6 });
+        assert_eq!(ConnectionLimits::of_open_files(0), ConnectionLimits { pulsar: 4, http: 4 });
+        for files in 32..4096 {
+            let limits = ConnectionLimits::of_open_files(files);
+            assert!((limits.pulsar + limits.http) as u64 <= files - files / 4, "{files}: {limits:?}");
+        }
+        let unlimited = ConnectionLimits::of_open_files(u64::MAX);
+        assert!(unlimited.pulsar > 1 << 40 && unlimited.http == 256, "{unlimited:?}");
+    }
+
+    #[test]
+    fn dropping_a_permit_admits_the_next_connection() {
+        let (limiter, address) = (ConnectionLimiter::new("pulsar", 2), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let admit = || limiter.admit(address, Mono::ZERO);
+        let (first, second) = (admit(), admit());
+        assert!(first.is_some() && second.is_some() && admit().is_none() && admit().is_none());
+        assert_eq!(limiter.stats(), ConnectionStats { port: "pulsar", open: 2, max: 2, refused: 2 });
+        drop(first);
+        assert!(admit().is_some());
+    }
+}
