@@ -18,18 +18,12 @@ mod bookies;
 mod broker;
 mod bundles;
 mod config;
-pub mod cursor;
 mod dead_ids;
 pub mod dispatch;
 mod dormant;
 mod health;
-pub mod loss;
-pub mod managed_ledger;
 pub mod namespace;
 pub mod offload;
-pub mod older;
-pub mod repair;
-mod repair_roll;
 pub mod rest;
 #[cfg(test)]
 mod scenarios;
@@ -39,4 +33,5 @@ mod topic;
 
 pub use broker::{Addresses, Broker, Deps, Full, Narrowest};
 pub use config::{AROUND_MESSAGE, Config, OutOfRange};
+pub use geminga_broker_storage::{cursor, managed_ledger, repair};
 pub use namespace::ownership::{GatedStore, Member};

@@ -10,7 +10,30 @@ const MAY: &[(&str, &[&str])] = &[
     ("geminga-bookie-client", &["geminga-common", "geminga-proto"]),
     ("geminga-bookie", &["geminga-common", "geminga-proto", "geminga-bookie-client"]),
     ("geminga-offload", &["geminga-common", "geminga-proto"]),
-    ("geminga-broker", &["geminga-common", "geminga-proto", "geminga-bookie-client", "geminga-offload"]),
+    (
+        "geminga-broker-storage",
+        &["geminga-common", "geminga-proto", "geminga-bookie-client", "geminga-offload"],
+    ),
+    (
+        "geminga-broker",
+        &[
+            "geminga-common",
+            "geminga-proto",
+            "geminga-bookie-client",
+            "geminga-offload",
+            "geminga-broker-storage",
+        ],
+    ),
+    (
+        "geminga-recovery",
+        &[
+            "geminga-common",
+            "geminga-bookie-client",
+            "geminga-offload",
+            "geminga-broker-storage",
+            "geminga-broker",
+        ],
+    ),
     ("geminga-allocator", &[]),
     ("geminga-admin", &["geminga-common", "geminga-proto"]),
     ("geminga-perf", &["geminga-common", "geminga-proto"]),

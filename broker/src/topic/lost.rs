@@ -8,11 +8,6 @@ use crate::dispatch::ReadId;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Position};
 
-/// The subscription that keeps everything a topic still has after its bundle's cursor log lost something: what subscriptions of which
-/// nothing is known any more have not acknowledged must neither be trimmed nor skipped. It is an ordinary one; a person deletes it once
-/// all subscribers are back.
-pub(crate) const LOST_CURSORS: &str = "lost-cursors";
-
 impl Worker {
     /// Acknowledges entries of one ledger that a read found lost, on behalf of the broker, as durably as any other acknowledgement.
     pub(super) fn pass_lost(&mut self, sub: &mut Subscription, read: ReadId, first: Position, last: EntryId) {

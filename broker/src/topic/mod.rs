@@ -36,7 +36,6 @@ mod error;
 mod farewell;
 mod left_behind;
 pub(crate) mod lifecycle;
-mod log;
 mod lost;
 pub(crate) mod mailbox;
 pub(crate) mod messages;
@@ -59,9 +58,9 @@ mod unfinished;
 mod unreadable;
 pub(crate) mod worker;
 
+pub(crate) use crate::cursor::LOST_CURSORS;
 pub(crate) use error::{Reply, TopicError};
 use geminga_common::names::{SubscriptionName, TopicName};
-pub(crate) use lost::LOST_CURSORS;
 use mailbox::Mailbox;
 use messages::Message;
 use std::sync::Arc;

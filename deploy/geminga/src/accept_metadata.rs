@@ -3,10 +3,10 @@
 use crate::cli::AcceptMetadataArgs;
 use crate::failure;
 use geminga_bookie_client::registry::seen::{self, Waiting};
-use geminga_broker::older;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
+use geminga_recovery::older;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::{Duration, SystemTime};

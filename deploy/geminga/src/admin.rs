@@ -6,7 +6,6 @@ use crate::cli::{
 };
 use crate::{failure, process};
 use geminga_bookie_client::repair::release::{self, Removed};
-use geminga_broker::offload::{fsck, rebuild};
 use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::BookieId;
@@ -16,6 +15,7 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
 use geminga_offload::blob::{Blobs, store};
 use geminga_offload::meters::Meters;
+use geminga_recovery::{fsck, rebuild};
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::Arc;

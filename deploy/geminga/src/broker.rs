@@ -221,7 +221,7 @@ async fn after_older(
     let Some(up_to) = seen::accepted(metadata, keys).await.context(asking)? else { return Ok(rpc) };
     let offloads = offloads || metadata.get(&keys.object_store()).await.context(asking)?.is_some();
     let end_empty = match offloads {
-        true => Some(geminga_broker::older::open_cursor_logs(metadata, keys).await.context(asking)?),
+        true => Some(geminga_broker::cursor::open_cursor_logs(metadata, keys).await.context(asking)?),
         false => None,
     };
     Ok(Arc::new(Older::new(rpc, up_to, end_empty)))

@@ -107,11 +107,12 @@ pub(crate) fn start_log(directives: &str) -> anyhow::Result<()> {
 }
 
 /// The crates whose names targets of log directives begin with.
-const PARTS: [&str; 6] = [
+const PARTS: [&str; 7] = [
     "geminga",
     "geminga_bookie",
     "geminga_bookie_client",
     "geminga_broker",
+    "geminga_broker_storage",
     "geminga_common",
     "geminga_offload",
 ];

@@ -1,0 +1,19 @@
+//! Lists the open ledgers of all cursor logs, for a broker that starts on rolled-back metadata.
+
+use super::chain::Chain;
+use geminga_common::ids::LedgerId;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetaError, MetadataStore, list_all};
+use std::collections::BTreeSet;
+
+/// The ledgers of cursor logs that are open in these metadata: deleted since, they have no copy anywhere.
+///
+/// # Errors
+/// Those of metadata. A record that cannot be read names none.
+pub async fn open_cursor_logs(
+    meta: &dyn MetadataStore,
+    keys: &Keys,
+) -> Result<BTreeSet<LedgerId>, MetaError> {
+    let all = list_all(meta, &keys.all_cursor_logs_prefix()).await?;
+    Ok(all.iter().filter_map(|stored| Chain::decode(&stored.value).ok()?.open).collect())
+}

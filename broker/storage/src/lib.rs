@@ -1,0 +1,14 @@
+//! A broker's storage layer. It knows ledgers and metadata, and nothing about clients or wire protocols.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`managed_ledger`] | A topic's chain of ledgers: append, rollover, recovery, read, trim, offload |
+//! | [`cursor`] | Acknowledgement state, and the cursor log that stores it for a whole bundle |
+//! | [`repair`] | Re-replication of closed ledgers, run by one elected broker |
+
+pub mod codes;
+pub mod cursor;
+pub mod managed_ledger;
+pub mod repair;
+mod repair_roll;
+mod topic_log;

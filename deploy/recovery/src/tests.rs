@@ -1,0 +1,15 @@
+//! Tests of the recovery tools over real topic records and objects.
+
+mod fsck;
+mod rebuild;
+mod together;
+
+use futures::future::BoxFuture;
+use geminga_broker_storage::managed_ledger::fixture::{Doubtful, Rig, Story, assert_story, small};
+use geminga_broker_storage::managed_ledger::{Output, Retention};
+use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, TxnOutcome};
+use geminga_common::names::TopicName;
+use geminga_common::tasks::TaskGroup;
+use std::sync::Arc;
