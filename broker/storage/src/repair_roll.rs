@@ -3,13 +3,12 @@
 //! all the time. Pure; without anything due there is no deadline, so that healthy ledgers cost no timer.
 
 use geminga_common::clock::Mono;
+use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use std::time::Duration;
 
-/// The shortest delay.
-const FIRST: Duration = Duration::from_secs(3);
-/// The longest, without chance.
-const LONGEST: Duration = Duration::from_secs(300);
+/// The delay before jitter, which adds up to the same amount again.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
 /// Without such a roll for so long the delay is short again.
 const QUIET: Duration = Duration::from_secs(1200);
 
@@ -30,7 +29,7 @@ impl RepairRoll {
             if self.rolled.is_none_or(|rolled| now >= rolled + QUIET) {
                 self.times = 0;
             }
-            let delay = (FIRST * 2_u32.pow(self.times.min(10))).min(LONGEST);
+            let delay = BACKOFF.bound(self.times);
             let chance = Duration::from_millis(rng.below(delay.as_millis() as u64 + 1));
             self.due = Some(now + delay + chance);
         }
@@ -79,6 +78,6 @@ mod tests {
         assert_eq!(roll.due(), None);
         now += QUIET;
         roll.observe(true, now, &mut rng);
-        assert!(roll.due().unwrap() <= now + 2 * FIRST);
+        assert!(roll.due().unwrap() <= now + 2 * BACKOFF.first);
     }
 }

@@ -336,5 +336,4 @@ pub fn decode(payload: &[u8]) -> Result<Vec<Record>, DecodeError> {
 }
 
 #[cfg(test)]
-#[path = "record_tests.rs"]
 mod tests;

@@ -531,5 +531,4 @@ fn bits_in_use(ack_set: &[u64]) -> u32 {
 }
 
 #[cfg(test)]
-#[path = "state_tests.rs"]
 mod tests;

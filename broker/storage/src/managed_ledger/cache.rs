@@ -7,7 +7,7 @@
 //!
 //! Locks: the budget's queue, then one topic's content, both short; never the other way round.
 
-use super::{Entry, ReadEntry, ReadLimit};
+use super::entry::{Entry, ReadEntry, ReadLimit};
 use geminga_common::ids::Position;
 use parking_lot::Mutex;
 use std::collections::VecDeque;

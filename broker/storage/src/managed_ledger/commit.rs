@@ -5,18 +5,19 @@
 //! either is the one that counts or finds its condition broken.
 //!
 //! A condition that does not hold need not mean another owner: a repairer moves members of closed ledgers in the record and leaves
-//! its op id alone. What it left is told as [`Outcome::Moved`], to be adopted before the change is made anew.
+//! its op id alone. What it left is told as [`Outcome::Repaired`], to be adopted before the change is made anew.
 
-use super::Deps;
+use super::deps::Deps;
 use super::record;
 use super::state::State;
 use geminga_common::clock::Mono;
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::{MetaError, Revision, Txn, TxnOutcome};
+use geminga_common::retry::Backoff;
 use std::time::Duration;
 
-/// First and longest pause between attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Delays between attempts of a metadata request.
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// What to commit.
 #[derive(Clone, Debug)]
@@ -30,9 +31,9 @@ pub(super) struct Transaction {
     /// Key of the record of the ledger that it creates.
     pub(super) creates: Option<String>,
     /// The transaction removes the record instead of writing it.
-    pub(super) removes: bool,
+    pub(super) deletes: bool,
     /// Once an attempt is in doubt, tries on beyond the deadline until the outcome is known.
-    pub(super) patient: bool,
+    pub(super) no_deadline_in_doubt: bool,
     pub(super) txn: Txn,
 }
 
@@ -42,9 +43,9 @@ pub(super) enum Outcome {
     /// Durable.
     Committed(Committed),
     /// Not written, and never will be: a repairer wrote over our last write. The record as it is now, and its revision.
-    Moved(Box<State>, Revision),
+    Repaired(Box<State>, Revision),
     /// A condition does not hold: somebody else wrote.
-    Lost,
+    Conflict,
     /// Nothing was written before the deadline.
     NotWritten(MetaError),
     /// Not known at the deadline.
@@ -72,7 +73,7 @@ impl Committed {
 pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
     let until: Mono = deps.clock.mono() + deps.config.metadata_deadline;
     let stop = deps.tasks.token();
-    let mut pause = PAUSE.0;
+    let mut retries = BACKOFF.start();
     // Whether some attempt may have been written, or may yet be.
     let mut in_doubt = false;
     loop {
@@ -93,15 +94,14 @@ pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
                 error
             }
         };
-        let late = deps.clock.mono() >= until && !(in_doubt && t.patient);
+        let late = deps.clock.mono() >= until && !(in_doubt && t.no_deadline_in_doubt);
         if late || stop.is_cancelled() {
             return if in_doubt { Outcome::Unknown } else { Outcome::NotWritten(error) };
         }
         tokio::select! {
             () = stop.cancelled() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(retries.next_delay()) => {}
         }
-        pause = (pause * 2).min(PAUSE.1);
     }
 }
 
@@ -109,10 +109,14 @@ pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
 async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outcome, MetaError> {
     let Some(stored) = deps.meta.get(&t.key).await? else {
         // A topic is removed by its owner alone; whoever did it left tombstones for all its ledgers.
-        let ours = t.removes && in_doubt;
-        return Ok(if ours { Outcome::Committed(Committed::at(Revision::default())) } else { Outcome::Lost });
+        let ours = t.deletes && in_doubt;
+        return Ok(if ours {
+            Outcome::Committed(Committed::at(Revision::default()))
+        } else {
+            Outcome::Conflict
+        });
     };
-    let Ok((state, op_id)) = record::decode(&stored.value) else { return Ok(Outcome::Lost) };
+    let Ok((state, op_id)) = record::decode(&stored.value) else { return Ok(Outcome::Conflict) };
     let (state, revision) = (Box::new(state), stored.mod_revision);
     if op_id == t.op_id {
         // The revision may be a repairer's: the ledger's own is asked for.
@@ -125,5 +129,5 @@ async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outco
     }
     // At the revision that was asked for some other condition is what failed: the guard, or the ledger's.
     let moved = t.over.is_some_and(|(over, last)| op_id == last && revision != over);
-    Ok(if moved { Outcome::Moved(state, revision) } else { Outcome::Lost })
+    Ok(if moved { Outcome::Repaired(state, revision) } else { Outcome::Conflict })
 }

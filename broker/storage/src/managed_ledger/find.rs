@@ -2,16 +2,19 @@
 //! over ledgers (by what the record says of their first entries) and then within one (by reading single entries) finds them. Of a
 //! ledger that lies in an object store alone its index names the block first: two requests, however large it is.
 
-use super::source::LedgerSource;
-use super::*;
+use super::entry::ReadEntry;
+use super::error::ReadError;
+use super::event::{Event, EventKind, Token};
+use super::source::{LedgerSource, Sources};
+use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_common::ids::EntryId;
+use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::tasks::OnFailure;
 use geminga_offload::format::footer::Footer;
 
 /// What is looked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Goal {
+pub(super) enum Goal {
     /// The first entry at or after a time, ms since 1970.
     Time(u64),
     /// The entry that holds a message index, or the first above it.
@@ -37,29 +40,18 @@ impl Goal {
     }
 }
 
-impl ManagedLedger {
-    /// The first entry that was published at or after this time (ms since 1970), or one before it. Answered by [`Output::Found`].
-    pub fn find_by_time(&mut self, time_ms: u64) -> Token {
-        let spans = self.state.search_span(|first_ms, _| first_ms < time_ms);
-        self.find(spans, Goal::Time(time_ms))
-    }
-
-    /// The entry that holds the message of this index, or the first above it. Answered by [`Output::Found`].
-    pub fn find_by_index(&mut self, index: u64) -> Token {
-        let spans = self.state.search_span(|_, first| first.0 <= index);
-        self.find(spans, Goal::Index(index))
-    }
-
-    fn find(&mut self, spans: Vec<(LedgerId, u64)>, goal: Goal) -> Token {
-        let token = self.token();
-        let spans: Vec<_> = spans.into_iter().map(|(id, n)| (id, n, self.source(id))).collect();
-        let events = self.events.clone();
-        self.deps.tasks.spawn("topic search", OnFailure::StopProcess, async move {
-            let result = search(spans, goal).await;
-            events(Event(EventKind::Found(token, result)));
-        });
-        token
-    }
+/// Starts a search. Its result arrives as an event with `token`.
+pub(super) fn start(sources: Sources<'_>, token: Token, goal: Goal) {
+    let spans = sources.state.search_span(|first_ms, first_index| match goal {
+        Goal::Time(ms) => first_ms < ms,
+        Goal::Index(index) => first_index.0 <= index,
+    });
+    let spans: Vec<_> = spans.into_iter().map(|(id, n)| (id, n, sources.of(id))).collect();
+    let events = sources.cx.events.clone();
+    sources.cx.deps.tasks.spawn("topic search", OnFailure::StopProcess, async move {
+        let result = search(spans, goal).await;
+        events(Event(EventKind::Found(token, result)));
+    });
 }
 
 async fn search(
@@ -67,9 +59,9 @@ async fn search(
     goal: Goal,
 ) -> Result<Option<Position>, ReadError> {
     for (id, entries, source) in spans {
-        let found = match source.index_alone().await? {
-            Some(index) => in_block(&source, goal, goal.block(&index)).await?,
-            None => by_halves(&source, goal, entries).await?,
+        let found = match source.object_index().await? {
+            Some(index) => search_block(&source, goal, goal.block(&index)).await?,
+            None => binary_search(&source, goal, entries).await?,
         };
         if found < entries {
             return Ok(Some(Position::new(id, EntryId(found))));
@@ -79,11 +71,11 @@ async fn search(
 }
 
 /// The entry of a ledger that is looked for; how many it has if it is behind them.
-async fn by_halves(source: &LedgerSource, goal: Goal, entries: u64) -> Result<u64, ReadError> {
+async fn binary_search(source: &LedgerSource, goal: Goal, entries: u64) -> Result<u64, ReadError> {
     let (mut low, mut high) = (0, entries);
     while low < high {
         let middle = low + (high - low) / 2;
-        match near(source, middle, high).await? {
+        match first_not_lost(source, middle, high).await? {
             Some(found) if !goal.is_reached(&found.entry.header) => low = found.position.entry.0 + 1,
             // Where entries are lost the search leans to the earlier side: who reads from there passes them.
             _ => high = middle,
@@ -93,7 +85,7 @@ async fn by_halves(source: &LedgerSource, goal: Goal, entries: u64) -> Result<u6
 }
 
 /// The first entry from `id` on, below `high`, that is not lost for good.
-async fn near(source: &LedgerSource, id: u64, high: u64) -> Result<Option<ReadEntry>, ReadError> {
+async fn first_not_lost(source: &LedgerSource, id: u64, high: u64) -> Result<Option<ReadEntry>, ReadError> {
     let mut next = id;
     while next < high {
         match source.read(EntryId(next), EntryId(high - 1), 1, ReadClass::CatchUp).await {
@@ -109,7 +101,7 @@ async fn near(source: &LedgerSource, id: u64, high: u64) -> Result<Option<ReadEn
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// The same within one block, which is read as a whole: single reads in it would look like a reader who reads on.
-async fn in_block(source: &LedgerSource, goal: Goal, (low, high): (u64, u64)) -> Result<u64, ReadError> {
+async fn search_block(source: &LedgerSource, goal: Goal, (low, high): (u64, u64)) -> Result<u64, ReadError> {
     let mut next = low;
     while next < high {
         let run = source.read(EntryId(next), EntryId(high - 1), BLOCK_BYTES, ReadClass::CatchUp).await?;

@@ -1,9 +1,10 @@
 //! Opening a topic: read the record, recover what its last owner left open, fold it in. An idle topic costs one read.
 
-use super::Deps;
 use super::commit::{self, Outcome};
+use super::deps::Deps;
 use super::record::{self, RecordError};
 use super::state::{Change, State};
+use super::topic_ids::RaiseError;
 use geminga_bookie_client::ledgers::{RecoverError, Recovered};
 use geminga_common::ids::{MessageIndex, OwnerEpoch};
 use geminga_common::metadata::{Compare, MetaError, Op, Record, Revision, Txn, TxnOutcome};
@@ -50,6 +51,15 @@ pub enum OpenError {
     /// A transaction's outcome is not known; retry.
     #[error("outcome of a metadata transaction is unknown")]
     OutcomeUnknown,
+}
+
+impl From<RaiseError> for OpenError {
+    fn from(error: RaiseError) -> Self {
+        match error {
+            RaiseError::Record(error) => error.into(),
+            RaiseError::Meta(error) => error.into(),
+        }
+    }
 }
 
 /// A topic as opened: no ledger is open.
@@ -116,7 +126,7 @@ async fn load(
     match commit::run(deps, txn).await {
         Outcome::Committed(done) => Ok(opened(state, op_id, done)),
         // Whoever wrote, another owner or a repairer: the record is read anew.
-        Outcome::Lost | Outcome::Moved(..) => Ok(None),
+        Outcome::Conflict | Outcome::Repaired(..) => Ok(None),
         Outcome::NotWritten(error) => Err(error.into()),
         Outcome::Unknown => Err(OpenError::OutcomeUnknown),
     }
@@ -159,8 +169,8 @@ fn fold(
         op_id,
         over: Some(over),
         creates: None,
-        removes: false,
-        patient: false,
+        deletes: false,
+        no_deadline_in_doubt: false,
         txn: Txn { compares, ops },
     }
 }
@@ -179,7 +189,7 @@ async fn create(
     conditions: &[Compare],
     op_id: u64,
 ) -> Result<Option<Opened>, OpenError> {
-    let id = deps.topic_ids.next(deps).await?;
+    let id = deps.topic_ids.next(&*deps.meta, &deps.keys).await?;
     let mut state = State::new(id, properties, deps.clock.wall_ms());
     state.writer_epoch = OwnerEpoch(deps.owner_epoch.0);
     let mut compares = deps.guard.clone();
@@ -191,13 +201,13 @@ async fn create(
         op_id,
         over: None,
         creates: None,
-        removes: false,
-        patient: false,
+        deletes: false,
+        no_deadline_in_doubt: false,
         txn: Txn { compares, ops },
     };
     match commit::run(deps, txn).await {
         Outcome::Committed(done) => Ok(opened(state, op_id, done)),
-        Outcome::Lost | Outcome::Moved(..) => Ok(None),
+        Outcome::Conflict | Outcome::Repaired(..) => Ok(None),
         Outcome::NotWritten(error) => Err(error.into()),
         Outcome::Unknown => Err(OpenError::OutcomeUnknown),
     }

@@ -2,33 +2,18 @@
 //! reads on, one fetch per start position however many wait for it. A surplus is kept as a block, so that the next read, or
 //! another reader at the same place, finds it. Point reads (replay) bring nothing that was not asked for and move no window.
 
-use super::source::LedgerSource;
-use super::*;
+use super::config::Config;
+use super::entry::{ReadEntry, ReadLimit};
+use super::error::ReadError;
+use super::event::{Event, EventKind, Fetched, Output, ReadOutcome, Token, Tokens};
+use super::source::{LedgerSource, Sources};
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_common::ids::EntryId;
+use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::tasks::OnFailure;
 use std::collections::HashMap;
 
 /// Reader positions whose windows are remembered; above it all start small again.
 const WINDOWS_MAX: usize = 256;
-
-/// An answer to a fetch.
-#[derive(Debug)]
-pub(super) struct Fetched {
-    from: Position,
-    class: ReadClass,
-    /// Whether the object store was among the places it looked in.
-    had_object: bool,
-    result: Result<Vec<ReadEntry>, ReadError>,
-}
-
-#[cfg(test)]
-impl Fetched {
-    /// The same, had the answer been this.
-    pub(super) fn answering(self, result: Result<Vec<ReadEntry>, ReadError>) -> Self {
-        Self { result, ..self }
-    }
-}
 
 #[derive(Debug, Default)]
 struct Fetch {
@@ -38,79 +23,86 @@ struct Fetch {
 
 /// Fetches under way and windows.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
-    under_way: HashMap<Position, Fetch>,
+pub(super) struct ReadAhead {
+    in_flight: HashMap<Position, Fetch>,
     windows: HashMap<Position, usize>,
 }
 
-impl ManagedLedger {
-    /// Reads on from a position, up to the limit; at least one entry. Starts at the next ledger where a closed one ends or
-    /// was trimmed. Only confirmed entries are read.
-    pub fn read(&mut self, from: Position, limit: ReadLimit, class: ReadClass) -> ReadOutcome {
-        let from = self.state.clamp(from);
-        if from >= self.state.end() {
+impl ReadAhead {
+    /// Implements `ManagedLedger::read`.
+    pub(super) fn read(
+        &mut self,
+        sources: Sources<'_>,
+        tokens: &mut Tokens,
+        from: Position,
+        limit: ReadLimit,
+        class: ReadClass,
+    ) -> ReadOutcome {
+        let from = sources.state.clamp(from);
+        if from >= sources.state.end() {
             return ReadOutcome::AtEnd;
         }
-        if let Some((run, behind)) = self.cache.get(from, limit) {
+        if let Some((run, behind)) = sources.cx.cache.get(from, limit) {
             if let (Some(behind), Some(last)) = (behind, run.last()) {
-                self.fetch_ahead(last.position, behind, run.len(), class);
+                self.fetch_ahead(sources, last.position, behind, run.len(), class);
             }
             return ReadOutcome::Ready(run);
         }
-        let token = self.token();
-        let window = self.window_at(from).max(limit.bytes.min(self.deps.config.read_ahead_max));
-        self.fetch(from, window, class, Some((token, limit)));
+        let token = tokens.issue();
+        let config = &sources.cx.deps.config;
+        let window = self.window_at(from, config).max(limit.bytes.min(config.read_ahead_max));
+        self.fetch(sources, from, window, class, Some((token, limit)));
         ReadOutcome::Pending(token)
     }
 
-    /// Whether a read from here is answered without storage.
-    pub fn has_in_memory(&self, from: Position) -> bool {
-        let from = self.state.clamp(from);
-        from >= self.state.end() || self.cache.get(from, ReadLimit { entries: 1, bytes: 0 }).is_some()
-    }
-
-    /// The number of messages in an entry, if the entry is cached.
-    pub fn cached_batch_size(&self, at: Position) -> Option<u32> {
-        let (found, _) = self.cache.get(at, ReadLimit { entries: 1, bytes: 0 })?;
-        found.first().filter(|found| found.position == at).map(|found| found.entry.header.messages)
-    }
-
     /// When a block is nearly used up, the next one is fetched while the reader works on this one.
-    fn fetch_ahead(&mut self, last: Position, behind: usize, taken: usize, class: ReadClass) {
+    fn fetch_ahead(
+        &mut self,
+        sources: Sources<'_>,
+        last: Position,
+        behind: usize,
+        taken: usize,
+        class: ReadClass,
+    ) {
         if behind > taken {
             return;
         }
         let block_end = Position::new(last.ledger, EntryId(last.entry.0 + behind as u64 + 1));
-        let next = self.state.clamp(block_end);
-        let one = ReadLimit { entries: 1, bytes: 0 };
-        if self.reads.windows.contains_key(&next)
-            && next < self.state.end()
-            && !self.reads.under_way.contains_key(&next)
-            && self.cache.get(next, one).is_none()
+        let next = sources.state.clamp(block_end);
+        if self.windows.contains_key(&next)
+            && next < sources.state.end()
+            && !self.in_flight.contains_key(&next)
+            && sources.cx.cache.get(next, ReadLimit::ONE).is_none()
         {
-            let window = self.window_at(next);
-            self.fetch(next, window, class, None);
+            let window = self.window_at(next, &sources.cx.deps.config);
+            self.fetch(sources, next, window, class, None);
         }
     }
 
     /// The window of a reader that arrives here: twice the one that ended here.
-    fn window_at(&mut self, from: Position) -> usize {
-        let config = &self.deps.config;
-        match self.reads.windows.remove(&from) {
+    fn window_at(&mut self, from: Position, config: &Config) -> usize {
+        match self.windows.remove(&from) {
             Some(window) => (window * 2).min(config.read_ahead_max),
             None => config.read_ahead_min,
         }
     }
 
-    fn fetch(&mut self, from: Position, window: usize, class: ReadClass, waiter: Option<(Token, ReadLimit)>) {
-        if let Some(fetch) = self.reads.under_way.get_mut(&from) {
+    fn fetch(
+        &mut self,
+        sources: Sources<'_>,
+        from: Position,
+        window: usize,
+        class: ReadClass,
+        waiter: Option<(Token, ReadLimit)>,
+    ) {
+        if let Some(fetch) = self.in_flight.get_mut(&from) {
             fetch.waiters.extend(waiter);
             return;
         }
-        self.reads.under_way.insert(from, Fetch { waiters: waiter.into_iter().collect(), window });
-        let (events, source) = (self.events.clone(), self.source(from.ledger));
-        let last = self.state.entries_of(from.ledger).and_then(|n| n.checked_sub(1));
-        self.deps.tasks.spawn("ledger read", OnFailure::StopProcess, async move {
+        self.in_flight.insert(from, Fetch { waiters: waiter.into_iter().collect(), window });
+        let (events, source) = (sources.cx.events.clone(), sources.of(from.ledger));
+        let last = sources.state.entries_of(from.ledger).and_then(|n| n.checked_sub(1));
+        sources.cx.deps.tasks.spawn("ledger read", OnFailure::StopProcess, async move {
             let had_object = source.has_object();
             let result = match last {
                 Some(last) => source.read(from.entry, EntryId(last), window, class).await,
@@ -120,29 +112,29 @@ impl ManagedLedger {
         });
     }
 
-    pub(super) fn on_fetched(&mut self, fetched: Fetched, out: &mut Vec<Output>) {
-        let Some(fetch) = self.reads.under_way.remove(&fetched.from) else { return };
+    pub(super) fn on_fetched(&mut self, sources: Sources<'_>, fetched: Fetched, out: &mut Vec<Output>) {
+        let Some(fetch) = self.in_flight.remove(&fetched.from) else { return };
         let entries = match fetched.result {
             Ok(entries) => entries,
             // Its ledger went to the object store while bookies were asked for it.
-            Err(_) if !fetched.had_object && self.source(fetched.from.ledger).has_object() => {
+            Err(_) if !fetched.had_object && sources.of(fetched.from.ledger).has_object() => {
                 for waiter in fetch.waiters {
-                    self.fetch(fetched.from, fetch.window, fetched.class, Some(waiter));
+                    self.fetch(sources, fetched.from, fetch.window, fetched.class, Some(waiter));
                 }
                 return;
             }
             Err(error) => {
-                let error = self.or_trimmed(error);
+                let error = reclassify(sources, error);
                 let failed = |(token, _)| Output::Read { token, result: Err(ReadError::clone(&error)) };
                 out.extend(fetch.waiters.into_iter().map(failed));
                 return;
             }
         };
         let last = entries.last().map_or(fetched.from, |e| e.position);
-        if self.reads.windows.len() >= WINDOWS_MAX {
-            self.reads.windows.clear();
+        if self.windows.len() >= WINDOWS_MAX {
+            self.windows.clear();
         }
-        self.reads.windows.insert(self.state.next(last), fetch.window);
+        self.windows.insert(sources.state.next(last), fetch.window);
         let mut shortest = usize::MAX;
         for (token, limit) in &fetch.waiters {
             let run = limit.take(entries.iter());
@@ -150,60 +142,62 @@ impl ManagedLedger {
             out.push(Output::Read { token: *token, result: Ok(run) });
         }
         if shortest < entries.len() || fetch.waiters.is_empty() {
-            self.cache.push_block(entries);
+            sources.cx.cache.push_block(entries);
         }
     }
+}
 
-    /// Reads single entries, for replay. The answer is in the order of `positions`, leaves out those that are not there
-    /// (trimmed, or beyond the end), and ends with the entry that reaches `bytes_max`: what comes behind it is to be asked for
-    /// again. Never [`ReadOutcome::AtEnd`].
-    pub fn read_at(&mut self, positions: &[Position], bytes_max: usize) -> ReadOutcome {
-        let one = ReadLimit { entries: 1, bytes: 0 };
-        let mut parts: Vec<Result<ReadEntry, Position>> = Vec::new();
-        let mut bytes = 0;
-        for &p in positions {
-            if self.state.entries_of(p.ledger).is_none_or(|n| p.entry.0 >= n) {
-                continue;
-            }
-            let cached = self.cache.get(p, one).and_then(|(run, _)| run.into_iter().next());
-            bytes += cached.as_ref().map_or(0, |found| found.entry.size());
-            parts.push(cached.ok_or(p));
-            if bytes >= bytes_max {
-                break;
-            }
+/// Implements `ManagedLedger::read_at`.
+pub(super) fn read_at(
+    sources: Sources<'_>,
+    tokens: &mut Tokens,
+    positions: &[Position],
+    bytes_max: usize,
+) -> ReadOutcome {
+    let mut parts: Vec<Result<ReadEntry, Position>> = Vec::new();
+    let mut bytes = 0;
+    for &p in positions {
+        if sources.state.entries_of(p.ledger).is_none_or(|n| p.entry.0 >= n) {
+            continue;
         }
-        if parts.iter().all(Result::is_ok) {
-            return ReadOutcome::Ready(parts.into_iter().filter_map(Result::ok).collect());
+        let cached = sources.cx.cache.get(p, ReadLimit::ONE).and_then(|(run, _)| run.into_iter().next());
+        bytes += cached.as_ref().map_or(0, |found| found.entry.size());
+        parts.push(cached.ok_or(p));
+        if bytes >= bytes_max {
+            break;
         }
-        let missing = parts.iter().filter_map(|part| part.as_ref().err().map(|p| p.ledger));
-        let sources: HashMap<LedgerId, LedgerSource> =
-            missing.map(|ledger| (ledger, self.source(ledger))).collect();
-        let token = self.token();
-        let events = self.events.clone();
-        self.deps.tasks.spawn("replay read", OnFailure::StopProcess, async move {
-            let result = read_points(&sources, parts, bytes_max).await;
-            events(Event(EventKind::Points(token, result)));
-        });
-        ReadOutcome::Pending(token)
     }
+    if parts.iter().all(Result::is_ok) {
+        return ReadOutcome::Ready(parts.into_iter().filter_map(Result::ok).collect());
+    }
+    let missing = parts.iter().filter_map(|part| part.as_ref().err().map(|p| p.ledger));
+    let by_ledger: HashMap<LedgerId, LedgerSource> =
+        missing.map(|ledger| (ledger, sources.of(ledger))).collect();
+    let token = tokens.issue();
+    let events = sources.cx.events.clone();
+    sources.cx.deps.tasks.spawn("replay read", OnFailure::StopProcess, async move {
+        let result = read_points(&by_ledger, parts, bytes_max).await;
+        events(Event(EventKind::Points(token, result)));
+    });
+    ReadOutcome::Pending(token)
+}
 
-    /// An entry that was trimmed while it was read is not an incident, nor is one whose ledger left the bookies meanwhile.
-    pub(super) fn or_trimmed(&self, error: ReadError) -> ReadError {
-        let first = self.state.first();
-        match error {
-            ReadError::Unavailable(p)
-            | ReadError::Damaged(p, _)
-            | ReadError::Missing(p)
-            | ReadError::ObjectStore(p, ..)
-            | ReadError::NoObjectStore(p)
-            | ReadError::Lost(p, _)
-                if p < first =>
-            {
-                ReadError::Trimmed(first)
-            }
-            ReadError::Missing(p) if self.source(p.ledger).has_object() => ReadError::Unavailable(p),
-            other => other,
+/// An entry that was trimmed while it was read is not an incident, nor is one whose ledger left the bookies meanwhile.
+pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
+    let first = sources.state.first();
+    match error {
+        ReadError::Unavailable(p)
+        | ReadError::Damaged(p, _)
+        | ReadError::Missing(p)
+        | ReadError::ObjectStore(p, ..)
+        | ReadError::NoObjectStore(p)
+        | ReadError::Lost(p, _)
+            if p < first =>
+        {
+            ReadError::Trimmed(first)
         }
+        ReadError::Missing(p) if sources.of(p.ledger).has_object() => ReadError::Unavailable(p),
+        other => other,
     }
 }
 

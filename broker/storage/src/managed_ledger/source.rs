@@ -2,17 +2,19 @@
 //! id, and every entry's own checksum is verified on either way; an error never says that an entry is not there, unless a quorum
 //! of bookies proved it and there is no object.
 
-use super::adopt::Holders;
-use super::state::Segment;
-use super::*;
-use geminga_bookie_client::entry;
-use geminga_bookie_client::ledgers::{LedgerView, ReadError as LedgerReadError};
+use super::context::Context;
+use super::entry::{Entry, ReadEntry};
+use super::error::ReadError;
+use super::refresh::{BookieReader, LastRefresh};
+use super::state::{Segment, State};
+use geminga_bookie_client::entry::{self, Header};
+use geminga_bookie_client::ledgers::{LedgerView, ReadError as LedgerReadError, Writer};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::error::Coded as _;
-use geminga_common::ids::EntryId;
+use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_offload::format::footer::Footer;
 use geminga_offload::reader::{Reader, Target, WINDOW_MAX};
-use geminga_offload::state::Offload;
+use std::sync::Arc;
 
 /// Most ledgers that are fetched before a reader gets there: each is a request, which costs more than the bytes of a small one.
 const AHEAD_MAX: usize = 16;
@@ -20,7 +22,7 @@ const AHEAD_MAX: usize = 16;
 /// A ledger of the chain, as it can be read.
 #[derive(Clone)]
 pub(super) struct LedgerSource {
-    holders: Holders,
+    bookies: BookieReader,
     ledger: LedgerId,
     view: Option<LedgerView>,
     object: Option<(Reader, Target)>,
@@ -30,27 +32,33 @@ pub(super) struct LedgerSource {
     lacks_store: bool,
 }
 
-impl ManagedLedger {
+/// A borrowed view of a managed ledger, with everything needed to start a read.
+#[derive(Clone, Copy)]
+pub(super) struct Sources<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) state: &'a State,
+    pub(super) writer: Option<&'a dyn Writer>,
+    pub(super) last_refresh: &'a Arc<LastRefresh>,
+}
+
+impl Sources<'_> {
     /// Where the entries of a ledger of the chain are.
-    pub(super) fn source(&self, ledger: LedgerId) -> LedgerSource {
+    pub(super) fn of(&self, ledger: LedgerId) -> LedgerSource {
         let (mut view, mut object, mut lacks_store) = (None, None, false);
-        match (&self.writer, self.state.segment(ledger)) {
+        match (self.writer, self.state.segment(ledger)) {
             (Some(writer), _) if writer.ledger() == ledger => view = Some(writer.view()),
             (_, Some(segment)) => {
                 view = segment.offload.on_bookies().then(|| segment.ledger().view());
-                let reader = self.deps.tier.as_ref().map(|tier| tier.reader.clone());
+                let reader = self.cx.deps.tier.as_ref().map(|tier| tier.reader.clone());
                 object = reader.zip(self.target(segment));
                 lacks_store = view.is_none() && object.is_none();
             }
             (_, None) => {}
         }
-        let next = object.as_ref().map_or_else(Vec::new, |_| self.behind(ledger));
-        LedgerSource { holders: self.holders(), ledger, view, object, next, lacks_store }
-    }
-
-    /// Whether any of its ledgers is on its way to the object store, or there.
-    pub fn uses_store(&self) -> bool {
-        self.state.segments().iter().any(|segment| segment.offload != Offload::Bookies)
+        let next = object.as_ref().map_or_else(Vec::new, |_| self.prefetch_targets(ledger));
+        let open = self.state.open().map(|open| open.id);
+        let bookies = BookieReader::new(self.cx, self.last_refresh.clone(), open);
+        LedgerSource { bookies, ledger, view, object, next, lacks_store }
     }
 
     fn target(&self, segment: &Segment) -> Option<Target> {
@@ -60,7 +68,7 @@ impl ManagedLedger {
     }
 
     /// Where a reader goes on behind a ledger, up to what bookies have, and no further than is fetched before it gets there.
-    pub(super) fn behind(&self, ledger: LedgerId) -> Vec<Target> {
+    pub(super) fn prefetch_targets(&self, ledger: LedgerId) -> Vec<Target> {
         let segments = self.state.segments();
         let behind = &segments[segments.partition_point(|segment| segment.id() <= ledger)..];
         let mut bytes = 0;
@@ -80,7 +88,7 @@ impl LedgerSource {
     }
 
     /// The same, of bookies alone.
-    pub(super) fn of_bookies(self) -> Self {
+    pub(super) fn bookies_only(self) -> Self {
         Self { object: None, next: Vec::new(), lacks_store: false, ..self }
     }
 
@@ -101,7 +109,7 @@ impl LedgerSource {
         let mut failed =
             if self.lacks_store { ReadError::NoObjectStore(at) } else { ReadError::Unavailable(at) };
         if let Some(view) = &self.view {
-            let read = self.holders.read(view, first, last, bytes_max, class).await;
+            let read = self.bookies.read(view, first, last, bytes_max, class).await;
             match self.checked(first, last, read) {
                 Ok(entries) => return Ok(entries),
                 Err(error) => failed = error,
@@ -110,7 +118,7 @@ impl LedgerSource {
         let Some((reader, target)) = &self.object else { return Err(failed) };
         let ledger = self.ledger;
         // Their checksums are looked at where they were fetched, not here: here publishers are served.
-        let open = move |entries| opened(ledger, entries);
+        let open = move |entries| decode_entries(ledger, entries);
         match reader.read(*target, first..=last, bytes_max, self.next.clone(), open).await {
             Ok(entries) => self.checked(first, last, entries),
             Err(error) => Err(ReadError::ObjectStore(at, error.code(), error.to_string())),
@@ -118,7 +126,7 @@ impl LedgerSource {
     }
 
     /// The ledger's index, where only the object store has the ledger.
-    pub(super) async fn index_alone(&self) -> Result<Option<Arc<Footer>>, ReadError> {
+    pub(super) async fn object_index(&self) -> Result<Option<Arc<Footer>>, ReadError> {
         let Some((reader, target)) = self.object.as_ref().filter(|_| self.view.is_none()) else {
             return Ok(None);
         };
@@ -155,7 +163,7 @@ impl LedgerSource {
 }
 
 /// Entries of an object as bookies would have answered them.
-fn opened(
+fn decode_entries(
     ledger: LedgerId,
     entries: Vec<geminga_offload::format::block::Entry>,
 ) -> Result<Vec<entry::Entry>, LedgerReadError> {

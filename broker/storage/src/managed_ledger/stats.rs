@@ -1,18 +1,12 @@
 //! What stats report of a managed ledger. Nothing here reads storage.
 
-use super::{Life, ManagedLedger, ReadLimit};
+use super::cache::TopicCache;
+use super::entry::ReadLimit;
+use super::state::State;
+use super::write_path::{Life, WritePath};
 use geminga_bookie_client::ledgers::Copies;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_offload::meters::Figures;
-
-/// What is counted along the way.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) entries_added: u64,
-    pub(super) last_created_ms: u64,
-    pub(super) last_creation_failure_ms: u64,
-    pub(super) rolls_for_repair: u64,
-}
 
 /// One ledger of the chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,71 +67,66 @@ pub struct EntryTime {
     pub worth_reading: bool,
 }
 
-impl ManagedLedger {
-    /// The time stamp of the entry at `at` if it is cached, otherwise interpolated over its ledger.
-    #[must_use]
-    pub fn entry_time(&self, at: Position) -> Option<EntryTime> {
-        let cached = self.cache.get(at, ReadLimit { entries: 1, bytes: 0 });
-        if let Some(read) = cached.as_ref().and_then(|(run, _)| run.first()) {
-            return Some(EntryTime { ms: read.entry.header.timestamp_ms, worth_reading: false });
-        }
-        let newest = self.state.last_stamp_ms;
-        let (first, last, entries, worth_reading) = match self.state.segment(at.ledger) {
-            Some(s) => {
-                (s.first_publish_ms, s.closed_ms.min(newest), s.entries(), s.offload.object().is_none())
-            }
-            None => {
-                let open = self.state.open().filter(|open| open.id == at.ledger)?;
-                (open.first_publish_ms?, newest, open.sent, true)
-            }
-        };
-        let steps = entries.saturating_sub(1).max(1);
-        let offset = last.saturating_sub(first).saturating_mul(at.entry.0.min(steps)) / steps;
-        Some(EntryTime { ms: first + offset, worth_reading })
+/// The time stamp of the entry at `at` if it is cached, otherwise interpolated over its ledger.
+pub(super) fn entry_time(state: &State, cache: &TopicCache, at: Position) -> Option<EntryTime> {
+    let cached = cache.get(at, ReadLimit::ONE);
+    if let Some(read) = cached.as_ref().and_then(|(run, _)| run.first()) {
+        return Some(EntryTime { ms: read.entry.header.timestamp_ms, worth_reading: false });
     }
-
-    /// A snapshot.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        let (entries, bytes) = self.state.totals();
-        let closed = self.state.segments().iter().map(|s| LedgerStats {
-            id: s.id(),
-            entries: s.entries(),
-            bytes: s.bytes(),
-            under_replicated: !s.ledger().repair.is_empty(),
-            offloaded: s.offload.object().is_some(),
-            closed_ms: Some(s.closed_ms),
-        });
-        let open = self.state.open().map(|o| LedgerStats {
-            id: o.id,
-            entries: o.confirmed,
-            bytes: o.confirmed_bytes,
-            under_replicated: self.writer.as_ref().is_some_and(|w| w.progress().copies != Copies::Full),
-            offloaded: false,
-            closed_ms: None,
-        });
-        let state = match (&self.life, self.state.terminated, self.writer.is_some()) {
-            (Life::Dead, ..) => "Closed",
-            (_, true, _) => "Terminated",
-            (Life::Closing, ..) => "Closing",
-            (Life::Alive, _, true) => "LedgerOpened",
-            (Life::Alive, _, false) => "NoLedger",
-        };
-        Stats {
-            entries_added: self.counters.entries_added,
-            entries,
-            bytes,
-            current_ledger_entries: open.as_ref().map_or(0, |o| o.entries),
-            current_ledger_bytes: open.as_ref().map_or(0, |o| o.bytes),
-            last_ledger_created_ms: self.counters.last_created_ms,
-            last_ledger_creation_failure_ms: self.counters.last_creation_failure_ms,
-            rolls_for_repair: self.counters.rolls_for_repair,
-            pending_appends: self.pending_entries(),
-            last_publish_ms: self.state.last_stamp_ms,
-            last_confirmed: self.state.last,
-            state,
-            offload: self.deps.tier.as_ref().zip(self.meter.as_ref()).map(|(t, m)| t.meters.figures(m)),
-            ledgers: closed.chain(open).collect(),
+    let newest = state.last_stamp_ms;
+    let (first, last, entries, worth_reading) = match state.segment(at.ledger) {
+        Some(s) => (s.first_publish_ms, s.closed_ms.min(newest), s.entries(), s.offload.object().is_none()),
+        None => {
+            let open = state.open().filter(|open| open.id == at.ledger)?;
+            (open.first_publish_ms?, newest, open.sent, true)
         }
+    };
+    let steps = entries.saturating_sub(1).max(1);
+    let offset = last.saturating_sub(first).saturating_mul(at.entry.0.min(steps)) / steps;
+    Some(EntryTime { ms: first + offset, worth_reading })
+}
+
+/// A snapshot.
+pub(super) fn snapshot(writes: &WritePath, offload: Option<Figures>) -> Stats {
+    let (state, tail) = (&writes.record.state, &writes.tail);
+    let (entries, bytes) = state.totals();
+    let closed = state.segments().iter().map(|s| LedgerStats {
+        id: s.id(),
+        entries: s.entries(),
+        bytes: s.bytes(),
+        under_replicated: !s.ledger().repair.is_empty(),
+        offloaded: s.offload.object().is_some(),
+        closed_ms: Some(s.closed_ms),
+    });
+    let open = state.open().map(|o| LedgerStats {
+        id: o.id,
+        entries: o.confirmed,
+        bytes: o.confirmed_bytes,
+        under_replicated: tail.writer.as_ref().is_some_and(|w| w.progress().copies != Copies::Full),
+        offloaded: false,
+        closed_ms: None,
+    });
+    let name = match (writes.life, state.terminated, tail.writer.is_some()) {
+        (Life::Dead, ..) => "Closed",
+        (_, true, _) => "Terminated",
+        (Life::Closing, ..) => "Closing",
+        (Life::Alive, _, true) => "LedgerOpened",
+        (Life::Alive, _, false) => "NoLedger",
+    };
+    Stats {
+        entries_added: writes.entries_added,
+        entries,
+        bytes,
+        current_ledger_entries: open.as_ref().map_or(0, |o| o.entries),
+        current_ledger_bytes: open.as_ref().map_or(0, |o| o.bytes),
+        last_ledger_created_ms: tail.counters.last_created_ms,
+        last_ledger_creation_failure_ms: tail.counters.last_creation_failure_ms,
+        rolls_for_repair: tail.counters.rolls_for_repair,
+        pending_appends: writes.appends.queued() + writes.appends.in_flight(),
+        last_publish_ms: state.last_stamp_ms,
+        last_confirmed: state.last,
+        state: name,
+        offload,
+        ledgers: closed.chain(open).collect(),
     }
 }

@@ -11,13 +11,20 @@ mod trim;
 
 use super::fixture::*;
 use super::*;
+use bytes::Bytes;
+use geminga_bookie_client::entry::{HEADER_LEN, Header};
+use geminga_bookie_client::ledgers::AppendError;
 use geminga_bookie_client::memory::MemoryBookies;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{ClosedLedger, Fragment};
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_common::ids::{EntryId, MessageIndex, Term};
-use geminga_common::metadata::{Op, Txn, TxnOutcome};
-use state::{Change, OpenTail, Segment};
+use geminga_common::clock::Clock as _;
+use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, Term, TopicId};
+use geminga_common::metadata::{Compare, MetadataStore as _, Op, Revision, Txn, TxnOutcome};
+use geminga_common::names::TopicName;
+use state::{Change, OpenTail, Segment, State};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -34,7 +41,7 @@ async fn what_is_appended_is_read_back_across_rolls_from_cache_and_from_bookies(
     let from_cache = owner.read_all(first).await;
     assert_story(&from_cache, 0, 45);
     assert_eq!(from_cache.iter().map(|e| e.position).collect::<Vec<_>>(), positions);
-    owner.ml.cache.trim(owner.ml.end_position());
+    owner.ml.cx.cache.trim(owner.ml.end_position());
     let from_bookies = owner.read_all(first).await;
     assert_eq!(from_bookies, from_cache_without_bytes(&from_cache, &from_bookies));
     assert_eq!(owner.ml.entries_between(first, owner.ml.end_position()), 45);

@@ -1,7 +1,7 @@
 //! Deleting what left the chain. A tombstone is committed in the same transaction that drops the ledger; only then are bytes
 //! deleted, and the tombstone goes once every holder has confirmed. What is interrupted is taken up by the sweep.
 
-use super::Deps;
+use super::deps::Deps;
 use super::record;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::error::Code;

@@ -4,7 +4,6 @@
 //! A process that ends leaves the rest of its block unused; ids are plenty. A lease with unknown outcome is simply made again.
 
 use super::record::{RecordError, decode_counter, encode_counter};
-use super::{Deps, OpenError};
 use geminga_bookie_client::registry::seen::PASSED_OVER;
 use geminga_common::ids::TopicId;
 use geminga_common::metadata::keys::Keys;
@@ -22,13 +21,13 @@ pub struct TopicIds {
 
 impl TopicIds {
     /// An id that no topic has had.
-    pub(super) async fn next(&self, deps: &Deps) -> Result<TopicId, OpenError> {
+    pub(super) async fn next(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<TopicId, RaiseError> {
         let mut block = self.block.lock().await;
         loop {
             if let Some(id) = block.next() {
                 return Ok(TopicId(id));
             }
-            if let Some(leased) = lease(deps).await? {
+            if let Some(leased) = lease(meta, keys).await? {
                 *block = leased;
             }
         }
@@ -36,11 +35,11 @@ impl TopicIds {
 }
 
 /// `None`: another broker was faster.
-async fn lease(deps: &Deps) -> Result<Option<std::ops::Range<u64>>, OpenError> {
-    let key = deps.keys.topic_ids();
-    let (last, unchanged) = counter(&*deps.meta, &key).await?;
+async fn lease(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<std::ops::Range<u64>>, RaiseError> {
+    let key = keys.topic_ids();
+    let (last, unchanged) = counter(meta, &key).await?;
     let end = last.checked_add(BLOCK).ok_or(RecordError::Inconsistent("topic ids are exhausted"))?;
-    let won = set(&*deps.meta, key, end, unchanged).await?;
+    let won = set(meta, key, end, unchanged).await?;
     Ok(won.then_some(last + 1..end + 1))
 }
 
@@ -53,15 +52,6 @@ pub enum RaiseError {
     /// Metadata failed; retry.
     #[error(transparent)]
     Meta(#[from] MetaError),
-}
-
-impl From<RaiseError> for OpenError {
-    fn from(error: RaiseError) -> Self {
-        match error {
-            RaiseError::Record(error) => error.into(),
-            RaiseError::Meta(error) => error.into(),
-        }
-    }
 }
 
 /// Makes sure that ids which are leased from now on lie above this one. No broker may be alive, which would have a block.

@@ -37,7 +37,7 @@ pub(super) async fn elected(
 ///
 /// # Errors
 /// As [`MetadataStore::get`].
-pub async fn who(store: &dyn MetadataStore, keys: &Keys) -> Result<Option<String>, MetaError> {
+pub async fn leader_name(store: &dyn MetadataStore, keys: &Keys) -> Result<Option<String>, MetaError> {
     let stored = store.get(&keys.repair_leader()).await?;
     Ok(stored.map(|stored| {
         let text = String::from_utf8_lossy(&stored.value);

@@ -1,7 +1,7 @@
 //! One look at what may need repair, ledger by ledger, each repaired and published before the next.
 
-use super::Deps;
-use super::holders::{self, Published};
+use super::deps::Deps;
+use super::owner_record::{self, Published};
 use futures::FutureExt as _;
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId};
 use geminga_bookie_client::repair::drive::{self, Outcome};
@@ -117,7 +117,8 @@ impl<'r> Round<'r> {
             self.releases.lock().look_at_open(&record, |member| self.standings.of(member));
             return Ok(());
         };
-        let (Some(key), Some(ledger)) = (holders::key_of(&self.deps.keys, &record), record.closed()) else {
+        let (Some(key), Some(ledger)) = (owner_record::key_of(&self.deps.keys, &record), record.closed())
+        else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, owner = %record.attributes.owner, "owner of a ledger has no name");
             self.releases.lock().clear();
             return Ok(());
@@ -143,7 +144,7 @@ impl<'r> Round<'r> {
 
     /// An owner's record, with all its closed ledgers.
     async fn owner(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
-        let Some(ledgers) = holders::closed_ledgers(&self.deps.keys, stored) else {
+        let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "record cannot be read");
             self.releases.lock().clear();
             return Ok(());
@@ -226,7 +227,7 @@ impl<'r> Round<'r> {
     ) -> Result<Option<String>, MetaError> {
         let d = self.deps;
         let op_id = OpId(self.rng.lock().next_u64());
-        match holders::publish(&*d.metadata, &d.keys, key, (old, new), op_id).await {
+        match owner_record::publish(&*d.metadata, &d.keys, key, (old, new), op_id).await {
             Ok(Published::Done) => {
                 if why.is_none() {
                     tracing::info!(ledger = %old.id, key, "ledger is on all of its write quorum again");
@@ -260,7 +261,7 @@ impl<'r> Round<'r> {
     async fn take_back(&self, key: &str, old: &ClosedLedger, new: &ClosedLedger) -> Result<(), MetaError> {
         let d = self.deps;
         let owner = d.metadata.get(key).await?;
-        if owner.is_some_and(|owner| holders::has(&d.keys, &owner, old.id)) {
+        if owner.is_some_and(|owner| owner_record::has(&d.keys, &owner, old.id)) {
             return Ok(());
         }
         let before: BTreeSet<&BookieRef> = members(old).collect();

@@ -1,9 +1,9 @@
 //! A round over bookies and metadata in memory: what is published, and what is left alone.
 
-mod meanwhile;
-mod roll_call;
+mod audit;
+mod races;
 
-use super::holders::{self, Published};
+use super::owner_record::{self, Published};
 use super::round::Round;
 use super::{Controller, Deps, Means, Status};
 use crate::cursor::chain::Chain;
@@ -448,7 +448,7 @@ async fn a_ledger_that_its_owner_changed_meanwhile_is_left_alone() {
     let other = scene.record(5, members, vec![range(0, 1, 2)]);
     let change = |from: &LedgerRecord| (from.closed().unwrap(), whole.closed().unwrap());
     let publish = async |(from, to): (ClosedLedger, ClosedLedger)| {
-        holders::publish(&*scene.store, &scene.keys, &scene.key(), (&from, &to), OpId(8)).await.unwrap()
+        owner_record::publish(&*scene.store, &scene.keys, &scene.key(), (&from, &to), OpId(8)).await.unwrap()
     };
     assert_eq!(publish(change(&old)).await, Published::Absent, "no owner's record");
     scene.chain(&[], Some(5)).await;

@@ -3,9 +3,13 @@
 use super::super::state::Segment;
 use super::*;
 use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::record::Fragment;
+use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 use geminga_common::ids::{OwnerEpoch, Term};
+use geminga_offload::config::{TOGETHER_MAX, Together};
 use geminga_offload::key::AttemptId;
+use geminga_offload::state::Offload;
 use geminga_offload::state::{Attempt, ObjectRef};
 use geminga_offload::writer::Shape;
 

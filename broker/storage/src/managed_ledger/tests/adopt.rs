@@ -181,7 +181,7 @@ async fn only_the_spare_holds(rig: &Rig, owner: &mut Owner) {
     let token = owner.ml.roll_now();
     owner.changed(token).await.unwrap();
     rig.move_to_spare().await;
-    owner.ml.cache.trim(owner.ml.end_position());
+    owner.ml.cx.cache.trim(owner.ml.end_position());
     rig.bookies.refs()[..3].iter().for_each(|b| rig.bookies.wipe(&b.id, true));
 }
 
@@ -192,7 +192,7 @@ async fn a_read_that_finds_no_holder_looks_where_the_ledger_is_by_now() {
     let p = owner.append(0..15).await;
     let first = owner.ml.first_position();
     let gets = rig.gets();
-    owner.ml.cache.trim(owner.ml.end_position());
+    owner.ml.cx.cache.trim(owner.ml.end_position());
     assert_story(&owner.read_all(first).await, 0, 15);
     assert_eq!(rig.gets(), gets, "a read that succeeds asks metadata nothing");
     only_the_spare_holds(&rig, &mut owner).await;
@@ -207,7 +207,7 @@ async fn a_read_that_finds_no_holder_looks_where_the_ledger_is_by_now() {
     assert_story(&owner.read_all(first).await, 0, 15);
     assert_eq!(rig.gets(), gets + 1, "what one read has found all others know");
     // And it is adopted: the next change meets no surprise.
-    assert_eq!(owner.ml.revision, rig.stored().await.2);
+    assert_eq!(owner.ml.writes.record.revision, rig.stored().await.2);
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn reads_that_fail_look_at_the_record_once_a_second_and_then_tell() {
     owner.append(0..15).await;
     let token = owner.ml.roll_now();
     owner.changed(token).await.unwrap();
-    owner.ml.cache.trim(owner.ml.end_position());
+    owner.ml.cx.cache.trim(owner.ml.end_position());
     rig.bookies.refs()[..3].iter().for_each(|b| rig.bookies.faults(&b.id, |f| f.down = true));
     let (first, gets) = (owner.ml.first_position(), rig.gets());
     let limit = ReadLimit { entries: 3, bytes: 1 << 20 };

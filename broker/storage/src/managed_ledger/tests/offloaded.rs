@@ -1,6 +1,7 @@
 //! Stories of a topic whose closed ledgers go to the object store.
 
 use super::*;
+use crate::managed_ledger::event::{EventKind, Fetched};
 use geminga_offload::blob::Blobs as _;
 use geminga_offload::blob::sim::Fault;
 use geminga_offload::offloader::ChangeError as Doubt;
@@ -40,9 +41,16 @@ async fn offloaded_ledgers_read_back_when_bookies_have_none_of_them() {
 async fn a_reader_of_the_store_is_told_of_all_ledgers_behind_that_bookies_have_not() {
     let story = Story::new();
     let (owner, ledgers) = story.released(3).await;
-    let behind =
-        |ledger| owner.ml.behind(ledger).iter().map(|next| (next.ledger, next.entries)).collect::<Vec<_>>();
-    let entries = |ledger| owner.ml.state.entries_of(ledger).unwrap();
+    let behind = |ledger| {
+        owner
+            .ml
+            .sources()
+            .prefetch_targets(ledger)
+            .iter()
+            .map(|next| (next.ledger, next.entries))
+            .collect::<Vec<_>>()
+    };
+    let entries = |ledger| owner.ml.state().entries_of(ledger).unwrap();
     assert_eq!(behind(ledgers[0]), [1, 2].map(|nth| (ledgers[nth], entries(ledgers[nth]))));
     assert_eq!(behind(ledgers[2]), []);
 }
@@ -109,7 +117,7 @@ impl Story {
         let Event(EventKind::Fetched(fetched)) = kept.remove(0) else { panic!("only fetches are kept") };
         // As if the bookies had answered after the release: a quorum has nothing.
         let from = Position::new(ledger, EntryId(0));
-        let missing = fetched.answering(Err(ReadError::Missing(from)));
+        let missing = Fetched { result: Err(ReadError::Missing(from)), ..fetched };
         owner.ml.on_event(Event(EventKind::Fetched(missing)), &mut out);
         assert_eq!(out, [], "the read goes on in the store");
     }
@@ -176,7 +184,7 @@ async fn an_attempt_of_a_dead_owner_is_given_up_by_the_next() {
     story.sweep().await;
     assert_eq!(story.blobs.keys().len(), 1, "what the dead owner left is gone");
     assert!(story.release(&mut owner, ledger).await.is_ok());
-    assert!(matches!(owner.ml.state.segment(ledger).unwrap().offload, Offload::Released(_)));
+    assert!(matches!(owner.ml.state().segment(ledger).unwrap().offload, Offload::Released(_)));
 }
 
 #[tokio::test]

@@ -60,6 +60,6 @@ async fn what_a_change_throws_away_is_recorded_although_a_repairer_wrote_before_
     assert_eq!(story.end_unfinished(&mut owner).await, ledgers);
     assert_eq!(story.garbage().await, 1);
     assert!(
-        ledgers.iter().all(|ledger| owner.ml.state.segment(*ledger).unwrap().offload == Offload::Bookies)
+        ledgers.iter().all(|ledger| owner.ml.state().segment(*ledger).unwrap().offload == Offload::Bookies)
     );
 }

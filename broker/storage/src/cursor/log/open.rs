@@ -1,10 +1,10 @@
 //! Opening a cursor log: close what a dead owner left open, then replay all listed ledgers. Nothing is guessed: an entry that
 //! cannot be read now fails the opening, which its caller repeats.
 
-use super::chain::{Chain, ChainError};
-use super::log::Deps;
-use super::log_lost;
-use super::log_state::{Cursors, Replay, ReplayError};
+use super::deps::{ATTEMPTS, BACKOFF, Deps};
+use super::salvage;
+use crate::cursor::chain::{Chain, ChainError};
+use crate::cursor::log_state::{Cursors, Replay, ReplayError};
 use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::ledgers::{ReadError, RecoverError, Recovered};
 use geminga_bookie_client::record::ClosedLedger;
@@ -12,12 +12,7 @@ use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
 use geminga_common::names::Bundle;
-use std::time::Duration;
 
-/// Tries before a step of opening is given up.
-const ATTEMPTS: u32 = 8;
-const PAUSE: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Why a log could not be opened.
@@ -60,11 +55,6 @@ pub(super) struct Opened {
     pub(super) cursors: Cursors,
 }
 
-/// The pause after the `nth` failure.
-pub(super) fn pause(nth: u32) -> Duration {
-    (PAUSE * 2_u32.pow(nth.min(10))).min(PAUSE_MAX)
-}
-
 pub(super) async fn open(deps: &Deps, bundle: &Bundle) -> Result<Opened, OpenError> {
     let key = deps.keys.cursor_log(bundle);
     let mut rounds = 1..ATTEMPTS;
@@ -105,12 +95,12 @@ async fn settled(
             OpenError::Read { error: ReadError::Lost(_) | ReadError::NoSuchEntry(_), .. }
             | OpenError::Replay(_),
         ) => {
-            let found = log_lost::salvage(deps, &chain.closed).await;
+            let found = salvage::salvage(deps, &chain.closed).await;
             found.map_err(|(ledger, error)| OpenError::Read { ledger, error })?
         }
         Err(error) => return Err(error),
     };
-    log_lost::keep_all(deps, bundle, &mut cursors).await?;
+    salvage::keep_all(deps, bundle, &mut cursors).await?;
     Ok(cursors)
 }
 
@@ -141,7 +131,7 @@ async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>
             Err(error) if nth + 1 == ATTEMPTS => return Err(error.into()),
             Err(error) => tracing::debug!(ledger = %open, %error, "cursor log not recovered yet"),
         }
-        tokio::time::sleep(pause(nth)).await;
+        tokio::time::sleep(BACKOFF.bound(nth)).await;
     }
     Err(OpenError::Lost)
 }
@@ -182,7 +172,7 @@ async fn replay_ledger(deps: &Deps, ledger: &ClosedLedger, replay: &mut Replay) 
                 failures = 0;
             }
             Err(ReadError::Unavailable(_)) if failures + 1 < ATTEMPTS => {
-                tokio::time::sleep(pause(failures)).await;
+                tokio::time::sleep(BACKOFF.bound(failures)).await;
                 failures += 1;
             }
             Err(error) => return Err(OpenError::Read { ledger: ledger.id, error }),

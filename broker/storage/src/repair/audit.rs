@@ -10,8 +10,9 @@
 //!
 //! Nothing is changed or repaired from here. What cannot be asked is not whole.
 
+use super::leader::leader_name;
 use super::round::tells_of_a_lack;
-use super::{Figures, Status, leader};
+use super::status::{Figures, Status};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_bookie_client::record::LedgerRecord;
@@ -57,7 +58,7 @@ impl RollCall<'_> {
 
     async fn check(&self, status: &Status, figures: &mut Figures) -> Result<(), String> {
         if !figures.leader {
-            return Err(match in_time(METADATA, leader::who(self.metadata, self.keys)).await? {
+            return Err(match in_time(METADATA, leader_name(self.metadata, self.keys)).await? {
                 Some(member) => format!("broker {member} repairs, until its lease ends: ask there"),
                 None => "no broker repairs yet".to_owned(),
             });

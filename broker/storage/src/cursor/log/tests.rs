@@ -1,11 +1,12 @@
 //! Stories of whole logs over bookies and metadata in memory, with crashes at every metadata step.
 
-#[path = "log_repair_tests.rs"]
 mod repair;
 
 use super::*;
 use crate::cursor::chain::Chain;
+use crate::cursor::record::PROPERTIES_MAX;
 use crate::cursor::{AckState, DurableFloor, Log, Span};
+use crate::cursor::{Acked, CursorId, CursorImage, Delta, Properties};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
@@ -13,14 +14,24 @@ use geminga_bookie_client::memory::MemoryBookies;
 use geminga_bookie_client::older::Older;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
+use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::recovery::Timing;
 use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
 use geminga_common::clock::SystemClock;
 use geminga_common::ids::{EntryId, LedgerId, Position};
+use geminga_common::ids::{OwnerEpoch, TopicId};
+use geminga_common::metadata::Compare;
+use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{MetaError, MetadataStore, Record as Stored, Txn, TxnOutcome, list_all};
+use geminga_common::names::{Bundle, SubscriptionName};
+use geminga_common::rng::Rng;
+use geminga_common::tasks::TaskGroup;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
 
 /// What happens at a transaction of the cursor log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,41 +3,84 @@
 //! A condition that does not hold need not mean another owner: a repairer moves members of closed ledgers in the record and leaves
 //! its op id alone. Such a write is taken over, and the change is made anew over it.
 
-use super::chain::Chain;
-use super::log::Failed;
-use super::log_worker::{ATTEMPTS, RETRY_AFTER, Worker};
+use super::deps::{ATTEMPTS, BACKOFF, Deps};
+use super::error::Failed;
+use crate::cursor::chain::Chain;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, TXN_OPS_MAX, Txn, TxnOutcome};
+use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
+use tokio_util::sync::CancellationToken;
 
 /// Why a transaction was not carried out.
-pub(super) enum Miss {
+enum NotCommitted {
     /// The log is over.
     Failed(Failed),
     /// Metadata is away: nothing was written.
-    Away,
+    Unavailable,
     /// A repairer had written; that is taken over, nothing of ours was written.
-    Moved,
+    Repaired,
 }
 
-impl From<Failed> for Miss {
+impl From<Failed> for NotCommitted {
     fn from(failed: Failed) -> Self {
         Self::Failed(failed)
     }
 }
 
 /// A transaction that was carried out.
-pub(super) struct Written {
+struct Written {
     record: Revision,
     /// Revision of the record of the ledger that was opened with it.
     ledger: Revision,
 }
 
-impl Worker {
-    /// Replaces the superfluous ledgers by tombstones. Metadata that is away only puts it off.
-    pub(super) async fn drop_old(&mut self) -> Result<(), Failed> {
-        while self.drop_due > 0 {
-            let (next, gone) = self.chain.dropped(self.drop_due.min(TXN_OPS_MAX - 1));
+/// A cursor log's record in the metadata store, as last committed.
+pub(super) struct ChainStore {
+    pub(super) deps: Deps,
+    pub(super) stop: CancellationToken,
+    pub(super) bundle: String,
+    key: String,
+    chain: Chain,
+    /// `None` until the record is first written.
+    revision: Option<Revision>,
+    /// Number of closed ledgers that the latest snapshot has made obsolete and that are still in the chain.
+    obsolete: usize,
+}
+
+impl ChainStore {
+    pub(super) fn new(deps: Deps, bundle: &Bundle, chain: Chain, revision: Option<Revision>) -> Self {
+        let (stop, key) = (deps.tasks.token(), deps.keys.cursor_log(bundle));
+        Self { deps, stop, bundle: bundle.to_string(), key, chain, revision, obsolete: 0 }
+    }
+
+    pub(super) fn chain(&self) -> &Chain {
+        &self.chain
+    }
+
+    pub(super) fn has_obsolete(&self) -> bool {
+        self.obsolete > 0
+    }
+
+    /// Marks all closed ledgers as obsolete. Call it once the open ledger holds a durable snapshot.
+    pub(super) fn snapshot_written(&mut self) {
+        self.obsolete = self.chain.closed.len();
+    }
+
+    /// Waits after failed attempt number `nth`. Fails if the process stops first.
+    pub(super) async fn back_off(&self, nth: u32) -> Result<(), Failed> {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => Err(Failed::Closed),
+            () = tokio::time::sleep(BACKOFF.bound(nth)) => Ok(()),
+        }
+    }
+
+    /// Replaces the obsolete ledgers with tombstones. If the metadata store is unavailable, returns `Ok` and
+    /// leaves the rest for a later call.
+    pub(super) async fn drop_obsolete(&mut self) -> Result<(), Failed> {
+        while self.obsolete > 0 {
+            let (next, gone) = self.chain.dropped(self.obsolete.min(TXN_OPS_MAX - 1));
             let now = self.deps.clock.wall_ms();
             let tombstone = |ledger: &ClosedLedger| {
                 let value = (self.deps.tombstone)(ledger, self.chain.log_id, now);
@@ -46,15 +89,12 @@ impl Worker {
             let txn = Txn { compares: Vec::new(), ops: gone.iter().map(tombstone).collect() };
             match self.commit_once(next, txn).await {
                 Ok(_) => {}
-                Err(Miss::Failed(failed)) => return Err(failed),
+                Err(NotCommitted::Failed(failed)) => return Err(failed),
                 // Planned anew: a tombstone names who holds the ledger by now.
-                Err(Miss::Moved) => continue,
-                Err(Miss::Away) => {
-                    self.retry_at = self.deps.clock.mono() + RETRY_AFTER;
-                    return Ok(());
-                }
+                Err(NotCommitted::Repaired) => continue,
+                Err(NotCommitted::Unavailable) => return Ok(()),
             }
-            self.drop_due -= gone.len();
+            self.obsolete -= gone.len();
             self.delete(gone);
         }
         Ok(())
@@ -85,17 +125,17 @@ impl Worker {
         for nth in 0..ATTEMPTS {
             match self.commit_once(next.clone(), txn.clone()).await {
                 Ok(written) => return Ok(written.ledger),
-                Err(Miss::Failed(failed)) => return Err(failed),
-                Err(Miss::Moved) if next.adopt(&self.chain) => {}
-                Err(Miss::Moved) => return Err(Failed::Lost),
-                Err(Miss::Away) => self.rest(nth).await?,
+                Err(NotCommitted::Failed(failed)) => return Err(failed),
+                Err(NotCommitted::Repaired) if next.adopt(&self.chain) => {}
+                Err(NotCommitted::Repaired) => return Err(Failed::Lost),
+                Err(NotCommitted::Unavailable) => self.back_off(nth).await?,
             }
         }
         Err(Failed::Unavailable)
     }
 
     /// Puts `next` over the record, together with `txn`.
-    async fn commit_once(&mut self, mut next: Chain, mut txn: Txn) -> Result<Written, Miss> {
+    async fn commit_once(&mut self, mut next: Chain, mut txn: Txn) -> Result<Written, NotCommitted> {
         next.op_id = self.deps.rng.lock().next_u64();
         txn.compares.push(match self.revision {
             Some(revision) => Compare::ModRevision(self.key.clone(), revision),
@@ -107,7 +147,7 @@ impl Worker {
             Ok(TxnOutcome::Committed(revision)) => Written { record: revision, ledger: revision },
             Ok(TxnOutcome::CompareFailed) => self.read_back(&mut next, false).await?,
             Err(MetaError::Unknown(_)) => self.read_back(&mut next, true).await?,
-            Err(MetaError::Unavailable(_)) => return Err(Miss::Away),
+            Err(MetaError::Unavailable(_)) => return Err(NotCommitted::Unavailable),
             Err(MetaError::Invalid(_) | MetaError::TooLarge(_) | MetaError::LeaseGone(_)) => {
                 return Err(Failed::Lost.into());
             }
@@ -118,20 +158,24 @@ impl Worker {
     }
 
     /// Whose write the record is, when a condition did not hold or the answer was lost: it tells by its op id.
-    async fn read_back(&mut self, next: &mut Chain, in_doubt: bool) -> Result<Written, Miss> {
+    async fn read_back(&mut self, next: &mut Chain, in_doubt: bool) -> Result<Written, NotCommitted> {
         for nth in 0..ATTEMPTS {
-            match self.look(next, in_doubt).await {
+            match self.resolve(next, in_doubt).await {
                 Ok(known) => return known,
                 Err(error) => {
                     tracing::debug!(bundle = %self.bundle, %error, "outcome not known yet");
-                    self.rest(nth).await?;
+                    self.back_off(nth).await?;
                 }
             }
         }
         Err(Failed::Unavailable.into())
     }
 
-    async fn look(&mut self, next: &mut Chain, in_doubt: bool) -> Result<Result<Written, Miss>, MetaError> {
+    async fn resolve(
+        &mut self,
+        next: &mut Chain,
+        in_doubt: bool,
+    ) -> Result<Result<Written, NotCommitted>, MetaError> {
         let lost = Err(Failed::Lost.into());
         let stored = self.deps.metadata.get(&self.key).await?;
         let revision = stored.as_ref().map(|stored| stored.mod_revision);
@@ -149,11 +193,11 @@ impl Worker {
             let ours = self.revision.is_some() && found.op_id == self.chain.op_id;
             if ours && revision != self.revision && self.chain.adopt(found) {
                 self.revision = revision;
-                return Ok(Err(Miss::Moved));
+                return Ok(Err(NotCommitted::Repaired));
             }
         }
         // The transaction may still be on its way; a second try at the same revision cannot hurt then: only one of the two can
         // win, and the loser reads the other's op id and stops.
-        Ok(if in_doubt && revision == self.revision { Err(Miss::Away) } else { lost })
+        Ok(if in_doubt && revision == self.revision { Err(NotCommitted::Unavailable) } else { lost })
     }
 }

@@ -1,192 +1,20 @@
-//! [`CursorLog`]: the durable cursors of one bundle in one chain of ordinary ledgers.
-//!
-//! Owner: the broker that owns the bundle; one task per log owns the writer, everyone else holds a clonable handle. What is
-//! queued while an append is on its way goes out as the next append (natural batching, no timer); an idle log writes nothing,
-//! and a log that never had a cursor has no ledger. A request is answered once it is durable on its ack quorum.
-//!
-//! Any failure of the writer or a lost race in metadata poisons the handle: every call then fails with the same reason, and the
-//! bundle's owner opens the log anew. This is simpler to trust than going on: what a failed append left behind is decided by
-//! recovery alone.
+//! [`CursorLog`], the handle through which topics read and write their cursors.
 
-use super::codec::Properties;
-use super::log_open;
-pub use super::log_open::OpenError;
-use super::log_worker::Worker;
-use super::record::{CursorId, CursorImage, PROPERTIES_MAX, Record};
-use super::state::{Acked, Delta};
-use bytes::Bytes;
-use geminga_bookie_client::ledgers::{AppendError, Ledgers, WriterEvent};
-use geminga_bookie_client::record::ClosedLedger;
+use super::deps::Deps;
+use super::error::{Failed, WriteError};
+use super::open::{self, OpenError};
+use super::queue::{Command, Done, QueueFull, Reply, Shared, Subscriptions};
+use super::worker::Worker;
+use crate::cursor::codec::Properties;
+use crate::cursor::record::{CursorId, CursorImage, PROPERTIES_MAX, Record};
+use crate::cursor::state::{Acked, Delta};
 use geminga_bookie_client::registry::absence::Suspect;
-use geminga_common::clock::Clock;
-use geminga_common::ids::{OwnerEpoch, TopicId};
-use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetadataStore};
+use geminga_common::ids::TopicId;
 use geminga_common::names::{Bundle, SubscriptionName};
-use geminga_common::rng::Rng;
-use geminga_common::tasks::{OnFailure, TaskGroup};
+use geminga_common::tasks::OnFailure;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
-
-/// Settings of cursor logs.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Config {
-    /// A ledger is rolled once so many bytes (or twice its snapshot, if that is more) followed its snapshot.
-    pub ledger_bytes_max: u64,
-    /// Most bytes that wait to be appended; beyond, [`CursorLog::persist`] hands back what it was given.
-    pub queue_bytes_max: usize,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self { ledger_bytes_max: 64 << 20, queue_bytes_max: 16 << 20 }
-    }
-}
-
-/// Writes the tombstone of a ledger: the ledger, its owner's id, the time in ms since 1970.
-pub type EncodeTombstone = fn(&ClosedLedger, TopicId, u64) -> Bytes;
-
-/// What a cursor log works with.
-#[derive(Clone)]
-pub struct Deps {
-    /// The ledger protocol.
-    pub ledgers: Arc<dyn Ledgers>,
-    /// Cluster metadata.
-    pub metadata: Arc<dyn MetadataStore>,
-    /// Key layout of the cluster.
-    pub keys: Keys,
-    /// Time.
-    pub clock: Arc<dyn Clock>,
-    /// Runs the log's task.
-    pub tasks: TaskGroup,
-    /// Source of op ids.
-    pub rng: Arc<Mutex<Rng>>,
-    /// Must hold in every transaction: that this process owns the bundle.
-    pub guard: Vec<Compare>,
-    /// The epoch of that ownership.
-    pub owner_epoch: OwnerEpoch,
-    /// Told when a deletion could not be finished: its tombstone stays for the sweep.
-    pub tombstones_left: Arc<Notify>,
-    /// The stored form of tombstones, which managed ledgers define.
-    pub tombstone: EncodeTombstone,
-    /// Settings.
-    pub config: Config,
-}
-
-/// Why a log takes no more writes. The outcome of requests that got this answer is unknown; open the log anew to learn it.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Failed {
-    /// The writer failed.
-    #[error("cursor log cannot be written: {0}")]
-    Writer(#[from] AppendError),
-    /// Another owner has changed the log's record.
-    #[error("cursor log has another owner")]
-    Lost,
-    /// Metadata or bookies could not be reached when a ledger was needed.
-    #[error("no ledger for the cursor log can be had now")]
-    Unavailable,
-    /// The log was closed or its process is stopping.
-    #[error("cursor log is closed")]
-    Closed,
-}
-
-/// Why a write was not made, or is not known to be.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum WriteError {
-    /// The subscription has a cursor already.
-    #[error("the subscription exists already")]
-    AlreadyExists,
-    /// There is no such cursor.
-    #[error("cursor {0} does not exist")]
-    NoSuchCursor(CursorId),
-    /// Properties are too long.
-    #[error("properties of {size} bytes are above the limit of {PROPERTIES_MAX}")]
-    TooLarge {
-        /// Their size in bytes.
-        size: usize,
-    },
-    /// Too much is queued; try again later. Nothing was done.
-    #[error("cursor log is busy")]
-    Busy,
-    /// The log is poisoned.
-    #[error(transparent)]
-    Failed(#[from] Failed),
-}
-
-/// Called once, from the log's task or the caller's; must not block.
-pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
-
-/// A delta that found the queue full: mark it dirty again ([`super::AckState::restore_delta`]) and come back later.
-pub struct QueueFull {
-    /// What was not queued.
-    pub delta: Delta,
-    /// Its callback, not called.
-    pub done: Done,
-}
-
-impl std::fmt::Debug for QueueFull {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("QueueFull").field("delta", &self.delta).finish_non_exhaustive()
-    }
-}
-
-/// A callback that is called in any case: dropped unanswered, it tells that the log is closed.
-pub(super) struct Reply(Option<Done>);
-
-impl Reply {
-    pub(super) fn new(done: Done) -> Self {
-        Self(Some(done))
-    }
-
-    pub(super) fn send(mut self, result: Result<(), WriteError>) {
-        if let Some(done) = self.0.take() {
-            done(result);
-        }
-    }
-}
-
-impl Drop for Reply {
-    fn drop(&mut self) {
-        if let Some(done) = self.0.take() {
-            done(Err(Failed::Closed.into()));
-        }
-    }
-}
-
-/// The cursors of a topic: name, id, state.
-pub type Subscriptions = Vec<(SubscriptionName, CursorId, CursorImage)>;
-
-pub(super) enum Command {
-    Create {
-        topic: TopicId,
-        subscription: SubscriptionName,
-        image: CursorImage,
-        reply: oneshot::Sender<Result<CursorId, WriteError>>,
-    },
-    Write(Record, Reply),
-    Query(TopicId, oneshot::Sender<Result<Subscriptions, WriteError>>),
-    Close(Reply),
-}
-
-#[derive(Default)]
-pub(super) struct Queue {
-    pub(super) commands: Vec<Command>,
-    pub(super) bytes: usize,
-    pub(super) events: Vec<WriterEvent>,
-    /// Bookies that are said to be gone.
-    pub(super) suspects: Vec<Arc<Vec<Suspect>>>,
-    pub(super) failed: Option<Failed>,
-    /// No handle is left.
-    pub(super) abandoned: bool,
-}
-
-/// What handles and the task share.
-pub(super) struct Shared {
-    pub(super) queue: Mutex<Queue>,
-    pub(super) wake: Notify,
-    bytes_max: usize,
-}
 
 struct Handle(Arc<Shared>);
 
@@ -215,7 +43,7 @@ impl CursorLog {
     /// # Errors
     /// The log cannot be read in full now; without all of it, nothing of it may be used.
     pub async fn open(deps: Deps, bundle: &Bundle) -> Result<Self, OpenError> {
-        let opened = log_open::open(&deps, bundle).await?;
+        let opened = open::open(&deps, bundle).await?;
         let bytes_max = deps.config.queue_bytes_max;
         let shared = Arc::new(Shared { queue: Mutex::default(), wake: Notify::new(), bytes_max });
         let worker = Worker::new(deps.clone(), bundle, opened, shared.clone());
@@ -385,7 +213,3 @@ fn check_numbers(properties: &[(String, u64)]) -> Result<usize, WriteError> {
 fn check_size(size: usize) -> Result<usize, WriteError> {
     if size > PROPERTIES_MAX { Err(WriteError::TooLarge { size }) } else { Ok(size) }
 }
-
-#[cfg(test)]
-#[path = "log_tests.rs"]
-mod tests;

@@ -4,11 +4,13 @@
 //! the new ledger holds what the group would have told, so the group is durable when the snapshot is. The old ledgers go only
 //! after that (steps in [`super::chain`]). Metadata is called for rolls only.
 
-use super::chain::Chain;
-use super::log::{Command, Deps, Failed, Reply, Shared, WriteError};
-use super::log_open::{Opened, pause};
-use super::log_state::{Cursors, ReplayError};
-use super::record::{Cursor, Packer, Record};
+use super::deps::{ATTEMPTS, Deps};
+use super::error::{Failed, WriteError};
+use super::open::Opened;
+use super::queue::{Command, Reply, Shared};
+use super::store::ChainStore;
+use crate::cursor::log_state::{Cursors, ReplayError};
+use crate::cursor::record::{Cursor, Packer, Record};
 use crate::repair_roll::RepairRoll;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{HEADER_LEN, Header, Kind};
@@ -16,16 +18,13 @@ use geminga_bookie_client::ledgers::{Copies, CreatePlan, NewEntry, Progress, Wri
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerKind};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
-use geminga_common::metadata::{Revision, Txn};
+use geminga_common::metadata::Txn;
 use geminga_common::names::Bundle;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
 
-/// Tries before a ledger that must be had is given up.
-pub(super) const ATTEMPTS: u32 = 8;
 /// A roll or drop that could not be done is tried again after this.
-pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long slow replicas are waited for before a ledger closes; what they lack is then left to repair.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 /// Bytes of a snapshot on their way at a time, below what a writer lets a replica lag.
@@ -55,42 +54,32 @@ enum Next {
 
 /// The task's state.
 pub(super) struct Worker {
-    pub(super) deps: Deps,
+    store: ChainStore,
     shared: Arc<Shared>,
-    stop: CancellationToken,
-    pub(super) bundle: String,
-    pub(super) key: String,
-    pub(super) chain: Chain,
-    pub(super) revision: Option<Revision>,
     cursors: Cursors,
     writer: Option<Box<dyn Writer>>,
+    /// The group commit in flight.
     group: Option<Group>,
+    /// Size of the snapshot at the start of the open ledger.
     snapshot_bytes: u64,
+    /// Bytes appended after that snapshot.
     bytes_since: u64,
-    /// How many closed ledgers the snapshot made superfluous.
-    pub(super) drop_due: usize,
-    pub(super) retry_at: Mono,
+    /// Earliest time to retry a failed rollover or deletion.
+    retry_at: Mono,
     repair_roll: RepairRoll,
 }
 
 impl Worker {
     pub(super) fn new(deps: Deps, bundle: &Bundle, opened: Opened, shared: Arc<Shared>) -> Self {
-        let (stop, key) = (deps.tasks.token(), deps.keys.cursor_log(bundle));
         let Opened { chain, revision, cursors } = opened;
         Self {
-            deps,
+            store: ChainStore::new(deps, bundle, chain, revision),
             shared,
-            stop,
-            bundle: bundle.to_string(),
-            key,
-            chain,
-            revision,
             cursors,
             writer: None,
             group: None,
             snapshot_bytes: 0,
             bytes_since: 0,
-            drop_due: 0,
             retry_at: Mono::ZERO,
             repair_roll: RepairRoll::default(),
         }
@@ -98,22 +87,22 @@ impl Worker {
 
     pub(super) async fn run(mut self) {
         let failed = loop {
-            match self.turn().await {
+            match self.step().await {
                 Ok(Next::Again) => continue,
                 Ok(Next::Wait) => {}
                 Ok(Next::Stop) => break Failed::Closed,
                 Err(failed) => {
-                    tracing::warn!(bundle = %self.bundle, error = %failed, "cursor log is poisoned");
+                    tracing::warn!(bundle = %self.store.bundle, error = %failed, "cursor log is poisoned");
                     break failed;
                 }
             }
             // A group on its way is waited for first: its end wakes.
             let roll_at = self.repair_roll.due().filter(|_| self.group.is_none());
             let roll_at = roll_at.map(|due| due.max(self.retry_at));
-            let roll_in = roll_at.map(|at| at.saturating_sub(self.deps.clock.mono()));
+            let roll_in = roll_at.map(|at| at.saturating_sub(self.now()));
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => break Failed::Closed,
+                () = self.store.stop.cancelled() => break Failed::Closed,
                 () = self.shared.wake.notified() => {}
                 () = tokio::time::sleep(roll_in.unwrap_or_default()), if roll_in.is_some() => {}
             }
@@ -142,8 +131,8 @@ impl Worker {
         }
     }
 
-    async fn turn(&mut self) -> Result<Next, Failed> {
-        let progress = self.absorb()?;
+    async fn step(&mut self) -> Result<Next, Failed> {
+        let progress = self.poll_writer()?;
         if let Some(group) = self.group.take_if(|group| progress.is_some_and(|p| p.lac >= Some(group.last))) {
             group.answers.into_iter().for_each(|answer| answer(Ok(())));
         }
@@ -160,7 +149,7 @@ impl Worker {
             return Ok(if abandoned { Next::Stop } else { Next::Wait });
         }
         let mut batch = Batch::default();
-        commands.into_iter().for_each(|command| self.take_in(command, &mut batch));
+        commands.into_iter().for_each(|command| self.apply(command, &mut batch));
         self.write(batch.records, batch.answers).await?;
         match batch.close {
             None => Ok(Next::Again),
@@ -173,7 +162,7 @@ impl Worker {
     }
 
     /// Applies a command to the cursors; what must be durable for its answer goes into the batch.
-    fn take_in(&mut self, command: Command, batch: &mut Batch) {
+    fn apply(&mut self, command: Command, batch: &mut Batch) {
         match command {
             Command::Create { topic, subscription, image, reply } => {
                 if self.cursors.find(topic, &subscription).is_some() {
@@ -218,8 +207,8 @@ impl Worker {
             group.answers.into_iter().for_each(|answer| answer(Ok(())));
             return Ok(());
         }
-        if self.drop_due > 0 && self.deps.clock.mono() >= self.retry_at {
-            self.drop_old().await?;
+        if self.store.has_obsolete() && self.now() >= self.retry_at {
+            self.drop_obsolete().await?;
         }
         let mut packer = Packer::default();
         records.iter().for_each(|record| packer.push(record));
@@ -234,8 +223,8 @@ impl Worker {
         if self.writer.is_none() {
             return true;
         }
-        let full = self.bytes_since > self.deps.config.ledger_bytes_max.max(2 * self.snapshot_bytes);
-        full && self.drop_due == 0 && self.deps.clock.mono() >= self.retry_at
+        let full = self.bytes_since > self.store.deps.config.ledger_bytes_max.max(2 * self.snapshot_bytes);
+        full && !self.store.has_obsolete() && self.now() >= self.retry_at
     }
 
     fn append(&mut self, entries: Vec<Bytes>) -> Result<EntryId, Failed> {
@@ -244,7 +233,7 @@ impl Worker {
             kind: Kind::CursorLog,
             messages: 0,
             first_index: MessageIndex(0),
-            timestamp_ms: self.deps.clock.wall_ms(),
+            timestamp_ms: self.store.deps.clock.wall_ms(),
             bytes_before: 0,
         };
         let count = entries.len() as u64;
@@ -255,7 +244,7 @@ impl Worker {
     }
 
     /// Feeds the writer's events to it.
-    fn absorb(&mut self) -> Result<Option<Progress>, Failed> {
+    fn poll_writer(&mut self) -> Result<Option<Progress>, Failed> {
         let (events, suspects) = {
             let mut queue = self.shared.queue.lock();
             (std::mem::take(&mut queue.events), std::mem::take(&mut queue.suspects))
@@ -271,31 +260,31 @@ impl Worker {
         }
         let progress = writer.progress();
         let wanted = progress.copies == Copies::RepairDue;
-        self.repair_roll.observe(wanted, self.deps.clock.mono(), &mut self.deps.rng.lock());
+        self.repair_roll.observe(wanted, self.now(), &mut self.store.deps.rng.lock());
         match progress.failed.clone() {
             Some(failed) => Err(failed.into()),
             None => Ok(Some(progress)),
         }
     }
 
-    /// Waits until the writer has come so far; false at the limit.
+    /// Waits until the writer has reached so far; false at the limit.
     async fn wait(
         &mut self,
         limit: Option<Duration>,
-        come: impl Fn(&Progress) -> bool,
+        reached: impl Fn(&Progress) -> bool,
     ) -> Result<bool, Failed> {
-        let deadline = limit.map(|limit| self.deps.clock.mono() + limit);
+        let deadline = limit.map(|limit| self.now() + limit);
         loop {
-            if self.absorb()?.is_some_and(|progress| come(&progress)) {
+            if self.poll_writer()?.is_some_and(|progress| reached(&progress)) {
                 return Ok(true);
             }
-            let left = deadline.map(|deadline| deadline.saturating_sub(self.deps.clock.mono()));
+            let left = deadline.map(|deadline| deadline.saturating_sub(self.now()));
             if left == Some(Duration::ZERO) {
                 return Ok(false);
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Err(Failed::Closed),
+                () = self.store.stop.cancelled() => return Err(Failed::Closed),
                 () = self.shared.wake.notified() => {}
                 () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => return Ok(false),
             }
@@ -304,16 +293,16 @@ impl Worker {
 
     /// A ledger that lacks copies from before is given up for a snapshot, which has all of its own.
     async fn roll_for_repair(&mut self) -> Result<(), Failed> {
-        let now = self.deps.clock.mono();
+        let now = self.now();
         if self.writer.is_none() || !self.repair_roll.is_due(now) || now < self.retry_at {
             return Ok(());
         }
         // What cannot be dropped or rolled now sets the time of the next try.
-        self.drop_old().await?;
-        if self.drop_due == 0 {
-            tracing::info!(bundle = %self.bundle, reason = "repair_due", "cursor log rolls early");
+        self.drop_obsolete().await?;
+        if !self.store.has_obsolete() {
+            tracing::info!(bundle = %self.store.bundle, reason = "repair_due", "cursor log rolls early");
             if self.roll().await? {
-                self.repair_roll.rolled(self.deps.clock.mono());
+                self.repair_roll.rolled(self.now());
             }
         }
         Ok(())
@@ -322,52 +311,56 @@ impl Worker {
     /// Opens a new ledger with a snapshot in it, and drops the others. False: not possible now, go on with the old one.
     async fn roll(&mut self) -> Result<bool, Failed> {
         let Some(plan) = self.prepare().await? else {
-            self.retry_at = self.deps.clock.mono() + RETRY_AFTER;
+            self.retry_at = self.now() + RETRY_AFTER;
             return Ok(false);
         };
         let mut txn = Txn { compares: plan.compares.clone(), ops: plan.ops.clone() };
         let old = self.plan_close(&mut txn).await?;
-        let revision = self.commit(self.chain.rolled(old, plan.id), txn).await?;
+        let revision = self.store.commit(self.store.chain().rolled(old, plan.id), txn).await?;
         let shared = self.shared.clone();
         let events = move |event| {
             shared.queue.lock().events.push(event);
             shared.wake.notify_one();
         };
-        self.writer = Some(self.deps.ledgers.writer(plan, revision, Arc::new(events)));
+        self.writer = Some(self.store.deps.ledgers.writer(plan, revision, Arc::new(events)));
         self.write_snapshot().await?;
-        self.drop_due = self.chain.closed.len();
-        self.drop_old().await?;
+        self.store.snapshot_written();
+        self.drop_obsolete().await?;
         Ok(true)
     }
 
     /// Chooses a ledger. Without an open one it must be had; else it can wait.
     async fn prepare(&mut self) -> Result<Option<CreatePlan>, Failed> {
         for nth in 0..ATTEMPTS {
-            match self.deps.ledgers.allocate_id(self.chain.last()).await {
-                Ok(id) => match self.deps.ledgers.plan_create(id, self.attributes(id)) {
+            match self.store.deps.ledgers.allocate_id(self.store.chain().last()).await {
+                Ok(id) => match self.store.deps.ledgers.plan_create(id, self.attributes(id)) {
                     Ok(plan) => return Ok(Some(plan)),
-                    Err(error) => tracing::debug!(bundle = %self.bundle, %error, "no ledger for cursors yet"),
+                    Err(error) => {
+                        tracing::debug!(bundle = %self.store.bundle, %error, "no ledger for cursors yet")
+                    }
                 },
-                Err(error) => tracing::debug!(bundle = %self.bundle, %error, "no ledger id for cursors yet"),
+                Err(error) => {
+                    tracing::debug!(bundle = %self.store.bundle, %error, "no ledger id for cursors yet")
+                }
             }
             if self.writer.is_some() {
                 return Ok(None);
             }
-            self.rest(nth).await?;
+            self.store.back_off(nth).await?;
         }
         Err(Failed::Unavailable)
     }
 
     fn attributes(&self, id: LedgerId) -> LedgerAttributes {
-        let mut chain = self.chain.clone();
+        let mut chain = self.store.chain().clone();
         chain.open = None;
         LedgerAttributes {
             kind: LedgerKind::CursorLog,
-            owner: self.bundle.clone(),
+            owner: self.store.bundle.clone(),
             topic: chain.rolled(None, id).log_id,
-            ordinal: self.chain.next_ordinal,
-            predecessor: self.chain.last(),
-            owner_epoch: self.deps.owner_epoch,
+            ordinal: self.store.chain().next_ordinal,
+            predecessor: self.store.chain().last(),
+            owner_epoch: self.store.deps.owner_epoch,
             first_index: MessageIndex(0),
         }
     }
@@ -415,16 +408,20 @@ impl Worker {
         }
         let mut txn = Txn::default();
         if let Some(old) = self.plan_close(&mut txn).await? {
-            self.commit(self.chain.closed(old), txn).await?;
+            self.store.commit(self.store.chain().closed(old), txn).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn rest(&mut self, nth: u32) -> Result<(), Failed> {
-        tokio::select! {
-            biased;
-            () = self.stop.cancelled() => Err(Failed::Closed),
-            () = tokio::time::sleep(pause(nth)) => Ok(()),
+    async fn drop_obsolete(&mut self) -> Result<(), Failed> {
+        self.store.drop_obsolete().await?;
+        if self.store.has_obsolete() {
+            self.retry_at = self.now() + RETRY_AFTER;
         }
+        Ok(())
+    }
+
+    fn now(&self) -> Mono {
+        self.store.deps.clock.mono()
     }
 }

@@ -8,10 +8,10 @@
 //!
 //! All of it follows from what is stored, so it is the same at each opening until the log's next ledger makes it durable.
 
-use super::log::Deps;
-use super::log_state::Cursors;
-use super::record::{self, Cursor, CursorId, CursorImage, Record};
-use super::state::Acked;
+use super::deps::Deps;
+use crate::cursor::log_state::Cursors;
+use crate::cursor::record::{self, Cursor, CursorId, CursorImage, Record};
+use crate::cursor::state::Acked;
 use crate::managed_ledger::record as topic_record;
 use geminga_bookie_client::ledgers::ReadError;
 use geminga_bookie_client::record::ClosedLedger;
@@ -165,9 +165,9 @@ async fn topics_of(deps: &Deps, bundle: &Bundle) -> Result<Vec<TopicId>, MetaErr
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::Packer;
-    use super::super::state::Delta;
     use super::*;
+    use crate::cursor::record::Packer;
+    use crate::cursor::state::Delta;
 
     fn cursor(id: u64, topic: u64, name: &str, floor: u64) -> Box<Cursor> {
         let image = CursorImage {

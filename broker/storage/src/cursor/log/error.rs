@@ -1,0 +1,44 @@
+//! Errors of an open cursor log.
+
+use crate::cursor::record::{CursorId, PROPERTIES_MAX};
+use geminga_bookie_client::ledgers::AppendError;
+
+/// Why a log takes no more writes. The outcome of requests that got this answer is unknown; open the log anew to learn it.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Failed {
+    /// The writer failed.
+    #[error("cursor log cannot be written: {0}")]
+    Writer(#[from] AppendError),
+    /// Another owner has changed the log's record.
+    #[error("cursor log has another owner")]
+    Lost,
+    /// Metadata or bookies could not be reached when a ledger was needed.
+    #[error("no ledger for the cursor log can be had now")]
+    Unavailable,
+    /// The log was closed or its process is stopping.
+    #[error("cursor log is closed")]
+    Closed,
+}
+
+/// Why a write was not made, or is not known to be.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum WriteError {
+    /// The subscription has a cursor already.
+    #[error("the subscription exists already")]
+    AlreadyExists,
+    /// There is no such cursor.
+    #[error("cursor {0} does not exist")]
+    NoSuchCursor(CursorId),
+    /// Properties are too long.
+    #[error("properties of {size} bytes are above the limit of {PROPERTIES_MAX}")]
+    TooLarge {
+        /// Their size in bytes.
+        size: usize,
+    },
+    /// Too much is queued; try again later. Nothing was done.
+    #[error("cursor log is busy")]
+    Busy,
+    /// The log is poisoned.
+    #[error(transparent)]
+    Failed(#[from] Failed),
+}

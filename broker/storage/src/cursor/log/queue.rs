@@ -1,0 +1,86 @@
+//! The command queue between a cursor log's handles and its task.
+
+use super::error::{Failed, WriteError};
+use crate::cursor::record::{CursorId, CursorImage, Record};
+use crate::cursor::state::Delta;
+use geminga_bookie_client::ledgers::WriterEvent;
+use geminga_bookie_client::registry::absence::Suspect;
+use geminga_common::ids::TopicId;
+use geminga_common::names::SubscriptionName;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::{Notify, oneshot};
+
+/// Called once, from the log's task or the caller's; must not block.
+pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
+
+/// A delta that found the queue full: mark it dirty again (`AckState::restore_delta`) and come back later.
+pub struct QueueFull {
+    /// What was not queued.
+    pub delta: Delta,
+    /// Its callback, not called.
+    pub done: Done,
+}
+
+impl std::fmt::Debug for QueueFull {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("QueueFull").field("delta", &self.delta).finish_non_exhaustive()
+    }
+}
+
+/// A callback that is called in any case: dropped unanswered, it tells that the log is closed.
+pub(super) struct Reply(Option<Done>);
+
+impl Reply {
+    pub(super) fn new(done: Done) -> Self {
+        Self(Some(done))
+    }
+
+    pub(super) fn send(mut self, result: Result<(), WriteError>) {
+        if let Some(done) = self.0.take() {
+            done(result);
+        }
+    }
+}
+
+impl Drop for Reply {
+    fn drop(&mut self) {
+        if let Some(done) = self.0.take() {
+            done(Err(Failed::Closed.into()));
+        }
+    }
+}
+
+/// The cursors of a topic: name, id, state.
+pub type Subscriptions = Vec<(SubscriptionName, CursorId, CursorImage)>;
+
+pub(super) enum Command {
+    Create {
+        topic: TopicId,
+        subscription: SubscriptionName,
+        image: CursorImage,
+        reply: oneshot::Sender<Result<CursorId, WriteError>>,
+    },
+    Write(Record, Reply),
+    Query(TopicId, oneshot::Sender<Result<Subscriptions, WriteError>>),
+    Close(Reply),
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    pub(super) commands: Vec<Command>,
+    pub(super) bytes: usize,
+    pub(super) events: Vec<WriterEvent>,
+    /// Bookies that are said to be gone.
+    pub(super) suspects: Vec<Arc<Vec<Suspect>>>,
+    pub(super) failed: Option<Failed>,
+    /// No handle is left.
+    pub(super) abandoned: bool,
+}
+
+/// What handles and the task share.
+pub(super) struct Shared {
+    pub(super) queue: Mutex<Queue>,
+    pub(super) wake: Notify,
+    pub(super) bytes_max: usize,
+}

@@ -1,0 +1,186 @@
+//! The topic record as this owner last committed it, and the transaction that commits the next change.
+//!
+//! Only one other party may write the record while this broker owns the topic: the repair task. It replaces
+//! ensemble members of closed ledgers and clears their repair ranges, and it leaves everything else, including
+//! the op id, unchanged. The owner adopts such a write when one of its own transactions conflicts with it, or
+//! when a read fails on all known bookies.
+
+use super::commit::{Committed, Transaction};
+use super::config::Config;
+use super::context::Context;
+use super::deps::Deps;
+use super::event::RefreshedRecord;
+use super::jobs::OffloadChange;
+use super::open::Opened;
+use super::record;
+use super::state::{Change, Segment, State};
+use geminga_bookie_client::ledgers::{ClosePlan, CreatePlan};
+use geminga_bookie_client::record::ClosedLedger;
+use geminga_common::metadata::{Compare, Op, Revision, Txn};
+use geminga_offload::state::Refused;
+use geminga_offload::state::chain::{self, Thrown, unnamed};
+
+/// The object removal grace period on a broker without an object store, in ms.
+const GRACE_MS: u64 = 600_000;
+
+/// How long an object is kept after its ledger has left the chain, in ms.
+pub(super) fn removal_grace_ms(deps: &Deps) -> u64 {
+    deps.tier.as_ref().map_or(GRACE_MS, |tier| tier.config.removal_grace_ms())
+}
+
+/// Data that a change makes obsolete. It is deleted after the change is committed.
+#[derive(Debug, Default)]
+pub(super) struct Obsolete {
+    /// Ledgers to delete from bookies.
+    ledgers: Vec<ClosedLedger>,
+    /// Objects to delete, unless a remaining ledger still refers to them.
+    garbage: Vec<Thrown>,
+}
+
+impl Obsolete {
+    /// Adds the data of a segment that leaves the chain.
+    fn add(&mut self, segment: &Segment, now_ms: u64, grace_ms: u64) {
+        let (garbage, on_bookies) = segment.offload.remove(now_ms, grace_ms);
+        let named_by = segment.offload.named_by(segment.id());
+        self.garbage.extend(garbage.map(|garbage| (named_by, garbage)));
+        self.ledgers.extend(on_bookies.then(|| segment.ledger().clone()));
+    }
+}
+
+/// Everything that one transaction is to change.
+#[derive(Debug, Default)]
+pub(super) struct Update {
+    pub(super) change: Change,
+    pub(super) close: Option<ClosePlan>,
+    pub(super) create: Option<CreatePlan>,
+    /// Deletes the record and all ledgers, instead of writing the record.
+    pub(super) deletes: bool,
+}
+
+/// An update whose transaction is in flight.
+#[derive(Debug)]
+pub(super) struct PendingUpdate {
+    pub(super) update: Update,
+    /// The ledgers for which the transaction writes tombstones.
+    pub(super) tombstoned: Vec<ClosedLedger>,
+    op_id: u64,
+    /// Size of the new record.
+    record_bytes: usize,
+}
+
+/// The topic's state, with the version of the stored record that it is based on.
+pub(super) struct CommittedRecord {
+    /// The committed chain, plus the progress of the open ledger.
+    pub(super) state: State,
+    pub(super) revision: Revision,
+    /// The op id of this owner's last write, or of the version it loaded.
+    op_id: u64,
+    /// Rollover limits, scaled to the size of the record.
+    pub(super) rolls: Config,
+    /// Incremented by every commit.
+    pub(super) chain_version: u64,
+}
+
+impl CommittedRecord {
+    pub(super) fn new(opened: Opened, config: &Config) -> Self {
+        let Opened { state, revision, op_id } = opened;
+        let rolls = config.rolls_at(record::encode(&state, 0).len());
+        Self { state, revision, op_id, rolls, chain_version: 0 }
+    }
+
+    /// Adopts a stored version that carries our op id. Returns false if it differs by more than a repair.
+    pub(super) fn adopt(&mut self, stored: &State, revision: Revision) -> bool {
+        let ours = self.state.adopt(stored);
+        if ours {
+            self.revision = revision;
+        }
+        ours
+    }
+
+    /// Adopts the version that a failed read has loaded, if it is a repair of our last write.
+    pub(super) fn on_refreshed(&mut self, stored: &RefreshedRecord) {
+        if stored.revision > self.revision && stored.op_id == self.op_id {
+            self.adopt(&stored.state, stored.revision);
+        }
+    }
+
+    /// Validates offload changes. Returns the change to commit and the data it makes obsolete.
+    pub(super) fn plan_offload(&self, changes: &[OffloadChange]) -> Result<(Change, Obsolete), Refused> {
+        let segments = self.state.segments().iter().map(|segment| (segment.id(), &segment.offload));
+        let plan = chain::plan(segments, changes)?;
+        let released = plan.bury.iter().filter_map(|ledger| self.state.segment(*ledger));
+        let ledgers = released.map(|segment| segment.ledger().clone()).collect();
+        Ok((Change { offload: plan.next, ..Change::default() }, Obsolete { ledgers, garbage: plan.garbage }))
+    }
+
+    /// Builds the transaction for `update`. It also writes the tombstones and garbage records for all data
+    /// that the update makes obsolete, so that a crash cannot leak any.
+    pub(super) fn prepare(
+        &self,
+        cx: &Context,
+        mut update: Update,
+        mut obsolete: Obsolete,
+        op_id: u64,
+    ) -> (Transaction, PendingUpdate) {
+        let (deps, deletes) = (&cx.deps, update.deletes);
+        let now = deps.clock.wall_ms();
+        let key = deps.keys.topic(&cx.topic);
+        let removed = if deletes { self.state.segments().len() } else { update.change.trim };
+        for segment in &self.state.segments()[..removed] {
+            obsolete.add(segment, now, removal_grace_ms(deps));
+        }
+        let mut tombstoned = obsolete.ledgers;
+        let mut txn = Txn { compares: deps.guard.clone(), ops: Vec::new() };
+        txn.compares.push(Compare::ModRevision(key.clone(), self.revision));
+        if let Some(close) = &update.close {
+            txn.compares.extend(close.compares.iter().cloned());
+            txn.ops.extend(close.ops.iter().cloned());
+            if deletes || close.closed.last.is_none() {
+                tombstoned.push(close.closed.clone());
+            }
+            update.change.close = Some((close.closed.clone(), now));
+        }
+        if let Some(plan) = &update.create {
+            txn.compares.extend(plan.compares.iter().cloned());
+            txn.ops.extend(plan.ops.iter().cloned());
+        }
+        for ledger in &tombstoned {
+            let tombstone = record::encode_tombstone(ledger, self.state.topic_id, now);
+            txn.ops.push(Op::put(deps.keys.tombstone(ledger.id), tombstone));
+        }
+        let mut next = self.state.clone();
+        next.apply(&update.change);
+        let remaining = if deletes { &[] } else { next.segments() };
+        for (ledger, garbage) in unnamed(obsolete.garbage, remaining.iter().map(|segment| &segment.offload)) {
+            let key = deps.keys.object_garbage(garbage.attempt.0);
+            txn.ops.push(Op::put(key, garbage.encode(self.state.topic_id, ledger)));
+        }
+        let mut record_bytes = 0;
+        if deletes {
+            txn.ops.push(Op::delete(key.clone()));
+        } else {
+            next.writer_epoch = deps.owner_epoch;
+            let record = record::encode(&next, op_id);
+            record_bytes = record.len();
+            txn.ops.push(Op::put(key.clone(), record));
+        }
+        let creates = update.create.as_ref().map(|plan| deps.keys.ledger(plan.id));
+        // If the transaction stops the writer, appends wait for its outcome, so the deadline must apply.
+        let no_deadline_in_doubt = update.close.is_none() && !deletes;
+        let over = Some((self.revision, self.op_id));
+        let transaction = Transaction { key, op_id, over, creates, deletes, no_deadline_in_doubt, txn };
+        (transaction, PendingUpdate { update, tombstoned, op_id, record_bytes })
+    }
+
+    /// Applies a committed update. Returns false if the record was read back and differs by more than a
+    /// repair, which means that another owner wrote it.
+    pub(super) fn apply(&mut self, deps: &Deps, done: &PendingUpdate, committed: &Committed) -> bool {
+        (self.revision, self.op_id) = (committed.record, done.op_id);
+        self.state.apply(&done.update.change);
+        self.rolls = deps.config.rolls_at(done.record_bytes);
+        self.chain_version += 1;
+        self.state.writer_epoch = deps.owner_epoch;
+        let stored = committed.stored.as_ref().filter(|_| !done.update.deletes);
+        stored.is_none_or(|stored| self.adopt(stored, committed.record))
+    }
+}

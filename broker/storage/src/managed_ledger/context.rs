@@ -1,0 +1,14 @@
+//! The values that the parts of one managed ledger share.
+
+use super::cache::TopicCache;
+use super::deps::Deps;
+use super::event::Events;
+use geminga_common::names::TopicName;
+
+/// Fixed for the life of a managed ledger. Its parts borrow this for each call.
+pub(super) struct Context {
+    pub(super) deps: Deps,
+    pub(super) topic: TopicName,
+    pub(super) events: Events,
+    pub(super) cache: TopicCache,
+}

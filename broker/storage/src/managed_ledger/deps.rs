@@ -1,0 +1,46 @@
+//! The services and settings that a broker gives to each managed ledger.
+
+use super::cache::CacheBudget;
+use super::config::Config;
+use super::topic_ids::TopicIds;
+use geminga_bookie_client::ledgers::Ledgers;
+use geminga_common::clock::Clock;
+use geminga_common::ids::OwnerEpoch;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{Compare, MetadataStore};
+use geminga_common::tasks::TaskGroup;
+use geminga_offload::Tier;
+use std::sync::Arc;
+
+/// What a managed ledger needs from its broker.
+#[derive(Clone)]
+pub struct Deps {
+    /// The ledger client.
+    pub ledgers: Arc<dyn Ledgers>,
+    /// The metadata store.
+    pub meta: Arc<dyn MetadataStore>,
+    /// Metadata key layout.
+    pub keys: Arc<Keys>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// Runs background work.
+    pub tasks: TaskGroup,
+    /// Memory for cached entries, shared by all topics of the broker.
+    pub cache: Arc<CacheBudget>,
+    /// Ids for new topics, shared by all topics of the broker.
+    pub topic_ids: Arc<TopicIds>,
+    /// Limits.
+    pub config: Arc<Config>,
+    /// The object store, if one is configured.
+    pub tier: Option<Arc<Tier>>,
+    /// The epoch at which this broker owns the topic's bundle.
+    pub owner_epoch: OwnerEpoch,
+    /// Conditions added to every transaction, to check that this broker still owns the bundle. Empty when no
+    /// other broker can own it.
+    pub guard: Vec<Compare>,
+    /// Notified when a ledger deletion fails and leaves its tombstone for the sweep.
+    pub tombstones_left: Arc<tokio::sync::Notify>,
+    /// Whether a change of the topic record may start now. While it returns false, the open ledger grows
+    /// beyond its size limit instead of rolling over.
+    pub may_change: Arc<dyn Fn() -> bool + Send + Sync>,
+}

@@ -1,0 +1,117 @@
+//! Errors of an open managed ledger.
+
+use geminga_bookie_client::ledgers::AppendError;
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, Position};
+
+/// Why a read failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The entries were trimmed during the read. Holds the topic's new first position.
+    #[error("trimmed: the topic starts at {0}")]
+    Trimmed(Position),
+    /// No bookie that holds the entry is reachable. Retry later.
+    #[error("entry {0} cannot be read now")]
+    Unavailable(Position),
+    /// The only copy of the entry is corrupt. The text gives the location and the remedy.
+    #[error("entry {0}: {1}")]
+    Damaged(Position, String),
+    /// Bookies cannot serve the entry, and the read from the object store failed. Retry later.
+    #[error("entry {0} cannot be read from the object store now: {2}")]
+    ObjectStore(Position, Code, String),
+    /// The entry is only in an object store, and this broker has none configured.
+    #[error(
+        "entry {0} was offloaded, but no object store is configured. Set offload.url to the store that holds it"
+    )]
+    NoObjectStore(Position),
+    /// A quorum of bookies reports that a confirmed entry does not exist. This is data loss; never skip it.
+    #[error(
+        "entry {0} was acknowledged but is missing. On a standalone server, `geminga admin accept-loss` lists \
+         the missing data and continues without it"
+    )]
+    Missing(Position),
+    /// The only copy of these entries was lost, and an operator accepted the loss. Readers skip them.
+    #[error("GM-4019: entries {0} to {1} are permanently lost")]
+    Lost(Position, EntryId),
+}
+
+/// Why a call to append was rejected. None of its entries was queued.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AppendRefused {
+    /// An entry exceeds the size limit.
+    #[error("entry of {size} bytes is above the limit of {limit}")]
+    TooLarge {
+        /// Index of the entry in the call, from 0.
+        nth: usize,
+        /// Its size in bytes.
+        size: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// The entry at this index holds no message.
+    #[error("entry {0} of the call holds no message")]
+    NoMessages(usize),
+    /// Too many bytes are unacknowledged. Wait for outputs and try again.
+    #[error("too many bytes await acknowledgement")]
+    Busy,
+    /// The topic is terminated.
+    #[error("topic is terminated")]
+    Terminated,
+    /// The topic is being closed, terminated or deleted.
+    #[error("managed ledger is closing")]
+    Closing,
+    /// The managed ledger is poisoned or closed. Open it again.
+    #[error("managed ledger is closed or has failed")]
+    Dead,
+}
+
+/// Why a queued append failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AppendFailure {
+    /// The ledger writer failed. Whether the entries were stored is unknown until the topic is opened again.
+    #[error(transparent)]
+    Writer(#[from] AppendError),
+    /// No ledger could be created. Nothing was sent, and the managed ledger stays usable.
+    #[error("too few writable bookies for a new ledger")]
+    NoBookies,
+    /// The metadata store timed out. Nothing was sent, and the managed ledger stays usable.
+    #[error("metadata store is unavailable")]
+    MetadataUnavailable,
+    /// The managed ledger was poisoned.
+    #[error("managed ledger has failed and must be reopened")]
+    Poisoned,
+    /// The topic was deleted.
+    #[error("topic was deleted")]
+    Deleted,
+}
+
+/// Why a change of the topic record failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The metadata store timed out. Nothing was written.
+    #[error("metadata store is unavailable")]
+    MetadataUnavailable,
+    /// The topic is already terminated.
+    #[error("topic is terminated")]
+    Terminated,
+    /// The ledger's offload state does not allow the change.
+    #[error(transparent)]
+    Offload(#[from] geminga_offload::state::Refused),
+    /// The managed ledger was closed or poisoned, possibly before the outcome was known.
+    #[error("managed ledger is closed or has failed")]
+    Dead,
+}
+
+/// Why a managed ledger is poisoned, that is, permanently failed. Drop it and open the topic again.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum PoisonReason {
+    /// Another owner wrote the topic record.
+    #[error("the topic record was written by another owner")]
+    RecordLost,
+    /// The ledger writer failed.
+    #[error("writer failed: {0}")]
+    Writer(AppendError),
+    /// A transaction's outcome was still unknown at the deadline.
+    #[error("outcome of a metadata transaction is unknown")]
+    OutcomeUnknown,
+}

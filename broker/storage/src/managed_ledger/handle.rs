@@ -1,0 +1,230 @@
+//! [`ManagedLedger`] and its commands. Each command delegates to the write path or to the read side.
+
+use super::cache::TopicCache;
+use super::committed::CommittedRecord;
+use super::config::Retention;
+use super::context::Context;
+use super::deps::Deps;
+use super::entry::{Append, ReadLimit};
+use super::error::AppendRefused;
+use super::event::{Event, EventKind, Events, Output, ReadOutcome, Token, Tokens};
+use super::find::{self, Goal};
+use super::jobs::{Job, OffloadChange};
+use super::open::{self, CreateMode, OpenError};
+use super::read::{self, ReadAhead};
+use super::refresh::LastRefresh;
+use super::source::Sources;
+use super::state::State;
+use super::write_path::{Life, WritePath};
+use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::rpc::ReadClass;
+use geminga_common::ids::Position;
+use geminga_common::names::TopicName;
+use geminga_offload::meters::Meter;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A topic's chain of ledgers. Owned by the topic's task.
+///
+/// A command that returns a [`Token`] reports its result later, as an [`Output`] with that token.
+pub struct ManagedLedger {
+    pub(super) cx: Context,
+    pub(super) writes: WritePath,
+    reads: ReadAhead,
+    last_refresh: Arc<LastRefresh>,
+    tokens: Tokens,
+    /// Keeps the topic's offload metrics alive while the topic is loaded.
+    pub(super) meter: Option<Arc<Meter>>,
+}
+
+impl std::fmt::Debug for ManagedLedger {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ManagedLedger")
+            .field("topic", &self.cx.topic)
+            .field("life", &self.writes.life)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Borrows fields one by one, so that the caller can still borrow the other fields mutably.
+fn sources<'a>(cx: &'a Context, writes: &'a WritePath, last_refresh: &'a Arc<LastRefresh>) -> Sources<'a> {
+    Sources { cx, state: &writes.record.state, writer: writes.tail.writer.as_deref(), last_refresh }
+}
+
+impl ManagedLedger {
+    /// Opens a topic. If the previous owner left a ledger open, recovers and closes it. No ledger is created
+    /// before the first append.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub async fn open(
+        deps: Deps,
+        topic: TopicName,
+        create: CreateMode,
+        events: Events,
+    ) -> Result<Self, OpenError> {
+        let opened = open::open(&deps, &topic, create).await?;
+        let cache = TopicCache::new(&deps.cache, deps.config.chunk_bytes);
+        let meter =
+            deps.tier.as_ref().map(|tier| tier.meters.of(opened.state.topic_id, topic.tenant().as_str()));
+        Ok(Self {
+            writes: WritePath::new(CommittedRecord::new(opened, &deps.config)),
+            cx: Context { deps, topic, events, cache },
+            reads: ReadAhead::default(),
+            last_refresh: Arc::default(),
+            tokens: Tokens::default(),
+            meter,
+        })
+    }
+
+    /// Processes an event and adds the resulting outputs to `out`.
+    pub fn on_event(&mut self, event: Event, out: &mut Vec<Output>) {
+        match event.0 {
+            EventKind::Writer(event) => self.writes.on_writer(&self.cx, event, out),
+            EventKind::Allocated(result) => self.writes.on_allocated(&self.cx, result),
+            EventKind::Committed(outcome) => self.writes.on_committed(&self.cx, outcome, out),
+            EventKind::Refreshed(stored) => self.writes.on_refreshed(&stored),
+            EventKind::Fetched(fetched) => {
+                self.reads.on_fetched(sources(&self.cx, &self.writes, &self.last_refresh), fetched, out);
+            }
+            EventKind::Points(token, result) => {
+                let result = result.map_err(|error| read::reclassify(self.sources(), error));
+                out.push(Output::Read { token, result });
+            }
+            EventKind::Found(token, result) => {
+                let result = result.map_err(|error| read::reclassify(self.sources(), error));
+                out.push(Output::Found { token, result });
+            }
+            EventKind::Wake => {}
+        }
+        self.writes.advance_and_report(&self.cx, out);
+    }
+
+    /// Closes an old, idle or under-replicated ledger, and retries postponed work. Call it about once a second.
+    pub fn on_tick(&mut self, out: &mut Vec<Output>) {
+        self.writes.roll_if_due(&self.cx);
+        self.writes.advance_and_report(&self.cx, out);
+    }
+
+    pub(super) fn state(&self) -> &State {
+        &self.writes.record.state
+    }
+
+    pub(super) fn sources(&self) -> Sources<'_> {
+        sources(&self.cx, &self.writes, &self.last_refresh)
+    }
+
+    // ---- writes --------------------------------------------------------------------------------------------
+
+    /// Queues all of `entries` in order, or none. Each entry is later covered by [`Output::Appended`] or
+    /// [`Output::AppendFailed`]. A failure always covers the newest entries, including those appended between
+    /// the failure and its report.
+    ///
+    /// # Errors
+    /// See [`AppendRefused`].
+    pub fn append(&mut self, entries: Vec<Append>) -> Result<(), AppendRefused> {
+        self.writes.append(&self.cx, entries)
+    }
+
+    /// Removes the oldest closed ledgers that no durable cursor needs and that retention does not keep.
+    /// [`Output::Trimmed`] follows if any were removed.
+    ///
+    /// `durable_floor` is the lowest position that a cursor needs according to its *persisted* state, or
+    /// `None` without cursors. Each call replaces the limits of earlier calls, also for the remaining steps of
+    /// a trim in progress. Call it whenever the floor moves back or retention grows.
+    pub fn trim(&mut self, durable_floor: Option<Position>, retention: Retention) {
+        self.writes.trim(&self.cx, durable_floor, retention);
+    }
+
+    /// Terminates the topic: writes the pending entries, closes the ledger and refuses all later appends.
+    pub fn terminate(&mut self) -> Token {
+        self.request(Job::Terminate)
+    }
+
+    /// Replaces the topic's properties.
+    pub fn set_properties(&mut self, properties: BTreeMap<String, String>) -> Token {
+        self.request(|token| Job::Properties(token, properties))
+    }
+
+    /// Stores the epoch of exclusive producers.
+    pub fn set_topic_epoch(&mut self, epoch: u64) -> Token {
+        self.request(|token| Job::Epoch(token, epoch))
+    }
+
+    /// Closes the open ledger now. The next append opens a new one.
+    pub fn roll_now(&mut self) -> Token {
+        self.request(|token| Job::Roll(Some(token)))
+    }
+
+    /// Changes the offload state of closed ledgers atomically, if their current states allow it. Records for
+    /// the resulting garbage are written in the same transaction.
+    pub fn change_offload(&mut self, changes: Vec<OffloadChange>) -> Token {
+        self.request(|token| Job::Offload(token, changes))
+    }
+
+    /// Writes the pending entries and closes the ledger. The topic remains, but this handle becomes unusable.
+    pub fn close(&mut self) -> Token {
+        self.request(Job::Close)
+    }
+
+    /// Deletes the topic: fails the unsent entries, tombstones all ledgers and removes the topic record.
+    pub fn delete(&mut self) -> Token {
+        self.request(Job::Delete)
+    }
+
+    fn request(&mut self, job: impl FnOnce(Token) -> Job) -> Token {
+        let token = self.tokens.issue();
+        self.writes.request(&self.cx, job(token));
+        token
+    }
+
+    /// Reports bookies that are suspected to be down. The writer probes those in the open ledger's ensemble,
+    /// and replaces any that does not respond with its expected identity.
+    pub fn probe(&mut self, suspects: &[Suspect]) {
+        if self.writes.life != Life::Dead
+            && let Some(writer) = &mut self.writes.tail.writer
+        {
+            writer.probe(suspects);
+        }
+    }
+
+    /// Remembers the batch size of the entry at `at`. It is stored with the next change of the record.
+    pub fn set_batch(&mut self, at: Position, messages: u32) {
+        self.writes.record.state.batch = Some((at, messages));
+    }
+
+    // ---- reads ---------------------------------------------------------------------------------------------
+
+    /// Reads confirmed entries sequentially, at least one and up to `limit`. If `from` is past the end of a
+    /// closed ledger or was trimmed, the read starts at the next existing entry.
+    pub fn read(&mut self, from: Position, limit: ReadLimit, class: ReadClass) -> ReadOutcome {
+        let sources = sources(&self.cx, &self.writes, &self.last_refresh);
+        self.reads.read(sources, &mut self.tokens, from, limit, class)
+    }
+
+    /// Reads individual entries, for redelivery. The result follows the order of `positions` and omits entries
+    /// that are trimmed or beyond the end. It stops after the entry that reaches `bytes_max`; request the rest
+    /// again. Never returns [`ReadOutcome::AtEnd`].
+    pub fn read_at(&mut self, positions: &[Position], bytes_max: usize) -> ReadOutcome {
+        let sources = sources(&self.cx, &self.writes, &self.last_refresh);
+        read::read_at(sources, &mut self.tokens, positions, bytes_max)
+    }
+
+    /// Searches for the first entry published at or after `time_ms` (ms since 1970). Clock skew can make the
+    /// result an earlier entry, never a later one. The result is an [`Output::Found`].
+    pub fn find_by_time(&mut self, time_ms: u64) -> Token {
+        self.find(Goal::Time(time_ms))
+    }
+
+    /// Searches for the entry that holds message `index`, or else the first entry after it. The result is an
+    /// [`Output::Found`].
+    pub fn find_by_index(&mut self, index: u64) -> Token {
+        self.find(Goal::Index(index))
+    }
+
+    fn find(&mut self, goal: Goal) -> Token {
+        let token = self.tokens.issue();
+        find::start(self.sources(), token, goal);
+        token
+    }
+}

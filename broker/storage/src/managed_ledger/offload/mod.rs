@@ -1,0 +1,10 @@
+//! Offloading from the topic's side: which ledgers are due, and the reader that feeds their upload. The state
+//! machine of a single ledger's offload is in `geminga-offload`.
+
+mod policy;
+mod reader;
+#[cfg(test)]
+mod tests;
+
+pub use policy::{Amount, Due, Rules, due};
+pub use reader::LedgerReader;

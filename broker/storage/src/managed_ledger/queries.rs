@@ -1,0 +1,324 @@
+//! The read-only methods of [`ManagedLedger`]. None of them accesses storage.
+
+use super::committed::removal_grace_ms;
+use super::config::Retention;
+use super::entry::ReadLimit;
+use super::handle::ManagedLedger;
+use super::offload::{Amount, Due, LedgerReader, Rules, due};
+use super::state::Segment;
+use super::stats::{self, EntryTime, Stats};
+use super::write_path::Life;
+use geminga_common::ids::{LedgerId, Position, TopicId};
+use geminga_common::lane::Lane;
+use geminga_common::names::TopicName;
+use geminga_offload::format::attributes::Attributes;
+use geminga_offload::offloader::Job;
+use geminga_offload::release::Held;
+use geminga_offload::state::Offload;
+use geminga_offload::unfinished::Unfinished;
+use std::collections::BTreeMap;
+
+impl ManagedLedger {
+    // ---- the topic -----------------------------------------------------------------------------------------
+
+    /// The topic's name.
+    #[must_use]
+    pub fn topic(&self) -> &TopicName {
+        &self.cx.topic
+    }
+
+    /// The topic's id. A topic that is deleted and created again gets a new one.
+    #[must_use]
+    pub fn topic_id(&self) -> TopicId {
+        self.state().topic_id
+    }
+
+    /// The topic's properties.
+    #[must_use]
+    pub fn properties(&self) -> &BTreeMap<String, String> {
+        &self.state().properties
+    }
+
+    /// The epoch of exclusive producers, or `None` if there never was one.
+    #[must_use]
+    pub fn topic_epoch(&self) -> Option<u64> {
+        self.state().topic_epoch
+    }
+
+    /// When the topic was created, in ms since 1970.
+    #[must_use]
+    pub fn created_ms(&self) -> u64 {
+        self.state().created_ms
+    }
+
+    /// Whether the topic is terminated. Its final entry is then [`Self::last_confirmed`].
+    #[must_use]
+    pub fn is_terminated(&self) -> bool {
+        self.state().terminated
+    }
+
+    /// Whether this handle is poisoned, closed or deleted.
+    #[must_use]
+    pub fn is_dead(&self) -> bool {
+        self.writes.life == Life::Dead
+    }
+
+    /// Bytes that are queued or unacknowledged.
+    #[must_use]
+    pub fn pending_bytes(&self) -> usize {
+        self.writes.appends.bytes()
+    }
+
+    /// Entries that are queued or unacknowledged.
+    #[must_use]
+    pub fn pending_entries(&self) -> usize {
+        self.writes.appends.queued() + self.writes.appends.in_flight()
+    }
+
+    /// The index of the next message to be sent to bookies.
+    #[must_use]
+    pub fn next_index(&self) -> u64 {
+        self.state().next_index.0
+    }
+
+    /// A snapshot for stats.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let meters = self.cx.deps.tier.as_ref().zip(self.meter.as_ref());
+        stats::snapshot(&self.writes, meters.map(|(tier, meter)| tier.meters.figures(meter)))
+    }
+
+    // ---- ledgers -------------------------------------------------------------------------------------------
+
+    /// A counter that increases with every committed change of the topic record.
+    #[must_use]
+    pub fn chain_version(&self) -> u64 {
+        self.writes.record.chain_version
+    }
+
+    /// The open ledger.
+    #[must_use]
+    pub fn open_ledger(&self) -> Option<LedgerId> {
+        self.state().open().map(|open| open.id)
+    }
+
+    /// Whether a ledger is open. While one is, [`Self::on_tick`] must be called.
+    #[must_use]
+    pub fn has_open_ledger(&self) -> bool {
+        self.state().open().is_some()
+    }
+
+    /// Whether `ledger` is a closed ledger of the topic.
+    #[must_use]
+    pub fn has_closed(&self, ledger: LedgerId) -> bool {
+        self.state().segment(ledger).is_some()
+    }
+
+    /// The first non-empty ledger with an id of at least `from`, and its number of confirmed entries.
+    #[must_use]
+    pub fn entries_from(&self, from: LedgerId) -> Option<(LedgerId, u64)> {
+        self.state().entries_from(from)
+    }
+
+    /// Whether the oldest closed ledger ends before `to`.
+    #[must_use]
+    pub fn closes_below(&self, to: Position) -> bool {
+        self.state().segments().first().is_some_and(|first| Position::new(first.id(), first.last()) < to)
+    }
+
+    /// When [`Self::trim`] could next remove a ledger, in ms since 1970. `None` if waiting is not enough.
+    #[must_use]
+    pub fn next_trim_ms(
+        &self,
+        durable_floor: Option<Position>,
+        retention: Retention,
+        now_ms: u64,
+    ) -> Option<u64> {
+        self.state().next_trim_ms(durable_floor, retention, now_ms)
+    }
+
+    // ---- positions -----------------------------------------------------------------------------------------
+
+    /// The last durable entry, even if it has been trimmed.
+    #[must_use]
+    pub fn last_confirmed(&self) -> Option<Position> {
+        self.state().last
+    }
+
+    /// The first stored entry, or the end position if there is none.
+    #[must_use]
+    pub fn first_position(&self) -> Position {
+        self.state().first()
+    }
+
+    /// The position after the last confirmed entry. After a rollover, [`Self::clamp`] maps it to the start of
+    /// the new ledger.
+    #[must_use]
+    pub fn end_position(&self) -> Position {
+        self.state().end()
+    }
+
+    /// The position after `p`, crossing ledger boundaries, or the end position.
+    #[must_use]
+    pub fn next_position(&self, p: Position) -> Position {
+        self.state().next(p)
+    }
+
+    /// The last stored entry before `p`.
+    #[must_use]
+    pub fn previous_position(&self, p: Position) -> Option<Position> {
+        self.state().previous(p)
+    }
+
+    /// The first stored entry at or after `p`, or the end position.
+    #[must_use]
+    pub fn clamp(&self, p: Position) -> Position {
+        self.state().clamp(p)
+    }
+
+    /// Entries from `a` (inclusive) to `b` (exclusive).
+    #[must_use]
+    pub fn entries_between(&self, a: Position, b: Position) -> u64 {
+        self.state().rank(b).0.saturating_sub(self.state().rank(a).0)
+    }
+
+    /// Bytes from `a` to `b`. Exact for whole ledgers, estimated from the mean entry size within a ledger.
+    #[must_use]
+    pub fn size_between(&self, a: Position, b: Position) -> u64 {
+        self.state().rank(b).1.saturating_sub(self.state().rank(a).1)
+    }
+
+    /// Messages from `a` to `b`. Exact for whole ledgers, estimated from the mean batch size within a ledger.
+    #[must_use]
+    pub fn messages_between(&self, a: Position, b: Position) -> u64 {
+        self.state().index_rank(b).saturating_sub(self.state().index_rank(a))
+    }
+
+    /// The first position that is at most `bytes` from the end, estimated like [`Self::size_between`].
+    #[must_use]
+    pub fn position_leaving(&self, bytes: u64) -> Position {
+        self.state().position_leaving(bytes)
+    }
+
+    // ---- entries -------------------------------------------------------------------------------------------
+
+    /// Whether a read at `from` would complete without accessing storage.
+    pub fn has_in_memory(&self, from: Position) -> bool {
+        let from = self.state().clamp(from);
+        from >= self.state().end() || self.cx.cache.get(from, ReadLimit::ONE).is_some()
+    }
+
+    /// The number of messages in an entry, if the entry is cached.
+    pub fn cached_batch_size(&self, at: Position) -> Option<u32> {
+        let (found, _) = self.cx.cache.get(at, ReadLimit::ONE)?;
+        found.first().filter(|found| found.position == at).map(|found| found.entry.header.messages)
+    }
+
+    /// The timestamp of the entry at `at` if it is cached, otherwise interpolated over its ledger.
+    #[must_use]
+    pub fn entry_time(&self, at: Position) -> Option<EntryTime> {
+        stats::entry_time(self.state(), &self.cx.cache, at)
+    }
+
+    /// The batch size of the last entry, if known. 0 means an unbatched message.
+    #[must_use]
+    pub fn last_batch(&self) -> Option<u32> {
+        let (at, messages) = self.state().batch?;
+        (Some(at) == self.state().last).then_some(messages)
+    }
+
+    // ---- offloading ----------------------------------------------------------------------------------------
+
+    /// Whether any ledger is offloaded or being offloaded.
+    pub fn uses_store(&self) -> bool {
+        self.state().segments().iter().any(|segment| segment.offload != Offload::Bookies)
+    }
+
+    /// The offload work that is due now. See [`due`].
+    #[must_use]
+    pub fn offload_due(&self, rules: &Rules, retry_at: impl Fn(LedgerId) -> Option<u64>) -> Due {
+        let open_bytes = self.state().open().map_or(0, |open| open.confirmed_bytes);
+        due(self.state().segments(), open_bytes, rules, self.cx.deps.clock.wall_ms(), retry_at)
+    }
+
+    /// Whether `ledger` is a closed ledger of the topic that is not in the object store.
+    #[must_use]
+    pub fn is_not_offloaded(&self, ledger: LedgerId) -> bool {
+        self.state().segment(ledger).is_some_and(|segment| segment.offload.object().is_none())
+    }
+
+    /// The first ledger, closed or open, that is not in the object store.
+    #[must_use]
+    pub fn first_not_offloaded(&self) -> Option<LedgerId> {
+        let closed = self.state().segments().iter().find(|s| s.offload.object().is_none()).map(Segment::id);
+        closed.or(self.open_ledger())
+    }
+
+    /// The number and size of the closed ledgers before `before` that are not in the object store.
+    #[must_use]
+    pub fn not_offloaded_before(&self, before: LedgerId) -> Amount {
+        let segments = self.state().segments().iter().take_while(|segment| segment.id() < before);
+        segments.filter(|segment| segment.offload.object().is_none()).fold(
+            Amount::default(),
+            |sum, segment| Amount { ledgers: sum.ledgers + 1, bytes: sum.bytes + segment.bytes() },
+        )
+    }
+
+    /// The offloader's input for a closed ledger.
+    #[must_use]
+    pub fn offload_job(&self, ledger: LedgerId) -> Option<(Job, LedgerReader)> {
+        let (tier, segment) = (self.cx.deps.tier.as_ref()?, self.state().segment(ledger)?);
+        let attributes = Attributes {
+            cluster: tier.cluster.clone(),
+            topic: (!tier.config.hide_names).then(|| self.cx.topic.as_str().to_owned()),
+            topic_id: self.state().topic_id,
+            ledger,
+            first_index: segment.first_index,
+            closed_ms: segment.closed_ms,
+            owner_epoch: self.cx.deps.owner_epoch,
+            attempt: 0,
+            record: segment.ledger().encode(),
+        };
+        let reader = LedgerReader::new(self.sources().of(ledger), segment.last(), tier.lane.clone());
+        Some((Job { attributes, closed: segment.closed() }, reader))
+    }
+
+    /// A reader for a closed ledger that uses only bookies, even if the ledger is offloaded.
+    #[must_use]
+    pub fn bookie_reader(&self, ledger: LedgerId) -> Option<LedgerReader> {
+        let segment = self.state().segment(ledger).filter(|segment| segment.offload.on_bookies())?;
+        Some(LedgerReader::new(self.sources().of(ledger).bookies_only(), segment.last(), Lane::here()))
+    }
+
+    /// A reader for the topic's last entry, if it is in one of `ledgers` and its batch size is unknown.
+    #[must_use]
+    pub fn unknown_last(&self, ledgers: &[LedgerId]) -> Option<LedgerReader> {
+        let last = self.state().last?;
+        let wanted = ledgers.contains(&last.ledger) && self.last_batch().is_none();
+        wanted.then(|| LedgerReader::new(self.sources().of(last.ledger), last.entry, Lane::here()))
+    }
+
+    /// The object of an offloaded ledger, to be verified before the ledger is deleted from bookies.
+    #[must_use]
+    pub fn held(&self, ledger: LedgerId) -> Option<Held> {
+        let segment = self.state().segment(ledger)?;
+        let object = *segment.offload.object()?;
+        Some(Held { topic: self.state().topic_id, ledger, closed: segment.closed(), object })
+    }
+
+    /// The unfinished upload attempt that covers exactly `ledgers`, with a bookie reader for each ledger.
+    #[must_use]
+    pub fn unfinished(&self, ledgers: &[LedgerId]) -> Option<(Unfinished, Vec<LedgerReader>)> {
+        let state = self.state();
+        let Offload::Prepared(attempt) = &state.segment(*ledgers.first()?)?.offload else { return None };
+        let closed = |ledger: &LedgerId| Some((*ledger, state.segment(*ledger)?.closed()));
+        let (topic, attempt) = (state.topic_id, attempt.clone());
+        let unfinished = Unfinished { topic, attempt, ledgers: ledgers.iter().filter_map(closed).collect() };
+        Some((unfinished, ledgers.iter().filter_map(|ledger| self.bookie_reader(*ledger)).collect()))
+    }
+
+    /// How long an object is kept after its ledger has left the chain, in ms.
+    pub fn removal_grace_ms(&self) -> u64 {
+        removal_grace_ms(&self.cx.deps)
+    }
+}

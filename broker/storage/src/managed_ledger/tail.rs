@@ -1,0 +1,198 @@
+//! The writable end of the chain: the open ledger's writer, and the preparation of the next ledger.
+
+use super::commit::BACKOFF;
+use super::context::Context;
+use super::event::{Event, EventKind};
+use super::state::State;
+use crate::repair_roll::RepairRoll;
+use geminga_bookie_client::ledgers::{AppendError, ClosePlan, Copies, CreatePlan, ID_LIFE, Writer};
+use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
+use geminga_common::clock::Mono;
+use geminga_common::ids::LedgerId;
+use geminga_common::log_limit::LogLimiter;
+use geminga_common::metadata::{MetaError, Revision};
+use geminga_common::rng::Rng;
+use geminga_common::tasks::OnFailure;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+/// How long a drained ledger waits for its last entries to reach the full write quorum before it is closed.
+const LAFR_WAIT: Duration = Duration::from_secs(1);
+/// How long the open ledger stays in use after a failed rollover, before the next attempt.
+const ROLL_RETRY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum NextId {
+    #[default]
+    Unknown,
+    Requested,
+    /// The id and the time of its allocation. It expires after [`ID_LIFE`].
+    Ready(LedgerId, Mono),
+}
+
+/// Counters for stats. Times are in ms since 1970, and 0 means never.
+#[derive(Debug, Default)]
+pub(super) struct TailCounters {
+    pub(super) last_created_ms: u64,
+    pub(super) last_creation_failure_ms: u64,
+    pub(super) rolls_for_repair: u64,
+}
+
+/// The open ledger's writer and the rollover state.
+#[derive(Default)]
+pub(super) struct Tail {
+    /// `None` until the first append, and after the open ledger is closed.
+    pub(super) writer: Option<Box<dyn Writer>>,
+    pub(super) counters: TailCounters,
+    next_id: NextId,
+    /// When the open ledger stopped taking entries in order to close.
+    sealed: Option<Mono>,
+    /// A rollover failed. Until this time the open ledger may exceed its limits.
+    postponed_until: Option<Mono>,
+    /// Limits the warning about failed ledger creation, because clients retry immediately and indefinitely.
+    no_ledger: LogLimiter,
+    repair_roll: RepairRoll,
+}
+
+impl Tail {
+    /// Whether there is an open ledger that is not about to close.
+    pub(super) fn is_writable(&self) -> bool {
+        self.writer.is_some() && self.sealed.is_none()
+    }
+
+    /// Whether the open ledger must stay in use even if it is full.
+    pub(super) fn roll_is_postponed(&self, cx: &Context) -> bool {
+        let postponed = self.postponed_until.is_some_and(|until| cx.deps.clock.mono() < until);
+        postponed || !(cx.deps.may_change)()
+    }
+
+    /// Whether the open ledger should close now because it is under-replicated. Only closed ledgers are
+    /// repaired.
+    pub(super) fn repair_is_due(&mut self, now: Mono, rng: &mut Rng) -> bool {
+        let copies = self.writer.as_ref().map(|writer| writer.progress().copies);
+        self.repair_roll.observe(copies == Some(Copies::RepairDue), now, rng);
+        self.repair_roll.is_due(now)
+    }
+
+    /// Records that a rollover was started for repair.
+    pub(super) fn rolling_for_repair(&mut self, cx: &Context, state: &State, now: Mono) {
+        let ledger = state.open().map(|open| open.id);
+        tracing::info!(topic = %cx.topic.as_str(), ?ledger, reason = "repair_due", "ledger is closed early");
+        self.repair_roll.rolled(now);
+        self.counters.rolls_for_repair += 1;
+    }
+
+    /// Seals the open ledger and, once it is drained, plans its close. This stops the writer permanently.
+    /// Returns `Ok(None)` if no ledger is open. `in_flight` counts the entries not yet acknowledged.
+    pub(super) fn poll_close(
+        &mut self,
+        cx: &Context,
+        in_flight: usize,
+    ) -> Poll<Result<Option<ClosePlan>, AppendError>> {
+        let Some(writer) = self.writer.as_mut() else { return Poll::Ready(Ok(None)) };
+        let now = cx.deps.clock.mono();
+        let since = *self.sealed.get_or_insert(now);
+        let progress = writer.progress();
+        let drained = progress.drained() && in_flight == 0;
+        let replicated = progress.lafr == progress.lac || now.saturating_sub(since) >= LAFR_WAIT;
+        if !drained || !replicated {
+            return Poll::Pending;
+        }
+        Poll::Ready(writer.plan_close().map(Some))
+    }
+
+    /// The id for the next ledger. If none is ready, requests one and returns `None`.
+    pub(super) fn next_id(&mut self, cx: &Context, state: &State) -> Option<LedgerId> {
+        match self.next_id {
+            NextId::Ready(id, since) if cx.deps.clock.mono() < since + ID_LIFE => return Some(id),
+            NextId::Ready(..) => self.next_id = NextId::Unknown,
+            NextId::Unknown | NextId::Requested => {}
+        }
+        self.request_id(cx, state);
+        None
+    }
+
+    /// Starts allocating the next ledger's id, unless one is ready or already requested.
+    pub(super) fn request_id(&mut self, cx: &Context, state: &State) {
+        if self.next_id != NextId::Unknown {
+            return;
+        }
+        self.next_id = NextId::Requested;
+        let (ledgers, clock) = (cx.deps.ledgers.clone(), cx.deps.clock.clone());
+        let (above, events) = (state.highest_ledger(), cx.events.clone());
+        let until = clock.mono() + cx.deps.config.metadata_deadline;
+        let stop = cx.deps.tasks.token();
+        cx.deps.tasks.spawn("ledger id", OnFailure::StopProcess, async move {
+            let mut retries = BACKOFF.start();
+            let result = loop {
+                let result = ledgers.allocate_id(above).await;
+                if result.is_ok() || clock.mono() >= until || stop.is_cancelled() {
+                    break result;
+                }
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = tokio::time::sleep(retries.next_delay()) => {}
+                }
+            };
+            events(Event(EventKind::Allocated(result)));
+        });
+    }
+
+    /// Stores the result of an id allocation. Returns whether it succeeded.
+    pub(super) fn on_allocated(&mut self, cx: &Context, result: Result<LedgerId, MetaError>) -> bool {
+        self.next_id = match result {
+            Ok(id) => NextId::Ready(id, cx.deps.clock.mono()),
+            Err(error) => {
+                tracing::warn!(topic = %cx.topic.as_str(), %error, "cannot allocate a ledger id");
+                NextId::Unknown
+            }
+        };
+        self.next_id != NextId::Unknown
+    }
+
+    /// Chooses the ensemble of the next ledger. Returns `None` if too few bookies are writable.
+    pub(super) fn plan_create(&mut self, cx: &Context, state: &State, id: LedgerId) -> Option<CreatePlan> {
+        let attributes = LedgerAttributes {
+            kind: LedgerKind::TopicData,
+            owner: cx.topic.as_str().to_owned(),
+            topic: state.topic_id,
+            ordinal: state.next_ordinal,
+            predecessor: state.highest_ledger(),
+            owner_epoch: cx.deps.owner_epoch,
+            first_index: state.next_index,
+        };
+        let plan = cx.deps.ledgers.plan_create(id, attributes);
+        if let Err(error) = &plan
+            && let Some(suppressed) = self.no_ledger.admit(cx.deps.clock.mono())
+        {
+            tracing::warn!(topic = %cx.topic.as_str(), %error, suppressed, "no ledger can be created");
+        }
+        plan.ok()
+    }
+
+    /// Records a failed ledger creation. An open ledger takes entries again, and its rollover is postponed.
+    pub(super) fn creation_failed(&mut self, cx: &Context) {
+        self.counters.last_creation_failure_ms = cx.deps.clock.wall_ms();
+        if self.writer.is_some() {
+            self.sealed = None;
+            self.postponed_until = Some(cx.deps.clock.mono() + ROLL_RETRY);
+        }
+    }
+
+    /// The close of the open ledger is committed.
+    pub(super) fn closed(&mut self) {
+        self.writer = None;
+        self.sealed = None;
+        self.postponed_until = None;
+    }
+
+    /// The creation of a ledger is committed, with its ledger record at `revision`. Starts its writer.
+    pub(super) fn opened(&mut self, cx: &Context, plan: CreatePlan, revision: Revision) {
+        let events = cx.events.clone();
+        let queue = Arc::new(move |event| events(Event(EventKind::Writer(event))));
+        self.writer = Some(cx.deps.ledgers.writer(plan, revision, queue));
+        self.next_id = NextId::Unknown;
+        self.counters.last_created_ms = cx.deps.clock.wall_ms();
+    }
+}

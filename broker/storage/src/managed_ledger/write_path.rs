@@ -1,0 +1,498 @@
+//! The write path: orders appends, ledger rollovers and other changes of the topic record.
+//!
+//! At most one transaction on the record is in flight. A rollover is a single transaction that closes ledger
+//! n, adds it to the chain and opens ledger n+1. Nothing is sent to n+1 until that transaction is known to be
+//! committed; appends queue in the meantime. The id of n+1 is allocated early, while n still takes appends.
+
+use super::append::Appends;
+use super::commit::{self, Committed, Outcome};
+use super::committed::{CommittedRecord, Obsolete, PendingUpdate, Update};
+use super::config::Retention;
+use super::context::Context;
+use super::entry::Append;
+use super::error::{AppendFailure, AppendRefused, ChangeError, PoisonReason};
+use super::event::{Event, EventKind, Output, RefreshedRecord};
+use super::jobs::Job;
+use super::state::{Change, OpenTail};
+use super::tail::Tail;
+use super::tombstones;
+use geminga_bookie_client::ledgers::{ClosePlan, WriterEvent};
+use geminga_common::ids::{LedgerId, Position};
+use geminga_common::metadata::MetaError;
+use geminga_common::rng::Rng;
+use geminga_common::tasks::OnFailure;
+use std::collections::VecDeque;
+use std::task::Poll;
+
+/// Maximum number of entries in one call to the writer.
+const BATCH_MAX: usize = 1024;
+/// Maximum number of segments that one transaction trims. Each may add a tombstone and a garbage record, and
+/// the transaction's other writes must fit too.
+const TRIM_MAX: usize = 60;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Life {
+    Alive,
+    /// New appends are refused. Accepted ones are still sent.
+    Closing,
+    /// Closed, deleted or poisoned.
+    Dead,
+}
+
+/// All state that appends and record changes modify.
+pub(super) struct WritePath {
+    pub(super) record: CommittedRecord,
+    pub(super) tail: Tail,
+    pub(super) appends: Appends,
+    pub(super) life: Life,
+    /// Entries made durable since the topic was opened.
+    pub(super) entries_added: u64,
+    jobs: VecDeque<Job>,
+    /// The transaction in flight, and the job that it completes.
+    committing: Option<(PendingUpdate, Option<Job>)>,
+    /// The durable cursor floor and the retention from the latest trim request.
+    trim_limits: Option<(Option<Position>, Retention)>,
+    /// Outputs that the topic's task collects with its next event or tick.
+    deferred: Vec<Output>,
+    rng: Rng,
+}
+
+impl WritePath {
+    pub(super) fn new(record: CommittedRecord) -> Self {
+        Self {
+            record,
+            tail: Tail::default(),
+            appends: Appends::default(),
+            life: Life::Alive,
+            entries_added: 0,
+            jobs: VecDeque::new(),
+            committing: None,
+            trim_limits: None,
+            deferred: Vec::new(),
+            rng: Rng::from_system(),
+        }
+    }
+
+    // ---- requests ------------------------------------------------------------------------------------------
+
+    pub(super) fn append(&mut self, cx: &Context, entries: Vec<Append>) -> Result<(), AppendRefused> {
+        match self.life {
+            _ if self.record.state.terminated => return Err(AppendRefused::Terminated),
+            Life::Dead => return Err(AppendRefused::Dead),
+            Life::Closing => return Err(AppendRefused::Closing),
+            Life::Alive => {}
+        }
+        let bytes = self.appends.check(&entries, &cx.deps.config)?;
+        // The caller does not know yet that earlier entries failed. Fail these too, or they would be stored
+        // ahead of the retries of the earlier ones.
+        let unreported = self.deferred.iter_mut().find_map(|output| match output {
+            Output::AppendFailed { count, .. } => Some(count),
+            _ => None,
+        });
+        if let Some(failed) = unreported {
+            *failed += entries.len() as u32;
+            return Ok(());
+        }
+        self.appends.push(entries, bytes, &mut self.record.state, cx.deps.clock.wall_ms());
+        self.advance_and_wake(cx);
+        Ok(())
+    }
+
+    pub(super) fn trim(&mut self, cx: &Context, durable_floor: Option<Position>, retention: Retention) {
+        self.trim_limits = Some((durable_floor, retention));
+        let waiting = self.jobs.iter().any(|job| matches!(job, Job::Trim));
+        let in_flight = matches!(self.committing, Some((_, Some(Job::Trim))));
+        if self.life != Life::Dead && !waiting && !in_flight && (cx.deps.may_change)() {
+            self.jobs.push_back(Job::Trim);
+            self.advance_and_wake(cx);
+        }
+    }
+
+    /// Queues a job, or reports why it is refused.
+    pub(super) fn request(&mut self, cx: &Context, job: Job) {
+        if matches!(job, Job::Delete(_)) && self.life != Life::Dead {
+            self.fail_queued(AppendFailure::Deleted);
+        }
+        let refused = match job {
+            _ if self.life == Life::Dead => Some(ChangeError::Dead),
+            Job::Terminate(_) if self.record.state.terminated => Some(ChangeError::Terminated),
+            // A close is always attempted. If it cannot be committed, the next owner recovers the ledger.
+            Job::Close(_) => None,
+            // Started now, the job could stop the writer and then fail to commit.
+            _ if !(cx.deps.may_change)() => Some(ChangeError::MetadataUnavailable),
+            _ => None,
+        };
+        if let Some(error) = refused {
+            self.reply(&job, Err(error));
+        } else {
+            if job.stops_appends() {
+                self.life = Life::Closing;
+            }
+            self.jobs.push_back(job);
+        }
+        self.advance_and_wake(cx);
+    }
+
+    /// Queues a rollover if the open ledger is idle, full, old or under-replicated.
+    pub(super) fn roll_if_due(&mut self, cx: &Context) {
+        let now = cx.deps.clock.mono();
+        let CommittedRecord { state, rolls, .. } = &self.record;
+        let repair = self.tail.repair_is_due(now, &mut self.rng);
+        let due = repair || state.idle(rolls, now) || state.roll_due(rolls, now);
+        let quiet = self.appends.queued() == 0 && self.jobs.is_empty();
+        if due && quiet && self.life == Life::Alive && !self.tail.roll_is_postponed(cx) {
+            self.jobs.push_back(Job::Roll(None));
+            if repair {
+                self.tail.rolling_for_repair(cx, state, now);
+            }
+        }
+    }
+
+    // ---- events --------------------------------------------------------------------------------------------
+
+    /// Acknowledges entries up to the LAC, in order.
+    pub(super) fn on_writer(&mut self, cx: &Context, event: WriterEvent, out: &mut Vec<Output>) {
+        let Some(writer) = self.tail.writer.as_mut().filter(|w| w.ledger() == event.ledger) else { return };
+        let progress = writer.on_event(event);
+        if self.life == Life::Dead {
+            return;
+        }
+        let confirmed = self.record.state.open().map_or(0, |open| open.confirmed);
+        let durable = progress.lac.map_or(0, |lac| lac.0 + 1);
+        let count = durable.saturating_sub(confirmed) as usize;
+        if count > 0 {
+            let done = self.appends.confirm(count, &mut self.record.state);
+            let first = done[0].position;
+            cx.cache.push_tail(done.into_iter());
+            self.entries_added += count as u64;
+            out.push(Output::Appended { first, count: count as u32 });
+        }
+        if let Some(error) = progress.failed {
+            self.poison(cx, PoisonReason::Writer(error));
+        }
+    }
+
+    pub(super) fn on_allocated(&mut self, cx: &Context, result: Result<LedgerId, MetaError>) {
+        let allocated = self.tail.on_allocated(cx, result);
+        if !allocated && self.life != Life::Dead && self.appends.queued() > 0 {
+            self.creation_failed(cx, AppendFailure::MetadataUnavailable);
+        }
+    }
+
+    pub(super) fn on_refreshed(&mut self, stored: &RefreshedRecord) {
+        if self.life != Life::Dead {
+            self.record.on_refreshed(stored);
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, cx: &Context, outcome: Outcome, out: &mut Vec<Output>) {
+        if self.life == Life::Dead {
+            return;
+        }
+        let Some((done, job)) = self.committing.take() else { return };
+        match outcome {
+            Outcome::Committed(committed) => self.committed(cx, done, job, &committed, out),
+            Outcome::Repaired(stored, revision) if self.record.adopt(&stored, revision) => {
+                // Build the transaction again, so that its tombstones name the ledgers' new ensembles.
+                if let Some(job @ Job::Offload(..)) = job {
+                    return self.jobs.push_front(job);
+                }
+                let mut update = done.update;
+                update.change.close = None;
+                self.commit(cx, update, Obsolete::default(), job);
+            }
+            Outcome::NotWritten(_) if done.update.change.close.is_none() => {
+                if done.update.create.is_some() {
+                    self.creation_failed(cx, AppendFailure::MetadataUnavailable);
+                }
+                if job.as_ref().is_some_and(Job::stops_appends) {
+                    self.life = Life::Alive;
+                }
+                if let Some(token) = job.and_then(|job| job.token()) {
+                    out.push(Output::RecordChanged { token, result: Err(ChangeError::MetadataUnavailable) });
+                }
+            }
+            // The writer is already stopped, or another owner wrote the record. Only reopening the topic can
+            // establish its state.
+            conflict_or_unknown => {
+                self.committing = Some((done, job));
+                let reason = match conflict_or_unknown {
+                    Outcome::Conflict | Outcome::Repaired(..) => PoisonReason::RecordLost,
+                    _ => PoisonReason::OutcomeUnknown,
+                };
+                self.poison(cx, reason);
+            }
+        }
+    }
+
+    /// Makes all possible progress after an event or tick, and hands over the deferred outputs.
+    pub(super) fn advance_and_report(&mut self, cx: &Context, out: &mut Vec<Output>) {
+        self.advance(cx);
+        out.append(&mut self.deferred);
+    }
+
+    // ---- progress ------------------------------------------------------------------------------------------
+
+    /// Makes all possible progress after a request. Requests return no outputs, so a wake-up event makes the
+    /// topic's task collect them.
+    fn advance_and_wake(&mut self, cx: &Context) {
+        self.advance(cx);
+        if !self.deferred.is_empty() {
+            (cx.events)(Event(EventKind::Wake));
+        }
+    }
+
+    fn advance(&mut self, cx: &Context) {
+        loop {
+            self.send(cx);
+            if self.life == Life::Dead || self.committing.is_some() || !self.step(cx) {
+                return;
+            }
+        }
+    }
+
+    fn may_send(&self, cx: &Context) -> bool {
+        let due = self.record.state.roll_due(&self.record.rolls, cx.deps.clock.mono());
+        let full = due && !self.tail.roll_is_postponed(cx);
+        self.life != Life::Dead && self.tail.is_writable() && !full
+    }
+
+    /// Sends as many queued entries as fit into the open ledger.
+    fn send(&mut self, cx: &Context) {
+        while self.appends.queued() > 0 && self.may_send(cx) {
+            let now = cx.deps.clock.mono();
+            let CommittedRecord { state, rolls, .. } = &mut self.record;
+            let room = if self.tail.roll_is_postponed(cx) { BATCH_MAX } else { state.room(rolls) };
+            let count = room.min(BATCH_MAX).min(self.appends.queued());
+            let mut batch = Vec::with_capacity(count);
+            for _ in 0..count {
+                if !batch.is_empty() && state.room(rolls) == 0 && !self.tail.roll_is_postponed(cx) {
+                    break;
+                }
+                let Some(entry) = self.appends.send_next(state, now) else { break };
+                batch.push(entry);
+            }
+            let Some(writer) = self.tail.writer.as_mut() else { return };
+            if let Err(error) = writer.append(batch) {
+                self.poison(cx, PoisonReason::Writer(error));
+            }
+        }
+    }
+
+    /// Starts the next job or rollover. Returns whether another step may follow immediately.
+    fn step(&mut self, cx: &Context) -> bool {
+        let flushed = self.appends.queued() == 0;
+        match self.jobs.front() {
+            None => {}
+            Some(Job::Trim | Job::Properties(..) | Job::Epoch(..) | Job::Offload(..)) => {
+                return self.change_record(cx);
+            }
+            Some(Job::Roll(_)) => return self.close_for_job(cx),
+            Some(Job::Terminate(_) | Job::Close(_) | Job::Delete(_)) if flushed => {
+                return self.close_for_job(cx);
+            }
+            Some(_) => {}
+        }
+        if !flushed && !self.may_send(cx) {
+            return self.open_next_ledger(cx);
+        }
+        if self.record.state.roll_near(&self.record.rolls) {
+            self.tail.request_id(cx, &self.record.state);
+        }
+        false
+    }
+
+    /// Starts the first job, which does not affect the open ledger.
+    fn change_record(&mut self, cx: &Context) -> bool {
+        let Some(job) = self.jobs.pop_front() else { return false };
+        let (mut change, mut obsolete) = (Change::default(), Obsolete::default());
+        match &job {
+            Job::Trim => {
+                let now = cx.deps.clock.wall_ms();
+                let choice = |(floor, kept)| self.record.state.trim_choice(floor, kept, now, TRIM_MAX);
+                change.trim = self.trim_limits.map_or(0, choice);
+                if change.trim == 0 {
+                    return true;
+                }
+            }
+            Job::Properties(_, properties) => change.properties = Some(properties.clone()),
+            Job::Epoch(_, epoch) => change.topic_epoch = Some(*epoch),
+            Job::Offload(_, changes) => match self.record.plan_offload(changes) {
+                Ok(plan) => (change, obsolete) = plan,
+                Err(refused) => {
+                    self.reply(&job, Err(refused.into()));
+                    return true;
+                }
+            },
+            Job::Roll(_) | Job::Terminate(_) | Job::Close(_) | Job::Delete(_) => {}
+        }
+        self.commit(cx, Update { change, ..Update::default() }, obsolete, Some(job));
+        false
+    }
+
+    /// Starts the first job, which closes the open ledger in the same transaction.
+    fn close_for_job(&mut self, cx: &Context) -> bool {
+        let Poll::Ready(close) = self.poll_close(cx) else { return false };
+        let Some(job) = self.jobs.pop_front() else { return false };
+        if close.is_none() && matches!(job, Job::Roll(_) | Job::Close(_)) {
+            self.job_done(&job);
+            return self.life != Life::Dead;
+        }
+        let change = Change { terminate: matches!(job, Job::Terminate(_)), ..Change::default() };
+        let mut update = Update { change, close, create: None, deletes: matches!(job, Job::Delete(_)) };
+        if update.deletes && self.record.state.segments().len() > TRIM_MAX {
+            // Too many ledgers for one transaction: trim some, then run the job again.
+            (update.deletes, update.change.trim) = (false, TRIM_MAX);
+            self.jobs.push_front(job);
+            self.commit(cx, update, Obsolete::default(), None);
+            return false;
+        }
+        self.commit(cx, update, Obsolete::default(), Some(job));
+        false
+    }
+
+    /// As [`Tail::poll_close`]. A writer failure poisons the managed ledger and returns `Pending`.
+    fn poll_close(&mut self, cx: &Context) -> Poll<Option<ClosePlan>> {
+        match self.tail.poll_close(cx, self.appends.in_flight()) {
+            Poll::Ready(Ok(close)) => Poll::Ready(close),
+            Poll::Ready(Err(error)) => {
+                self.poison(cx, PoisonReason::Writer(error));
+                Poll::Pending
+            }
+            Poll::Pending => Poll::Pending,
+        }
+    }
+
+    /// Opens a ledger for the queued entries, and closes the previous one in the same transaction.
+    fn open_next_ledger(&mut self, cx: &Context) -> bool {
+        let Some(id) = self.tail.next_id(cx, &self.record.state) else { return false };
+        let Some(plan) = self.tail.plan_create(cx, &self.record.state, id) else {
+            self.creation_failed(cx, AppendFailure::NoBookies);
+            return true;
+        };
+        // Plan the close last, because it stops the writer permanently.
+        let Poll::Ready(close) = self.poll_close(cx) else { return false };
+        let clock = &cx.deps.clock;
+        let open = OpenTail::new(id, self.record.state.next_index, clock.wall_ms(), clock.mono());
+        let change = Change { open: Some(open), ..Change::default() };
+        self.commit(
+            cx,
+            Update { change, close, create: Some(plan), deletes: false },
+            Obsolete::default(),
+            None,
+        );
+        false
+    }
+
+    fn commit(&mut self, cx: &Context, update: Update, obsolete: Obsolete, job: Option<Job>) {
+        let (transaction, pending) = self.record.prepare(cx, update, obsolete, self.rng.next_u64());
+        self.committing = Some((pending, job));
+        let (deps, events) = (cx.deps.clone(), cx.events.clone());
+        cx.deps.tasks.spawn("topic transaction", OnFailure::StopProcess, async move {
+            let outcome = commit::run(&deps, transaction).await;
+            events(Event(EventKind::Committed(outcome)));
+        });
+    }
+
+    fn committed(
+        &mut self,
+        cx: &Context,
+        done: PendingUpdate,
+        job: Option<Job>,
+        committed: &Committed,
+        out: &mut Vec<Output>,
+    ) {
+        if !self.record.apply(&cx.deps, &done, committed) {
+            self.committing = Some((done, job));
+            return self.poison(cx, PoisonReason::RecordLost);
+        }
+        let Update { change, create, .. } = done.update;
+        if change.close.is_some() {
+            self.tail.closed();
+        }
+        if let Some(plan) = create {
+            self.tail.opened(cx, plan, committed.ledger);
+        }
+        if change.trim > 0 {
+            let first = self.record.state.first();
+            cx.cache.trim(first);
+            out.push(Output::Trimmed { first, ledgers: change.trim });
+        }
+        if !done.tombstoned.is_empty() {
+            tombstones::bury(&cx.deps, done.tombstoned);
+        }
+        match job {
+            // There may be more to trim than fitted into one transaction.
+            Some(Job::Trim) => self.jobs.push_back(Job::Trim),
+            Some(job) => self.job_done(&job),
+            None => {}
+        }
+    }
+
+    fn job_done(&mut self, job: &Job) {
+        match job {
+            Job::Close(_) | Job::Delete(_) => {
+                self.life = Life::Dead;
+                self.tail.writer = None;
+            }
+            // A terminated topic still serves reads. Its `terminated` flag rejects appends.
+            Job::Terminate(_) => self.life = Life::Alive,
+            Job::Roll(_) | Job::Trim | Job::Properties(..) | Job::Epoch(..) | Job::Offload(..) => {}
+        }
+        self.reply(job, Ok(()));
+        if self.life == Life::Dead {
+            self.fail_jobs();
+        }
+    }
+
+    fn reply(&mut self, job: &Job, result: Result<(), ChangeError>) {
+        if let Some(token) = job.token() {
+            self.deferred.push(Output::RecordChanged { token, result });
+        }
+    }
+
+    // ---- failures ------------------------------------------------------------------------------------------
+
+    /// With an open ledger, appends continue there. Without one, the queued entries fail.
+    fn creation_failed(&mut self, cx: &Context, error: AppendFailure) {
+        self.tail.creation_failed(cx);
+        if self.tail.writer.is_none() {
+            self.fail_queued(error);
+        }
+    }
+
+    /// Fails the entries that are not yet sent. The managed ledger stays usable.
+    fn fail_queued(&mut self, error: AppendFailure) {
+        let count = self.appends.drop_queued();
+        if count > 0 {
+            self.deferred.push(Output::AppendFailed { count, error });
+        }
+    }
+
+    fn fail_jobs(&mut self) {
+        let in_flight = self.committing.take().and_then(|(_, job)| job);
+        for token in in_flight.into_iter().chain(self.jobs.drain(..)).filter_map(|job| job.token()) {
+            self.deferred.push(Output::RecordChanged { token, result: Err(ChangeError::Dead) });
+        }
+    }
+
+    /// Fails the managed ledger permanently, with all pending appends and jobs.
+    fn poison(&mut self, cx: &Context, reason: PoisonReason) {
+        if self.life == Life::Dead {
+            return;
+        }
+        // Debug level only: the topic's task logs the failure together with its consequence.
+        tracing::debug!(topic = %cx.topic.as_str(), %reason, "managed ledger poisoned");
+        self.life = Life::Dead;
+        let error = match &reason {
+            PoisonReason::Writer(error) => AppendFailure::Writer(error.clone()),
+            PoisonReason::RecordLost | PoisonReason::OutcomeUnknown => AppendFailure::Poisoned,
+        };
+        let count = self.appends.drop_all();
+        if count > 0 {
+            self.deferred.push(Output::AppendFailed { count, error });
+        }
+        self.fail_jobs();
+        self.deferred.push(Output::Poisoned(reason));
+    }
+}

@@ -1,0 +1,170 @@
+//! The repair task: waits to become leader, then runs a repair round whenever something changes.
+
+use super::deps::Deps;
+use super::leader;
+use super::round::{self, Round};
+use super::status::Figures;
+use geminga_bookie_client::record::{LedgerRecord, LedgerState};
+use geminga_bookie_client::repair::standing::Absences;
+use geminga_common::clock::Mono;
+use geminga_common::metadata::{WatchEvent, WatchStream};
+use geminga_common::retry::{Backoff, Retries};
+use geminga_common::rng::Rng;
+use geminga_common::tasks::{OnFailure, TaskGroup};
+use parking_lot::Mutex;
+use std::time::Duration;
+
+/// Delays before stuck repairs are retried, and before under-replicated open ledgers are counted again.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(120));
+/// Pause after the metadata watch has ended.
+const REWATCH_PAUSE: Duration = Duration::from_secs(2);
+/// Changes are given this long to come together: a bookie that returns brings several.
+const SETTLE: Duration = Duration::from_millis(300);
+/// While something is stuck, a ledger that closes with repair due is looked at this long after the last round at the earliest: with a bookie
+/// away every ledger closes so, and each look is a look at all of them.
+const STUCK_PAUSE: Duration = Duration::from_secs(5);
+/// While something counts on a store that lost data, every ledger is looked at this often.
+const COUNTED_ON_AGAIN: Duration = Duration::from_secs(20);
+/// Every ledger is looked at this often, whatever happened: what a watch missed, and what an owner folded meanwhile.
+const AUDIT: Duration = Duration::from_secs(6 * 3600);
+
+/// The time of the next attempt if work remains. Otherwise resets the backoff.
+fn next_attempt(retries: &mut Retries, work_remains: bool, now: Mono) -> Option<Mono> {
+    if !work_remains {
+        retries.reset();
+    }
+    work_remains.then(|| now + retries.next_delay())
+}
+
+/// The repair task of one broker.
+pub struct Controller {
+    deps: Deps,
+    rng: Mutex<Rng>,
+}
+
+impl Controller {
+    /// Repairs in `tasks`, whenever this broker leads.
+    pub fn start(deps: Deps, tasks: &TaskGroup) {
+        let controller = Self { deps, rng: Mutex::new(Rng::from_system()) };
+        let stop = tasks.token();
+        tasks.spawn("repair", OnFailure::StopProcess, async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = controller.run() => {}
+            }
+        });
+    }
+
+    async fn run(&self) {
+        let d = &self.deps;
+        loop {
+            let generation = leader::elected(&*d.metadata, &d.keys, &d.session, &d.member, d.process).await;
+            tracing::info!("this broker repairs ledgers from now on");
+            d.status.change(|f| (f.leader, f.looking) = (true, true));
+            let mut generations = d.session.generations();
+            tokio::select! {
+                // The lease is gone, and with it the key.
+                _ = generations.wait_for(|now| *now != generation) => {}
+                () = self.lead() => {}
+            }
+            d.status.change(|f| {
+                let (stuck, away, standings) = Default::default();
+                *f = Figures { leader: false, due: 0, open_due: 0, stuck, away, standings, ..f.clone() }
+            });
+        }
+    }
+
+    /// Round after round, each when something changed or what was stuck may go on.
+    async fn lead(&self) {
+        let d = &self.deps;
+        let mut absences = Absences::default();
+        let mut seen = None;
+        let (mut retry, mut recount) = (RETRY.start(), RETRY.start());
+        let mut audit_at = d.clock.mono();
+        let mut again = std::collections::BTreeSet::new();
+        let mut watched = round::Open::new();
+        loop {
+            d.status.change(|f| f.looking = true);
+            let mut registry = d.means.registry.subscribe();
+            registry.borrow_and_update();
+            let watch = d.metadata.watch(&d.keys.ledgers_prefix()).await;
+            let now = d.clock.mono();
+            let (standings, given_up_at) = absences.look(d.means.registry.view(), now, d.means.grace);
+            let stores = standings.stores();
+            let all = now >= audit_at || seen.as_ref() != Some(&stores);
+            let round = Round::new(d, &self.rng, standings);
+            let done = round.run(all, &again).await;
+            let finished = watch.is_ok() && done.as_ref().is_ok_and(|found| !found.stuck);
+            match &done {
+                Ok(_) if all => {
+                    seen = Some(stores);
+                    audit_at = now + AUDIT;
+                }
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%error, "ledgers cannot be looked at for repair now"),
+            }
+            let retry_at = next_attempt(&mut retry, !finished, now);
+            let (mut vanished, mut open_at) = (false, None);
+            // Behind a round that failed, what is watched stays so.
+            if let Ok(found) = done {
+                if found.counted_on {
+                    audit_at = audit_at.min(now + COUNTED_ON_AGAIN);
+                }
+                again = found.stuck_owners;
+                open_at = next_attempt(&mut recount, found.open_due > 0, now);
+                // Folded while nobody watched: between one watch and the next, or in the pause behind a stuck round.
+                vanished = !all && !watched.is_subset(&found.open_on_lost);
+                watched = found.open_on_lost;
+                d.status.change(|f| f.looking = vanished);
+            }
+            if vanished {
+                seen = None;
+                continue;
+            }
+            let wake = [retry_at, open_at, given_up_at].into_iter().flatten().fold(audit_at, Mono::min);
+            let sleep = wake.saturating_sub(d.clock.mono());
+            let earliest = tokio::time::Instant::now() + if finished { Duration::ZERO } else { STUCK_PAUSE };
+            let told = async {
+                let folded = news(d, watch.ok(), &watched).await;
+                tokio::time::sleep_until(earliest).await;
+                folded
+            };
+            let folded = tokio::select! {
+                _ = registry.changed() => false,
+                folded = told => folded,
+                () = tokio::time::sleep(sleep) => false,
+            };
+            d.status.change(|f| f.looking = true);
+            if folded {
+                // A ledger that was open over a lost store has closed: its owner's record is to be looked at.
+                seen = None;
+            }
+            tokio::time::sleep(SETTLE).await;
+        }
+    }
+}
+
+/// Waits for a ledger to close with repair due (answers false), or for one of `watched` to be folded (true).
+async fn news(deps: &Deps, watch: Option<WatchStream>, watched: &round::Open) -> bool {
+    let Some(mut watch) = watch else { return std::future::pending().await };
+    while let Some(event) = watch.recv().await {
+        match event {
+            WatchEvent::Put(record) => {
+                let due = LedgerRecord::decode(&record.value)
+                    .is_ok_and(|r| matches!(r.state, LedgerState::Closed { .. }) && !r.repair.is_empty());
+                if due {
+                    return false;
+                }
+            }
+            WatchEvent::Deleted(key, _) => {
+                if deps.keys.ledger_of_key(&key).is_some_and(|id| watched.contains(&id)) {
+                    return true;
+                }
+            }
+            WatchEvent::Resync => return false,
+        }
+    }
+    // The store is on its way down; the next watch tells.
+    tokio::time::sleep(REWATCH_PAUSE).await;
+    false
+}
