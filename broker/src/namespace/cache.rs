@@ -4,6 +4,7 @@
 //! Invariant: a record never goes back to an older revision, although a late watch event and an own write may arrive in
 //! either order; a removal therefore leaves its revision behind until the watch has passed it.
 
+use super::codec::decode;
 use bytes::Bytes;
 use geminga_common::error::Code;
 use geminga_common::metadata::{
@@ -64,7 +65,7 @@ impl<V: DeserializeOwned> Table<V> {
     }
 
     fn put(&self, key: &str, revision: Revision, value: &[u8]) {
-        let value = match super::decode::<V>(value) {
+        let value = match decode::<V>(value) {
             Ok(value) => Arc::new(value),
             Err(error) => {
                 // The last readable state is kept: a damaged record must not make a namespace vanish.

@@ -6,7 +6,6 @@
 
 use super::parts::TopicType;
 use super::policies::Policies;
-use super::registry::Defaults;
 use geminga_common::names::TopicName;
 
 /// Why a topic may not be loaded or created under its name.
@@ -50,6 +49,32 @@ impl AutoCreation {
         let partitioned = own.topic_type == Some(TopicType::Partitioned);
         let count = own.default_num_partitions.and_then(|n| u32::try_from(n).ok()).unwrap_or(1).max(1);
         Self { allowed: own.allow_auto_topic_creation, partitions: partitioned.then_some(count) }
+    }
+}
+
+/// The broker's own rules where a namespace is silent.
+#[derive(Clone, Debug)]
+pub struct Defaults {
+    /// The cluster's name.
+    pub cluster: String,
+    /// Bundles of a new namespace.
+    pub bundles: u32,
+    /// What first use creates.
+    pub auto_topic_creation: AutoCreation,
+    /// Whether first use creates subscriptions.
+    pub auto_subscription_creation: bool,
+}
+
+impl Defaults {
+    /// Pulsar's defaults for a cluster.
+    #[must_use]
+    pub fn of_cluster(cluster: &str) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            bundles: 4,
+            auto_topic_creation: AutoCreation { allowed: true, partitions: None },
+            auto_subscription_creation: true,
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::codec::DecodeError;
 use super::creation::ResolveError;
+use super::partitioned::PARTITIONS_MAX;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 
@@ -48,7 +49,7 @@ pub enum NamespaceError {
         wanted: u32,
     },
     /// A partition count outside 1 to the most allowed.
-    #[error("Number of partitions should be more than 0 and at most {}", super::PARTITIONS_MAX)]
+    #[error("Number of partitions should be more than 0 and at most {}", PARTITIONS_MAX)]
     PartitionCount(u32),
     /// A partition's own name cannot be partitioned again.
     #[error("Partitioned Topic Name should not contain '-partition-'")]

@@ -16,33 +16,38 @@
 //! Decisions: records are JSON, because they are small, rare, and read by people during incidents. Every cache holds whole
 //! prefixes; a cluster with very many partitioned topics wants this bounded by owned bundles later.
 
+mod bootstrap;
 mod cache;
+mod caches;
+mod cas;
 mod codec;
 mod creation;
 mod error;
 pub mod lenient;
 mod listing;
 pub mod ownership;
-mod partitions;
+mod partitioned;
 mod parts;
 mod policies;
 mod registry;
 mod topic_policies;
+mod topics;
 mod turns;
 
 #[cfg(test)]
 mod tests;
 
 pub use codec::{DecodeError, decode, encode};
-pub use creation::{AutoCreation, Metadata, ResolveError, check_load, resolve_metadata};
+pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;
 pub use listing::{DomainMode, Pattern, PatternError, filter_topics, topics_hash};
-pub use partitions::{Deletion, PARTITIONS_MAX, Partitioned};
+pub use partitioned::{PARTITIONS_MAX, Partitioned};
 pub use parts::{
     AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveDeleteMode, InactiveTopicPolicies, OffloadPolicies, Persistence,
     PublishRate, QuotaPolicy, Retention, SchemaCompatibility, SubscribeRate, TopicType,
 };
 pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
-pub use registry::{Defaults, Namespaces};
+pub use registry::Namespaces;
 pub use topic_policies::{TopicPolicies, TopicRecord};
+pub use topics::Deletion;

@@ -6,51 +6,21 @@
 //! namespace that is going. A tenant's record is rewritten by every creation of a namespace, so its deletion, which compares
 //! that revision, cannot miss one.
 
-use super::cache::{Applied, Table};
+use super::bootstrap::create_builtin;
+use super::caches::Caches;
+use super::cas::{self, ATTEMPTS, Step};
+use super::codec::{decode, encode};
+use super::creation::Defaults;
+use super::error::NamespaceError;
+use super::parts::BundlesData;
 use super::policies::{Policies, Tenant};
-use super::topic_policies::TopicRecord;
-use super::turns::{Turn, Turns};
-use super::{AutoCreation, NamespaceError, Partitioned, decode, encode};
-use bytes::Bytes;
+use super::turns::Turns;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
-use geminga_common::names::{NamespaceName, TenantName, TopicName};
-use geminga_common::tasks::{OnFailure, TaskGroup};
-use serde::de::DeserializeOwned;
+use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
+use geminga_common::names::{NamespaceName, TenantName};
+use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// How often a compare-and-set is tried against others before it is given up.
-pub(super) const ATTEMPTS: usize = 32;
-/// Pause before a failed watch is opened again.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-
-/// The broker's own rules where a namespace is silent.
-#[derive(Clone, Debug)]
-pub struct Defaults {
-    /// The cluster's name.
-    pub cluster: String,
-    /// Bundles of a new namespace.
-    pub bundles: u32,
-    /// What first use creates.
-    pub auto_topic_creation: AutoCreation,
-    /// Whether first use creates subscriptions.
-    pub auto_subscription_creation: bool,
-}
-
-impl Defaults {
-    /// Pulsar's defaults for a cluster.
-    #[must_use]
-    pub fn of_cluster(cluster: &str) -> Self {
-        Self {
-            cluster: cluster.to_owned(),
-            bundles: 4,
-            auto_topic_creation: AutoCreation { allowed: true, partitions: None },
-            auto_subscription_creation: true,
-        }
-    }
-}
 
 /// The registry. Cheap to clone.
 #[derive(Clone)]
@@ -62,23 +32,11 @@ pub(super) struct Inner {
     store: Arc<dyn MetadataStore>,
     keys: Keys,
     defaults: Defaults,
-    tenants: Table<Tenant>,
-    namespaces: Table<Policies>,
-    pub(super) partitioned: Table<Partitioned>,
-    pub(super) topics: Table<TopicRecord>,
-    changes: watch::Sender<u64>,
-    /// Of namespaces that bound how many topics they have.
-    pub(super) creating: Turns,
-    /// Of topics that people create by name.
-    topic_turns: Turns,
-}
-
-/// What an attempt at a change decided.
-pub(super) enum Step {
-    /// Write this; the record's value afterwards (`None`: removed).
-    Write(Txn, Option<Bytes>),
-    /// Nothing to do.
-    Unchanged,
+    caches: Arc<Caches>,
+    /// Keyed by namespace. Serializes topic creation in namespaces that have a topic limit.
+    pub(super) limit_locks: Turns,
+    /// Keyed by topic. Serializes explicit creation of a topic.
+    pub(super) creation_locks: Turns,
 }
 
 impl Namespaces {
@@ -92,22 +50,9 @@ impl Namespaces {
         tasks: &TaskGroup,
     ) -> Result<Self, NamespaceError> {
         let keys = Keys::new(&defaults.cluster);
-        let inner = Arc::new(Inner {
-            tenants: Table::new(keys.tenants_prefix()),
-            namespaces: Table::new(keys.all_namespaces_prefix()),
-            partitioned: Table::new(keys.all_partitioned_prefix()),
-            topics: Table::new(keys.all_topic_settings_prefix()),
-            changes: watch::Sender::new(0),
-            creating: Turns::default(),
-            topic_turns: Turns::default(),
-            store,
-            keys,
-            defaults,
-        });
-        follow(&inner, tasks, "tenants", |i| &i.tenants).await?;
-        follow(&inner, tasks, "namespaces", |i| &i.namespaces).await?;
-        follow(&inner, tasks, "partitioned", |i| &i.partitioned).await?;
-        follow(&inner, tasks, "topic-settings", |i| &i.topics).await?;
+        let caches = Caches::start(&store, &keys, tasks).await?;
+        let (limit_locks, creation_locks) = (Turns::default(), Turns::default());
+        let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
         Ok(Self { inner })
     }
 
@@ -116,55 +61,8 @@ impl Namespaces {
     /// # Errors
     /// Metadata errors.
     pub async fn bootstrap(&self) -> Result<(), NamespaceError> {
-        let (public, pulsar) = (known_tenant("public"), known_tenant("pulsar"));
-        let mut txn = Txn::default();
-        let mut written = Vec::new();
-        let cluster = self.defaults().cluster.clone();
-        for tenant in [&public, &pulsar] {
-            let key = self.keys().tenant(tenant);
-            let record = Tenant { allowed_clusters: [cluster.clone()].into(), ..Tenant::default() };
-            written.push((key, encode(&record), true));
-        }
-        for (tenant, local) in [(&public, "default"), (&pulsar, "system")] {
-            let name = NamespaceName::new(tenant.clone(), local).expect("the literals are namespace names");
-            written.push((self.keys().namespace(&name), encode(&self.fresh_policies()), false));
-        }
-        for _ in 0..ATTEMPTS {
-            txn.compares.clear();
-            txn.ops.clear();
-            for (key, value, _) in &written {
-                match self.store().get(key).await? {
-                    Some(found) => txn.compares.push(Compare::ModRevision(key.clone(), found.mod_revision)),
-                    None => {
-                        txn.compares.push(Compare::Absent(key.clone()));
-                        txn.ops.push(Op::put(key.clone(), value.clone()));
-                    }
-                }
-            }
-            if txn.ops.is_empty() {
-                return Ok(());
-            }
-            match self.store().txn(txn.clone()).await {
-                Ok(TxnOutcome::Committed(revision)) => {
-                    for (key, value, is_tenant) in &written {
-                        if !txn.compares.contains(&Compare::Absent(key.clone())) {
-                            continue;
-                        }
-                        let applied = Applied::Written(revision, Some(value.clone()));
-                        if *is_tenant {
-                            self.inner.tenants.applied(key, applied);
-                        } else {
-                            self.inner.namespaces.applied(key, applied);
-                        }
-                    }
-                    return Ok(());
-                }
-                // Read again: either it is there now, or it is tried once more.
-                Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Err(NamespaceError::Conflict)
+        let (cluster, policies) = (&self.defaults().cluster, self.fresh_policies());
+        create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
     }
 
     /// The broker's own rules.
@@ -176,11 +74,15 @@ impl Namespaces {
     /// Moves with every change this broker hears of: topics look their policies up again.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.inner.changes.subscribe()
+        self.caches().subscribe()
     }
 
     pub(super) fn store(&self) -> &dyn MetadataStore {
         &*self.inner.store
+    }
+
+    pub(super) fn caches(&self) -> &Caches {
+        &self.inner.caches
     }
 
     pub(super) fn keys(&self) -> &Keys {
@@ -192,7 +94,7 @@ impl Namespaces {
     pub fn fresh_policies(&self) -> Policies {
         Policies {
             replication_clusters: [self.defaults().cluster.clone()].into(),
-            bundles: super::BundlesData::equal(self.defaults().bundles),
+            bundles: BundlesData::equal(self.defaults().bundles),
             ..Policies::default()
         }
     }
@@ -200,13 +102,13 @@ impl Namespaces {
     /// All tenants, in name order.
     #[must_use]
     pub fn tenants(&self) -> Vec<TenantName> {
-        self.inner.tenants.below(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
+        self.caches().tenants.below(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
     }
 
     /// A tenant's record.
     #[must_use]
     pub fn tenant(&self, tenant: &TenantName) -> Option<Arc<Tenant>> {
-        self.inner.tenants.get(&self.keys().tenant(tenant))
+        self.caches().tenants.get(&self.keys().tenant(tenant))
     }
 
     /// Creates a tenant.
@@ -215,20 +117,19 @@ impl Namespaces {
     /// When it is there already; metadata errors.
     pub async fn create_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
         let (key, value) = (self.keys().tenant(tenant), encode(record));
-        let applied = self
-            .retrying(&key, &mut |found| match found {
-                Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
-                None => {
-                    let compares = vec![Compare::Absent(key.clone())];
-                    Ok(Step::Write(
-                        Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
-                        Some(value.clone()),
-                    ))
-                }
-            })
-            .await?;
-        self.inner.tenants.applied(&key, applied);
-        self.touched();
+        let applied = cas::retrying(self.store(), &key, &mut |found| match found {
+            Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
+            None => {
+                let compares = vec![Compare::Absent(key.clone())];
+                Ok(Step::Write(
+                    Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
+                    Some(value.clone()),
+                ))
+            }
+        })
+        .await?;
+        self.caches().tenants.applied(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
@@ -238,18 +139,17 @@ impl Namespaces {
     /// When it is not there; metadata errors.
     pub async fn update_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
         let (key, value) = (self.keys().tenant(tenant), encode(record));
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(
-                    Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
-                    Some(value.clone()),
-                ))
-            })
-            .await?;
-        self.inner.tenants.applied(&key, applied);
-        self.touched();
+        let applied = cas::retrying(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(
+                Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
+                Some(value.clone()),
+            ))
+        })
+        .await?;
+        self.caches().tenants.applied(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
@@ -268,9 +168,9 @@ impl Namespaces {
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             let txn = Txn { compares, ops: vec![Op::delete(key.clone())] };
-            if let Some(applied) = self.attempt(&key, txn, None).await? {
-                self.inner.tenants.applied(&key, applied);
-                self.touched();
+            if let Some(applied) = cas::attempt(self.store(), &key, txn, None).await? {
+                self.caches().tenants.applied(&key, applied);
+                self.caches().notify();
                 return Ok(());
             }
         }
@@ -281,20 +181,20 @@ impl Namespaces {
     #[must_use]
     pub fn namespaces_of(&self, tenant: &TenantName) -> Vec<NamespaceName> {
         let prefix = self.keys().namespaces_prefix(tenant);
-        self.inner.namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
+        self.caches().namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
     /// All namespaces, in name order.
     #[must_use]
     pub fn all_namespaces(&self) -> Vec<NamespaceName> {
         let prefix = self.keys().all_namespaces_prefix();
-        self.inner.namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
+        self.caches().namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
     /// A namespace's policies.
     #[must_use]
     pub fn policies(&self, namespace: &NamespaceName) -> Option<Arc<Policies>> {
-        self.inner.namespaces.get(&self.keys().namespace(namespace))
+        self.caches().namespaces.get(&self.keys().namespace(namespace))
     }
 
     /// A namespace's policies, unless it is not there or going.
@@ -324,36 +224,6 @@ impl Namespaces {
         Ok(Compare::ModRevision(key, found.mod_revision))
     }
 
-    /// The turn of whoever finds that a topic is not there and creates it then.
-    pub(crate) async fn turn_of(&self, topic: &TopicName) -> Turn {
-        self.inner.topic_turns.take(topic).await
-    }
-
-    /// All that a transaction which creates this very topic must compare: its namespace as in [`Self::creation_guard`]; that a
-    /// plain topic's name is not that of a partitioned one; that a partition's parent is as it was read here.
-    ///
-    /// # Errors
-    /// When the namespace or the partitioned topic of that name is not there or being deleted, or a partition has no parent that
-    /// counts it; metadata errors.
-    pub async fn topic_creation_guard(&self, topic: &TopicName) -> Result<Vec<Compare>, NamespaceError> {
-        let namespace = self.creation_guard(topic.namespace()).await?;
-        let key = self.keys().partitioned(&topic.base());
-        let parent = self.store().get(&key).await?;
-        let count = match &parent {
-            Some(record) => Some(decode::<Partitioned>(&record.value)?),
-            None => None,
-        };
-        if count.as_ref().is_some_and(|record| record.deleted) {
-            return Err(NamespaceError::TopicDeleting(topic.base()));
-        }
-        super::check_load(topic, count.map(|record| record.partitions))?;
-        let parent = match parent {
-            Some(record) => Compare::ModRevision(key, record.mod_revision),
-            None => Compare::Absent(key),
-        };
-        Ok(vec![namespace, parent])
-    }
-
     /// Creates a namespace.
     ///
     /// # Errors
@@ -374,9 +244,11 @@ impl Namespaces {
             ];
             let ops =
                 vec![Op::put(tenant_key.clone(), tenant.value.clone()), Op::put(key.clone(), value.clone())];
-            if let Some(applied) = self.attempt(&key, Txn { compares, ops }, Some(value.clone())).await? {
-                self.inner.namespaces.applied(&key, applied);
-                self.touched();
+            if let Some(applied) =
+                cas::attempt(self.store(), &key, Txn { compares, ops }, Some(value.clone())).await?
+            {
+                self.caches().namespaces.applied(&key, applied);
+                self.caches().notify();
                 return Ok(());
             }
             if self.store().get(&key).await?.is_some() {
@@ -396,22 +268,21 @@ impl Namespaces {
         mut change: impl FnMut(&mut Policies) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().namespace(name);
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
-                let before: Policies = decode(&found.value)?;
-                let mut after = before.clone();
-                change(&mut after)?;
-                if after == before {
-                    return Ok(Step::Unchanged);
-                }
-                let value = encode(&after);
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
-            })
-            .await?;
-        self.inner.namespaces.applied(&key, applied);
-        self.touched();
+        let applied = cas::retrying(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+            let before: Policies = decode(&found.value)?;
+            let mut after = before.clone();
+            change(&mut after)?;
+            if after == before {
+                return Ok(Step::Unchanged);
+            }
+            let value = encode(&after);
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+        })
+        .await?;
+        self.caches().namespaces.applied(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
@@ -434,19 +305,18 @@ impl Namespaces {
             return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
         }
         let key = self.keys().namespace(name);
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
-                if !decode::<Policies>(&found.value)?.deleted {
-                    // Another deletion found a topic and took the mark back.
-                    return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
-                }
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
-            })
-            .await?;
-        self.inner.namespaces.applied(&key, applied);
-        self.touched();
+        let applied = cas::retrying(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+            if !decode::<Policies>(&found.value)?.deleted {
+                // Another deletion found a topic and took the mark back.
+                return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
+            }
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
+        })
+        .await?;
+        self.caches().namespaces.applied(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
@@ -461,58 +331,6 @@ impl Namespaces {
         Ok(false)
     }
 
-    /// Runs a compare-and-set until it holds: reads the record, lets `decide` choose, writes.
-    pub(super) async fn retrying(
-        &self,
-        key: &str,
-        decide: &mut (dyn FnMut(Option<Record>) -> Result<Step, NamespaceError> + Send),
-    ) -> Result<Applied, NamespaceError> {
-        for _ in 0..ATTEMPTS {
-            let found = self.store().get(key).await?;
-            match decide(found)? {
-                Step::Unchanged => return Ok(Applied::Unchanged),
-                Step::Write(txn, value) => {
-                    if let Some(applied) = self.attempt(key, txn, value).await? {
-                        return Ok(applied);
-                    }
-                }
-            }
-        }
-        Err(NamespaceError::Conflict)
-    }
-
-    /// One transaction on `key`; `None` when its comparison failed. An unknown outcome is settled by reading back: the record
-    /// states what it should be, so finding exactly that is success, whoever wrote it.
-    pub(super) async fn attempt(
-        &self,
-        key: &str,
-        txn: Txn,
-        value: Option<Bytes>,
-    ) -> Result<Option<Applied>, NamespaceError> {
-        match self.store().txn(txn).await {
-            Ok(TxnOutcome::Committed(revision)) => Ok(Some(Applied::Written(revision, value))),
-            Ok(TxnOutcome::CompareFailed) => Ok(None),
-            Err(MetaError::Unknown(what)) => {
-                let found = self.store().get(key).await?;
-                match (found, value) {
-                    (Some(found), Some(value)) if found.value == value => {
-                        Ok(Some(Applied::Written(found.mod_revision, Some(value))))
-                    }
-                    (None, None) => {
-                        tracing::debug!(key, what, "a removal with unknown outcome has happened");
-                        Ok(Some(Applied::Unchanged))
-                    }
-                    _ => Ok(None),
-                }
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    pub(super) fn touched(&self) {
-        self.inner.touched();
-    }
-
     /// The keys of the cluster, for transactions that also touch this registry's records.
     #[must_use]
     pub fn cluster_keys(&self) -> &Keys {
@@ -524,50 +342,4 @@ impl Namespaces {
     pub fn metadata(&self) -> Arc<dyn MetadataStore> {
         self.inner.store.clone()
     }
-}
-
-impl Inner {
-    fn touched(&self) {
-        self.changes.send_modify(|count| *count += 1);
-    }
-}
-
-fn known_tenant(name: &str) -> TenantName {
-    TenantName::parse(name).expect("the literal is a tenant name")
-}
-
-/// Fills a table and keeps it filled.
-async fn follow<V: DeserializeOwned + Send + Sync + 'static>(
-    inner: &Arc<Inner>,
-    tasks: &TaskGroup,
-    what: &'static str,
-    table: fn(&Inner) -> &Table<V>,
-) -> Result<(), NamespaceError> {
-    let mut stream = table(inner).open(&*inner.store).await?;
-    let (inner, stop) = (inner.clone(), tasks.token());
-    tasks.spawn(format!("namespace-watch-{what}"), OnFailure::StopProcess, async move {
-        loop {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = table(&inner).follow(&mut stream, || inner.touched()) => {}
-            }
-            loop {
-                match table(&inner).open(&*inner.store).await {
-                    Ok(fresh) => {
-                        stream = fresh;
-                        inner.touched();
-                        break;
-                    }
-                    Err(error) => tracing::warn!(what, %error, "watch could not be opened, trying again"),
-                }
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => return,
-                    () = tokio::time::sleep(REOPEN_PAUSE) => {}
-                }
-            }
-        }
-    });
-    Ok(())
 }

@@ -3,19 +3,13 @@
 //!
 //! Pulsar keeps these in a system topic and loses sight of them while it replays; here they are ordinary metadata.
 
-use super::cache::Table;
 use super::parts::{
     BacklogQuota, BacklogQuotaType, DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies,
     Persistence, PublishRate, Retention, SchemaCompatibility, SubscribeRate,
 };
 use super::policies::SubscriptionTypeName;
-use super::registry::{Namespaces, Step};
-use super::{NamespaceError, decode, encode};
-use geminga_common::metadata::{Compare, Op, Txn};
-use geminga_common::names::TopicName;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// A topic's own policies; `None` leaves the namespace's.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -106,70 +100,7 @@ pub struct TopicRecord {
 }
 
 impl TopicRecord {
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-}
-
-impl Namespaces {
-    pub(super) fn topic_records(&self) -> &Table<TopicRecord> {
-        &self.inner.topics
-    }
-
-    /// The record of a topic (of its partitioned parent for a partition), if it has one.
-    #[must_use]
-    pub fn topic_record(&self, topic: &TopicName) -> Option<Arc<TopicRecord>> {
-        self.topic_records().get(&self.keys().topic_settings(topic))
-    }
-
-    /// Changes a topic's record by compare-and-set. An empty outcome removes it.
-    ///
-    /// # Errors
-    /// What `change` answers; metadata errors.
-    pub async fn update_topic_record(
-        &self,
-        topic: &TopicName,
-        mut change: impl FnMut(&mut TopicRecord) -> Result<(), NamespaceError> + Send,
-    ) -> Result<(), NamespaceError> {
-        let key = self.keys().topic_settings(topic);
-        self.retrying(&key, &mut |found| {
-            let mut record: TopicRecord = match &found {
-                Some(r) => decode(&r.value)?,
-                None => TopicRecord::default(),
-            };
-            let before = record.clone();
-            change(&mut record)?;
-            if record == before {
-                return Ok(Step::Unchanged);
-            }
-            let compare = match &found {
-                Some(r) => Compare::ModRevision(key.clone(), r.mod_revision),
-                None => Compare::Absent(key.clone()),
-            };
-            if record.is_empty() {
-                let txn = Txn { compares: vec![compare], ops: vec![Op::delete(key.clone())] };
-                return Ok(Step::Write(txn, None));
-            }
-            let value = encode(&record);
-            let txn = Txn { compares: vec![compare], ops: vec![Op::put(key.clone(), value.clone())] };
-            Ok(Step::Write(txn, Some(value)))
-        })
-        .await
-        .map(|applied| {
-            self.topic_records().applied(&key, applied);
-            self.touched();
-        })
-    }
-
-    /// Forgets a topic's policies and properties, when the topic is deleted.
-    ///
-    /// # Errors
-    /// Metadata errors.
-    pub async fn delete_topic_record(&self, topic: &TopicName) -> Result<(), NamespaceError> {
-        self.update_topic_record(topic, |record| {
-            *record = TopicRecord::default();
-            Ok(())
-        })
-        .await
     }
 }

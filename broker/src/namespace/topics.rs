@@ -1,33 +1,20 @@
 //! Partitioned topics: a count and free properties under `pt/`. A partition is a topic of its own; its ledgers come with the
 //! first message, so that creating thousands of partitions is one small write.
 
-use super::cache::{Applied, Table};
-use super::creation::{Metadata, ResolveError, check_load, resolve_metadata};
+use super::cache::Applied;
+use super::cas::{self, ATTEMPTS, Step};
+use super::codec::{decode, encode};
+use super::creation::{AutoCreation, Metadata, ResolveError, check_load, resolve_metadata};
+use super::error::NamespaceError;
 use super::listing::DomainMode;
-use super::registry::{Namespaces, Step};
+use super::partitioned::{PARTITIONS_MAX, Partitioned};
+use super::registry::Namespaces;
+use super::topic_policies::TopicRecord;
 use super::turns::Turn;
-use super::{AutoCreation, NamespaceError, decode, encode, lenient};
 use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
 use geminga_common::names::{NamespaceName, TopicName};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// Most partitions of a topic. Ours: Pulsar sets no bound by default, and one request must not make 2^31 topics.
-pub const PARTITIONS_MAX: u32 = 20_000;
-
-/// A partitioned topic's record, which is also what Pulsar's REST shows of it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Partitioned {
-    /// How many partitions.
-    pub partitions: u32,
-    /// Its partitions are being deleted: none may be created. A deleted topic has no record.
-    #[serde(default)]
-    pub deleted: bool,
-    /// Free properties given at creation.
-    #[serde(default, deserialize_with = "lenient::or_default", skip_serializing_if = "BTreeMap::is_empty")]
-    pub properties: BTreeMap<String, String>,
-}
 
 /// A deletion that has begun: the record as [`Namespaces::begin_deletion`] left it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,14 +25,10 @@ pub struct Deletion {
 }
 
 impl Namespaces {
-    fn counts(&self) -> &Table<Partitioned> {
-        &self.inner.partitioned
-    }
-
     /// The record of the partitioned topic with exactly this name.
     #[must_use]
     pub fn partitioned(&self, topic: &TopicName) -> Option<Arc<Partitioned>> {
-        self.counts().get(&self.keys().partitioned(topic))
+        self.caches().partitioned.get(&self.keys().partitioned(topic))
     }
 
     /// How many partitions the topic (for a partition: its parent) has; `None` when it is not partitioned.
@@ -138,13 +121,13 @@ impl Namespaces {
         }
         let _room = self.room_for(topic.namespace(), partitions).await?;
         let (key, plain) = (self.keys().partitioned(topic), self.keys().topic(topic));
-        for _ in 0..super::registry::ATTEMPTS {
+        for _ in 0..ATTEMPTS {
             let guard = self.creation_guard(topic.namespace()).await?;
             let value = encode(&Partitioned { partitions, deleted: false, properties: properties.clone() });
             let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
             let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-            if let Some(applied) = self.attempt(&key, txn, Some(value)).await? {
-                self.counts().applied(&key, applied);
+            if let Some(applied) = cas::attempt(self.store(), &key, txn, Some(value)).await? {
+                self.caches().partitioned.applied(&key, applied);
                 return Ok(());
             }
             let taken = self.store().get(&key).await?.is_some() || self.store().get(&plain).await?.is_some();
@@ -204,25 +187,24 @@ impl Namespaces {
         mut change: impl FnMut(&mut Partitioned) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
-                let before: Partitioned = decode(&found.value)?;
-                if before.deleted {
-                    return Err(NamespaceError::TopicDeleting(topic.clone()));
-                }
-                let mut after = before.clone();
-                change(&mut after)?;
-                if after == before {
-                    return Ok(Step::Unchanged);
-                }
-                let value = encode(&after);
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-                Ok(Step::Write(txn, Some(value)))
-            })
-            .await?;
-        self.counts().applied(&key, applied);
+        let applied = cas::retrying(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
+            let before: Partitioned = decode(&found.value)?;
+            if before.deleted {
+                return Err(NamespaceError::TopicDeleting(topic.clone()));
+            }
+            let mut after = before.clone();
+            change(&mut after)?;
+            if after == before {
+                return Ok(Step::Unchanged);
+            }
+            let value = encode(&after);
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
+            Ok(Step::Write(txn, Some(value)))
+        })
+        .await?;
+        self.caches().partitioned.applied(&key, applied);
         Ok(())
     }
 
@@ -258,7 +240,7 @@ impl Namespaces {
         only: Option<Revision>,
     ) -> Result<Deletion, NamespaceError> {
         let key = self.keys().partitioned(topic);
-        for _ in 0..super::registry::ATTEMPTS {
+        for _ in 0..ATTEMPTS {
             let found = self.store().get(&key).await?;
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
             if only.is_some_and(|only| only != found.mod_revision) {
@@ -273,12 +255,12 @@ impl Namespaces {
                 let value = encode(&record);
                 let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
                 let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-                match self.attempt(&key, txn, Some(value.clone())).await? {
+                match cas::attempt(self.store(), &key, txn, Some(value.clone())).await? {
                     Some(Applied::Written(revision, _)) => (revision, value),
                     _ => continue,
                 }
             };
-            self.counts().applied(&key, Applied::Written(revision, Some(value)));
+            self.caches().partitioned.applied(&key, Applied::Written(revision, Some(value)));
             return Ok(Deletion { partitions, revision });
         }
         Err(NamespaceError::Conflict)
@@ -295,17 +277,16 @@ impl Namespaces {
         deletion: Deletion,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
-                if found.mod_revision != deletion.revision {
-                    return Err(NamespaceError::Conflict);
-                }
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
-            })
-            .await?;
-        self.counts().applied(&key, applied);
+        let applied = cas::retrying(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
+            if found.mod_revision != deletion.revision {
+                return Err(NamespaceError::Conflict);
+            }
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
+        })
+        .await?;
+        self.caches().partitioned.applied(&key, applied);
         Ok(())
     }
 
@@ -316,7 +297,7 @@ impl Namespaces {
         let read = |key: &str, record: &Arc<Partitioned>| {
             Some((self.keys().partitioned_of_key(key)?, record.partitions))
         };
-        let mut topics = self.counts().below(&prefix, read);
+        let mut topics = self.caches().partitioned.below(&prefix, read);
         topics.sort_unstable();
         topics
     }
@@ -357,7 +338,7 @@ impl Namespaces {
         if bound <= 0 {
             return Ok(None);
         }
-        let turn = self.inner.creating.take(namespace).await;
+        let turn = self.inner.limit_locks.take(namespace).await;
         let there = self.topics(namespace, DomainMode::All).await?.len();
         let room = usize::try_from(bound).is_ok_and(|bound| there + more as usize <= bound);
         if room { Ok(Some(turn)) } else { Err(NamespaceError::TooManyTopics(namespace.clone())) }
@@ -379,5 +360,92 @@ impl Namespaces {
             return Ok(());
         }
         Err(ResolveError::NotFound(topic.clone()).into())
+    }
+
+    /// The turn of whoever finds that a topic is not there and creates it then.
+    pub(crate) async fn turn_of(&self, topic: &TopicName) -> Turn {
+        self.inner.creation_locks.take(topic).await
+    }
+
+    /// All that a transaction which creates this very topic must compare: its namespace as in [`Self::creation_guard`]; that a
+    /// plain topic's name is not that of a partitioned one; that a partition's parent is as it was read here.
+    ///
+    /// # Errors
+    /// When the namespace or the partitioned topic of that name is not there or being deleted, or a partition has no parent that
+    /// counts it; metadata errors.
+    pub async fn topic_creation_guard(&self, topic: &TopicName) -> Result<Vec<Compare>, NamespaceError> {
+        let namespace = self.creation_guard(topic.namespace()).await?;
+        let key = self.keys().partitioned(&topic.base());
+        let parent = self.store().get(&key).await?;
+        let count = match &parent {
+            Some(record) => Some(decode::<Partitioned>(&record.value)?),
+            None => None,
+        };
+        if count.as_ref().is_some_and(|record| record.deleted) {
+            return Err(NamespaceError::TopicDeleting(topic.base()));
+        }
+        check_load(topic, count.map(|record| record.partitions))?;
+        let parent = match parent {
+            Some(record) => Compare::ModRevision(key, record.mod_revision),
+            None => Compare::Absent(key),
+        };
+        Ok(vec![namespace, parent])
+    }
+
+    /// The record of a topic (of its partitioned parent for a partition), if it has one.
+    #[must_use]
+    pub fn topic_record(&self, topic: &TopicName) -> Option<Arc<TopicRecord>> {
+        self.caches().topics.get(&self.keys().topic_settings(topic))
+    }
+
+    /// Changes a topic's record by compare-and-set. An empty outcome removes it.
+    ///
+    /// # Errors
+    /// What `change` answers; metadata errors.
+    pub async fn update_topic_record(
+        &self,
+        topic: &TopicName,
+        mut change: impl FnMut(&mut TopicRecord) -> Result<(), NamespaceError> + Send,
+    ) -> Result<(), NamespaceError> {
+        let key = self.keys().topic_settings(topic);
+        cas::retrying(self.store(), &key, &mut |found| {
+            let mut record: TopicRecord = match &found {
+                Some(r) => decode(&r.value)?,
+                None => TopicRecord::default(),
+            };
+            let before = record.clone();
+            change(&mut record)?;
+            if record == before {
+                return Ok(Step::Unchanged);
+            }
+            let compare = match &found {
+                Some(r) => Compare::ModRevision(key.clone(), r.mod_revision),
+                None => Compare::Absent(key.clone()),
+            };
+            if record.is_empty() {
+                let txn = Txn { compares: vec![compare], ops: vec![Op::delete(key.clone())] };
+                return Ok(Step::Write(txn, None));
+            }
+            let value = encode(&record);
+            let txn = Txn { compares: vec![compare], ops: vec![Op::put(key.clone(), value.clone())] };
+            Ok(Step::Write(txn, Some(value)))
+        })
+        .await
+        .map(|applied| {
+            self.caches().topics.applied(&key, applied);
+            self.caches().notify();
+        })
+    }
+
+    /// Forgets a topic's policies and properties, when the topic is deleted.
+    ///
+    /// # Errors
+    /// Metadata errors.
+    pub async fn delete_topic_record(&self, topic: &TopicName) -> Result<(), NamespaceError> {
+        self.update_topic_record(topic, |record| {
+            *record = TopicRecord::default();
+            Ok(())
+        })
+        .await
     }
 }
