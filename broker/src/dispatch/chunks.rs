@@ -1,8 +1,8 @@
-//! Keeps all chunks of a chunked message with one Shared consumer, in order.
+//! Sends all chunks of a chunked message to the same Shared consumer, in order.
 //!
-//! Owned by `Shared`. The first chunk that is handed out binds its message to that consumer until the last chunk is out or the
-//! consumer leaves. A chunk whose consumer cannot take it now is *bound*: it waits for that consumer, and later chunks of the
-//! message wait behind it.
+//! Delivering the first chunk assigns the message to a consumer, until the last chunk is delivered or the
+//! consumer leaves. If that consumer cannot receive a chunk now, the chunk is *bound*: it waits for the
+//! consumer, and later chunks of the message wait behind it.
 
 use std::collections::HashMap;
 
@@ -12,8 +12,9 @@ use super::consumers::{Consumers, Slot};
 use super::position_map::PositionMap;
 use super::types::ChunkRef;
 
-/// Messages begun and not finished that are remembered. Producers that die in mid-message leave such groups behind; past this
-/// number those with nothing waiting are forgotten, and a late chunk of one may then go to another consumer.
+/// Maximum number of partly delivered messages to track. A producer that fails in the middle of a message
+/// leaves one behind. At this limit, messages without waiting chunks are dropped from tracking, so a late
+/// chunk of such a message may go to a different consumer.
 const GROUPS_MAX: usize = 10_000;
 
 struct Group {
@@ -28,18 +29,18 @@ struct Bound {
 }
 
 pub(super) enum Route {
-    /// Any consumer will do.
+    /// The chunk may go to any consumer.
     Free,
-    /// This one, which can take it.
+    /// The chunk must go to this consumer, which can receive it now.
     To(Slot),
-    /// Its consumer cannot take it, or earlier chunks wait.
+    /// The chunk must wait, because its consumer is unavailable or earlier chunks are waiting.
     Hold,
 }
 
 pub(super) struct Chunks {
     groups: HashMap<u64, Group>,
     bound: PositionMap<Bound>,
-    /// Bound entries by slot.
+    /// Number of bound entries, indexed by consumer slot.
     bound_by_slot: Vec<u64>,
 }
 
@@ -56,11 +57,12 @@ impl Chunks {
         self.bound.contains(position)
     }
 
-    pub(super) fn is_begun(&self, chunk: &ChunkRef) -> bool {
+    pub(super) fn is_started(&self, chunk: &ChunkRef) -> bool {
         self.groups.contains_key(&chunk.uuid_hash)
     }
 
-    /// Where a chunk has to go. `forward`: read forward, so it comes after every waiting one.
+    /// Decides where a chunk goes. `forward` means that it came from a forward read, so it must follow all
+    /// waiting chunks of its message.
     pub(super) fn route(&self, chunk: &ChunkRef, forward: bool, consumers: &Consumers) -> Route {
         match self.groups.get(&chunk.uuid_hash) {
             None => Route::Free,
@@ -70,7 +72,7 @@ impl Chunks {
         }
     }
 
-    /// The chunk at `position` waits for its consumer.
+    /// Makes the chunk at `position` wait for its consumer.
     pub(super) fn hold(&mut self, position: Position, chunk: &ChunkRef) {
         let Some(group) = self.groups.get_mut(&chunk.uuid_hash) else { return };
         let bound = Bound { slot: group.slot, uuid_hash: chunk.uuid_hash };
@@ -85,21 +87,21 @@ impl Chunks {
         self.bound_by_slot[slot] += 1;
     }
 
-    /// The entry no longer waits here.
-    pub(super) fn forget(&mut self, position: Position) {
+    /// Removes an entry from the waiting chunks.
+    pub(super) fn remove(&mut self, position: Position) {
         if let Some(bound) = self.bound.remove(position) {
-            self.unbook(bound);
+            self.decrement_waiting(bound);
         }
     }
 
-    fn unbook(&mut self, bound: Bound) {
+    fn decrement_waiting(&mut self, bound: Bound) {
         self.bound_by_slot[bound.slot as usize] -= 1;
         if let Some(group) = self.groups.get_mut(&bound.uuid_hash) {
             group.waiting -= 1;
         }
     }
 
-    /// The chunk was handed to `slot`.
+    /// Records that the chunk was delivered to `slot`.
     pub(super) fn delivered(&mut self, chunk: &ChunkRef, slot: Slot) {
         let last = chunk.chunk_id.saturating_add(1) >= chunk.total;
         match self.groups.get(&chunk.uuid_hash) {
@@ -116,7 +118,7 @@ impl Chunks {
         }
     }
 
-    /// Up to `max` waiting entries whose consumers can take them, ascending.
+    /// Up to `max` waiting entries whose consumers are available, in ascending order.
     pub(super) fn ready(&self, consumers: &Consumers, max: usize) -> Vec<Position> {
         let ready = |slot: Slot| consumers.is_available(slot);
         let mut slots = self.bound_by_slot.iter().enumerate();
@@ -131,7 +133,7 @@ impl Chunks {
             .collect()
     }
 
-    /// The consumer left: its messages are free again. Returns the entries that waited for it.
+    /// Unassigns the messages of a consumer that has left. Returns the entries that waited for it.
     pub(super) fn unbind(&mut self, slot: Slot) -> Vec<Position> {
         self.groups.retain(|_, group| group.slot != slot);
         let freed = self.bound.extract(|bound| bound.slot == slot);
@@ -145,7 +147,7 @@ impl Chunks {
         let mut gone = Vec::new();
         self.bound.drain_below(floor, |_, bound| gone.push(bound));
         for bound in gone {
-            self.unbook(bound);
+            self.decrement_waiting(bound);
         }
     }
 

@@ -1,8 +1,9 @@
-//! The consumers of one Shared or Key_Shared subscription: permits, limits, and whose turn it is.
+//! The consumers of a Shared or Key_Shared subscription: permits, limits on unacknowledged messages, and
+//! round-robin order.
 //!
-//! Owned by `multi::Core`. A consumer lives in a slot, so that a pending acknowledgement names its holder in four bytes; a slot
-//! is reused only after everything its consumer held was taken away. `available` is kept up to date after every change, so that
-//! the per-entry questions need no scan.
+//! Each consumer occupies a slot, so that a pending acknowledgement can refer to it in four bytes. A slot is
+//! reused only after all entries of its previous consumer were removed. `available` is updated on every
+//! change, so that per-entry checks need no scan.
 
 use std::collections::HashMap;
 
@@ -48,14 +49,14 @@ impl Consumer {
 pub(super) struct Consumers {
     slots: Vec<Option<Consumer>>,
     by_key: HashMap<ConsumerKey, Slot>,
-    /// By priority, then by joining.
+    /// Sorted by priority, then by the order of joining.
     order: Vec<Slot>,
     available: usize,
     unacked_max: u64,
     turn_entries: u32,
-    /// Whose turn it is, and how many entries are left of it.
+    /// The current consumer of the round robin, and how many more entries it may receive in this turn.
     turn: Option<(Slot, u32)>,
-    /// Index into `order` of the last turn.
+    /// Index into `order` of the consumer that had the latest turn.
     last: usize,
 }
 
@@ -157,7 +158,7 @@ impl Consumers {
         self.change(slot, |consumer| consumer.writable = writable);
     }
 
-    /// Books an entry that goes to `slot`.
+    /// Accounts for an entry sent to `slot`.
     pub(super) fn sent(&mut self, slot: Slot, entry: &EntryMeta, redelivery_count: u32) {
         let unacked_max = self.unacked_max;
         self.change(slot, |consumer| {
@@ -174,7 +175,8 @@ impl Consumers {
         });
     }
 
-    /// Books messages that `slot` no longer holds; at half the limit it is unblocked and its parked permits count.
+    /// Accounts for messages that `slot` no longer holds. At half the limit the consumer is unblocked, and
+    /// the permits it sent while blocked become available.
     pub(super) fn released(&mut self, slot: Slot, messages: u32) {
         let unblock_at = self.unacked_max / 2;
         self.change(slot, |consumer| {
@@ -187,7 +189,7 @@ impl Consumers {
         });
     }
 
-    /// A new limit on each consumer's unacknowledged messages, 0 = none.
+    /// Sets the limit on each consumer's unacknowledged messages. 0 means no limit.
     pub(super) fn set_unacked_max(&mut self, unacked_max: u32) {
         self.unacked_max = if unacked_max == 0 { u64::MAX } else { u64::from(unacked_max) };
         let unacked_max = self.unacked_max;
@@ -214,16 +216,16 @@ impl Consumers {
         u64::try_from(self.at(slot).permits).unwrap_or(0)
     }
 
-    /// Messages that all available consumers together may be sent.
-    pub(super) fn credit(&self) -> u64 {
+    /// The sum of the permits of all available consumers.
+    pub(super) fn total_permits(&self) -> u64 {
         if self.available == 0 {
             return 0;
         }
         self.order.iter().filter(|slot| self.is_available(**slot)).map(|slot| self.permits(*slot)).sum()
     }
 
-    /// Why nobody is available.
-    pub(super) fn why_none(&self) -> WaitReason {
+    /// The wait reason when no consumer is available.
+    pub(super) fn unavailable_reason(&self) -> WaitReason {
         let all = || self.order.iter().map(|slot| self.at(*slot));
         if all().any(|c| c.permits > 0 && !c.blocked && !c.writable) {
             WaitReason::ConsumersNotWritable
@@ -234,12 +236,13 @@ impl Consumers {
         }
     }
 
-    /// Ends the turn: the next entry goes to the next consumer.
+    /// Ends the current round-robin turn, so that the next entry goes to the next consumer.
     pub(super) fn end_turn(&mut self) {
         self.turn = None;
     }
 
-    /// Whose turn it is among the best priority that has an available consumer.
+    /// Selects the consumer for the next entry, round-robin within the highest priority level that has an
+    /// available consumer.
     pub(super) fn pick(&mut self) -> Option<Slot> {
         if let Some((slot, left @ 1..)) = self.turn
             && self.is_available(slot)

@@ -1,6 +1,7 @@
-//! Entries that wait for their delivery time, in memory, earliest first.
+//! The delayed-message tracker: an in-memory index of entries by delivery time.
 //!
-//! Owned by the Shared and Key_Shared dispatchers. After a change of owner the entries are read again from the log.
+//! Shared and Key_Shared use it. It is not persisted; when the topic moves to another broker, the entries are
+//! read from the log again.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,20 +13,20 @@ use super::position_map::PositionMap;
 /// Due time in ms, position and sticky hash.
 type Item = Reverse<(u64, Position, u32)>;
 
-pub(super) struct Delayed {
+pub(super) struct DelayedTracker {
     /// May hold acknowledged entries, but never at the top and never more than half.
     heap: BinaryHeap<Item>,
     /// The entries of the heap that are not acknowledged.
     waiting: PositionMap<()>,
 }
 
-impl Default for Delayed {
+impl Default for DelayedTracker {
     fn default() -> Self {
         Self { heap: BinaryHeap::new(), waiting: PositionMap::new() }
     }
 }
 
-impl Delayed {
+impl DelayedTracker {
     pub(super) fn push(&mut self, due_ms: u64, position: Position, hash: u32) {
         if self.waiting.insert(position, ()).is_none() {
             self.heap.push(Reverse((due_ms, position, hash)));
@@ -37,7 +38,7 @@ impl Delayed {
         self.heap.peek().map(|Reverse((due_ms, _, _))| *due_ms)
     }
 
-    /// Takes the earliest entry, if its time has come.
+    /// Removes and returns the earliest entry if it is due.
     pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<(Position, u32)> {
         if self.first_ms()? > now_ms {
             return None;
@@ -48,20 +49,21 @@ impl Delayed {
         Some((position, hash))
     }
 
-    /// Forgets one entry.
+    /// Removes an acknowledged entry.
     pub(super) fn acked(&mut self, position: Position) {
         if self.waiting.remove(position).is_some() {
             self.prune();
         }
     }
 
-    /// Forgets every entry below `floor`.
+    /// Removes every entry below `floor`.
     pub(super) fn acked_below(&mut self, floor: Position) {
         self.waiting.drain_below(floor, |_, ()| {});
         self.prune();
     }
 
-    /// Restores the invariant of `heap`. A rebuild removes half of the heap or more, so the cost per entry is constant.
+    /// Restores the invariant of `heap`. A rebuild removes half of the heap or more, so the cost per
+    /// entry is constant.
     fn prune(&mut self) {
         if self.heap.len() > 2 * self.len() {
             self.heap.retain(|Reverse((_, position, _))| self.waiting.contains(*position));
@@ -76,7 +78,7 @@ impl Delayed {
         self.waiting.len() as usize
     }
 
-    /// Entries whose time has not come. Due entries stay in the index while no consumer is connected.
+    /// Number of entries that are not yet due. Due entries stay in the index while no consumer is connected.
     pub(super) fn not_due(&self, now_ms: u64) -> u64 {
         if self.first_ms().is_none_or(|first| first > now_ms) {
             return self.waiting.len();
@@ -107,7 +109,7 @@ mod tests {
 
     #[test]
     fn acknowledged_entries_are_not_counted_woken_for_or_returned() {
-        let mut delayed = Delayed::default();
+        let mut delayed = DelayedTracker::default();
         (0..10).chain([9]).for_each(|entry| delayed.push(100 + entry, at(entry), 0));
         delayed.acked_below(at(2));
         delayed.acked(at(5));

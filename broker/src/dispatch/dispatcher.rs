@@ -1,26 +1,29 @@
-//! The one handle the topic's task holds per subscription, over the machines of the four types.
+//! [`Dispatcher`], the common interface of the four subscription types. The topic's task owns one for each
+//! subscription.
 //!
-//! Adds nothing to them but the calls that all types answer alike: fencing, rewinds, the last wait reason, the next wake-up.
+//! Most methods delegate to the state machine of the type. Fencing, rewinds and the last wait reason are
+//! handled here, because they are the same for all types.
 
 use geminga_common::ids::Position;
 
 use super::key_shared::KeyShared;
 use super::reader::Reader;
 use super::shared::Shared;
-use super::single::Single;
+use super::single_active::SingleActive;
 use super::types::{
     AddError, ConsumerKey, ConsumerSpec, Decision, Delivery, DispatchConfig, DispatcherStats, Effect,
     EntryMeta, LogView, Offered, ReadId, Released, SubscriptionType, TopicShape, WaitReason,
 };
 
-/// Dispatch of one subscription. Its type lasts until the last consumer leaves; for another type make another dispatcher at the
-/// cursor's floor.
+/// The dispatcher of one subscription. Its type is fixed. To change the type after the last consumer has
+/// left, create a new dispatcher at the cursor's first unacknowledged position.
 pub struct Dispatcher(Kind);
 
-// One per subscription and never moved in a hot path: the size difference does not matter, a box would cost a hop.
+// There is one value per subscription and it is rarely moved, so the size difference is harmless. A box would
+// add an indirection.
 #[allow(clippy::large_enum_variant)]
 enum Kind {
-    Single(Single),
+    SingleActive(SingleActive),
     Shared(Shared),
     KeyShared(KeyShared),
 }
@@ -30,8 +33,10 @@ impl Dispatcher {
     #[must_use]
     pub fn new(kind: SubscriptionType, shape: &TopicShape, config: DispatchConfig, floor: Position) -> Self {
         Self(match kind {
-            SubscriptionType::Exclusive => Kind::Single(Single::new(false, shape, &config, floor)),
-            SubscriptionType::Failover => Kind::Single(Single::new(true, shape, &config, floor)),
+            SubscriptionType::Exclusive => {
+                Kind::SingleActive(SingleActive::new(false, shape, &config, floor))
+            }
+            SubscriptionType::Failover => Kind::SingleActive(SingleActive::new(true, shape, &config, floor)),
             SubscriptionType::Shared => Kind::Shared(Shared::new(config, floor)),
             SubscriptionType::KeyShared => Kind::KeyShared(KeyShared::new(config, floor)),
         })
@@ -41,18 +46,18 @@ impl Dispatcher {
     #[must_use]
     pub fn kind(&self) -> SubscriptionType {
         match &self.0 {
-            Kind::Single(single) if single.is_failover() => SubscriptionType::Failover,
-            Kind::Single(_) => SubscriptionType::Exclusive,
+            Kind::SingleActive(single) if single.is_failover() => SubscriptionType::Failover,
+            Kind::SingleActive(_) => SubscriptionType::Exclusive,
             Kind::Shared(_) => SubscriptionType::Shared,
             Kind::KeyShared(_) => SubscriptionType::KeyShared,
         }
     }
 
-    /// Whether nobody is connected; then another type may take over.
+    /// Whether no consumer is connected. Only then may the subscription change its type.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         match &self.0 {
-            Kind::Single(single) => single.is_empty(),
+            Kind::SingleActive(single) => single.is_empty(),
             Kind::Shared(shared) => shared.core.consumers.is_empty(),
             Kind::KeyShared(keys) => keys.core.consumers.is_empty(),
         }
@@ -62,14 +67,14 @@ impl Dispatcher {
     #[must_use]
     pub fn active_consumer(&self) -> Option<ConsumerKey> {
         match &self.0 {
-            Kind::Single(single) => single.active(),
+            Kind::SingleActive(single) => single.active(),
             Kind::Shared(_) | Kind::KeyShared(_) => None,
         }
     }
 
     fn reader(&self) -> &Reader {
         match &self.0 {
-            Kind::Single(single) => &single.reader,
+            Kind::SingleActive(single) => &single.reader,
             Kind::Shared(shared) => &shared.core.reader,
             Kind::KeyShared(keys) => &keys.core.reader,
         }
@@ -77,7 +82,7 @@ impl Dispatcher {
 
     fn reader_mut(&mut self) -> &mut Reader {
         match &mut self.0 {
-            Kind::Single(single) => &mut single.reader,
+            Kind::SingleActive(single) => &mut single.reader,
             Kind::Shared(shared) => &mut shared.core.reader,
             Kind::KeyShared(keys) => &mut keys.core.reader,
         }
@@ -89,73 +94,75 @@ impl Dispatcher {
         self.reader().position()
     }
 
-    /// Where the next entry for a consumer lies: one that is to be sent again goes first.
+    /// The position of the next entry for a consumer: the first entry to replay, or else the read position.
     #[must_use]
     pub fn next_position(&self, key: ConsumerKey) -> Position {
         let replay = match &self.0 {
-            Kind::Single(_) => None,
+            Kind::SingleActive(_) => None,
             Kind::Shared(shared) => shared.first_replay(),
             Kind::KeyShared(keys) => keys.first_replay(key),
         };
         replay.unwrap_or_else(|| self.read_position())
     }
 
-    /// The last decision, if it was to wait.
+    /// The wait reason, if the last decision was to wait.
     #[must_use]
     pub fn wait_reason(&self) -> Option<WaitReason> {
         match &self.0 {
-            Kind::Single(single) => single.wait,
+            Kind::SingleActive(single) => single.wait,
             Kind::Shared(shared) => shared.core.wait,
             Kind::KeyShared(keys) => keys.core.wait,
         }
     }
 
-    /// When `decide` has to be asked again although nothing happened, in milliseconds of wall-clock time.
+    /// The time, in Unix milliseconds, at which `decide` must be called even if no event occurs.
     #[must_use]
     pub fn next_wakeup_ms(&self) -> Option<u64> {
         match &self.0 {
-            Kind::Single(single) => single.settles_at_ms(),
+            Kind::SingleActive(single) => single.resume_at_ms(),
             Kind::Shared(shared) => shared.core.delayed.first_ms(),
             Kind::KeyShared(keys) => keys.core.delayed.first_ms(),
         }
     }
 
-    /// A consumer joins with no permits. The effects go out before the answer to its SUBSCRIBE.
+    /// Adds a consumer with no permits. Send the returned effects before the response to SUBSCRIBE.
     ///
     /// # Errors
-    /// See [`AddError`]; nothing has changed then.
+    /// See [`AddError`]. The consumer is not added.
     pub fn add_consumer(&mut self, spec: ConsumerSpec, now_ms: u64) -> Result<Vec<Effect>, AddError> {
         match &mut self.0 {
-            Kind::Single(single) => single.add_consumer(spec, now_ms),
+            Kind::SingleActive(single) => single.add_consumer(spec, now_ms),
             Kind::Shared(shared) => shared.add_consumer(spec).map(|()| Vec::new()),
             Kind::KeyShared(keys) => keys.add_consumer(spec).map(|()| Vec::new()),
         }
     }
 
-    /// A consumer is gone: what it held goes to others, in order, without counting as a redelivery.
+    /// Removes a consumer. Its unacknowledged entries go to other consumers in order, and their redelivery
+    /// counts do not increase.
     pub fn remove_consumer(&mut self, key: ConsumerKey, now_ms: u64) -> Vec<Effect> {
         match &mut self.0 {
-            Kind::Single(single) => single.remove_consumer(key, now_ms),
+            Kind::SingleActive(single) => single.remove_consumer(key, now_ms),
             Kind::Shared(shared) => shared.remove_consumer(key),
             Kind::KeyShared(keys) => keys.remove_consumer(key),
         }
         Vec::new()
     }
 
-    /// New limits on unacknowledged messages, 0 = none; whoever is below them now is no longer held up, whoever is above stops.
+    /// Sets the limits on unacknowledged messages (0 means no limit), and blocks or unblocks the consumers
+    /// and the subscription accordingly.
     pub fn set_unacked_limits(&mut self, per_consumer: u32, per_subscription: u32) {
         match &mut self.0 {
-            Kind::Single(_) => {}
+            Kind::SingleActive(_) => {}
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 core.set_unacked_limits(per_consumer, per_subscription);
             }
         }
     }
 
-    /// The consumer may be sent `permits` more messages. Unknown consumers are ignored, as on Pulsar.
+    /// Grants `permits` to a consumer. Unknown consumers are ignored, as in Pulsar.
     pub fn flow(&mut self, key: ConsumerKey, permits: u32) {
         match &mut self.0 {
-            Kind::Single(single) => single.flow(key, permits),
+            Kind::SingleActive(single) => single.flow(key, permits),
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 if let Some(slot) = core.consumers.slot_of(key) {
                     core.consumers.flow(slot, permits);
@@ -164,10 +171,10 @@ impl Dispatcher {
         }
     }
 
-    /// The consumer's connection takes bytes again, or no longer does.
+    /// Records whether the consumer's connection can accept more data.
     pub fn set_writable(&mut self, key: ConsumerKey, writable: bool) {
         match &mut self.0 {
-            Kind::Single(single) => single.set_writable(key, writable),
+            Kind::SingleActive(single) => single.set_writable(key, writable),
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 if let Some(slot) = core.consumers.slot_of(key) {
                     core.consumers.set_writable(slot, writable);
@@ -176,10 +183,11 @@ impl Dispatcher {
         }
     }
 
-    /// What to do next. Ask after every event, until the answer is to wait.
+    /// Returns what to do next. After every event, call this until it returns `Wait`. Each `Read` or `Replay`
+    /// starts one read, and the result is `Wait(ReadPending)` until that read is offered or fails.
     pub fn decide(&mut self, now_ms: u64, log: LogView, effects: &mut Vec<Effect>) -> Decision {
         let (decision, wait) = match &mut self.0 {
-            Kind::Single(single) => (single.decide(now_ms, &log, effects), &mut single.wait),
+            Kind::SingleActive(single) => (single.decide(now_ms, &log, effects), &mut single.wait),
             Kind::Shared(shared) => (shared.decide(now_ms, &log), &mut shared.core.wait),
             Kind::KeyShared(keys) => (keys.decide(now_ms, &log), &mut keys.core.wait),
         };
@@ -190,10 +198,14 @@ impl Dispatcher {
         decision
     }
 
-    /// The read is done. `entries` ascend and hold nothing that the cursor has acknowledged by now; `next` is the first position
-    /// the read did not examine. Deliveries are appended to `out`, in sending order.
+    /// Passes the result of a read, and appends the deliveries to `out` in sending order.
     ///
-    /// Of a replay, asked positions below `next` that are not offered are forgotten: they were acknowledged or trimmed.
+    /// `entries` must be in ascending order and exclude markers and entries that are acknowledged at the time
+    /// of this call. `next` is the first position that the read did not examine. If that is past the end of a
+    /// closed ledger, the caller must move it to the start of the next ledger.
+    ///
+    /// A forward read continues at `next`. In a replay, requested positions below `next` that are not in
+    /// `entries` are dropped, because they were acknowledged or trimmed.
     pub fn offer(
         &mut self,
         read: ReadId,
@@ -205,41 +217,43 @@ impl Dispatcher {
         debug_assert!(entries.windows(2).all(|pair| pair[0].position < pair[1].position), "entries ascend");
         debug_assert!(entries.last().is_none_or(|last| last.position < next), "next is past the last entry");
         match &mut self.0 {
-            Kind::Single(single) => single.offer(read, entries, next, out),
+            Kind::SingleActive(single) => single.offer(read, entries, next, out),
             Kind::Shared(shared) => shared.offer(read, entries, next, now_ms, out),
             Kind::KeyShared(keys) => keys.offer(read, entries, next, now_ms, out),
         }
     }
 
-    /// The read gave nothing because storage failed: it may be asked again at once, with a read of one entry. Backing off is the
-    /// caller's.
+    /// Reports that a read failed. The next read requests one entry and may start immediately, so the caller
+    /// is responsible for backoff.
     pub fn read_failed(&mut self, read: ReadId) {
         self.reader_mut().fail(read);
     }
 
-    /// The whole entry is acknowledged. Returns whose messages were released, if somebody held it.
+    /// Records that a whole entry is acknowledged. Returns the released messages if a consumer held the
+    /// entry.
     pub fn acked(&mut self, position: Position) -> Option<Released> {
         match &mut self.0 {
-            Kind::Single(_) => None,
+            Kind::SingleActive(_) => None,
             Kind::Shared(shared) => shared.acked(position),
             Kind::KeyShared(keys) => keys.acked(position),
         }
     }
 
-    /// Part of a batch is acknowledged; `left` messages remain, at least one.
+    /// Records that part of a batch is acknowledged. `left` messages remain, at least one.
     pub fn acked_partly(&mut self, position: Position, left: u32) -> Option<Released> {
         match &mut self.0 {
-            Kind::Single(_) => None,
+            Kind::SingleActive(_) => None,
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 core.acked_partly(position, left)
             }
         }
     }
 
-    /// Everything below `floor` is acknowledged: mark-delete moved, messages expired, the backlog was skipped or cleared.
+    /// Records that all entries below `floor` are acknowledged. Call this whenever the mark-delete position
+    /// moves, including by expiry, skip and clear-backlog.
     pub fn acked_below(&mut self, floor: Position) -> Vec<Released> {
         match &mut self.0 {
-            Kind::Single(single) => {
+            Kind::SingleActive(single) => {
                 single.reader.skip_to(floor);
                 Vec::new()
             }
@@ -248,37 +262,39 @@ impl Dispatcher {
         }
     }
 
-    /// The consumer gives entries back: the listed ones that it holds, or all. Counts as a redelivery on Shared and Key_Shared;
-    /// on Exclusive and Failover the active consumer gets everything from `floor` again.
+    /// Handles a redelivery request for the listed entries, or for all of the consumer's entries. Shared and
+    /// Key_Shared redeliver only entries that this consumer holds, and increase their redelivery counts. On
+    /// Exclusive and Failover, the active consumer receives everything from `floor` again.
     pub fn redeliver(&mut self, key: ConsumerKey, positions: Option<&[Position]>, floor: Position) {
         match &mut self.0 {
-            Kind::Single(single) => single.redeliver(key, floor),
+            Kind::SingleActive(single) => single.redeliver(key, floor),
             Kind::Shared(shared) => shared.redeliver(key, positions),
             Kind::KeyShared(keys) => keys.redeliver(key, positions),
         }
     }
 
-    /// Reads again from `to`; entries that are held by a consumer or wait already are not sent twice.
+    /// Moves the read position to `to`. Shared and Key_Shared skip entries that a consumer holds or that
+    /// already wait for replay.
     pub fn rewind(&mut self, to: Position) {
-        self.reader_mut().go_to(to);
+        self.reader_mut().move_to(to);
     }
 
-    /// Forgets every entry and reads from `to`: a seek. Permits stay.
+    /// Handles a seek: drops all per-entry state and continues at `to`. Permits are kept.
     pub fn reset(&mut self, to: Position) {
         match &mut self.0 {
-            Kind::Single(single) => single.reader.go_to(to),
+            Kind::SingleActive(single) => single.reader.move_to(to),
             Kind::Shared(shared) => shared.reset(to),
             Kind::KeyShared(keys) => keys.reset(to),
         }
     }
 
-    /// Stops (or resumes) dispatch for a seek or an unload; a read under way becomes stale.
+    /// Stops or resumes dispatch for a seek or an unload. Stopping makes the read in flight stale.
     pub fn set_fenced(&mut self, fenced: bool) {
         if fenced {
             self.reader_mut().cancel();
         }
         match &mut self.0 {
-            Kind::Single(single) => single.fenced = fenced,
+            Kind::SingleActive(single) => single.fenced = fenced,
             Kind::Shared(shared) => shared.core.fenced = fenced,
             Kind::KeyShared(keys) => keys.core.fenced = fenced,
         }
@@ -288,7 +304,7 @@ impl Dispatcher {
     #[must_use]
     pub fn unacked_messages(&self) -> u64 {
         match &self.0 {
-            Kind::Single(_) => 0,
+            Kind::SingleActive(_) => 0,
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 core.unacked_messages()
             }
@@ -299,27 +315,27 @@ impl Dispatcher {
     #[must_use]
     pub fn delayed(&self, now_ms: u64) -> (u64, u64) {
         match &self.0 {
-            Kind::Single(_) => (0, 0),
+            Kind::SingleActive(_) => (0, 0),
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
                 (core.delayed.not_due(now_ms), core.delayed.size_bytes())
             }
         }
     }
 
-    /// Key_Shared: the hashes that a consumer has drained since it joined.
+    /// Key_Shared only: the number of hashes that a consumer has drained since it joined.
     #[must_use]
     pub fn drained_by(&self, key: ConsumerKey) -> u64 {
         match &self.0 {
             Kind::KeyShared(keys) => keys.drained_by(key),
-            Kind::Single(_) | Kind::Shared(_) => 0,
+            Kind::SingleActive(_) | Kind::Shared(_) => 0,
         }
     }
 
-    /// All that is known, for stats, metrics and `explain`.
+    /// Returns the statistics of the subscription and its consumers.
     #[must_use]
     pub fn stats(&self) -> DispatcherStats {
         match &self.0 {
-            Kind::Single(single) => single.stats(),
+            Kind::SingleActive(single) => single.stats(),
             Kind::Shared(shared) => shared.stats(),
             Kind::KeyShared(keys) => keys.stats(),
         }

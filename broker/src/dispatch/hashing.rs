@@ -1,8 +1,9 @@
-//! The hashes that clients and brokers agree on: Murmur3 x86 32 bit, seed 0, masked to 31 bits as Java does.
+//! The hash functions that clients and brokers must agree on: 32-bit Murmur3 (x86, seed 0), masked to 31 bits
+//! as in Pulsar's Java code.
 //!
-//! Which consumer gets a key, and which Failover consumer is active, follows from them; they never change.
+//! They determine which consumer gets a key and which Failover consumer is active, so they must never change.
 
-/// Points of each consumer on the Failover ring of a plain topic.
+/// Points per consumer on the Failover hash ring of a non-partitioned topic.
 pub(super) const FAILOVER_POINTS: u32 = 100;
 
 /// Murmur3 x86 32 bit with seed 0, masked to 31 bits.
@@ -22,29 +23,31 @@ pub fn murmur3_31(data: &[u8]) -> u32 {
         let k = tail.iter().rev().fold(0u32, |k, byte| (k << 8) | u32::from(*byte));
         h ^= mix(k);
     }
-    // Like the original, the length counts modulo 2^32.
+    // As in the reference implementation, the length is taken modulo 2^32.
     h ^= data.len() as u32;
     h = (h ^ (h >> 16)).wrapping_mul(0x85eb_ca6b);
     h = (h ^ (h >> 13)).wrapping_mul(0xc2b2_ae35);
     (h ^ (h >> 16)) & 0x7fff_ffff
 }
 
-/// The sticky hash of a key, not yet cut to a slot: of the ordering key, else the partition key (base64-decoded where flagged),
-/// else `producerName-sequenceId`; of a batch that of its first message. 31 bits.
+/// The 31-bit sticky hash of a key, before it is reduced to a hash slot.
+///
+/// The key is the ordering key if there is one, otherwise the partition key (base64-decoded if flagged),
+/// otherwise `producerName-sequenceId`. A batch uses the key of its first message.
 #[must_use]
 pub fn sticky_hash(key: &[u8]) -> u32 {
     murmur3_31(key)
 }
 
-/// The slot (1 to 65535) of a sticky hash where the broker spreads them. Observed on 4.2.4: the remainder is by 65535, not by
-/// 65536 as for declared ranges.
+/// The hash slot (1 to 65535) of a sticky hash in auto-split mode. Pulsar 4.2.4 divides by 65535 here, but by
+/// 65536 for declared ranges.
 #[must_use]
 pub fn auto_split_slot(hash: u32) -> u16 {
     (hash % u32::from(u16::MAX)) as u16 + 1
 }
 
-/// The slot (1 to 65535) of a sticky hash where consumers declare ranges: the remainder by 65536 that clients compute, 0 counting
-/// as 1.
+/// The hash slot (1 to 65535) of a sticky hash when consumers declare ranges. It is the hash modulo 65536, as
+/// clients compute it, except that 0 becomes 1.
 #[must_use]
 pub fn declared_slot(hash: u32) -> u16 {
     (hash as u16).max(1)

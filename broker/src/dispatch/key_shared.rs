@@ -1,20 +1,21 @@
 //! Key_Shared: every key goes to one consumer, in order.
 //!
-//! Owned by the topic's task through `Dispatcher`. Every entry behind the read position is in exactly one place: acknowledged,
-//! held by one consumer (`core.pending`), waiting (`replay`), or waiting for its time (`core.delayed`). A waiting entry is also
-//! either in `ready[owner]` — its owner may have it as soon as it has credit — or in `parked` under its hash, because the hash
-//! is draining or nobody owns it. So choosing what to send never scans past blocked keys.
+//! Every entry before the read position is in exactly one state: acknowledged, held by one consumer
+//! (`core.pending`), waiting (`replay`), or delayed (`core.delayed`). A waiting entry is also in one of two
+//! indexes. It is in `ready[owner]` if its owner may receive it as soon as it has permits. It is in `parked`
+//! if its hash is draining or has no owner. Choosing entries to send therefore never scans blocked keys.
 //!
-//! Order within a key: a hash with waiting entries takes nothing from the forward read; a hash outstanding elsewhere takes
-//! nothing at all. Both rules are off with `allow_out_of_order`.
+//! Two rules keep each key in order. An entry from a forward read waits if its hash already has waiting
+//! entries. No entry is sent while another consumer has unacknowledged entries with the same hash.
+//! `allow_out_of_order` disables both rules.
 
 use std::collections::{BTreeMap, HashMap};
 
 use geminga_common::ids::Position;
 
 use super::consumers::Slot;
-use super::key_cells::KeyCells;
-use super::multi::{Core, Held, missing};
+use super::hash_states::HashStates;
+use super::multi_consumer::{MultiConsumer, PendingAck, for_each_missing};
 use super::position_map::PositionMap;
 use super::reader::ReadKind;
 use super::selector::{Ranges, Ring, Selector, check_ranges};
@@ -24,20 +25,21 @@ use super::types::{
 };
 
 pub(super) struct KeyShared {
-    pub(super) core: Core,
-    /// `None` until the first consumer says how keys are shared.
+    pub(super) core: MultiConsumer,
+    /// `None` until the first consumer determines the mode.
     policy: Option<Policy>,
-    cells: KeyCells,
+    hashes: HashStates,
     /// Waiting entries with their sticky hash.
     replay: PositionMap<u32>,
-    /// Waiting entries that their owner may have, by slot.
+    /// Waiting entries that may be sent to their owner, indexed by consumer slot.
     ready: Vec<PositionMap<()>>,
-    /// Waiting entries of draining or unowned hashes. May name entries that wait no more.
+    /// Waiting entries of draining or unowned hashes. May contain entries that no longer wait.
     parked: HashMap<u16, Vec<Position>>,
-    /// Hashes given back while a replay is under way: that replay must not overtake them.
-    overtaken: Vec<u16>,
+    /// Hashes for which redelivery was requested while a replay is in flight. That replay must skip them, or
+    /// it could deliver later entries of a key before the redelivered ones.
+    redelivered_hashes: Vec<u16>,
     drained_total: u64,
-    /// Hashes that each consumer has drained since it joined, by slot.
+    /// Number of hashes that each consumer has drained since it joined, indexed by consumer slot.
     drained: Vec<u64>,
 }
 
@@ -49,19 +51,19 @@ struct Policy {
 enum Placed {
     Sent,
     Waits,
-    NobodyFree,
+    NoCapacity,
 }
 
 impl KeyShared {
     pub(super) fn new(config: DispatchConfig, floor: Position) -> Self {
         Self {
-            core: Core::new(config, floor),
+            core: MultiConsumer::new(config, floor),
             policy: None,
-            cells: KeyCells::new(),
+            hashes: HashStates::new(),
             replay: PositionMap::new(),
             ready: Vec::new(),
             parked: HashMap::new(),
-            overtaken: Vec::new(),
+            redelivered_hashes: Vec::new(),
             drained_total: 0,
             drained: Vec::new(),
         }
@@ -103,36 +105,37 @@ impl KeyShared {
         if let Some(policy) = &mut self.policy {
             policy.selector.add(slot, &name, &ranges);
         }
-        self.sort_waiting();
+        self.reindex_waiting();
         Ok(())
     }
 
     pub(super) fn remove_consumer(&mut self, key: ConsumerKey) {
         let Some(slot) = self.core.consumers.slot_of(key) else { return };
-        for (position, held) in self.core.take_leaving(slot) {
-            self.unbook(&held);
-            self.wait_for_owner(position, held.hash);
+        for (position, held) in self.core.remove_consumer(slot) {
+            self.release_hash(&held);
+            self.add_to_replay(position, held.hash);
         }
         if let Some(policy) = &mut self.policy {
             policy.selector.remove(slot);
         }
-        self.overtaken.clear();
-        self.sort_waiting();
+        self.redelivered_hashes.clear();
+        self.reindex_waiting();
     }
 
-    /// Keys are shared in another way: a sticky hash may have another slot now. Nothing is outstanding.
+    /// Rebuilds the per-hash counts for a new selector, which may map sticky hashes to different hash slots.
+    /// No consumer holds entries at this point.
     fn recount_waiting(&mut self) {
-        self.cells = KeyCells::new();
+        self.hashes = HashStates::new();
         let waiting: Vec<_> = self.replay.iter().collect();
         for (_, sticky_hash) in waiting {
-            let hash = self.cut(sticky_hash);
-            self.cells.at(hash).waiting += 1;
+            let hash = self.hash_slot(sticky_hash);
+            self.hashes.at(hash).waiting += 1;
         }
     }
 
-    /// The hash slot of a sticky hash, as the present consumers share keys.
-    fn cut(&self, sticky_hash: u32) -> u16 {
-        self.policy.as_ref().map_or(0, |policy| policy.selector.cut(sticky_hash))
+    /// Maps a sticky hash to its hash slot in the current mode.
+    fn hash_slot(&self, sticky_hash: u32) -> u16 {
+        self.policy.as_ref().map_or(0, |policy| policy.selector.hash_slot(sticky_hash))
     }
 
     fn owner(&self, hash: u16) -> Option<Slot> {
@@ -143,24 +146,24 @@ impl KeyShared {
         self.policy.as_ref().is_some_and(|policy| !policy.out_of_order)
     }
 
-    /// The consumer that may get entries of `hash` as far as order is concerned.
+    /// The owner of `hash`, unless the hash is still draining from another consumer.
     fn owner_if_drained(&self, hash: u16) -> Option<Slot> {
         let owner = self.owner(hash)?;
-        let cell = self.cells.get(hash);
-        let draining = self.ordered() && cell.outstanding > 0 && cell.holder != owner;
+        let state = self.hashes.get(hash);
+        let draining = self.ordered() && state.outstanding > 0 && state.holder != owner;
         (!draining).then_some(owner)
     }
 
     /// Puts an entry into the replay set.
-    fn wait_for_owner(&mut self, position: Position, sticky_hash: u32) {
-        let hash = self.cut(sticky_hash);
+    fn add_to_replay(&mut self, position: Position, sticky_hash: u32) {
+        let hash = self.hash_slot(sticky_hash);
         if self.replay.insert(position, sticky_hash).is_none() {
-            self.cells.at(hash).waiting += 1;
+            self.hashes.at(hash).waiting += 1;
         }
-        self.sort_in(position, hash);
+        self.index_waiting(position, hash);
     }
 
-    fn sort_in(&mut self, position: Position, hash: u16) {
+    fn index_waiting(&mut self, position: Position, hash: u16) {
         match self.owner_if_drained(hash) {
             Some(owner) => {
                 self.ready[owner as usize].insert(position, ());
@@ -169,60 +172,61 @@ impl KeyShared {
         }
     }
 
-    /// After owners changed: sorts all waiting entries anew.
-    fn sort_waiting(&mut self) {
+    /// Rebuilds `ready` and `parked` after hash ownership has changed.
+    fn reindex_waiting(&mut self) {
         self.parked.clear();
         for ready in &mut self.ready {
             ready.clear();
         }
         let waiting: Vec<_> = self.replay.iter().collect();
         for (position, sticky_hash) in waiting {
-            self.sort_in(position, self.cut(sticky_hash));
+            self.index_waiting(position, self.hash_slot(sticky_hash));
         }
     }
 
-    /// Takes an entry out of the replay set.
-    fn forget(&mut self, position: Position) {
+    /// Removes an entry from the replay set.
+    fn remove_from_replay(&mut self, position: Position) {
         let Some(sticky_hash) = self.replay.remove(position) else { return };
-        let hash = self.cut(sticky_hash);
-        self.cells.at(hash).waiting -= 1;
+        let hash = self.hash_slot(sticky_hash);
+        self.hashes.at(hash).waiting -= 1;
         if let Some(owner) = self.owner(hash) {
             self.ready[owner as usize].remove(position);
         }
     }
 
-    /// An entry is no longer outstanding. When it was the last of its hash, what waited for that may go on.
-    fn unbook(&mut self, held: &Held) {
+    /// Records that a consumer no longer holds an entry. If it was the last one of its hash, the parked
+    /// entries of that hash become ready.
+    fn release_hash(&mut self, held: &PendingAck) {
         if !self.ordered() {
             return;
         }
-        let hash = self.cut(held.hash);
+        let hash = self.hash_slot(held.hash);
         let owner = self.owner(hash);
-        let cell = self.cells.at(hash);
-        cell.outstanding = cell.outstanding.saturating_sub(1);
-        if cell.outstanding > 0 {
+        let state = self.hashes.at(hash);
+        state.outstanding = state.outstanding.saturating_sub(1);
+        if state.outstanding > 0 {
             return;
         }
-        cell.blocked_attempts = 0;
+        state.blocked_attempts = 0;
         if owner != Some(held.slot) {
             self.drained_total += 1;
             self.drained[held.slot as usize] += 1;
         }
         for position in self.parked.remove(&hash).unwrap_or_default() {
             if self.replay.contains(position) {
-                self.sort_in(position, hash);
+                self.index_waiting(position, hash);
             }
         }
     }
 
-    /// The first entry that waits for this consumer and no other.
+    /// The first waiting entry that may be sent to this consumer.
     pub(super) fn first_replay(&self, key: ConsumerKey) -> Option<Position> {
         let slot = self.core.consumers.slot_of(key)?;
         self.ready[slot as usize].iter().next().map(|(position, _)| position)
     }
 
     pub(super) fn decide(&mut self, now_ms: u64, log: &LogView) -> Decision {
-        if let Some(reason) = self.core.gate(log) {
+        if let Some(reason) = self.core.not_ready_reason(log) {
             return Decision::Wait(reason);
         }
         while let Some((position, hash)) = self.core.delayed.pop_due(now_ms) {
@@ -230,31 +234,31 @@ impl KeyShared {
                 && !self.core.pending.contains(position)
                 && !self.replay.contains(position)
             {
-                self.wait_for_owner(position, hash);
+                self.add_to_replay(position, hash);
             }
         }
         let forward = self.core.reader.position() < log.end;
         if !forward && self.replay.is_empty() {
             return Decision::Wait(self.core.idle_reason());
         }
-        if let Some(reason) = self.core.no_credit() {
+        if let Some(reason) = self.core.no_capacity_reason() {
             return Decision::Wait(reason);
         }
         let positions = self.choose_replay();
         if !positions.is_empty() {
             return self.core.reader.replay(positions);
         }
-        let room = self.look_ahead_room();
-        if !forward || room == 0 {
+        let look_ahead = self.look_ahead_left();
+        if !forward || look_ahead == 0 {
             return Decision::Wait(WaitReason::KeysBlocked);
         }
         if let Some(reason) = self.core.delayed_full() {
             return Decision::Wait(reason);
         }
-        self.core.reader.forward(self.core.consumers.credit(), room)
+        self.core.reader.forward(self.core.consumers.total_permits(), look_ahead)
     }
 
-    /// The waiting entries that can be sent now, as many as each owner has credit for, ascending.
+    /// The waiting entries that can be sent now, in ascending order, limited by each owner's permits.
     fn choose_replay(&self) -> Vec<Position> {
         let reader = &self.core.reader;
         let mut positions = Vec::new();
@@ -271,8 +275,8 @@ impl KeyShared {
         positions
     }
 
-    /// How many more entries may be read past those that wait.
-    fn look_ahead_room(&self) -> u32 {
+    /// How many more entries may be added to the replay set before forward reads stop.
+    fn look_ahead_left(&self) -> u32 {
         let config = &self.core.config;
         let consumers = u64::try_from(self.core.consumers.len()).unwrap_or(u64::MAX);
         let each = u64::from(config.look_ahead_per_consumer).saturating_mul(consumers);
@@ -293,19 +297,19 @@ impl KeyShared {
         now_ms: u64,
         out: &mut Vec<Delivery>,
     ) -> Offered {
-        let overtaken = std::mem::take(&mut self.overtaken);
+        let redelivered_hashes = std::mem::take(&mut self.redelivered_hashes);
         match self.core.reader.finish(read) {
             None => {
-                // Still true for the read that is under way, if any.
-                self.overtaken = overtaken;
+                // The hashes still apply to the current read, if there is one.
+                self.redelivered_hashes = redelivered_hashes;
                 return Offered::Stale;
             }
             Some(ReadKind::Replay(asked)) => {
-                missing(&asked, entries, next, |position| {
-                    self.forget(position);
-                    self.core.counts.remove(position);
+                for_each_missing(&asked, entries, next, |position| {
+                    self.remove_from_replay(position);
+                    self.core.redelivery_counts.remove(position);
                 });
-                self.offer_replay(entries, &overtaken, now_ms, out);
+                self.offer_replay(entries, &redelivered_hashes, now_ms, out);
             }
             Some(ReadKind::Forward) => {
                 let reached = self.offer_forward(entries, next, now_ms, out);
@@ -318,18 +322,19 @@ impl KeyShared {
     fn offer_replay(
         &mut self,
         entries: &[EntryMeta],
-        overtaken: &[u16],
+        redelivered_hashes: &[u16],
         now_ms: u64,
         out: &mut Vec<Delivery>,
     ) {
         for (index, entry) in entries.iter().enumerate() {
-            // Acknowledged while the read was under way, or a key whose earlier entry came back meanwhile.
-            let hash = self.cut(entry.sticky_hash);
-            if !self.replay.contains(entry.position) || overtaken.contains(&hash) {
+            // Skip the entry if, during the read, it was acknowledged or redelivery was requested for its
+            // hash.
+            let hash = self.hash_slot(entry.sticky_hash);
+            if !self.replay.contains(entry.position) || redelivered_hashes.contains(&hash) {
                 continue;
             }
             if self.core.delay(entry, now_ms) {
-                self.forget(entry.position);
+                self.remove_from_replay(entry.position);
                 continue;
             }
             let Some(slot) = self.owner_if_drained(hash) else { continue };
@@ -337,13 +342,13 @@ impl KeyShared {
                 return;
             }
             if self.core.consumers.is_available(slot) {
-                self.forget(entry.position);
+                self.remove_from_replay(entry.position);
                 self.send(slot, index, entry, out);
             }
         }
     }
 
-    /// Returns how far the entries were taken.
+    /// Returns the position at which the next forward read starts.
     fn offer_forward(
         &mut self,
         entries: &[EntryMeta],
@@ -352,7 +357,7 @@ impl KeyShared {
         out: &mut Vec<Delivery>,
     ) -> Position {
         for (index, entry) in entries.iter().enumerate() {
-            // After a rewind the log shows entries that somebody holds or that wait already.
+            // After a rewind, a read can return entries that are already held or waiting.
             if self.core.pending.contains(entry.position) || self.replay.contains(entry.position) {
                 continue;
             }
@@ -361,8 +366,8 @@ impl KeyShared {
             }
             match self.place(index, entry, out) {
                 Placed::Sent => {}
-                Placed::Waits => self.wait_for_owner(entry.position, entry.sticky_hash),
-                Placed::NobodyFree => return entry.position,
+                Placed::Waits => self.add_to_replay(entry.position, entry.sticky_hash),
+                Placed::NoCapacity => return entry.position,
             }
         }
         next
@@ -370,13 +375,13 @@ impl KeyShared {
 
     fn place(&mut self, index: usize, entry: &EntryMeta, out: &mut Vec<Delivery>) -> Placed {
         if self.core.is_blocked() || !self.core.consumers.any_available() {
-            return Placed::NobodyFree;
+            return Placed::NoCapacity;
         }
-        let hash = self.cut(entry.sticky_hash);
-        let overtakes = self.ordered() && self.cells.get(hash).waiting > 0;
+        let hash = self.hash_slot(entry.sticky_hash);
+        let overtakes = self.ordered() && self.hashes.get(hash).waiting > 0;
         let slot = self.owner_if_drained(hash);
         if slot.is_none() && self.ordered() {
-            let attempts = &mut self.cells.at(hash).blocked_attempts;
+            let attempts = &mut self.hashes.at(hash).blocked_attempts;
             *attempts = attempts.saturating_add(1);
         }
         match slot {
@@ -384,26 +389,26 @@ impl KeyShared {
                 self.send(slot, index, entry, out);
                 Placed::Sent
             }
-            _ if self.look_ahead_room() == 0 => Placed::NobodyFree,
+            _ if self.look_ahead_left() == 0 => Placed::NoCapacity,
             _ => Placed::Waits,
         }
     }
 
     fn send(&mut self, slot: Slot, index: usize, entry: &EntryMeta, out: &mut Vec<Delivery>) {
         if self.ordered() {
-            let hash = self.cut(entry.sticky_hash);
-            let cell = self.cells.at(hash);
-            cell.holder = slot;
-            cell.outstanding += 1;
+            let hash = self.hash_slot(entry.sticky_hash);
+            let state = self.hashes.at(hash);
+            state.holder = slot;
+            state.outstanding += 1;
         }
         self.core.deliver(slot, index, entry, out);
     }
 
     pub(super) fn acked(&mut self, position: Position) -> Option<Released> {
-        self.forget(position);
+        self.remove_from_replay(position);
         let held = self.core.take_acked(position)?;
         let released = self.core.release(held.slot, held.messages);
-        self.unbook(&held);
+        self.release_hash(&held);
         Some(released)
     }
 
@@ -411,8 +416,8 @@ impl KeyShared {
         let mut waiting = Vec::new();
         self.replay.drain_below(floor, |position, hash| waiting.push((position, hash)));
         for (position, sticky_hash) in waiting {
-            let hash = self.cut(sticky_hash);
-            self.cells.at(hash).waiting -= 1;
+            let hash = self.hash_slot(sticky_hash);
+            self.hashes.at(hash).waiting -= 1;
             if let Some(owner) = self.owner(hash) {
                 self.ready[owner as usize].remove(position);
             }
@@ -420,7 +425,7 @@ impl KeyShared {
         let mut acked = Vec::new();
         let released = self.core.acked_below(floor, |held| acked.push(*held));
         for held in &acked {
-            self.unbook(held);
+            self.release_hash(held);
         }
         released
     }
@@ -428,24 +433,24 @@ impl KeyShared {
     pub(super) fn redeliver(&mut self, key: ConsumerKey, positions: Option<&[Position]>) {
         let replaying = !self.core.reader.replaying().is_empty();
         for (position, held) in self.core.take_redelivered(key, positions) {
-            self.unbook(&held);
-            self.wait_for_owner(position, held.hash);
-            let hash = self.cut(held.hash);
-            if replaying && self.ordered() && !self.overtaken.contains(&hash) {
-                self.overtaken.push(hash);
+            self.release_hash(&held);
+            self.add_to_replay(position, held.hash);
+            let hash = self.hash_slot(held.hash);
+            if replaying && self.ordered() && !self.redelivered_hashes.contains(&hash) {
+                self.redelivered_hashes.push(hash);
             }
         }
     }
 
     pub(super) fn reset(&mut self, to: Position) {
         self.core.reset(to);
-        self.cells = KeyCells::new();
+        self.hashes = HashStates::new();
         self.replay.clear();
         for ready in &mut self.ready {
             ready.clear();
         }
         self.parked.clear();
-        self.overtaken.clear();
+        self.redelivered_hashes.clear();
     }
 
     pub(super) fn drained_by(&self, key: ConsumerKey) -> u64 {
@@ -465,12 +470,12 @@ impl KeyShared {
         }
         if !policy.out_of_order {
             let draining =
-                self.cells.outstanding().filter(|(hash, cell)| self.owner(*hash) != Some(cell.holder));
-            stats.draining.extend(draining.map(|(hash, cell)| DrainingHash {
+                self.hashes.outstanding().filter(|(hash, state)| self.owner(*hash) != Some(state.holder));
+            stats.draining.extend(draining.map(|(hash, state)| DrainingHash {
                 hash,
-                holder: self.core.consumers.at(cell.holder).spec.key,
-                unacked_entries: cell.outstanding,
-                blocked_attempts: cell.blocked_attempts,
+                holder: self.core.consumers.at(state.holder).spec.key,
+                unacked_entries: state.outstanding,
+                blocked_attempts: state.blocked_attempts,
             }));
         }
         stats

@@ -1,30 +1,32 @@
-//! Who gets which entry next, and why nobody does: pure machines for the four subscription types. Rules in README.md.
+//! Decides which consumer receives which entry, or why dispatch must wait. There is a pure state machine for
+//! each subscription type. README.md lists the invariants.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `types` | the words: metas in, decisions, deliveries, effects and wait reasons out |
-//! | `dispatcher` | [`Dispatcher`], the handle over the machines |
-//! | `single` | Exclusive and Failover |
-//! | `shared`, `chunks` | Shared, and chunked messages on it |
-//! | `key_shared`, `selector`, `key_cells` | Key_Shared, who owns a hash, what is outstanding per hash |
-//! | `multi`, `consumers`, `delayed` | what the last two have in common: holders, permits, limits, turns, delays |
-//! | `reader` | the one read under way |
-//! | `position_map` | positions to small values, in pages |
-//! | [`hashing`] | Murmur3 as clients compute it |
+//! | `types` | inputs and outputs: entry metadata, decisions, deliveries, effects, wait reasons |
+//! | `dispatcher` | [`Dispatcher`], the common interface of all subscription types |
+//! | `single_active` | Exclusive and Failover |
+//! | `shared`, `chunks` | Shared, and its routing of chunked messages |
+//! | `key_shared`, `selector`, `hash_states` | Key_Shared, its hash assignment and its per-hash state |
+//! | `multi_consumer` | state common to Shared and Key_Shared: pending acks, redelivery counts |
+//! | `consumers`, `delayed` | their permits and round robin; their delayed-message tracker |
+//! | `reader` | the read position and the read in flight |
+//! | `position_map` | a paged map from positions to small values |
+//! | [`hashing`] | Murmur3 as Pulsar clients compute it |
 
 mod chunks;
 mod consumers;
 mod delayed;
 mod dispatcher;
+mod hash_states;
 pub mod hashing;
-mod key_cells;
 mod key_shared;
-mod multi;
+mod multi_consumer;
 mod position_map;
 mod reader;
 mod selector;
 mod shared;
-mod single;
+mod single_active;
 mod types;
 
 pub use dispatcher::Dispatcher;

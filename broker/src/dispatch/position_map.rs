@@ -1,9 +1,10 @@
-//! A map from positions to small values, cheap where positions are dense and rising, as pending acknowledgements are.
+//! A map from positions to small values. It is optimized for dense, ascending positions, such as pending
+//! acknowledgements.
 //!
-//! Owned by the machines of Shared and Key_Shared. Entries live in pages of 64 with an occupancy mask; the pages stand in one
-//! ordered tree and are recycled. A ring buffer per ledger would be a little faster, but one message that is never acknowledged
-//! would make it grow by every entry behind it; here that message costs one page. A tree of single positions would allocate
-//! on the hot path.
+//! Values are stored in pages of 64 with an occupancy mask. The pages are kept in one ordered tree and
+//! reused. A ring buffer per ledger would be slightly faster, but one message that is never acknowledged
+//! would make it grow with every later entry; here that message costs one page. A tree of single positions
+//! would allocate on the hot path.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ struct Page<V> {
     values: [V; PAGE_ENTRIES as usize],
 }
 
-/// See the module. `V` is copied in and out.
+/// An ordered map from positions to `Copy` values.
 pub(super) struct PositionMap<V> {
     pages: BTreeMap<PageKey, Box<Page<V>>>,
     spare: Vec<Box<Page<V>>>,
@@ -79,7 +80,7 @@ impl<V: Copy + Default> PositionMap<V> {
         self.get(position).is_some()
     }
 
-    /// Sets the value and returns the one before.
+    /// Sets the value and returns the previous one.
     pub(super) fn insert(&mut self, position: Position, value: V) -> Option<V> {
         let (key, bit) = split(position);
         let spare = &mut self.spare;
@@ -129,7 +130,7 @@ impl<V: Copy + Default> PositionMap<V> {
         })
     }
 
-    /// Takes out everything below `floor`, ascending.
+    /// Removes all positions below `floor` and passes them to `each` in ascending order.
     pub(super) fn drain_below(&mut self, floor: Position, mut each: impl FnMut(Position, V)) {
         let (floor_page, floor_bit) = split(floor);
         while let Some((&key, page)) = self.pages.iter_mut().next() {
@@ -153,7 +154,8 @@ impl<V: Copy + Default> PositionMap<V> {
         }
     }
 
-    /// Takes out what `which` selects, ascending. Looks at everything: for rare events.
+    /// Removes and returns the values that `which` selects, in ascending order. This scans the whole map, so
+    /// use it only for rare events.
     pub(super) fn extract(&mut self, which: impl Fn(&V) -> bool) -> Vec<(Position, V)> {
         let taken: Vec<_> = self.iter().filter(|(_, value)| which(value)).collect();
         for &(position, _) in &taken {

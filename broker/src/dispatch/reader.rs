@@ -1,13 +1,14 @@
-//! Which read is under way and where the next one starts: the part all subscription types share.
+//! Tracks the read position and the read in flight. All subscription types use it.
 //!
-//! Owned by each machine. Invariant: at most one read is under way; finishing or cancelling it makes its id stale for good, so
-//! a slow answer from storage can neither move the read position back nor hand out an entry twice.
+//! Invariant: at most one read is in flight. Once a read is finished or cancelled, its id is permanently
+//! stale. A late result from storage can therefore neither move the read position back nor deliver an entry
+//! twice.
 
 use geminga_common::ids::Position;
 
 use super::types::{Decision, DispatchConfig, ReadId};
 
-/// What a read was for.
+/// The kind of a read.
 pub(super) enum ReadKind {
     /// Forward from the read position.
     Forward,
@@ -19,7 +20,8 @@ pub(super) struct Reader {
     position: Position,
     in_flight: Option<(ReadId, ReadKind)>,
     last_id: u64,
-    /// Entries per read: 1 after a failed read, doubled by each good one up to the limit.
+    /// Entries per read. Drops to 1 after a failed read, and doubles with each successful read up to
+    /// `batch_max`.
     batch: u32,
     batch_max: u32,
     bytes_max: u32,
@@ -49,7 +51,7 @@ impl Reader {
         self.in_flight.is_some()
     }
 
-    /// The positions of the replay under way; empty when there is none.
+    /// The positions of the replay in flight, or an empty slice if there is none.
     pub(super) fn replaying(&self) -> &[Position] {
         match &self.in_flight {
             Some((_, ReadKind::Replay(positions))) => positions,
@@ -57,21 +59,21 @@ impl Reader {
         }
     }
 
-    /// How many entries to ask for so that about `credit` messages come.
-    pub(super) fn entries_for(&self, credit: u64) -> u32 {
-        let wanted = (credit as f64 / self.messages_per_entry).ceil();
-        // Float to integer saturates, so a huge credit is the batch.
+    /// Estimates how many entries contain `permits` messages, up to the current batch size.
+    pub(super) fn entries_for(&self, permits: u64) -> u32 {
+        let wanted = (permits as f64 / self.messages_per_entry).ceil();
+        // The cast saturates, so a very large value is clamped to the batch size.
         (wanted as u32).clamp(1, self.batch)
     }
 
-    /// Starts a forward read of at most `room` entries.
-    pub(super) fn forward(&mut self, credit: u64, room: u32) -> Decision {
+    /// Starts a forward read of at most `entries_max` entries.
+    pub(super) fn forward(&mut self, permits: u64, entries_max: u32) -> Decision {
         let read = self.start(ReadKind::Forward);
         Decision::Read {
             read,
             from: self.position,
-            entries: self.entries_for(credit).min(room.max(1)),
-            messages: u32::try_from(credit).unwrap_or(u32::MAX),
+            entries: self.entries_for(permits).min(entries_max.max(1)),
+            messages: u32::try_from(permits).unwrap_or(u32::MAX),
             bytes: self.bytes_max,
         }
     }
@@ -90,43 +92,44 @@ impl Reader {
         id
     }
 
-    /// Ends the read; `None` when it is stale.
+    /// Completes the read. Returns `None` if it is stale.
     pub(super) fn finish(&mut self, read: ReadId) -> Option<ReadKind> {
         let (_, kind) = self.in_flight.take_if(|(id, _)| *id == read)?;
         self.batch = self.batch.saturating_mul(2).min(self.batch_max);
         Some(kind)
     }
 
-    /// The read failed: the next one is of one entry.
+    /// Records a failed read. The next read requests one entry.
     pub(super) fn fail(&mut self, read: ReadId) {
         if self.in_flight.take_if(|(id, _)| *id == read).is_some() {
             self.batch = 1;
         }
     }
 
-    /// Forgets the read under way.
+    /// Makes the read in flight stale.
     pub(super) fn cancel(&mut self) {
         self.in_flight = None;
     }
 
-    /// Forgets the replay under way; a forward read goes on.
+    /// Makes the read in flight stale if it is a replay.
     pub(super) fn cancel_replay(&mut self) {
         self.in_flight.take_if(|(_, kind)| matches!(kind, ReadKind::Replay(_)));
     }
 
-    /// Goes to `position`, in either direction.
-    pub(super) fn go_to(&mut self, position: Position) {
+    /// Cancels the read in flight and moves the read position forward or back.
+    pub(super) fn move_to(&mut self, position: Position) {
         self.cancel();
         self.position = position;
     }
 
-    /// A finished forward read got as far as `position`.
+    /// Advances the read position after a forward read.
     pub(super) fn advance(&mut self, position: Position) {
         debug_assert!(position >= self.position, "a read goes forward");
         self.position = self.position.max(position);
     }
 
-    /// Everything below `floor` is acknowledged: a forward read below it is pointless.
+    /// Moves the read position up to `floor`, because all earlier entries are acknowledged. If it moves, a
+    /// forward read in flight is cancelled.
     pub(super) fn skip_to(&mut self, floor: Position) {
         if floor > self.position {
             self.in_flight.take_if(|(_, kind)| matches!(kind, ReadKind::Forward));
@@ -134,7 +137,7 @@ impl Reader {
         }
     }
 
-    pub(super) fn saw_entry(&mut self, messages: u32) {
+    pub(super) fn record_batch_size(&mut self, messages: u32) {
         self.messages_per_entry = (self.messages_per_entry * 0.95 + f64::from(messages) * 0.05).max(1.0);
     }
 }

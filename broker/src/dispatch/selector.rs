@@ -1,7 +1,8 @@
-//! Which Key_Shared consumer owns a hash.
+//! Assigns hashes to Key_Shared consumers.
 //!
-//! Owned by `KeyShared`. AUTO_SPLIT is a hash ring with a fixed number of points per consumer, so that a consumer that joins or
-//! leaves moves few hashes; STICKY is what the consumers declared. Placement is a function of names and joining order alone.
+//! AUTO_SPLIT uses a hash ring with a fixed number of points per consumer, so that few hashes move when a
+//! consumer joins or leaves. The assignment depends only on the consumers' names and the order in which they
+//! joined. STICKY uses the ranges that the consumers declare.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +11,13 @@ use super::hashing::{auto_split_slot, declared_slot, murmur3_31};
 use super::types::{AddError, ConsumerKey, HashRange};
 
 const LAST_HASH: u16 = u16::MAX;
-/// Slot 0 means "none" and is never looked up.
+/// Hash slot 0 means "none" and is never looked up.
 const FIRST_HASH: u16 = 1;
 
 struct RingMember {
     slot: Slot,
     name: String,
-    /// Tells consumers of one name apart: the smallest number not in use.
+    /// Distinguishes consumers with the same name. It is the smallest index that was free for the name.
     name_index: u32,
 }
 
@@ -24,7 +25,7 @@ struct RingMember {
 pub(super) struct Ring {
     points_per_consumer: u32,
     members: Vec<RingMember>,
-    /// Ascending; a point already taken is not placed twice.
+    /// Sorted by hash, without duplicate hashes.
     points: Vec<(u16, Slot)>,
 }
 
@@ -41,7 +42,7 @@ impl Ring {
             (auto_split_slot(murmur3_31(format!("{name}\0{name_index}\0{point}").as_bytes())), slot)
         });
         self.points.extend(new);
-        // Stable: on a collision the earlier consumer keeps the point.
+        // The sort is stable, so on a collision the earlier consumer keeps the point.
         self.points.sort_by_key(|(hash, _)| *hash);
         self.points.dedup_by_key(|(hash, _)| *hash);
     }
@@ -71,7 +72,7 @@ impl Ring {
     }
 }
 
-/// Declared ranges: by start, with end and owner; no two overlap.
+/// Declared ranges, as a map from start to end and owner. Ranges never overlap.
 #[derive(Default)]
 pub(super) struct Ranges {
     by_start: BTreeMap<u16, (u16, Slot)>,
@@ -94,7 +95,7 @@ pub(super) enum Selector {
     Sticky(Ranges),
 }
 
-/// Ranges are non-empty, ordered in themselves, and apart from each other.
+/// Checks that there is at least one range, that none ends before it starts, and that none overlap.
 pub(super) fn check_ranges(ranges: &[HashRange]) -> Result<(), AddError> {
     if ranges.is_empty() {
         return Err(AddError::NoRanges);
@@ -109,7 +110,7 @@ pub(super) fn check_ranges(ranges: &[HashRange]) -> Result<(), AddError> {
 }
 
 impl Selector {
-    /// Whether the ranges can be added to a sticky selector.
+    /// Checks that the ranges do not overlap those of other consumers.
     pub(super) fn check_free(
         &self,
         ranges: &[HashRange],
@@ -141,7 +142,7 @@ impl Selector {
     }
 
     /// The hash slot of a sticky hash.
-    pub(super) fn cut(&self, sticky_hash: u32) -> u16 {
+    pub(super) fn hash_slot(&self, sticky_hash: u32) -> u16 {
         match self {
             Self::Auto(_) => auto_split_slot(sticky_hash),
             Self::Sticky(_) => declared_slot(sticky_hash),
@@ -156,7 +157,7 @@ impl Selector {
         }
     }
 
-    /// All owned ranges, ascending, neighbours of one owner merged.
+    /// All assigned ranges in ascending order. Adjacent ranges with the same owner are merged.
     pub(super) fn ranges(&self) -> Vec<(HashRange, Slot)> {
         let all = match self {
             Self::Auto(ring) => ring.ranges(),

@@ -1,13 +1,14 @@
-//! Shared: round robin over the best priority level that can take entries.
+//! Shared: round robin over the highest priority level that has an available consumer.
 //!
-//! Owned by the topic's task through `Dispatcher`. Every entry behind the read position is in exactly one place: acknowledged,
-//! held by one consumer (`core.pending`), waiting to be sent again (`replay`), waiting for its consumer (`chunks`), or waiting
-//! for its time (`core.delayed`). An entry that nobody can take sets the read position back instead of filling the replay set.
+//! Every entry before the read position is in exactly one state: acknowledged, held by one consumer
+//! (`core.pending`), waiting for redelivery (`replay`), waiting for the consumer of its chunked message
+//! (`chunks`), or delayed (`core.delayed`). If no consumer can receive an entry, the read position stops at
+//! that entry, so the replay set does not grow.
 
 use geminga_common::ids::Position;
 
 use super::chunks::{Chunks, Route};
-use super::multi::{Core, missing};
+use super::multi_consumer::{MultiConsumer, for_each_missing};
 use super::position_map::PositionMap;
 use super::reader::ReadKind;
 use super::types::{
@@ -16,19 +17,19 @@ use super::types::{
 };
 
 pub(super) struct Shared {
-    pub(super) core: Core,
+    pub(super) core: MultiConsumer,
     replay: PositionMap<()>,
     chunks: Chunks,
 }
 
 enum Placed {
     Done,
-    NobodyFree,
+    NoCapacity,
 }
 
 impl Shared {
     pub(super) fn new(config: DispatchConfig, floor: Position) -> Self {
-        Self { core: Core::new(config, floor), replay: PositionMap::new(), chunks: Chunks::new() }
+        Self { core: MultiConsumer::new(config, floor), replay: PositionMap::new(), chunks: Chunks::new() }
     }
 
     pub(super) fn add_consumer(&mut self, spec: ConsumerSpec) -> Result<(), AddError> {
@@ -37,7 +38,7 @@ impl Shared {
 
     pub(super) fn remove_consumer(&mut self, key: ConsumerKey) {
         let Some(slot) = self.core.consumers.slot_of(key) else { return };
-        for (position, _) in self.core.take_leaving(slot) {
+        for (position, _) in self.core.remove_consumer(slot) {
             self.replay.insert(position, ());
         }
         for position in self.chunks.unbind(slot) {
@@ -45,13 +46,13 @@ impl Shared {
         }
     }
 
-    /// The first entry that is to be sent again.
+    /// The first entry that waits for redelivery.
     pub(super) fn first_replay(&self) -> Option<Position> {
         self.replay.iter().next().map(|(position, _)| position)
     }
 
     pub(super) fn decide(&mut self, now_ms: u64, log: &LogView) -> Decision {
-        if let Some(reason) = self.core.gate(log) {
+        if let Some(reason) = self.core.not_ready_reason(log) {
             return Decision::Wait(reason);
         }
         while let Some((position, _)) = self.core.delayed.pop_due(now_ms) {
@@ -63,11 +64,11 @@ impl Shared {
         if !forward && self.replay.is_empty() && self.chunks.len() == 0 {
             return Decision::Wait(self.core.idle_reason());
         }
-        if let Some(reason) = self.core.no_credit() {
+        if let Some(reason) = self.core.no_capacity_reason() {
             return Decision::Wait(reason);
         }
-        let credit = self.core.consumers.credit();
-        let positions = self.ready(self.core.reader.entries_for(credit) as usize);
+        let permits = self.core.consumers.total_permits();
+        let positions = self.ready(self.core.reader.entries_for(permits) as usize);
         if !positions.is_empty() {
             return self.core.reader.replay(positions);
         }
@@ -78,10 +79,10 @@ impl Shared {
         if let Some(reason) = self.core.delayed_full() {
             return Decision::Wait(reason);
         }
-        self.core.reader.forward(credit, u32::MAX)
+        self.core.reader.forward(permits, u32::MAX)
     }
 
-    /// The first `max` entries to send again, ascending.
+    /// The first `max` entries that can be replayed, in ascending order.
     fn ready(&self, max: usize) -> Vec<Position> {
         let mut positions: Vec<_> = self.replay.iter().map(|(position, ())| position).take(max).collect();
         let bound = self.chunks.ready(&self.core.consumers, max);
@@ -121,26 +122,26 @@ impl Shared {
         now_ms: u64,
         out: &mut Vec<Delivery>,
     ) {
-        missing(asked, entries, next, |position| {
+        for_each_missing(asked, entries, next, |position| {
             self.replay.remove(position);
-            self.chunks.forget(position);
-            self.core.counts.remove(position);
+            self.chunks.remove(position);
+            self.core.redelivery_counts.remove(position);
         });
         for (index, entry) in entries.iter().enumerate() {
-            // Acknowledged while the read was under way.
+            // Skip entries that were acknowledged during the read.
             if !self.replay.contains(entry.position) && !self.chunks.is_bound(entry.position) {
                 continue;
             }
             if self.core.delay(entry, now_ms) {
                 self.replay.remove(entry.position);
-                self.chunks.forget(entry.position);
-            } else if matches!(self.place(index, entry, false, out), Placed::NobodyFree) {
+                self.chunks.remove(entry.position);
+            } else if matches!(self.place(index, entry, false, out), Placed::NoCapacity) {
                 break;
             }
         }
     }
 
-    /// Returns how far the entries were taken.
+    /// Returns the position at which the next forward read starts.
     fn offer_forward(
         &mut self,
         entries: &[EntryMeta],
@@ -156,14 +157,14 @@ impl Shared {
             if self.core.delay(entry, now_ms) {
                 continue;
             }
-            if matches!(self.place(index, entry, true, out), Placed::NobodyFree) {
+            if matches!(self.place(index, entry, true, out), Placed::NoCapacity) {
                 return entry.position;
             }
         }
         next
     }
 
-    /// After a rewind the log shows entries that somebody holds or that wait already.
+    /// Whether the entry is already held or waiting. A read can return such entries after a rewind.
     fn is_known(&self, position: Position) -> bool {
         self.core.pending.contains(position)
             || self.replay.contains(position)
@@ -172,12 +173,13 @@ impl Shared {
 
     fn place(&mut self, index: usize, entry: &EntryMeta, forward: bool, out: &mut Vec<Delivery>) -> Placed {
         if self.core.is_blocked() {
-            return Placed::NobodyFree;
+            return Placed::NoCapacity;
         }
         let mut route = Route::Free;
         if let Some(chunk) = &entry.chunk {
-            if forward && chunk.chunk_id > 0 && !self.chunks.is_begun(chunk) && !self.replay.is_empty() {
-                // Its first chunks may be among those that came back: let the replay bring them in order.
+            if forward && chunk.chunk_id > 0 && !self.chunks.is_started(chunk) && !self.replay.is_empty() {
+                // Earlier chunks of this message may be in the replay set. Add this one too, so that they are
+                // delivered in order.
                 self.replay.insert(entry.position, ());
                 return Placed::Done;
             }
@@ -192,12 +194,12 @@ impl Shared {
             Route::To(slot) => slot,
             _ => match self.core.consumers.pick() {
                 Some(slot) => slot,
-                None => return Placed::NobodyFree,
+                None => return Placed::NoCapacity,
             },
         };
         if !forward {
             self.replay.remove(entry.position);
-            self.chunks.forget(entry.position);
+            self.chunks.remove(entry.position);
         }
         if let Some(chunk) = &entry.chunk {
             self.chunks.delivered(chunk, slot);
@@ -208,7 +210,7 @@ impl Shared {
 
     pub(super) fn acked(&mut self, position: Position) -> Option<Released> {
         self.replay.remove(position);
-        self.chunks.forget(position);
+        self.chunks.remove(position);
         let held = self.core.take_acked(position)?;
         Some(self.core.release(held.slot, held.messages))
     }

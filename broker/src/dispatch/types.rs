@@ -1,13 +1,13 @@
-//! The words dispatch speaks: what the owner task tells the machines, and what they answer.
+//! The inputs and outputs of a dispatcher.
 //!
-//! Everything here is plain data. Positions and small metas only: payload bytes never pass through dispatch, so the hot path
-//! copies a few words per entry and holds no reference to a buffer.
+//! All types here are plain data. Payloads never pass through dispatch, so the hot path copies a few words
+//! per entry and holds no reference to a buffer.
 
 use std::fmt;
 
 use geminga_common::ids::Position;
 
-/// One consumer of the broker, numbered by the caller; never reused while the process lives.
+/// Identifies a consumer within the broker. The caller assigns it and never reuses it in one process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConsumerKey(pub u64);
 
@@ -17,34 +17,34 @@ impl fmt::Display for ConsumerKey {
     }
 }
 
-/// One read that a machine asked for. A rewind, a seek or a lost owner makes an outstanding read stale; offering a stale read
-/// changes nothing.
+/// Identifies a read that the dispatcher requested. A rewind, a seek, fencing or a change of consumers can
+/// make the read stale. Offering the result of a stale read changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ReadId(pub(super) u64);
 
-/// Which chunk of which chunked message an entry is.
+/// Identifies an entry as one chunk of a chunked message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkRef {
     /// A 64-bit hash of the message's uuid.
     pub uuid_hash: u64,
-    /// From 0.
+    /// The index of the chunk, starting at 0.
     pub chunk_id: u32,
     /// How many chunks the message has.
     pub total: u32,
 }
 
-/// What dispatch needs to know of an entry it may hand out.
+/// The metadata of an entry that dispatch needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryMeta {
-    /// Where the entry is.
+    /// The entry's position in the log.
     pub position: Position,
     /// Messages still to deliver: the batch's size less the indexes already acknowledged. At least 1.
     pub messages: u32,
     /// Messages of the batch that are already acknowledged. The client receives them and skips them.
     pub acked_messages: u32,
-    /// `hashing::sticky_hash` of the entry's key; only Key_Shared and key-range readers look at it, any value does elsewhere.
+    /// `hashing::sticky_hash` of the entry's key. Only Key_Shared and key-range readers use it.
     pub sticky_hash: u32,
-    /// Not before this wall-clock time in milliseconds; only Shared and Key_Shared honour it.
+    /// Earliest delivery time, in Unix milliseconds. Only Shared and Key_Shared honour it.
     pub deliver_at_ms: Option<u64>,
     /// Set for a chunk of a chunked message.
     pub chunk: Option<ChunkRef>,
@@ -52,73 +52,81 @@ pub struct EntryMeta {
     pub size_bytes: u32,
 }
 
-/// The log and the cursor as they stand when a decision is asked for.
+/// The state of the log and the cursor at the time of a decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogView {
-    /// The first position the cursor has not acknowledged: mark-delete + 1. A rewind goes here.
+    /// The first unacknowledged position (mark-delete + 1). A rewind returns to this position.
     pub floor: Position,
     /// The first position that cannot be read yet: one past the last readable entry.
     pub end: Position,
 }
 
-/// What the owner task has to do next for a subscription.
+/// What the topic's task must do next for a subscription.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Read these positions again, then offer them under `read`.
+    /// Read these positions again and pass the entries to `Dispatcher::offer`.
     Replay {
-        /// The read's name.
+        /// The id to pass to `offer`.
         read: ReadId,
-        /// Ascending; no more than one read's worth.
+        /// The positions in ascending order, at most as many as one read may return.
         positions: Vec<Position>,
-        /// Enough once the entries found hold this many bytes; what was not read then is asked for again.
+        /// Stop after this many bytes. The dispatcher requests the remaining positions again later.
         bytes: u32,
     },
-    /// Read forward, then offer what was found under `read`.
+    /// Read forward and pass the entries to `Dispatcher::offer`.
     Read {
-        /// The read's name.
+        /// The id to pass to `offer`.
         read: ReadId,
         /// Where to start.
         from: Position,
-        /// At most so many entries.
+        /// Maximum number of entries.
         entries: u32,
-        /// Enough once the entries found hold this many messages.
+        /// Stop when the entries contain this many messages.
         messages: u32,
-        /// Enough once the entries found hold this many bytes; the first entry is always taken.
+        /// Stop after this many bytes, but always return the first entry.
         bytes: u32,
     },
-    /// Nothing can be done until something changes; the reason says what.
+    /// There is nothing to do until the given condition ends.
     Wait(WaitReason),
 }
 
-/// Why a subscription is not dispatching.
+/// Why a subscription is not dispatching. Times are Unix milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitReason {
-    /// Nobody is connected.
+    /// No consumer is connected. Ends when one subscribes.
     NoConsumer,
-    /// A seek or an unload holds the subscription.
+    /// The subscription is fenced during a seek or an unload.
     Fenced,
-    /// A read is under way.
+    /// A read is in flight. Ends with `offer` or `read_failed`.
     ReadPending,
-    /// Everything readable was handed out; unacknowledged entries may be outstanding.
+    /// All readable entries were delivered, though some may be unacknowledged. Ends with a new entry, a
+    /// redelivery request or a disconnect.
     CaughtUp,
-    /// Everything left is delayed; the earliest is due at this time in milliseconds.
+    /// All remaining entries are delayed, and the earliest is due at this time.
     DelayedUntil(u64),
-    /// The delayed-message tracker is full; the earliest entry leaves it at this time in milliseconds.
+    /// The delayed-message tracker is full, and its earliest entry is due at this time.
     DelayedTrackerFull(u64),
-    /// There are entries, and every consumer has used up its permits.
+    /// There are entries, but no consumer that could receive them has permits. Ends with a FLOW command.
     NoPermits,
-    /// There are permits, and every consumer holding one has a full send buffer.
+    /// Every consumer that could receive has a full send buffer. Ends with `set_writable`.
     ConsumersNotWritable,
-    /// Every consumer that could receive holds its maximum of unacknowledged messages.
+    /// Every consumer that could receive has reached its limit of unacknowledged messages. Ends with
+    /// acknowledgements or a redelivery request.
     ConsumerUnackedLimit,
-    /// The subscription holds its maximum of unacknowledged messages.
+    /// The subscription has reached its limit of unacknowledged messages. Ends with acknowledgements or a
+    /// redelivery request.
     SubscriptionUnackedLimit,
-    /// Consumers are ready, but every entry within the look-ahead belongs to keys (or chunked messages) bound to others.
+    /// Some consumers can receive, but every entry within the look-ahead belongs to a key or chunked message
+    /// that cannot go to them. Ends when the responsible consumers grant permits or acknowledge, or when
+    /// consumers join or leave.
     KeysBlocked,
-    /// A failover is being settled; reading starts at this time in milliseconds.
+    /// The active consumer has changed, and reading resumes at this time.
     PausedForFailover(u64),
-    /// So much was acknowledged out of order that no new entries are read until acknowledgements close some gaps. Told by the
-    /// caller, who shows the machine an end of the log before the gaps' end.
+    /// The cursor has too many gaps between acknowledged entries. No new entries are read until
+    /// acknowledgements close some gaps; entries before the last gap are still delivered.
+    ///
+    /// The dispatcher never returns this reason. The caller passes an earlier `LogView::end` and reports this
+    /// reason in place of `CaughtUp`.
     AckStateFull,
 }
 
@@ -148,70 +156,79 @@ impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoConsumer => f.write_str("no consumer is connected"),
-            Self::Fenced => f.write_str("the subscription is fenced by a seek or an unload"),
-            Self::ReadPending => f.write_str("waiting for storage to answer a read"),
-            Self::CaughtUp => f.write_str("caught up: everything readable was handed out"),
-            Self::DelayedUntil(ms) => write!(f, "everything left is delayed, the earliest until {ms} ms"),
-            Self::DelayedTrackerFull(ms) => {
-                write!(f, "too many delayed messages, the earliest is due at {ms} ms")
+            Self::Fenced => f.write_str("the subscription is fenced during a seek or an unload"),
+            Self::ReadPending => f.write_str("waiting for a read from storage"),
+            Self::CaughtUp => f.write_str("caught up: all available messages were delivered"),
+            Self::DelayedUntil(ms) => {
+                write!(f, "all remaining messages are delayed; the next is due at Unix time {ms} ms")
             }
-            Self::NoPermits => f.write_str("consumers granted no more permits"),
-            Self::ConsumersNotWritable => f.write_str("consumers do not read from their connections"),
+            Self::DelayedTrackerFull(ms) => {
+                write!(f, "too many delayed messages; reading is paused until Unix time {ms} ms")
+            }
+            Self::NoPermits => {
+                f.write_str("consumers have no permits left; their receiver queues may be full")
+            }
+            Self::ConsumersNotWritable => {
+                f.write_str("send buffers are full: consumers do not read from their connections fast enough")
+            }
             Self::ConsumerUnackedLimit => {
-                f.write_str("consumers hold their maximum of unacknowledged messages")
+                f.write_str("consumers have reached their limit of unacknowledged messages")
             }
             Self::SubscriptionUnackedLimit => {
-                f.write_str("the subscription holds its maximum of unacknowledged messages")
+                f.write_str("the subscription has reached its limit of unacknowledged messages")
             }
             Self::KeysBlocked => {
-                f.write_str("the next messages are bound to consumers that cannot take them")
+                f.write_str("the next messages wait for the consumer responsible for their key or chunks")
             }
             Self::AckStateFull => f.write_str(
-                "too many gaps between acknowledged messages; acknowledge or redeliver the oldest ones",
+                "too many gaps between acknowledged messages; acknowledge or redeliver the oldest messages",
             ),
-            Self::PausedForFailover(ms) => write!(f, "settling a failover until {ms} ms"),
+            Self::PausedForFailover(ms) => {
+                write!(f, "the active consumer changed; delivery resumes at Unix time {ms} ms")
+            }
         }
     }
 }
 
-/// One entry goes to one consumer.
+/// The assignment of one entry to one consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Delivery {
     /// Index into the offered slice.
     pub index: u32,
-    /// Who gets it.
+    /// The consumer that receives the entry.
     pub consumer: ConsumerKey,
-    /// How often it was given back before; 0 on Exclusive and Failover.
+    /// How often redelivery of the entry was requested. Always 0 on Exclusive and Failover.
     pub redelivery_count: u32,
 }
 
-/// Something to tell a client.
+/// A notification that the caller must send to a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Send ACTIVE_CONSUMER_CHANGE. From `add_consumer` it goes out before the SUCCESS of the SUBSCRIBE.
+    /// Send ACTIVE_CONSUMER_CHANGE. If `add_consumer` returned it, send it before the SUCCESS response to
+    /// SUBSCRIBE.
     ActiveConsumerChange {
-        /// Who is told.
+        /// The consumer to notify.
         consumer: ConsumerKey,
         /// Whether it is the active one.
         active: bool,
     },
 }
 
-/// Messages that left a consumer's unacknowledged count.
+/// Messages that no longer count as unacknowledged for a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Released {
-    /// Who held them; any consumer of the subscription may have acknowledged.
+    /// The consumer that had received them. Another consumer may have sent the acknowledgement.
     pub consumer: ConsumerKey,
     /// How many messages.
     pub messages: u32,
 }
 
-/// What became of an offer.
+/// The result of `Dispatcher::offer`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Offered {
     /// The entries were delivered or kept for later.
     Taken,
-    /// The read was overtaken by a rewind, a seek or a disconnect: nothing was done with the entries, ask again.
+    /// A rewind, a seek or a disconnect invalidated the read. The entries were ignored; call `decide` again.
     Stale,
 }
 
@@ -220,11 +237,11 @@ pub enum Offered {
 pub enum SubscriptionType {
     /// One consumer.
     Exclusive,
-    /// Several, one of them active.
+    /// Several consumers, of which one is active.
     Failover,
-    /// Entries spread over all.
+    /// Entries are distributed over all consumers.
     Shared,
-    /// Entries spread by key.
+    /// Entries are distributed by key.
     KeyShared,
 }
 
@@ -256,28 +273,31 @@ impl HashRange {
     }
 }
 
-/// How a Key_Shared consumer wants keys shared.
+/// How hashes are assigned to a Key_Shared consumer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum KeySharedMode {
-    /// The broker spreads the hashes.
+    /// The broker assigns the hashes.
     #[default]
     AutoSplit,
-    /// The consumer names its hashes.
+    /// The consumer declares its hash ranges.
     Sticky(Vec<HashRange>),
 }
 
-/// A consumer that wants to join.
+/// The settings of a consumer that subscribes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerSpec {
-    /// Its number.
+    /// The consumer's id.
     pub key: ConsumerKey,
-    /// Its name: orders Failover and places Key_Shared hashes. Need not be unique.
+    /// The consumer's name, which need not be unique. It determines the Failover order and the Key_Shared
+    /// hash assignment.
     pub name: String,
-    /// 0 is served first.
+    /// Priority level; lower values are served first.
     pub priority: i32,
-    /// From KeySharedMeta. On Exclusive a `Sticky` list makes the consumer see only entries of those hashes.
+    /// The mode from KeySharedMeta. On Exclusive, `Sticky` ranges filter the entries that the consumer
+    /// receives (a key-range reader).
     pub key_shared: KeySharedMode,
-    /// Key_Shared only: keys may be outstanding on two consumers after a change.
+    /// Key_Shared only: allows two consumers to have unacknowledged entries of one key after consumers join
+    /// or leave.
     pub allow_out_of_order: bool,
     /// Whether the client returns permits for the already acknowledged messages of a redelivered batch.
     pub returns_permits_for_acked: bool,
@@ -291,36 +311,41 @@ impl ConsumerSpec {
     }
 }
 
-/// Why a consumer may not join.
+/// Why a consumer cannot be added.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AddError {
-    /// Exclusive and taken: probe the holder, then try again or answer ConsumerBusy.
+    /// The Exclusive subscription already has a consumer. Probe that consumer's connection, then retry or
+    /// respond with ConsumerBusy.
     #[error("exclusive consumer {holder} is already connected")]
     ExclusiveTaken {
-        /// Who holds it.
+        /// The connected consumer.
         holder: ConsumerKey,
     },
-    /// ConsumerBusy: auto-split meets sticky.
-    #[error("the subscription shares keys in another mode")]
+    /// Auto-split and sticky consumers cannot be mixed. Maps to ConsumerBusy.
+    #[error("the subscription uses a different Key_Shared mode")]
     KeySharedModeMismatch,
-    /// ConsumerBusy: the out-of-order flags differ.
-    #[error("the subscription's consumers differ on out-of-order delivery")]
+    /// The consumers disagree on `allow_out_of_order`. Maps to ConsumerBusy.
+    #[error("the subscription uses a different out-of-order delivery setting")]
     OutOfOrderMismatch,
-    /// ConsumerAssign: sticky without a range.
-    #[error("a sticky consumer has to name its hash ranges")]
+    /// A sticky consumer declared no range. Maps to ConsumerAssign.
+    #[error("a sticky consumer must declare at least one hash range")]
     NoRanges,
-    /// ConsumerAssign: a range ends before it starts, or two of its own overlap.
+    /// A range ends before it starts, or overlaps another range of the same consumer. Maps to ConsumerAssign.
     #[error("hash range {start}..={end} is not valid", start = .range.start, end = .range.end)]
     BadRange {
         /// The range.
         range: HashRange,
     },
-    /// ConsumerAssign: taken.
-    #[error("hash range {start}..={end} overlaps one of consumer {holder}", start = .range.start, end = .range.end)]
+    /// A range overlaps a range of another consumer. Maps to ConsumerAssign.
+    #[error(
+        "hash range {start}..={end} overlaps a range of consumer {holder}",
+        start = .range.start,
+        end = .range.end
+    )]
     RangeTaken {
-        /// The range asked for.
+        /// The requested range.
         range: HashRange,
-        /// Who has it.
+        /// The consumer with the overlapping range.
         holder: ConsumerKey,
     },
     /// The caller used a key twice.
@@ -334,27 +359,29 @@ pub enum AddError {
 /// Limits and delays; every default is Pulsar's.
 #[derive(Clone, Debug)]
 pub struct DispatchConfig {
-    /// Most entries asked for in one read.
+    /// Maximum entries per read.
     pub read_entries_max: u32,
-    /// Most bytes asked for in one read.
+    /// Maximum bytes per read.
     pub read_bytes_max: u32,
-    /// Most entries one consumer gets in a round-robin turn.
+    /// Maximum consecutive entries for one consumer in the round robin.
     pub round_robin_entries_max: u32,
-    /// Unacknowledged messages after which a consumer is blocked until half of them are gone; 0 = no limit.
+    /// A consumer with this many unacknowledged messages is blocked until the count falls to half. 0 means no
+    /// limit.
     pub unacked_messages_per_consumer_max: u32,
-    /// The same for the whole subscription; 0 = no limit.
+    /// The same limit for the whole subscription. 0 means no limit.
     pub unacked_messages_per_subscription_max: u32,
     /// Milliseconds between the choice of a new active Failover consumer and its first read.
     pub failover_delay_ms: u64,
     /// Points of each consumer on the Key_Shared ring.
     pub key_shared_points: u32,
-    /// Entries read past blocked keys, for each consumer; 0 = only the total counts.
+    /// Maximum entries that may wait for blocked keys, per connected consumer. With 0, only
+    /// `look_ahead_total` applies.
     pub look_ahead_per_consumer: u32,
-    /// Entries read past blocked keys in all; 0 = no limit but that on unacknowledged messages.
+    /// Maximum entries that may wait for blocked keys or chunks in total. 0 means no total limit.
     pub look_ahead_total: u32,
     /// Whether `deliver_at_ms` is honoured.
     pub delayed_delivery: bool,
-    /// Entries the delayed tracker keeps in memory (24 bytes each) before forward reading waits.
+    /// Forward reads pause when the delayed-message tracker holds this many entries (32 bytes each).
     pub delayed_entries_max: usize,
 }
 
@@ -376,33 +403,33 @@ impl Default for DispatchConfig {
     }
 }
 
-/// Where a subscription of one topic stands in the world.
+/// The topic properties that determine the active Failover consumer.
 #[derive(Clone, Debug)]
 pub struct TopicShape {
-    /// Full name with `-partition-N`: places Failover consumers of a plain topic.
+    /// The full topic name. On a non-partitioned topic, its hash selects the active consumer.
     pub name: String,
-    /// Partition number; `None` on a plain topic.
+    /// The partition index, or `None` for a non-partitioned topic.
     pub partition: Option<u32>,
 }
 
-/// What is known of one consumer.
+/// Statistics of one consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerStats {
-    /// Which.
+    /// The consumer's id.
     pub key: ConsumerKey,
-    /// Its name.
+    /// The consumer's name.
     pub name: String,
-    /// Messages it may still be sent; below 0 after a batch larger than what was left.
+    /// Available permits. Negative after a batch that was larger than the remaining permits.
     pub permits: i64,
-    /// Permits granted while it was blocked, credited when it no longer is.
+    /// Permits received while the consumer was blocked. They become available when it is unblocked.
     pub parked_permits: u64,
     /// Messages sent and not acknowledged; always 0 on Exclusive and Failover.
     pub unacked_messages: u64,
-    /// Whether the unacknowledged limit holds it up.
+    /// Whether the consumer is blocked by its limit of unacknowledged messages.
     pub blocked_on_unacked: bool,
-    /// Whether its connection takes more bytes.
+    /// Whether the consumer's connection can accept more data.
     pub writable: bool,
-    /// Active consumer of Failover, the only one of Exclusive, any other.
+    /// Whether this is the active consumer. Only standby Failover consumers are inactive.
     pub active: bool,
     /// Entries sent since it joined.
     pub sent_entries: u64,
@@ -410,39 +437,39 @@ pub struct ConsumerStats {
     pub sent_messages: u64,
     /// Bytes sent since it joined.
     pub sent_bytes: u64,
-    /// Messages sent to it that were given back before.
+    /// Messages sent with a redelivery count above 0.
     pub redelivered_messages: u64,
-    /// Hash ranges it serves; Key_Shared only.
+    /// The consumer's hash ranges, for Key_Shared and key-range readers.
     pub hash_ranges: Vec<HashRange>,
 }
 
-/// A hash whose old owner still holds messages.
+/// A hash whose previous owner still has unacknowledged messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DrainingHash {
     /// The hash.
     pub hash: u16,
-    /// Who has to acknowledge.
+    /// The previous owner.
     pub holder: ConsumerKey,
-    /// Entries it holds.
+    /// Number of its unacknowledged entries with this hash.
     pub unacked_entries: u32,
-    /// How often an entry had to wait for it.
+    /// How often an entry could not be sent because the hash was draining.
     pub blocked_attempts: u32,
 }
 
-/// What is known of a subscription's dispatch.
+/// Statistics of a subscription's dispatcher.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DispatcherStats {
-    /// Next forward read.
+    /// Where the next forward read starts.
     pub read_position: Position,
-    /// Entries waiting to be sent again, or held for their key.
+    /// Entries that wait for redelivery, or for the consumer of their key or chunked message.
     pub replay_entries: u64,
-    /// Entries waiting for their time.
+    /// Entries in the delayed-message tracker.
     pub delayed_entries: u64,
     /// Messages sent and not acknowledged.
     pub unacked_messages: u64,
-    /// Whether the subscription's unacknowledged limit holds everybody up.
+    /// Whether the subscription is blocked by its limit of unacknowledged messages.
     pub blocked_on_unacked: bool,
-    /// The last decision, if it was to wait.
+    /// The wait reason, if the last decision was to wait.
     pub wait: Option<WaitReason>,
     /// Key_Shared: hashes being drained.
     pub draining: Vec<DrainingHash>,

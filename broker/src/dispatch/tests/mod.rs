@@ -1,5 +1,5 @@
-//! Stories for each rule, and random lives of subscriptions checked against a plain model.
+//! Dispatcher tests: one scenario for each rule, and random operation sequences checked against a model.
 
 mod model;
 mod random;
-mod stories;
+mod scenarios;

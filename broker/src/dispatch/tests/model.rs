@@ -1,5 +1,6 @@
-//! A log, a cursor and clients around one dispatcher. Every delivery is checked against what must never happen: two holders of
-//! an entry or of a key, a delivery without permits, a wrong redelivery count, an early delayed message, a key out of order.
+//! A model of the log, the cursor and the clients around one dispatcher. It checks every delivery for these
+//! faults: two holders of an entry or a key, a delivery without permits, a wrong redelivery count, an early
+//! delayed message, and a key out of order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,7 @@ pub(super) fn shape() -> TopicShape {
     TopicShape { name: "persistent://public/default/t".into(), partition: None }
 }
 
-/// What a client knows of itself.
+/// The client's own view of its state.
 #[derive(Default, Debug)]
 pub(super) struct Client {
     pub(super) permits: i64,
@@ -60,7 +61,7 @@ pub(super) struct World {
     /// Every delivery: consumer and entry number.
     sent: Vec<(u64, u64)>,
     in_flight: Option<Decision>,
-    /// Reads that storage has not answered although a later one was asked for.
+    /// Reads that were superseded by a later read before storage completed them.
     overtaken: Vec<ReadId>,
     single: bool,
     ordered: bool,
@@ -191,7 +192,7 @@ impl World {
         self.forget_rewound();
     }
 
-    /// A rewind of a single consumer takes back everything from the read position on.
+    /// On Exclusive and Failover, a rewind releases all entries from the read position on.
     fn forget_rewound(&mut self) {
         if self.single {
             let read_position = self.d.read_position();
@@ -199,7 +200,7 @@ impl World {
         }
     }
 
-    /// Asks for a decision; a read stays under way until `finish`.
+    /// Calls `decide`. A read stays in flight until `finish`.
     pub(super) fn decide(&mut self) -> Decision {
         let view = LogView { floor: self.floor(), end: self.end() };
         let decision = self.d.decide(self.now_ms, view, &mut self.effects);
@@ -210,7 +211,7 @@ impl World {
                 if let Some(Decision::Read { read, .. } | Decision::Replay { read, .. }) = self.in_flight {
                     self.overtaken.push(read);
                 }
-                assert!(!self.overtaken.contains(read), "reads are never named twice");
+                assert!(!self.overtaken.contains(read), "read ids are never reused");
                 self.in_flight = Some(decision.clone());
             }
         }
@@ -223,7 +224,7 @@ impl World {
         }
     }
 
-    /// Storage answers the read under way, with at most `most` entries.
+    /// Completes the read in flight with at most `most` entries.
     pub(super) fn finish(&mut self, most: usize) -> Vec<Delivery> {
         for late in self.overtaken.drain(..) {
             let mut out = Vec::new();
@@ -279,7 +280,7 @@ impl World {
         let at = meta.position;
         let client = self.clients.get_mut(&delivery.consumer).expect("deliveries go to connected consumers");
         assert!(client.permits > 0, "{at} went to {} without permits", delivery.consumer);
-        assert!(client.writable, "{at} went to {}, which takes no bytes", delivery.consumer);
+        assert!(client.writable, "{at} went to {}, which is not writable", delivery.consumer);
         client.permits -= i64::from(meta.messages);
         let before = self.holder.insert(at, delivery.consumer);
         assert_eq!(before, None, "{at} has two holders");
@@ -309,7 +310,8 @@ impl World {
         }
     }
 
-    /// "ready > 0 and credit > 0 ⇒ progress": a wait has to be true.
+    /// Checks that the wait reason is true. The dispatcher must make progress if it has both entries and
+    /// permits.
     fn check_wait(&self, reason: WaitReason) {
         let unserved = |meta: &&EntryMeta| {
             !self.acked.contains(&meta.position) && !self.holder.contains_key(&meta.position)
@@ -344,14 +346,14 @@ impl World {
             WaitReason::KeysBlocked => {
                 assert!(self.clients.len() > 1 || !self.holder.is_empty(), "one free consumer blocks nobody");
             }
-            WaitReason::AckStateFull => panic!("the machines do not know it"),
+            WaitReason::AckStateFull => panic!("only the caller reports this reason"),
             WaitReason::PausedForFailover(at_ms) => assert!(at_ms > self.now_ms),
             WaitReason::DelayedTrackerFull(at_ms) => assert!(at_ms > self.now_ms),
             WaitReason::ConsumersNotWritable | WaitReason::ReadPending | WaitReason::Fenced => {}
         }
     }
 
-    /// Serves until there is a reason to wait; the deliveries as (consumer, entry number).
+    /// Dispatches until the decision is to wait. Returns the deliveries as (consumer, entry number).
     pub(super) fn pump(&mut self) -> (Vec<(u64, u64)>, WaitReason) {
         let mut sent = Vec::new();
         for _ in 0..100_000 {
@@ -364,7 +366,7 @@ impl World {
         panic!("the dispatcher is busy without progress: {:?}", self.d.stats());
     }
 
-    /// Everybody becomes well-behaved: then everything has to be acknowledged.
+    /// Makes all consumers grant permits and acknowledge, then checks that every entry was delivered.
     pub(super) fn drain(&mut self) {
         if self.clients.is_empty() {
             self.join(spec(1_000)).expect("an empty subscription takes a consumer");
@@ -386,7 +388,7 @@ impl World {
             | WaitReason::DelayedTrackerFull(ms)
             | WaitReason::PausedForFailover(ms) = reason
             {
-                assert!(self.d.next_wakeup_ms().is_some_and(|at| at <= ms), "somebody wakes us");
+                assert!(self.d.next_wakeup_ms().is_some_and(|at| at <= ms), "a wake-up is scheduled");
                 self.now_ms = self.now_ms.max(ms);
             }
         }

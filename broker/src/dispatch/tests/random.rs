@@ -1,4 +1,5 @@
-//! Random lives: whatever consumers do, nothing is lost, doubled or out of order, and nothing waits without a true reason.
+//! Property tests with random operation sequences. No entry may be lost, duplicated or delivered out of
+//! order, and every wait reason must be true.
 
 use proptest::prelude::*;
 
@@ -110,7 +111,7 @@ fn small() -> DispatchConfig {
     }
 }
 
-fn live(kind: SubscriptionType, ops: Vec<Op>) {
+fn run(kind: SubscriptionType, ops: Vec<Op>) {
     let mut world = World::new(kind, small());
     for op in ops {
         apply(&mut world, op);
@@ -122,22 +123,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn exclusive_lives(ops in proptest::collection::vec(op(), 1..200)) {
-        live(SubscriptionType::Exclusive, ops);
+    fn exclusive_matches_the_model(ops in proptest::collection::vec(op(), 1..200)) {
+        run(SubscriptionType::Exclusive, ops);
     }
 
     #[test]
-    fn failover_lives(ops in proptest::collection::vec(op(), 1..200)) {
-        live(SubscriptionType::Failover, ops);
+    fn failover_matches_the_model(ops in proptest::collection::vec(op(), 1..200)) {
+        run(SubscriptionType::Failover, ops);
     }
 
     #[test]
-    fn shared_lives(ops in proptest::collection::vec(op(), 1..200)) {
-        live(SubscriptionType::Shared, ops);
+    fn shared_matches_the_model(ops in proptest::collection::vec(op(), 1..200)) {
+        run(SubscriptionType::Shared, ops);
     }
 
     #[test]
-    fn key_shared_lives(ops in proptest::collection::vec(op(), 1..200)) {
-        live(SubscriptionType::KeyShared, ops);
+    fn key_shared_matches_the_model(ops in proptest::collection::vec(op(), 1..200)) {
+        run(SubscriptionType::KeyShared, ops);
     }
 }

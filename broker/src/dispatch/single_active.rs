@@ -1,12 +1,13 @@
 //! Exclusive and Failover: one active consumer reads everything, in order.
 //!
-//! Owned by the topic's task through `Dispatcher`. Nothing is remembered per entry: what was sent and not acknowledged is what
-//! lies between the cursor's floor and the read position, and every way of giving it back (redeliver, disconnect, change of the
-//! active consumer) is a rewind to that floor. So redelivery counts stay 0 and no consumer is ever blocked on unacknowledged
-//! messages, as on Pulsar.
+//! There is no per-entry state. The delivered, unacknowledged entries lie between the floor (the first
+//! unacknowledged position) and the read position. A redelivery request, a disconnect and a change of the
+//! active consumer all rewind to the floor. As in Pulsar, redelivery counts therefore stay 0, and limits on
+//! unacknowledged messages do not apply.
 //!
-//! A new active consumer on Failover reads only after `failover_delay_ms`: the one before may still be working on what it was
-//! sent, and its late acknowledgements move the floor. Changes within the delay do not prolong it.
+//! A new active Failover consumer starts reading only after `failover_delay_ms`. The previous one may still
+//! be processing messages, and its late acknowledgements move the floor. Further changes during the delay do
+//! not extend it.
 
 use std::collections::BTreeMap;
 
@@ -38,21 +39,21 @@ impl Consumer {
     }
 }
 
-pub(super) struct Single {
+pub(super) struct SingleActive {
     failover: bool,
     shape: TopicShape,
     failover_delay_ms: u64,
-    /// Failover: by priority, then name.
+    /// Sorted by priority, then by name.
     consumers: Vec<Consumer>,
     active: Option<ConsumerKey>,
-    /// When the active consumer, chosen but not settled, begins to read from the floor.
-    settles_at_ms: Option<u64>,
+    /// Set during the failover delay: the time at which the new active consumer starts reading.
+    resume_at_ms: Option<u64>,
     pub(super) reader: Reader,
     pub(super) fenced: bool,
     pub(super) wait: Option<WaitReason>,
 }
 
-impl Single {
+impl SingleActive {
     pub(super) fn new(failover: bool, shape: &TopicShape, config: &DispatchConfig, floor: Position) -> Self {
         Self {
             failover,
@@ -60,7 +61,7 @@ impl Single {
             failover_delay_ms: if failover { config.failover_delay_ms } else { 0 },
             consumers: Vec::new(),
             active: None,
-            settles_at_ms: None,
+            resume_at_ms: None,
             reader: Reader::new(floor, config),
             fenced: false,
             wait: None,
@@ -75,8 +76,8 @@ impl Single {
         self.consumers.is_empty()
     }
 
-    pub(super) fn settles_at_ms(&self) -> Option<u64> {
-        self.settles_at_ms
+    pub(super) fn resume_at_ms(&self) -> Option<u64> {
+        self.resume_at_ms
     }
 
     pub(super) fn active(&self) -> Option<ConsumerKey> {
@@ -108,7 +109,8 @@ impl Single {
         if changed || !self.failover {
             return Ok(Vec::new());
         }
-        // While a change is being settled the newcomer hears of it with all others; it only needs to know now that it is idle.
+        // The active consumer is unchanged, so only the new consumer needs to be notified that it is
+        // inactive. If a failover delay is running, all consumers are notified when it ends.
         Ok(vec![Effect::ActiveConsumerChange { consumer: key, active: self.active == Some(key) }])
     }
 
@@ -117,7 +119,7 @@ impl Single {
         self.choose_active(now_ms);
     }
 
-    /// Chooses again; true if another consumer became active.
+    /// Selects the active consumer. Returns true if a different consumer became active.
     fn choose_active(&mut self, now_ms: u64) -> bool {
         self.consumers.sort_by(|a, b| (a.spec.priority, &a.spec.name).cmp(&(b.spec.priority, &b.spec.name)));
         let chosen = self.best_index().map(|index| self.consumers[index].spec.key);
@@ -126,15 +128,16 @@ impl Single {
         }
         self.active = chosen;
         self.reader.cancel();
-        self.settles_at_ms = match chosen {
+        self.resume_at_ms = match chosen {
             None => None,
-            Some(_) => Some(self.settles_at_ms.unwrap_or(now_ms.saturating_add(self.failover_delay_ms))),
+            Some(_) => Some(self.resume_at_ms.unwrap_or(now_ms.saturating_add(self.failover_delay_ms))),
         };
         chosen.is_some()
     }
 
-    /// Which of the sorted consumers should be active: among the best priority, by partition number, or on a plain topic by a
-    /// hash ring over the names.
+    /// Returns the index of the consumer that should be active. Among the consumers with the highest
+    /// priority, partition `i` selects number `i % n`. A non-partitioned topic uses a hash ring of their
+    /// names.
     fn best_index(&self) -> Option<usize> {
         let best = self.consumers.first()?.spec.priority;
         let candidates = self.consumers.partition_point(|consumer| consumer.spec.priority == best);
@@ -181,11 +184,11 @@ impl Single {
         if self.active.is_none() {
             return Decision::Wait(WaitReason::NoConsumer);
         }
-        if let Some(at_ms) = self.settles_at_ms {
+        if let Some(at_ms) = self.resume_at_ms {
             if now_ms < at_ms {
                 return Decision::Wait(WaitReason::PausedForFailover(at_ms));
             }
-            self.settle(log.floor, effects);
+            self.finish_failover(log.floor, effects);
         }
         self.reader.skip_to(log.floor);
         if self.reader.is_busy() {
@@ -198,14 +201,14 @@ impl Single {
         match (u64::try_from(active.permits), active.writable) {
             (Err(_) | Ok(0), _) => Decision::Wait(WaitReason::NoPermits),
             (Ok(_), false) => Decision::Wait(WaitReason::ConsumersNotWritable),
-            (Ok(credit), true) => self.reader.forward(credit, u32::MAX),
+            (Ok(permits), true) => self.reader.forward(permits, u32::MAX),
         }
     }
 
-    /// The active consumer starts from the floor; on Failover all are told.
-    fn settle(&mut self, floor: Position, effects: &mut Vec<Effect>) {
-        self.settles_at_ms = None;
-        self.reader.go_to(floor);
+    /// Ends the failover delay: rewinds to the floor and, on Failover, notifies all consumers.
+    fn finish_failover(&mut self, floor: Position, effects: &mut Vec<Effect>) {
+        self.resume_at_ms = None;
+        self.reader.move_to(floor);
         if self.failover {
             effects.extend(self.consumers.iter().map(|consumer| Effect::ActiveConsumerChange {
                 consumer: consumer.spec.key,
@@ -240,17 +243,17 @@ impl Single {
             consumer.sent_entries += 1;
             consumer.sent_messages += u64::from(entry.messages);
             consumer.sent_bytes += u64::from(entry.size_bytes);
-            self.reader.saw_entry(entry.messages);
+            self.reader.record_batch_size(entry.messages);
             out.push(Delivery { index: index as u32, consumer: consumer.spec.key, redelivery_count: 0 });
         }
         self.reader.advance(reached);
         Offered::Taken
     }
 
-    /// Sends everything unacknowledged again; only the active consumer may ask for it.
+    /// Redelivers all unacknowledged entries. Requests from inactive consumers are ignored.
     pub(super) fn redeliver(&mut self, key: ConsumerKey, floor: Position) {
-        if self.active == Some(key) && self.settles_at_ms.is_none() {
-            self.reader.go_to(floor);
+        if self.active == Some(key) && self.resume_at_ms.is_none() {
+            self.reader.move_to(floor);
         }
     }
 

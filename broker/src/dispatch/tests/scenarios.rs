@@ -1,4 +1,4 @@
-//! One story per rule, in the words of the subscription types.
+//! One test for each dispatch rule of the four subscription types.
 
 use SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
 
@@ -38,7 +38,7 @@ fn permits_count_messages_not_entries() {
 }
 
 #[test]
-fn exclusive_refuses_a_second_and_gives_back_everything_on_redeliver() {
+fn exclusive_rejects_a_second_consumer_and_redelivers_everything() {
     let mut w = world(Exclusive);
     w.join(spec(1)).unwrap();
     assert_eq!(w.join(spec(2)), Err(AddError::ExclusiveTaken { holder: ConsumerKey(1) }));
@@ -48,7 +48,8 @@ fn exclusive_refuses_a_second_and_gives_back_everything_on_redeliver() {
     assert_eq!(numbers(&w.pump().0, 1), [0, 1, 2, 3]);
     w.ack(position(0));
     w.ack(position(2));
-    // One nack is a rewind to the floor; what was acknowledged stays away, counts stay 0 (the model checks).
+    // A nack rewinds to the floor. Acknowledged entries are not resent, and the model checks that redelivery
+    // counts stay 0.
     w.nack(1, Some(&[position(3)]));
     assert_eq!(numbers(&w.pump().0, 1), [1, 3]);
 }
@@ -66,14 +67,14 @@ fn a_key_range_reader_sees_its_hashes_only() {
     assert!(matches!(w.decide(), Decision::Read { .. }));
     let indexes: Vec<_> = w.finish(usize::MAX).iter().map(|delivery| delivery.index).collect();
     assert_eq!(indexes, [1, 2]);
-    assert_eq!(w.d.read_position(), position(6), "the others are passed over, not waited for");
+    assert_eq!(w.d.read_position(), position(6), "other hashes are skipped");
 }
 
 #[test]
-fn failover_settles_before_the_new_active_consumer_reads() {
+fn failover_waits_before_the_new_active_consumer_reads() {
     let mut w = World::new(Failover, DispatchConfig::default());
     w.join(ConsumerSpec { priority: 1, ..spec(2) }).unwrap();
-    assert_eq!(w.effects, [], "the active one hears of it when it is settled");
+    assert_eq!(w.effects, [], "the active consumer is notified after the delay");
     w.publish(3);
     w.flow(2, 10);
     w.flow(9, 10);
@@ -81,24 +82,25 @@ fn failover_settles_before_the_new_active_consumer_reads() {
     assert_eq!(w.d.next_wakeup_ms(), Some(2_000));
     w.now_ms = 2_000;
     assert_eq!(numbers(&w.pump().0, 2), [0, 1, 2]);
-    let told =
+    let change =
         |consumer: u64, active| Effect::ActiveConsumerChange { consumer: ConsumerKey(consumer), active };
-    assert_eq!(std::mem::take(&mut w.effects), [told(2, true)]);
+    assert_eq!(std::mem::take(&mut w.effects), [change(2, true)]);
 
-    // A worse one is told at once that it is not active; a better one takes over after the delay.
+    // A lower-priority consumer is notified immediately that it is inactive. A higher-priority consumer takes
+    // over after the delay.
     w.join(ConsumerSpec { priority: 2, ..spec(3) }).unwrap();
-    assert_eq!(std::mem::take(&mut w.effects), [told(3, false)]);
+    assert_eq!(std::mem::take(&mut w.effects), [change(3, false)]);
     w.join(ConsumerSpec { priority: 0, ..spec(1) }).unwrap();
     assert_eq!(w.effects, []);
     w.flow(1, 10);
     assert_eq!(w.pump().1, WaitReason::PausedForFailover(3_000));
-    // The old one's acknowledgement still counts; its redeliver no longer does.
+    // The previous consumer's acknowledgement still counts, but its redelivery request is ignored.
     w.ack(position(0));
     w.nack(2, None);
     w.now_ms = 3_000;
     w.holder.clear();
     assert_eq!(numbers(&w.pump().0, 1), [1, 2]);
-    assert_eq!(w.effects, [told(1, true), told(2, false), told(3, false)]);
+    assert_eq!(w.effects, [change(1, true), change(2, false), change(3, false)]);
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn failover_of_partition_i_is_consumer_i_modulo_n_by_name() {
 }
 
 #[test]
-fn shared_takes_turns_within_the_best_priority() {
+fn shared_uses_round_robin_within_the_highest_priority() {
     let mut w =
         World::new(Shared, DispatchConfig { round_robin_entries_max: 2, ..DispatchConfig::default() });
     w.join(spec(1)).unwrap();
@@ -141,7 +143,7 @@ fn shared_takes_turns_within_the_best_priority() {
     let (sent, reason) = w.pump();
     assert_eq!(numbers(&sent, 1), [0, 1, 4, 5]);
     assert_eq!(numbers(&sent, 2), [2, 3, 6, 7]);
-    assert_eq!(numbers(&sent, 3), [8, 9, 10, 11], "only when the better ones have no permits");
+    assert_eq!(numbers(&sent, 3), [8, 9, 10, 11], "only when higher priorities have no permits");
     assert_eq!(reason, WaitReason::CaughtUp);
 }
 
@@ -155,7 +157,7 @@ fn shared_counts_redeliveries_but_not_disconnects() {
     w.pump();
     w.nack(1, Some(&[position(2), position(0)]));
     w.nack(2, Some(&[position(1)]));
-    assert_eq!(w.d.stats().replay_entries, 2, "consumer 2 cannot give back what it does not hold");
+    assert_eq!(w.d.stats().replay_entries, 2, "consumer 2 does not hold entry 1");
     // The model checks the count of each delivery.
     assert_eq!(numbers(&w.pump().0, 1), [0, 2], "replayed in order");
     w.flow(2, 10);
@@ -204,7 +206,7 @@ fn chunks_of_a_message_stay_with_one_consumer_in_order() {
     assert_eq!(reason, WaitReason::KeysBlocked, "consumer 1 may not have the rest of message 6");
     w.flow(2, 10);
     assert_eq!(w.pump().0, [(2, 3), (2, 5)]);
-    // Consumer 2 goes: the whole message goes to another one, from its first chunk on.
+    // When consumer 2 leaves, another consumer receives the whole message from its first chunk.
     w.leave(2);
     assert_eq!(w.pump().0, [(1, 1), (1, 3), (1, 5)]);
 }
@@ -278,7 +280,7 @@ fn batch_acks_and_moves_of_mark_delete_release_the_holder() {
 }
 
 #[test]
-fn skipping_the_backlog_moves_the_read_position_and_forgets_what_waited() {
+fn skipping_the_backlog_moves_the_read_position_and_clears_the_replay_set() {
     let mut w = world(Shared);
     w.join(spec(1)).unwrap();
     w.publish(100);
@@ -292,7 +294,7 @@ fn skipping_the_backlog_moves_the_read_position_and_forgets_what_waited() {
 }
 
 #[test]
-fn seek_forgets_holders_and_fences_meanwhile() {
+fn seek_fences_dispatch_and_clears_pending_acks() {
     let mut w = world(Shared);
     w.join(spec(1)).unwrap();
     w.publish(5);
@@ -306,7 +308,7 @@ fn seek_forgets_holders_and_fences_meanwhile() {
     assert_eq!(w.pump().1, WaitReason::Fenced);
     w.d.reset(position(3));
     w.holder.clear();
-    // The sought cursor has no use for what is before.
+    // After the seek, the cursor treats earlier entries as acknowledged.
     w.acked.extend((0..3).map(position));
     w.d.set_fenced(false);
     assert_eq!(w.pump().0, [(1, 3), (1, 4), (1, 5)]);
@@ -336,8 +338,8 @@ fn key_shared_modes_and_ranges_are_checked() {
     let mut w = world(KeyShared);
     w.join(sticky(1, 0, 99)).unwrap();
     assert_eq!(w.join(spec(2)), Err(AddError::KeySharedModeMismatch));
-    let wild = ConsumerSpec { allow_out_of_order: true, ..sticky(2, 100, 200) };
-    assert_eq!(w.join(wild), Err(AddError::OutOfOrderMismatch));
+    let unordered = ConsumerSpec { allow_out_of_order: true, ..sticky(2, 100, 200) };
+    assert_eq!(w.join(unordered), Err(AddError::OutOfOrderMismatch));
     let range = HashRange { start: 99, end: 120 };
     assert_eq!(w.join(sticky(2, 99, 120)), Err(AddError::RangeTaken { range, holder: ConsumerKey(1) }));
     let none = ConsumerSpec { key_shared: KeySharedMode::Sticky(vec![]), ..spec(2) };
@@ -351,7 +353,7 @@ fn key_shared_modes_and_ranges_are_checked() {
 }
 
 #[test]
-fn a_hash_that_nobody_declared_waits_for_somebody_who_does() {
+fn an_undeclared_hash_waits_until_a_consumer_declares_it() {
     let mut w = world(KeyShared);
     w.join(sticky(1, 0, 99)).unwrap();
     w.flow(1, 10);
@@ -396,7 +398,7 @@ fn a_moved_key_drains_at_its_old_owner_first() {
     w.ack(position(first));
     assert_eq!(w.pump().0, [(2, first + 50)], "one key is free");
     assert_eq!(w.d.stats().draining_cleared_total, 1);
-    // The newcomer leaves again: the other keys return to their old owner at once.
+    // When the new consumer leaves, its keys return to their previous owner immediately.
     w.leave(2);
     let (sent, reason) = w.pump();
     assert_eq!((sent.len(), reason), (draining.len(), WaitReason::CaughtUp));
@@ -404,7 +406,7 @@ fn a_moved_key_drains_at_its_old_owner_first() {
 }
 
 #[test]
-fn a_key_with_a_held_entry_holds_the_later_ones_and_other_keys_pass() {
+fn a_waiting_entry_blocks_its_own_key_but_not_other_keys() {
     let mut w = world(KeyShared);
     w.join(sticky(1, 0, 99)).unwrap();
     w.join(sticky(2, 100, 199)).unwrap();
@@ -437,9 +439,9 @@ fn the_look_ahead_is_bounded() {
 #[test]
 fn out_of_order_keys_do_not_drain() {
     let mut w = world(KeyShared);
-    let wild = |key| ConsumerSpec { allow_out_of_order: true, ..spec(key) };
+    let unordered = |key| ConsumerSpec { allow_out_of_order: true, ..spec(key) };
     let mut d = Dispatcher::new(KeyShared, &super::model::shape(), DispatchConfig::default(), position(0));
-    d.add_consumer(wild(1), 0).unwrap();
+    d.add_consumer(unordered(1), 0).unwrap();
     w.publish_with(200, |meta| {
         meta.sticky_hash = hashing::sticky_hash(&(meta.position.entry.0 % 50).to_le_bytes())
     });
@@ -452,7 +454,7 @@ fn out_of_order_keys_do_not_drain() {
     };
     d.flow(ConsumerKey(1), 1000);
     serve(&mut d, 0, 50);
-    d.add_consumer(wild(2), 0).unwrap();
+    d.add_consumer(unordered(2), 0).unwrap();
     d.flow(ConsumerKey(2), 1000);
     let out = serve(&mut d, 50, 100);
     assert_eq!(out.len(), 50);
@@ -468,7 +470,7 @@ fn the_ring_spreads_hashes_and_moves_few() {
     };
     let mut d = Dispatcher::new(KeyShared, &super::model::shape(), DispatchConfig::default(), position(0));
     for key in 1..=4 {
-        // All of one name: the name index tells them apart.
+        // All consumers have the same name, so the name index distinguishes them.
         d.add_consumer(named(key, "same"), 0).unwrap();
     }
     let before = owners(&d);
@@ -482,7 +484,7 @@ fn the_ring_spreads_hashes_and_moves_few() {
 }
 
 #[test]
-fn a_sticky_key_given_back_is_not_overtaken_by_a_replay_under_way() {
+fn a_replay_in_flight_does_not_overtake_a_redelivered_entry_of_its_key() {
     let mut w = world(KeyShared);
     w.join(spec(1)).unwrap();
     w.publish(3);
@@ -498,9 +500,9 @@ fn a_sticky_key_given_back_is_not_overtaken_by_a_replay_under_way() {
     assert_eq!(w.pump().0, [(1, 0), (1, 1), (1, 2)]);
 }
 
-/// Seen on Apache Pulsar 4.2.4 with these names.
+/// The expected values were observed on Apache Pulsar 4.2.4 with these names.
 #[test]
-fn failover_on_a_plain_topic_chooses_as_pulsar_does() {
+fn failover_on_a_non_partitioned_topic_chooses_as_pulsar_does() {
     for (topic, expected) in [("ring-a", "gamma"), ("ring-b", "beta"), ("ring-c", "gamma")] {
         let shape = TopicShape { name: format!("persistent://public/default/{topic}"), partition: None };
         let mut d = Dispatcher::new(Failover, &shape, DispatchConfig::default(), position(0));
@@ -513,7 +515,8 @@ fn failover_on_a_plain_topic_chooses_as_pulsar_does() {
     }
 }
 
-/// Seen on Apache Pulsar 4.2.4: the first ranges of each consumer, and which keys of `key-0`.. each received.
+/// Observed on Apache Pulsar 4.2.4: the first ranges of each consumer, and which of the keys `key-0` to
+/// `key-39` it received.
 #[test]
 fn key_shared_places_hashes_as_pulsar_does() {
     let mut d = Dispatcher::new(KeyShared, &super::model::shape(), DispatchConfig::default(), position(0));
@@ -539,7 +542,7 @@ fn key_shared_places_hashes_as_pulsar_does() {
 }
 
 #[test]
-fn the_next_consumers_may_share_keys_in_another_way() {
+fn the_key_shared_mode_can_change_after_all_consumers_leave() {
     let mut w = world(KeyShared);
     w.join(spec(1)).unwrap();
     w.flow(1, 10);

@@ -1,15 +1,16 @@
-//! What Shared and Key_Shared have in common: who holds which entry, how often it was given back, and the limits on what is
-//! unacknowledged.
+//! State that Shared and Key_Shared have in common: pending acknowledgements, redelivery counts, and limits
+//! on unacknowledged messages. A consumer *holds* an entry from its delivery until it is acknowledged,
+//! redelivery is requested, or the consumer leaves.
 //!
-//! Owned by `Shared` and `KeyShared`. Invariants: a position is in `pending` exactly while one consumer holds it, and then it
-//! is in no replay set; the sum of pending messages is the sum of the consumers' unacknowledged counts.
+//! Invariants: a position is in `pending` exactly while one consumer holds it, and it is then in no replay
+//! set. The messages in `pending` add up to the sum of the consumers' unacknowledged counts.
 
 use std::collections::BTreeMap;
 
 use geminga_common::ids::Position;
 
 use super::consumers::{Consumers, Slot};
-use super::delayed::Delayed;
+use super::delayed::DelayedTracker;
 use super::position_map::PositionMap;
 use super::reader::Reader;
 use super::types::{
@@ -17,22 +18,22 @@ use super::types::{
     Released, WaitReason,
 };
 
-/// An entry that a consumer holds.
+/// An entry that was delivered to a consumer and is not yet acknowledged.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Held {
+pub(super) struct PendingAck {
     pub(super) slot: Slot,
     pub(super) messages: u32,
-    /// The sticky hash, not its slot: that depends on how keys are shared.
+    /// The full sticky hash. Its hash slot is not stored, because that depends on the Key_Shared mode.
     pub(super) hash: u32,
 }
 
-pub(super) struct Core {
+pub(super) struct MultiConsumer {
     pub(super) config: DispatchConfig,
     pub(super) consumers: Consumers,
-    pub(super) pending: PositionMap<Held>,
-    /// Only entries that were given back at least once.
-    pub(super) counts: PositionMap<u32>,
-    pub(super) delayed: Delayed,
+    pub(super) pending: PositionMap<PendingAck>,
+    /// Contains only entries with a count of at least 1.
+    pub(super) redelivery_counts: PositionMap<u32>,
+    pub(super) delayed: DelayedTracker,
     pub(super) reader: Reader,
     unacked: u64,
     blocked: bool,
@@ -40,7 +41,7 @@ pub(super) struct Core {
     pub(super) wait: Option<WaitReason>,
 }
 
-impl Core {
+impl MultiConsumer {
     pub(super) fn new(config: DispatchConfig, floor: Position) -> Self {
         Self {
             consumers: Consumers::new(
@@ -48,8 +49,8 @@ impl Core {
                 config.round_robin_entries_max,
             ),
             pending: PositionMap::new(),
-            counts: PositionMap::new(),
-            delayed: Delayed::default(),
+            redelivery_counts: PositionMap::new(),
+            delayed: DelayedTracker::default(),
             reader: Reader::new(floor, &config),
             config,
             unacked: 0,
@@ -74,8 +75,8 @@ impl Core {
         Ok(self.consumers.add(spec))
     }
 
-    /// The reasons to wait that come before any look at the entries.
-    pub(super) fn gate(&mut self, log: &LogView) -> Option<WaitReason> {
+    /// Advances the reader to the floor, and returns a wait reason that applies whatever entries there are.
+    pub(super) fn not_ready_reason(&mut self, log: &LogView) -> Option<WaitReason> {
         if self.fenced {
             return Some(WaitReason::Fenced);
         }
@@ -86,17 +87,17 @@ impl Core {
         self.reader.is_busy().then_some(WaitReason::ReadPending)
     }
 
-    /// With nothing in the log or the replay sets: caught up, or waiting for time to pass.
+    /// The wait reason when there is nothing to read or replay.
     pub(super) fn idle_reason(&self) -> WaitReason {
         self.delayed.first_ms().map_or(WaitReason::CaughtUp, WaitReason::DelayedUntil)
     }
 
-    /// Why nothing may be sent now although there is something to send.
-    pub(super) fn no_credit(&self) -> Option<WaitReason> {
+    /// The wait reason if there are entries to send but no consumer may receive any.
+    pub(super) fn no_capacity_reason(&self) -> Option<WaitReason> {
         if self.blocked {
             return Some(WaitReason::SubscriptionUnackedLimit);
         }
-        (!self.consumers.any_available()).then(|| self.consumers.why_none())
+        (!self.consumers.any_available()).then(|| self.consumers.unavailable_reason())
     }
 
     pub(super) fn delayed_full(&self) -> Option<WaitReason> {
@@ -104,7 +105,7 @@ impl Core {
         self.delayed.first_ms().filter(|_| full).map(WaitReason::DelayedTrackerFull)
     }
 
-    /// Keeps the entry for later if its time has not come.
+    /// Adds the entry to the delayed-message tracker if it is not yet due. Returns true if it did.
     pub(super) fn delay(&mut self, entry: &EntryMeta, now_ms: u64) -> bool {
         match entry.deliver_at_ms {
             Some(due_ms) if due_ms > now_ms && self.config.delayed_delivery => {
@@ -115,14 +116,14 @@ impl Core {
         }
     }
 
-    /// Hands the entry to `slot`.
+    /// Delivers the entry to the consumer in `slot`.
     pub(super) fn deliver(&mut self, slot: Slot, index: usize, entry: &EntryMeta, out: &mut Vec<Delivery>) {
-        let held = Held { slot, messages: entry.messages, hash: entry.sticky_hash };
+        let held = PendingAck { slot, messages: entry.messages, hash: entry.sticky_hash };
         let before = self.pending.insert(entry.position, held);
         debug_assert!(before.is_none(), "{} has one holder", entry.position);
-        let redelivery_count = self.counts.get(entry.position).unwrap_or(0);
+        let redelivery_count = self.redelivery_counts.get(entry.position).unwrap_or(0);
         self.consumers.sent(slot, entry, redelivery_count);
-        self.reader.saw_entry(entry.messages);
+        self.reader.record_batch_size(entry.messages);
         self.unacked += u64::from(entry.messages);
         let limit = u64::from(self.config.unacked_messages_per_subscription_max);
         self.blocked |= limit > 0 && self.unacked >= limit;
@@ -133,7 +134,7 @@ impl Core {
         });
     }
 
-    /// Books messages that are no longer outstanding.
+    /// Subtracts messages from the unacknowledged counts of the consumer and the subscription.
     pub(super) fn release(&mut self, slot: Slot, messages: u32) -> Released {
         self.consumers.released(slot, messages);
         self.unacked = self.unacked.saturating_sub(u64::from(messages));
@@ -142,7 +143,7 @@ impl Core {
         Released { consumer: self.consumers.at(slot).spec.key, messages }
     }
 
-    /// New limits, 0 = none.
+    /// Sets the limits on unacknowledged messages. 0 means no limit.
     pub(super) fn set_unacked_limits(&mut self, per_consumer: u32, per_subscription: u32) {
         self.config.unacked_messages_per_consumer_max = per_consumer;
         self.config.unacked_messages_per_subscription_max = per_subscription;
@@ -150,9 +151,9 @@ impl Core {
         self.blocked = per_subscription > 0 && self.unacked >= u64::from(per_subscription);
     }
 
-    /// Takes one entry from whoever holds it, for an acknowledgement.
-    pub(super) fn take_acked(&mut self, position: Position) -> Option<Held> {
-        self.counts.remove(position);
+    /// Removes the state of an acknowledged entry. The caller must pass the result to `release`.
+    pub(super) fn take_acked(&mut self, position: Position) -> Option<PendingAck> {
+        self.redelivery_counts.remove(position);
         self.delayed.acked(position);
         self.pending.remove(position)
     }
@@ -166,27 +167,31 @@ impl Core {
         Some(self.release(slot, gone))
     }
 
-    /// Takes everything below `floor` from its holders; `each` learns of every entry.
-    pub(super) fn acked_below(&mut self, floor: Position, mut each: impl FnMut(&Held)) -> Vec<Released> {
+    /// Removes and releases all entries below `floor`, calling `each` for every pending one.
+    pub(super) fn acked_below(
+        &mut self,
+        floor: Position,
+        mut each: impl FnMut(&PendingAck),
+    ) -> Vec<Released> {
         let mut by_slot: BTreeMap<Slot, u32> = BTreeMap::new();
         self.pending.drain_below(floor, |_, held| {
             each(&held);
             let messages = by_slot.entry(held.slot).or_default();
             *messages = messages.saturating_add(held.messages);
         });
-        self.counts.drain_below(floor, |_, _| {});
+        self.redelivery_counts.drain_below(floor, |_, _| {});
         self.delayed.acked_below(floor);
         self.reader.skip_to(floor);
         by_slot.into_iter().map(|(slot, messages)| self.release(slot, messages)).collect()
     }
 
-    /// Takes back what `key` holds, all or the listed part, and counts the redelivery. Entries that it does not hold are not
-    /// its to give back.
+    /// Removes the listed entries, or all entries, that the consumer `key` holds, and increases their
+    /// redelivery counts. Entries that it does not hold are ignored.
     pub(super) fn take_redelivered(
         &mut self,
         key: ConsumerKey,
         positions: Option<&[Position]>,
-    ) -> Vec<(Position, Held)> {
+    ) -> Vec<(Position, PendingAck)> {
         let Some(slot) = self.consumers.slot_of(key) else { return Vec::new() };
         let taken = match positions {
             None => self.pending.extract(|held| held.slot == slot),
@@ -200,36 +205,37 @@ impl Core {
         };
         for &(position, held) in &taken {
             self.release(slot, held.messages);
-            let count = self.counts.get(position).unwrap_or(0);
-            self.counts.insert(position, count.saturating_add(1));
+            let count = self.redelivery_counts.get(position).unwrap_or(0);
+            self.redelivery_counts.insert(position, count.saturating_add(1));
         }
         taken
     }
 
-    /// Takes everything a leaving consumer holds, without counting a redelivery, and frees its slot. Counts are forgotten with
-    /// the last consumer.
-    pub(super) fn take_leaving(&mut self, slot: Slot) -> Vec<(Position, Held)> {
+    /// Removes a consumer and returns the entries it held, without increasing their redelivery counts. All
+    /// counts are cleared when the last consumer leaves.
+    pub(super) fn remove_consumer(&mut self, slot: Slot) -> Vec<(Position, PendingAck)> {
         let taken = self.pending.extract(|held| held.slot == slot);
         for &(_, held) in &taken {
             self.release(slot, held.messages);
         }
         self.consumers.remove(slot);
         if self.consumers.is_empty() {
-            self.counts.clear();
+            self.redelivery_counts.clear();
         }
-        // A replay under way may hold later entries of a key or a chunked message whose earlier ones just came back.
+        // A replay in flight could deliver later entries of a key or chunked message before the earlier
+        // entries that this consumer held.
         self.reader.cancel_replay();
         taken
     }
 
-    /// Forgets all entries, for a seek.
+    /// Drops all per-entry state, for a seek.
     pub(super) fn reset(&mut self, to: Position) {
         for (_, held) in self.pending.extract(|_| true) {
             self.release(held.slot, held.messages);
         }
-        self.counts.clear();
+        self.redelivery_counts.clear();
         self.delayed.clear();
-        self.reader.go_to(to);
+        self.reader.move_to(to);
     }
 
     pub(super) fn stats(&self, replay_entries: u64) -> DispatcherStats {
@@ -247,9 +253,9 @@ impl Core {
     }
 }
 
-/// Calls `gone` for every asked position below `next` that was not offered: it was acknowledged or trimmed meanwhile. Both
-/// lists ascend.
-pub(super) fn missing(
+/// Calls `gone` for every requested position below `next` that was not offered, because it was acknowledged
+/// or trimmed in the meantime. Both lists must be in ascending order.
+pub(super) fn for_each_missing(
     asked: &[Position],
     offered: &[EntryMeta],
     next: Position,

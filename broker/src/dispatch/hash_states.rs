@@ -1,0 +1,58 @@
+//! Key_Shared state for each hash slot: which consumer holds unacknowledged entries, how many it holds, and
+//! how many entries wait.
+//!
+//! At most one consumer holds entries of a hash, so one holder and one count are enough to implement PIP-379:
+//! a hash is *draining* while its holder is not its owner. No list of moved hashes is built when a consumer
+//! joins, and a hash that returns to its previous owner is unblocked immediately. Pages of 256 hashes are
+//! allocated on first use, up to 1 MiB in total.
+
+use super::consumers::Slot;
+
+const PAGE: usize = 256;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct HashState {
+    /// The consumer that holds the outstanding entries. Meaningless if `outstanding` is 0.
+    pub(super) holder: Slot,
+    /// Entries delivered and not acknowledged.
+    pub(super) outstanding: u32,
+    /// Entries in the replay set.
+    pub(super) waiting: u32,
+    /// How often an entry had to wait because the hash was draining; reset when it is drained.
+    pub(super) blocked_attempts: u32,
+}
+
+pub(super) struct HashStates {
+    pages: Vec<Option<Box<[HashState; PAGE]>>>,
+}
+
+impl HashStates {
+    pub(super) fn new() -> Self {
+        Self { pages: Vec::new() }
+    }
+
+    pub(super) fn get(&self, hash: u16) -> HashState {
+        let (page, at) = (usize::from(hash) / PAGE, usize::from(hash) % PAGE);
+        self.pages.get(page).and_then(Option::as_ref).map_or_else(HashState::default, |states| states[at])
+    }
+
+    pub(super) fn at(&mut self, hash: u16) -> &mut HashState {
+        let (page, at) = (usize::from(hash) / PAGE, usize::from(hash) % PAGE);
+        if self.pages.len() <= page {
+            self.pages.resize_with(page + 1, || None);
+        }
+        &mut self.pages[page].get_or_insert_with(|| Box::new([HashState::default(); PAGE]))[at]
+    }
+
+    /// Every hash with outstanding entries.
+    pub(super) fn outstanding(&self) -> impl Iterator<Item = (u16, HashState)> + '_ {
+        self.pages
+            .iter()
+            .enumerate()
+            .filter_map(|(page, states)| states.as_ref().map(|states| (page, states)))
+            .flat_map(|(page, states)| {
+                states.iter().enumerate().map(move |(at, state)| ((page * PAGE + at) as u16, *state))
+            })
+            .filter(|(_, state)| state.outstanding > 0)
+    }
+}
