@@ -1,6 +1,6 @@
 //! Creates the tenants and namespaces that every cluster has: `public/default` and `pulsar/system`.
 
-use super::cache::Applied;
+use super::cache::WriteResult;
 use super::caches::Caches;
 use super::cas::ATTEMPTS;
 use super::codec::encode;
@@ -18,7 +18,7 @@ pub(super) async fn create_builtin(
     cluster: &str,
     policies: &Policies,
 ) -> Result<(), NamespaceError> {
-    let (public, pulsar) = (known_tenant("public"), known_tenant("pulsar"));
+    let (public, pulsar) = (builtin_tenant("public"), builtin_tenant("pulsar"));
     let mut txn = Txn::default();
     let mut written = Vec::new();
     for tenant in [&public, &pulsar] {
@@ -51,16 +51,16 @@ pub(super) async fn create_builtin(
                     if !txn.compares.contains(&Compare::Absent(key.clone())) {
                         continue;
                     }
-                    let applied = Applied::Written(revision, Some(value.clone()));
+                    let applied = WriteResult::Written(revision, Some(value.clone()));
                     if *is_tenant {
-                        caches.tenants.applied(key, applied);
+                        caches.tenants.apply(key, applied);
                     } else {
-                        caches.namespaces.applied(key, applied);
+                        caches.namespaces.apply(key, applied);
                     }
                 }
                 return Ok(());
             }
-            // Read again: either it is there now, or it is tried once more.
+            // Read the records again, and retry if any is still missing.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -68,6 +68,6 @@ pub(super) async fn create_builtin(
     Err(NamespaceError::Conflict)
 }
 
-fn known_tenant(name: &str) -> TenantName {
+fn builtin_tenant(name: &str) -> TenantName {
     TenantName::parse(name).expect("the literal is a tenant name")
 }

@@ -1,8 +1,9 @@
-//! Records of one prefix in memory. Fresh by two ways: the watch, and this process's own writes at once, so that a caller who
-//! has just written reads what it wrote.
+//! An in-memory copy of the records under one key prefix. A watch keeps it up to date. This process's own
+//! writes are also applied immediately, so that a caller reads its own writes.
 //!
-//! Invariant: a record never goes back to an older revision, although a late watch event and an own write may arrive in
-//! either order; a removal therefore leaves its revision behind until the watch has passed it.
+//! Invariant: a record never returns to an older revision, even though a watch event and a local write can
+//! arrive in either order. A deletion therefore leaves a tombstone with its revision until the watch has
+//! passed that revision.
 
 use super::codec::decode;
 use bytes::Bytes;
@@ -15,52 +16,56 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How a write of this process ended.
+/// The result of a write by this process.
 #[derive(Debug)]
-pub(super) enum Applied {
-    /// The record now is this, written at this revision; `None` if it was removed.
+pub(super) enum WriteResult {
+    /// The revision of the write and the new value, or `None` if the record was deleted.
     Written(Revision, Option<Bytes>),
-    /// Nothing was to be changed.
+    /// There is nothing to apply to the cache.
     Unchanged,
 }
 
 #[derive(Debug)]
-struct Cells<V> {
+struct Records<V> {
     live: BTreeMap<String, (Revision, Arc<V>)>,
-    removed: BTreeMap<String, Revision>,
+    tombstones: BTreeMap<String, Revision>,
 }
 
-/// A cached prefix.
+/// The cached records of one key prefix.
 #[derive(Debug)]
-pub(super) struct Table<V> {
+pub(super) struct RecordCache<V> {
     prefix: String,
-    cells: RwLock<Cells<V>>,
+    records: RwLock<Records<V>>,
 }
 
-impl<V: DeserializeOwned> Table<V> {
+impl<V: DeserializeOwned> RecordCache<V> {
     pub(super) fn new(prefix: String) -> Self {
-        let cells = Cells { live: BTreeMap::new(), removed: BTreeMap::new() };
-        Self { prefix, cells: RwLock::new(cells) }
+        let records = Records { live: BTreeMap::new(), tombstones: BTreeMap::new() };
+        Self { prefix, records: RwLock::new(records) }
     }
 
     /// The record of a key.
     pub(super) fn get(&self, key: &str) -> Option<Arc<V>> {
-        self.cells.read().live.get(key).map(|(_, value)| value.clone())
+        self.records.read().live.get(key).map(|(_, value)| value.clone())
     }
 
-    /// Visits the records below a prefix in key order.
-    pub(super) fn below<T>(&self, prefix: &str, mut visit: impl FnMut(&str, &Arc<V>) -> Option<T>) -> Vec<T> {
-        let cells = self.cells.read();
-        let range = cells.live.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+    /// Calls `visit` for each record under `prefix`, in key order, and collects the results.
+    pub(super) fn collect_under<T>(
+        &self,
+        prefix: &str,
+        mut visit: impl FnMut(&str, &Arc<V>) -> Option<T>,
+    ) -> Vec<T> {
+        let records = self.records.read();
+        let range = records.live.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
         range.filter_map(|(key, (_, value))| visit(key, value)).collect()
     }
 
-    /// Takes in an own write.
-    pub(super) fn applied(&self, key: &str, applied: Applied) {
+    /// Applies a write made by this process.
+    pub(super) fn apply(&self, key: &str, applied: WriteResult) {
         match applied {
-            Applied::Written(revision, Some(value)) => self.put(key, revision, &value),
-            Applied::Written(revision, None) => self.remove(key, revision),
-            Applied::Unchanged => {}
+            WriteResult::Written(revision, Some(value)) => self.put(key, revision, &value),
+            WriteResult::Written(revision, None) => self.remove(key, revision),
+            WriteResult::Unchanged => {}
         }
     }
 
@@ -68,27 +73,30 @@ impl<V: DeserializeOwned> Table<V> {
         let value = match decode::<V>(value) {
             Ok(value) => Arc::new(value),
             Err(error) => {
-                // The last readable state is kept: a damaged record must not make a namespace vanish.
-                tracing::error!(code = %Code::RECORD_UNREADABLE, key, %error, "metadata record is not readable");
+                // Keep the last valid value: a corrupt record must not make a namespace disappear.
+                tracing::error!(
+                    code = %Code::RECORD_UNREADABLE, key, %error,
+                    "cannot decode metadata record; ignoring the update"
+                );
                 return;
             }
         };
-        let mut cells = self.cells.write();
-        let newest = cells.live.get(key).map(|(r, _)| *r).max(cells.removed.get(key).copied());
+        let mut records = self.records.write();
+        let newest = records.live.get(key).map(|(r, _)| *r).max(records.tombstones.get(key).copied());
         if newest.is_some_and(|newest| newest >= revision) {
             return;
         }
-        cells.removed.remove(key);
-        cells.live.insert(key.to_owned(), (revision, value));
+        records.tombstones.remove(key);
+        records.live.insert(key.to_owned(), (revision, value));
     }
 
     fn remove(&self, key: &str, revision: Revision) {
-        let mut cells = self.cells.write();
-        if cells.live.get(key).is_some_and(|(at, _)| *at > revision) {
+        let mut records = self.records.write();
+        if records.live.get(key).is_some_and(|(at, _)| *at > revision) {
             return;
         }
-        cells.live.remove(key);
-        cells.removed.insert(key.to_owned(), revision);
+        records.live.remove(key);
+        records.tombstones.insert(key.to_owned(), revision);
     }
 
     fn event(&self, event: WatchEvent) -> bool {
@@ -103,19 +111,20 @@ impl<V: DeserializeOwned> Table<V> {
             }
             WatchEvent::Resync => return false,
         };
-        // The watch is in revision order: nothing older than this event can still arrive.
-        self.cells.write().removed.retain(|_, at| *at > revision);
+        // Events arrive in revision order, so tombstones up to this revision are no longer needed.
+        self.records.write().tombstones.retain(|_, at| *at > revision);
         true
     }
 
-    /// Reads the whole prefix anew. What was cached before the listing began and is not in it has been removed.
+    /// Reloads the whole prefix. A record that was cached before the listing began and is not in the listing
+    /// has been deleted.
     async fn reload(&self, store: &dyn MetadataStore) -> Result<(), MetaError> {
         let before: Vec<(String, Revision)> =
-            self.cells.read().live.iter().map(|(key, (revision, _))| (key.clone(), *revision)).collect();
+            self.records.read().live.iter().map(|(key, (revision, _))| (key.clone(), *revision)).collect();
         let listed: Vec<Record> = list_all(store, &self.prefix).await?;
-        let there: std::collections::HashSet<&str> = listed.iter().map(|r| r.key.as_str()).collect();
+        let present: std::collections::HashSet<&str> = listed.iter().map(|r| r.key.as_str()).collect();
         for (key, revision) in before {
-            if !there.contains(key.as_str()) {
+            if !present.contains(key.as_str()) {
                 self.remove(&key, revision);
             }
         }
@@ -125,14 +134,14 @@ impl<V: DeserializeOwned> Table<V> {
         Ok(())
     }
 
-    /// Opens the watch and reads the prefix, in this order, so that nothing is missed between.
+    /// Opens the watch and then loads the prefix. This order ensures that no change is missed.
     pub(super) async fn open(&self, store: &dyn MetadataStore) -> Result<WatchStream, MetaError> {
         let stream = store.watch(&self.prefix).await?;
         self.reload(store).await?;
         Ok(stream)
     }
 
-    /// Follows the watch until it must be opened again.
+    /// Applies watch events. Returns when the watch must be reopened.
     pub(super) async fn follow(&self, stream: &mut WatchStream, mut changed: impl FnMut()) {
         while let Some(event) = stream.recv().await {
             if !self.event(event) {

@@ -1,6 +1,6 @@
 //! The four record caches of a broker, and the tasks that keep them up to date.
 
-use super::cache::Table;
+use super::cache::RecordCache;
 use super::partitioned::Partitioned;
 use super::policies::{Policies, Tenant};
 use super::topic_policies::TopicRecord;
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Pause before a failed watch is opened again.
+/// Delay before the next attempt to open a watch.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Caches {
-    pub(super) tenants: Table<Tenant>,
-    pub(super) namespaces: Table<Policies>,
-    pub(super) partitioned: Table<Partitioned>,
-    pub(super) topics: Table<TopicRecord>,
+    pub(super) tenants: RecordCache<Tenant>,
+    pub(super) namespaces: RecordCache<Policies>,
+    pub(super) partitioned: RecordCache<Partitioned>,
+    pub(super) topics: RecordCache<TopicRecord>,
     changes: watch::Sender<u64>,
 }
 
@@ -31,16 +31,16 @@ impl Caches {
         tasks: &TaskGroup,
     ) -> Result<Arc<Self>, MetaError> {
         let caches = Arc::new(Self {
-            tenants: Table::new(keys.tenants_prefix()),
-            namespaces: Table::new(keys.all_namespaces_prefix()),
-            partitioned: Table::new(keys.all_partitioned_prefix()),
-            topics: Table::new(keys.all_topic_settings_prefix()),
+            tenants: RecordCache::new(keys.tenants_prefix()),
+            namespaces: RecordCache::new(keys.all_namespaces_prefix()),
+            partitioned: RecordCache::new(keys.all_partitioned_prefix()),
+            topics: RecordCache::new(keys.all_topic_settings_prefix()),
             changes: watch::Sender::new(0),
         });
-        follow(&caches, store, tasks, "tenants", |c| &c.tenants).await?;
-        follow(&caches, store, tasks, "namespaces", |c| &c.namespaces).await?;
-        follow(&caches, store, tasks, "partitioned", |c| &c.partitioned).await?;
-        follow(&caches, store, tasks, "topic-settings", |c| &c.topics).await?;
+        watch_prefix(&caches, store, tasks, "tenants", |c| &c.tenants).await?;
+        watch_prefix(&caches, store, tasks, "namespaces", |c| &c.namespaces).await?;
+        watch_prefix(&caches, store, tasks, "partitioned", |c| &c.partitioned).await?;
+        watch_prefix(&caches, store, tasks, "topic-settings", |c| &c.topics).await?;
         Ok(caches)
     }
 
@@ -55,31 +55,31 @@ impl Caches {
     }
 }
 
-/// Fills a table and keeps it filled.
-async fn follow<V: DeserializeOwned + Send + Sync + 'static>(
+/// Loads one cache and spawns the task that applies watch events to it and reopens the watch.
+async fn watch_prefix<V: DeserializeOwned + Send + Sync + 'static>(
     caches: &Arc<Caches>,
     store: &Arc<dyn MetadataStore>,
     tasks: &TaskGroup,
     what: &'static str,
-    table: fn(&Caches) -> &Table<V>,
+    cache: fn(&Caches) -> &RecordCache<V>,
 ) -> Result<(), MetaError> {
-    let mut stream = table(caches).open(&**store).await?;
+    let mut stream = cache(caches).open(&**store).await?;
     let (caches, store, stop) = (caches.clone(), store.clone(), tasks.token());
     tasks.spawn(format!("namespace-watch-{what}"), OnFailure::StopProcess, async move {
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = table(&caches).follow(&mut stream, || caches.notify()) => {}
+                () = cache(&caches).follow(&mut stream, || caches.notify()) => {}
             }
             loop {
-                match table(&caches).open(&*store).await {
+                match cache(&caches).open(&*store).await {
                     Ok(fresh) => {
                         stream = fresh;
                         caches.notify();
                         break;
                     }
-                    Err(error) => tracing::warn!(what, %error, "watch could not be opened, trying again"),
+                    Err(error) => tracing::warn!(what, %error, "cannot open the metadata watch; retrying"),
                 }
                 tokio::select! {
                     biased;

@@ -1,33 +1,34 @@
 //! Compare-and-set on one metadata record, with retries and handling of unknown outcomes.
 
-use super::cache::Applied;
+use super::cache::WriteResult;
 use super::error::NamespaceError;
 use bytes::Bytes;
 use geminga_common::metadata::{MetaError, MetadataStore, Record, Txn, TxnOutcome};
 
-/// How often a compare-and-set is tried against others before it is given up.
+/// Maximum attempts of a compare-and-set before it fails with a conflict.
 pub(super) const ATTEMPTS: usize = 32;
 
-/// What an attempt at a change decided.
+/// What to do with a record after reading it.
 pub(super) enum Step {
-    /// Write this; the record's value afterwards (`None`: removed).
+    /// Commit the transaction. The second field is the record's new value, or `None` if it is deleted.
     Write(Txn, Option<Bytes>),
     /// Nothing to do.
     Unchanged,
 }
 
-/// Runs a compare-and-set until it holds: reads the record, lets `decide` choose, writes.
-pub(super) async fn retrying(
+/// Reads the record, passes it to `decide` and commits the resulting transaction. Retries on a conflict,
+/// up to [`ATTEMPTS`] times.
+pub(super) async fn update(
     store: &dyn MetadataStore,
     key: &str,
     decide: &mut (dyn FnMut(Option<Record>) -> Result<Step, NamespaceError> + Send),
-) -> Result<Applied, NamespaceError> {
+) -> Result<WriteResult, NamespaceError> {
     for _ in 0..ATTEMPTS {
         let found = store.get(key).await?;
         match decide(found)? {
-            Step::Unchanged => return Ok(Applied::Unchanged),
+            Step::Unchanged => return Ok(WriteResult::Unchanged),
             Step::Write(txn, value) => {
-                if let Some(applied) = attempt(store, key, txn, value).await? {
+                if let Some(applied) = commit(store, key, txn, value).await? {
                     return Ok(applied);
                 }
             }
@@ -36,26 +37,29 @@ pub(super) async fn retrying(
     Err(NamespaceError::Conflict)
 }
 
-/// One transaction on `key`; `None` when its comparison failed. An unknown outcome is settled by reading back: the record
-/// states what it should be, so finding exactly that is success, whoever wrote it.
-pub(super) async fn attempt(
+/// Commits one transaction that sets `key` to `value`. Returns `None` if the caller should read again and
+/// retry.
+///
+/// If the outcome is unknown, reads the record back. Finding the intended value counts as success, even
+/// if another writer stored it.
+pub(super) async fn commit(
     store: &dyn MetadataStore,
     key: &str,
     txn: Txn,
     value: Option<Bytes>,
-) -> Result<Option<Applied>, NamespaceError> {
+) -> Result<Option<WriteResult>, NamespaceError> {
     match store.txn(txn).await {
-        Ok(TxnOutcome::Committed(revision)) => Ok(Some(Applied::Written(revision, value))),
+        Ok(TxnOutcome::Committed(revision)) => Ok(Some(WriteResult::Written(revision, value))),
         Ok(TxnOutcome::CompareFailed) => Ok(None),
         Err(MetaError::Unknown(what)) => {
             let found = store.get(key).await?;
             match (found, value) {
                 (Some(found), Some(value)) if found.value == value => {
-                    Ok(Some(Applied::Written(found.mod_revision, Some(value))))
+                    Ok(Some(WriteResult::Written(found.mod_revision, Some(value))))
                 }
                 (None, None) => {
-                    tracing::debug!(key, what, "a removal with unknown outcome has happened");
-                    Ok(Some(Applied::Unchanged))
+                    tracing::debug!(key, what, "delete with unknown outcome succeeded");
+                    Ok(Some(WriteResult::Unchanged))
                 }
                 _ => Ok(None),
             }

@@ -1,5 +1,5 @@
-//! The stored form of control-plane records: `{"v":1,"r":{...}}`. The version comes first so that a reader of a later
-//! release can tell what it reads; an unknown version is refused, never guessed at.
+//! The stored format of control-plane records: `{"v":1,"r":{...}}`. The version `v` is checked before the
+//! record is parsed, and an unknown version is rejected.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -26,18 +26,18 @@ struct Head {
 /// Why a stored record could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// It is not of the stored form.
-    #[error("metadata record is not readable: {0}")]
+    /// The record is not valid JSON of the expected shape.
+    #[error("cannot decode metadata record: {0}")]
     Form(#[from] serde_json::Error),
-    /// A later release wrote it.
-    #[error("metadata record has version {0}, this release knows {VERSION}")]
+    /// The record has an unknown version, probably from a newer release.
+    #[error("metadata record has version {0}, but this release supports only {VERSION}; upgrade the broker")]
     Version(u16),
 }
 
 /// Encodes a record.
 ///
 /// # Panics
-/// Never for the records of this room: maps with text keys always have a JSON form.
+/// If serialization fails. That cannot happen for this module's records, whose maps all have string keys.
 #[must_use]
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
     serde_json::to_vec(&Out { v: VERSION, r: record }).expect("records have text keys only").into()
@@ -46,7 +46,7 @@ pub fn encode<T: Serialize>(record: &T) -> Bytes {
 /// Decodes a record.
 ///
 /// # Errors
-/// When the bytes are no record or of an unknown version.
+/// The bytes are not a valid record, or the version is unknown.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let head: Head = serde_json::from_slice(bytes)?;
     if head.v != VERSION {

@@ -1,11 +1,11 @@
-//! Pure rules about names and partitions: whether a topic's name agrees with what is known of partitions (PIP-414), and what
-//! first use creates.
+//! Pure rules for topic creation: whether a name is consistent with the partition metadata (PIP-414), and
+//! which kind of topic is created automatically.
 //!
-//! Why a check at all: `t-partition-3` loaded without a partitioned `t`, or plain `t` beside its partitions, would be a second
-//! stream of messages that no client of the partitioned topic ever sees.
+//! The name check matters because `t-partition-3` without a partitioned topic `t`, or a non-partitioned `t`
+//! next to the partitions of `t`, would hold messages that clients of the partitioned topic never see.
 
-use super::parts::TopicType;
 use super::policies::Policies;
+use super::policy_values::TopicType;
 use geminga_common::names::TopicName;
 
 /// Why a topic may not be loaded or created under its name.
@@ -14,33 +14,33 @@ pub enum ResolveError {
     /// `x-partition-N` without a partitioned `x`.
     #[error("Topic {0} is a partition, but there is no partitioned topic {base}", base = .0.base())]
     NoPartitionedParent(TopicName),
-    /// `x-partition-N` with N beyond the count of `x`.
+    /// `x-partition-N` where N is not below the partition count of `x`.
     #[error("Topic {topic} is out of range: the partitioned topic has {count} partitions")]
     PartitionOutOfRange {
-        /// The partition asked for.
+        /// The requested partition.
         topic: TopicName,
-        /// What its parent has.
+        /// The partition count of its parent.
         count: u32,
     },
-    /// The plain name of a partitioned topic.
-    #[error("Topic {0} is a partitioned topic; its partitions are used one by one")]
+    /// The base name of a partitioned topic, which cannot be loaded itself.
+    #[error("Topic {0} is a partitioned topic; connect to its partitions instead")]
     IsPartitioned(TopicName),
-    /// The topic is not there and first use does not create it.
+    /// The topic does not exist and may not be created automatically.
     #[error("Topic {0} not found")]
     NotFound(TopicName),
 }
 
-/// What first use creates in a namespace.
+/// The rule for automatic topic creation in a namespace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AutoCreation {
-    /// Whether anything is created.
+    /// Whether topics are created automatically.
     pub allowed: bool,
-    /// `Some(n)`: a partitioned topic with n partitions; `None`: a plain topic.
+    /// The partition count of a new topic, or `None` for a non-partitioned topic.
     pub partitions: Option<u32>,
 }
 
 impl AutoCreation {
-    /// The rule of a namespace: its own, else the broker's.
+    /// Returns the namespace's own rule if it has one, and otherwise the broker's default.
     #[must_use]
     pub fn of(policies: &Policies, defaults: &Defaults) -> Self {
         let Some(own) = &policies.auto_topic_creation else {
@@ -52,16 +52,16 @@ impl AutoCreation {
     }
 }
 
-/// The broker's own rules where a namespace is silent.
+/// Broker-level settings that apply where a namespace has no policy of its own.
 #[derive(Clone, Debug)]
 pub struct Defaults {
     /// The cluster's name.
     pub cluster: String,
-    /// Bundles of a new namespace.
+    /// Number of bundles of a new namespace.
     pub bundles: u32,
-    /// What first use creates.
+    /// The rule for automatic topic creation.
     pub auto_topic_creation: AutoCreation,
-    /// Whether first use creates subscriptions.
+    /// Whether subscriptions are created automatically.
     pub auto_subscription_creation: bool,
 }
 
@@ -78,11 +78,11 @@ impl Defaults {
     }
 }
 
-/// Checks a topic's name against the partition count of its base name (`None`: the base is no partitioned topic). To be asked
-/// before every load of a topic.
+/// Checks a topic's name against the partition count of its base name. `count` is `None` if the base name is
+/// not a partitioned topic. Call this before every topic load.
 ///
 /// # Errors
-/// When the name contradicts the count.
+/// The name conflicts with the count.
 pub fn check_load(topic: &TopicName, count: Option<u32>) -> Result<(), ResolveError> {
     match (topic.partition_index(), count) {
         (None, None) => Ok(()),
@@ -93,22 +93,22 @@ pub fn check_load(topic: &TopicName, count: Option<u32>) -> Result<(), ResolveEr
     }
 }
 
-/// What a request for partition metadata answers, and creates.
+/// The result of a partition metadata request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Metadata {
-    /// A partitioned topic that is there.
+    /// An existing partitioned topic with this many partitions.
     Partitioned(u32),
-    /// A plain topic, there or yet to be made by first use.
+    /// A non-partitioned topic that exists or will be created on first use.
     Plain,
-    /// A partitioned topic that the request itself creates.
+    /// The caller must create a partitioned topic with this many partitions.
     Create(u32),
 }
 
-/// Resolves a request for partition metadata. `exists` tells whether the plain topic is there; `may_create` is the request's
-/// own wish.
+/// Resolves a partition metadata request. `exists` says whether a topic with exactly this name exists.
+/// `may_create` says whether the request allows automatic creation.
 ///
 /// # Errors
-/// When the topic is not there and nothing may create it, or its name contradicts the count of its base.
+/// The topic does not exist and may not be created, or its name conflicts with the partition count.
 pub fn resolve_metadata(
     topic: &TopicName,
     count_of_base: Option<u32>,
@@ -117,7 +117,7 @@ pub fn resolve_metadata(
     rule: AutoCreation,
 ) -> Result<Metadata, ResolveError> {
     if topic.partition_index().is_some() {
-        // Clients ask for a partition's metadata too; a partition is a plain topic.
+        // Clients also request the metadata of single partitions. A partition is itself non-partitioned.
         return match check_load(topic, count_of_base) {
             Ok(()) => Ok(Metadata::Plain),
             Err(_) if exists => Ok(Metadata::Plain),

@@ -1,5 +1,8 @@
-//! Why an operation on the control plane's records failed, split by what the caller does next. The mapping to HTTP status and
-//! wire codes happens at the two edges, not here.
+//! Errors of operations on control-plane records. The REST API and the wire protocol each map them to their
+//! own codes.
+//!
+//! Many of the messages copy Apache Pulsar's wording, including its grammar, because clients match on the
+//! text. Do not reword them.
 
 use super::codec::DecodeError;
 use super::creation::ResolveError;
@@ -10,66 +13,66 @@ use geminga_common::names::{NamespaceName, TenantName, TopicName};
 /// Why an operation on tenants, namespaces, policies or partition counts failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
-    /// The tenant is not there.
+    /// The tenant does not exist.
     #[error("Tenant {0} not found")]
     TenantNotFound(TenantName),
-    /// The tenant is there already.
+    /// The tenant already exists.
     #[error("Tenant already exist")]
     TenantExists(TenantName),
     /// The tenant still has namespaces.
     #[error("The tenant still has active namespaces")]
     TenantNotEmpty(TenantName),
-    /// The namespace is not there.
+    /// The namespace does not exist.
     #[error("Namespace not found")]
     NamespaceNotFound(NamespaceName),
-    /// The namespace is there already.
+    /// The namespace already exists.
     #[error("Namespace already exists")]
     NamespaceExists(NamespaceName),
     /// The namespace still has topics.
     #[error("Cannot delete non empty namespace")]
     NamespaceNotEmpty(NamespaceName),
-    /// The namespace is being deleted: nothing new may appear in it.
+    /// The namespace is being deleted, so nothing can be created in it.
     #[error("Namespace {0} is being deleted")]
     NamespaceDeleting(NamespaceName),
-    /// The topic is there already.
+    /// The topic already exists.
     #[error("This topic already exists")]
     TopicExists(TopicName),
-    /// The partitioned topic is being deleted: nothing new may appear under its name.
-    #[error("Topic {0} is being deleted; if that was cut short, delete it again")]
+    /// The partitioned topic is being deleted, so it cannot be changed or get new partitions.
+    #[error("Topic {0} is being deleted; if the deletion was interrupted, delete the topic again")]
     TopicDeleting(TopicName),
     /// There is no such partitioned topic.
     #[error("Topic {0} is not the partitioned topic.")]
     NotPartitioned(TopicName),
-    /// Partitions are never taken away: their messages would be lost.
+    /// The partition count cannot be reduced, because messages would be lost.
     #[error("Desired partitions {wanted} can't be less than the current partitions {current}.")]
     PartitionsFewer {
-        /// What the topic has.
+        /// The current count.
         current: u32,
-        /// What was asked for.
+        /// The requested count.
         wanted: u32,
     },
-    /// A partition count outside 1 to the most allowed.
+    /// The partition count is 0 or above [`PARTITIONS_MAX`].
     #[error("Number of partitions should be more than 0 and at most {}", PARTITIONS_MAX)]
     PartitionCount(u32),
-    /// A partition's own name cannot be partitioned again.
+    /// The name of a partition was given where a partitioned topic's name is required.
     #[error("Partitioned Topic Name should not contain '-partition-'")]
     PartitionOfPartition(TopicName),
     /// The namespace has as many topics as its policy allows.
     #[error("Exceed maximum number of topics in namespace.")]
     TooManyTopics(NamespaceName),
-    /// The topic's name contradicts what is known about partitions, or it may not be created.
+    /// The topic's name conflicts with the partition metadata, or the topic does not exist.
     #[error(transparent)]
     Resolve(#[from] ResolveError),
-    /// The change itself was refused.
+    /// The caller's `change` function rejected the update.
     #[error("{0}")]
     Refused(&'static str),
-    /// Others kept changing the record; nothing was written.
+    /// The record was modified concurrently; nothing was written.
     #[error("Concurrent modification")]
     Conflict,
-    /// A stored record is damaged or of a later release.
+    /// A stored record is corrupt or was written by a newer release.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The metadata store did not answer.
+    /// The metadata store request failed.
     #[error(transparent)]
     Metadata(#[from] MetaError),
 }

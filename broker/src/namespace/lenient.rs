@@ -1,27 +1,28 @@
-//! Number forms that Pulsar's JSON reader accepts and its clients rely on: `5`, `"5"`, `5.9` (cut), `null` (0 or absent);
-//! booleans also as `"true"`. One place, so that every body and every policy is read alike.
+//! Lenient JSON parsing that matches Pulsar's, because clients rely on it. An integer may be written as `5`,
+//! `"5"`, `5.9` (truncated) or `null` (0 or absent), and a boolean also as `"true"`. Request bodies and
+//! policies all use these functions, so that they accept the same input.
 
 use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 use serde_json::Value;
 
-/// The integer in a JSON value, by the reader's lenient rules; `None` when there is no number in it.
+/// Converts a JSON value to an integer. Returns `None` if it is not a number in one of the accepted forms.
 #[must_use]
 pub fn integer(value: &Value) -> Option<i64> {
     match value {
         Value::Null => Some(0),
-        Value::Number(n) => n.as_i64().or_else(|| n.as_f64().and_then(cut)),
+        Value::Number(n) => n.as_i64().or_else(|| n.as_f64().and_then(truncate)),
         Value::String(s) => s.trim().parse::<i64>().ok(),
         _ => None,
     }
 }
 
-fn cut(number: f64) -> Option<i64> {
-    // 2^63 is exact in f64: everything strictly inside fits.
+fn truncate(number: f64) -> Option<i64> {
+    // 2^63 is exact in f64, and every value of smaller magnitude fits in i64.
     (number.is_finite() && number.abs() < 9_223_372_036_854_775_808.0).then_some(number as i64)
 }
 
-/// The boolean in a JSON value: `true`, `"true"`, `"True"`, `"TRUE"` and so on.
+/// Converts a JSON value to a boolean. Also accepts strings such as `"true"`, `"True"` and `"TRUE"`.
 #[must_use]
 pub fn boolean(value: &Value) -> Option<bool> {
     match value {
@@ -35,20 +36,20 @@ pub fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// For serde fields: an integer that fits the field's type.
+/// Deserializes an integer field.
 ///
 /// # Errors
-/// When there is no number or it does not fit.
+/// The value is not a number or is out of range for the field's type.
 pub fn int<'de, D: Deserializer<'de>, T: TryFrom<i64>>(deserializer: D) -> Result<T, D::Error> {
     let value = Value::deserialize(deserializer)?;
     let number = integer(&value).ok_or_else(|| D::Error::custom(format!("{value} is not a whole number")))?;
     T::try_from(number).map_err(|_| D::Error::custom(format!("{number} is out of range")))
 }
 
-/// For serde fields: an integer or nothing.
+/// Deserializes an optional integer field.
 ///
 /// # Errors
-/// When it is neither null nor a number that fits.
+/// The value is neither null nor a number in the range of the field's type.
 pub fn opt_int<'de, D: Deserializer<'de>, T: TryFrom<i64>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Value::deserialize(deserializer)?;
     if value.is_null() {
@@ -58,10 +59,10 @@ pub fn opt_int<'de, D: Deserializer<'de>, T: TryFrom<i64>>(deserializer: D) -> R
     T::try_from(number).map(Some).map_err(|_| D::Error::custom(format!("{number} is out of range")))
 }
 
-/// For serde fields: a value whose null means its default (`"properties": null`).
+/// Deserializes a field in which null means the default value, such as `"properties": null`.
 ///
 /// # Errors
-/// When it is neither null nor readable.
+/// The value is neither null nor a valid `T`.
 pub fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

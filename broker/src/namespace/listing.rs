@@ -1,14 +1,14 @@
-//! Pure: the hash of a topic list, and the pattern filter, as Pulsar's clients compute them too.
+//! The hash of a topic list and the topic pattern filter. Both must match what Pulsar clients compute.
 
 use geminga_common::names::{Domain, TopicName};
 use regex::Regex;
 
-/// Which domains a listing holds.
+/// Which topic domains a listing includes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DomainMode {
-    /// Stored topics only.
+    /// Persistent topics only.
     Persistent,
-    /// Unstored topics only.
+    /// Non-persistent topics only.
     NonPersistent,
     /// Both.
     All,
@@ -26,8 +26,8 @@ impl DomainMode {
     }
 }
 
-/// The hash by which clients tell that a list has not changed: CRC32C of the sorted names joined by commas, as the eight hex
-/// digits of its little-endian bytes.
+/// The hash that clients use to detect changes to a topic list. It is the CRC32C of the sorted,
+/// comma-separated names, written as eight hex digits in little-endian byte order.
 #[must_use]
 pub fn topics_hash<'a>(topics: impl IntoIterator<Item = &'a str>) -> String {
     let mut names: Vec<&str> = topics.into_iter().collect();
@@ -36,23 +36,25 @@ pub fn topics_hash<'a>(topics: impl IntoIterator<Item = &'a str>) -> String {
     sum.to_le_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Most bytes of a compiled pattern: a client must not be able to take memory with one.
+/// Maximum size of a compiled pattern, so that a client cannot exhaust memory with one.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// A pattern over topic names, matched as a whole against `tenant/namespace/name` without domain and partition suffix.
+/// A topic name pattern. It must match all of `tenant/namespace/name`, without the domain and the partition
+/// suffix.
 #[derive(Clone, Debug)]
 pub struct Pattern(Regex);
 
-/// A pattern that this engine cannot evaluate (look-around, back-references, too large): the client filters instead.
+/// A pattern that the regex engine rejects, for example because it uses look-around or back-references or is
+/// too large. The client then filters the list itself.
 #[derive(Debug, thiserror::Error)]
-#[error("the topic pattern cannot be evaluated here: {0}")]
+#[error("unsupported topic pattern: {0}")]
 pub struct PatternError(#[from] regex::Error);
 
 impl Pattern {
-    /// Compiles a client's pattern; a domain in front of it is dropped.
+    /// Compiles a client's pattern, ignoring a leading domain.
     ///
     /// # Errors
-    /// When the engine does not know the syntax or the pattern is too large.
+    /// The syntax is unsupported or the pattern is too large.
     pub fn new(pattern: &str) -> Result<Self, PatternError> {
         let bare = pattern.split_once("://").map_or(pattern, |(_, rest)| rest);
         let regex =
@@ -67,7 +69,7 @@ impl Pattern {
     }
 }
 
-/// The topics of a list that match; order is kept.
+/// Returns the topics that match, in their original order.
 #[must_use]
 pub fn filter_topics(topics: Vec<TopicName>, pattern: &Pattern) -> Vec<TopicName> {
     topics.into_iter().filter(|topic| pattern.matches(topic)).collect()

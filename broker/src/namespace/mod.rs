@@ -1,20 +1,23 @@
-//! Tenants, namespaces, policies and partition counts: the control plane's records, cached for the hot control path.
+//! Tenants, namespaces, policies and partition counts. They are stored in the metadata store and cached in
+//! memory, so that lookups do not wait.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `registry` | [`Namespaces`]: the handle; tenants and namespaces; compare-and-set on every write |
-//! | `partitions` | partitioned topics: counts and properties (`pt/`), the listing of a namespace's topics |
-//! | `topic_policies` | policies and properties of single topics (`tp/`) |
-//! | `policies`, `parts` | the records in Pulsar's JSON shape |
-//! | `creation` | pure rules: may this name be loaded, may it be created, with how many partitions |
-//! | `listing` | pure: topics hash and pattern filter |
-//! | [`ownership`] | which broker serves which bundle: epochs, guards, lost leases, orphans |
-//! | `cache` | records in memory, kept fresh by watches and by own writes |
-//! | `turns` | one at a time, for what looks first and creates then |
-//! | `codec`, `lenient` | stored form with its version; number forms that Pulsar's JSON reader accepts |
+//! | `registry` | [`Namespaces`] and its operations on tenants and namespaces |
+//! | `topics` | its operations on topics: partition counts, listing, topic policies |
+//! | `bootstrap` | creation of `public/default` and `pulsar/system` |
+//! | `policies`, `topic_policies`, `policy_values`, `partitioned` | the record types |
+//! | `creation` | rules for loading and auto-creating topics; broker defaults |
+//! | `listing` | topic list hash and pattern filter |
+//! | [`ownership`] | bundle ownership: epochs, guards, lost leases, orphaned bundles |
+//! | `cache`, `caches` | in-memory copies of the records, updated by watches and local writes |
+//! | `cas` | compare-and-set with retries |
+//! | `keyed_lock` | locks for check-then-create sequences |
+//! | `codec`, [`lenient`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
 //!
-//! Decisions: records are JSON, because they are small, rare, and read by people during incidents. Every cache holds whole
-//! prefixes; a cluster with very many partitioned topics wants this bounded by owned bundles later.
+//! Records are JSON because they are small, change rarely, and operators read them during incidents. Each
+//! cache holds a whole key prefix, so every broker caches all partitioned topics of the cluster, not only
+//! those in its own bundles.
 
 mod bootstrap;
 mod cache;
@@ -23,16 +26,16 @@ mod cas;
 mod codec;
 mod creation;
 mod error;
+mod keyed_lock;
 pub mod lenient;
 mod listing;
 pub mod ownership;
 mod partitioned;
-mod parts;
 mod policies;
+mod policy_values;
 mod registry;
 mod topic_policies;
 mod topics;
-mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -42,12 +45,12 @@ pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, r
 pub use error::NamespaceError;
 pub use listing::{DomainMode, Pattern, PatternError, filter_topics, topics_hash};
 pub use partitioned::{PARTITIONS_MAX, Partitioned};
-pub use parts::{
+pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
+pub use policy_values::{
     AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveDeleteMode, InactiveTopicPolicies, OffloadPolicies, Persistence,
     PublishRate, QuotaPolicy, Retention, SchemaCompatibility, SubscribeRate, TopicType,
 };
-pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
 pub use registry::Namespaces;
 pub use topic_policies::{TopicPolicies, TopicRecord};
 pub use topics::Deletion;

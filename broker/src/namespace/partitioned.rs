@@ -4,18 +4,20 @@ use super::lenient;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Most partitions of a topic. Ours: Pulsar sets no bound by default, and one request must not make 2^31 topics.
+/// Maximum partitions of a topic. Pulsar has no limit by default, but one request must not be able to create
+/// 2^31 topics.
 pub const PARTITIONS_MAX: u32 = 20_000;
 
-/// A partitioned topic's record, which is also what Pulsar's REST shows of it.
+/// A partitioned topic's record. The REST API returns the same JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Partitioned {
-    /// How many partitions.
+    /// Number of partitions.
     pub partitions: u32,
-    /// Its partitions are being deleted: none may be created. A deleted topic has no record.
+    /// Set while the partitions are being deleted; none may be created then. The record is removed when the
+    /// deletion is complete.
     #[serde(default)]
     pub deleted: bool,
-    /// Free properties given at creation.
+    /// User-defined properties.
     #[serde(default, deserialize_with = "lenient::or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub properties: BTreeMap<String, String>,
 }

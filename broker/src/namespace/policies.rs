@@ -1,10 +1,10 @@
-//! A tenant's and a namespace's record, in the JSON shape that Pulsar's admin API shows (and that pulsarctl's tests compare
-//! key by key): the stored form and the answer are one struct.
+//! The records of tenants and namespaces. The same structs are stored and returned by the admin API, so they
+//! have Pulsar's JSON shape, which pulsarctl's tests compare key by key.
 //!
-//! "Unset" is `None`, and an unset policy means the broker's default.
+//! A policy that is `None` is unset, and the broker's default applies.
 
 use super::lenient;
-use super::parts::{
+use super::policy_values::{
     AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies, Persistence, PublishRate,
     Retention, SchemaCompatibility, SubscribeRate,
@@ -19,16 +19,16 @@ pub struct Tenant {
     /// Roles that may administer it.
     #[serde(default, deserialize_with = "lenient::or_default")]
     pub admin_roles: BTreeSet<String>,
-    /// Clusters its namespaces may live in.
+    /// Clusters that the tenant's namespaces may use.
     #[serde(default, deserialize_with = "lenient::or_default")]
     pub allowed_clusters: BTreeSet<String>,
 }
 
-/// What a role may do. Kept in Pulsar's spelling.
+/// An action that a role can be granted, named as in Pulsar.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AuthAction {
-    /// Consume and everything readers need.
+    /// Consume, including the operations that readers need.
     Consume,
     /// Run functions.
     Functions,
@@ -42,7 +42,7 @@ pub enum AuthAction {
     Sources,
 }
 
-/// Roles' grants.
+/// Permissions granted to roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AuthPolicies {
@@ -77,47 +77,48 @@ policies! {
     /// Broker-side deduplication.
     #[serde(rename = "deduplicationEnabled")]
     deduplication_enabled: bool = "Option::deserialize",
-    /// Replication of ledgers.
+    /// Ensemble size and quorums of ledgers.
     persistence: Persistence = "Option::deserialize",
-    /// Topics on first use.
+    /// Override for automatic topic creation.
     #[serde(rename = "autoTopicCreationOverride")]
     auto_topic_creation: AutoTopicCreation = "Option::deserialize",
-    /// Subscriptions on first use.
+    /// Override for automatic subscription creation.
     #[serde(rename = "autoSubscriptionCreationOverride")]
     auto_subscription_creation: AutoSubscriptionCreation = "Option::deserialize",
-    /// Seconds after which unacknowledged messages expire; 0 is off.
+    /// Seconds after which unacknowledged messages expire; 0 disables expiry.
     message_ttl_in_seconds: i32 = "lenient::opt_int",
-    /// Minutes after which an unused subscription is deleted; 0 is off.
+    /// Minutes after which an inactive subscription is deleted; 0 disables deletion.
     subscription_expiration_time_minutes: i32 = "lenient::opt_int",
-    /// How long acknowledged messages stay.
+    /// Retention of acknowledged messages.
     retention_policies: Retention = "Option::deserialize",
     /// Delayed delivery.
     delayed_delivery_policies: DelayedDelivery = "Option::deserialize",
-    /// Deletion of unused topics.
+    /// Deletion of inactive topics.
     inactive_topic_policies: InactiveTopicPolicies = "Option::deserialize",
-    /// Most producers of a topic; 0 is unbounded.
+    /// Maximum producers per topic; 0 means unlimited.
     max_producers_per_topic: i32 = "lenient::opt_int",
-    /// Most consumers of a topic; 0 is unbounded.
+    /// Maximum consumers per topic; 0 means unlimited.
     max_consumers_per_topic: i32 = "lenient::opt_int",
-    /// Most consumers of a subscription; 0 is unbounded.
+    /// Maximum consumers per subscription; 0 means unlimited.
     max_consumers_per_subscription: i32 = "lenient::opt_int",
-    /// Most unacknowledged messages of a consumer; 0 is unbounded.
+    /// Maximum unacknowledged messages per consumer; 0 means unlimited.
     max_unacked_messages_per_consumer: i32 = "lenient::opt_int",
-    /// Most unacknowledged messages of a subscription; 0 is unbounded.
+    /// Maximum unacknowledged messages per subscription; 0 means unlimited.
     max_unacked_messages_per_subscription: i32 = "lenient::opt_int",
-    /// Most subscriptions of a topic; 0 is unbounded.
+    /// Maximum subscriptions per topic; 0 means unlimited.
     max_subscriptions_per_topic: i32 = "lenient::opt_int",
-    /// Bytes of backlog that start a compaction; 0 is off.
+    /// Backlog size in bytes that triggers compaction; 0 disables it.
     compaction_threshold: i64 = "lenient::opt_int",
-    /// When closed ledgers go to the object store; goes before the three fields of its own.
+    /// When closed ledgers are offloaded. Takes precedence over `offload_threshold`,
+    /// `offload_threshold_in_seconds` and `offload_deletion_lag_ms`.
     offload_policies: OffloadPolicies = "Option::deserialize",
-    /// How long offloaded ledgers also stay on bookies, ms.
+    /// How long offloaded ledgers remain on bookies, in milliseconds.
     offload_deletion_lag_ms: i64 = "lenient::opt_int",
-    /// Most topics of the namespace; 0 is unbounded.
+    /// Maximum topics in the namespace; 0 means unlimited.
     max_topics_per_namespace: i32 = "lenient::opt_int",
     /// Whether producers may add schemas.
     is_allow_auto_update_schema: bool = "Option::deserialize",
-    /// Entries between deduplication snapshots.
+    /// Seconds between deduplication snapshots.
     #[serde(rename = "deduplicationSnapshotIntervalSeconds")]
     deduplication_snapshot_interval_seconds: i32 = "lenient::opt_int",
     /// Resource group.
@@ -129,13 +130,13 @@ policies! {
     #[serde(rename = "dispatcherPauseOnAckStatePersistentEnabled")]
     dispatcher_pause_on_ack_state_persistent: bool = "Option::deserialize",
     ;
-    /// Grants.
+    /// Permissions granted to roles.
     #[serde(deserialize_with = "lenient::or_default")]
     pub auth_policies: AuthPolicies,
-    /// Clusters the namespace lives in.
+    /// Clusters that the namespace is replicated to.
     #[serde(deserialize_with = "lenient::or_default")]
     pub replication_clusters: BTreeSet<String>,
-    /// Clusters it may live in.
+    /// Clusters that the namespace may use.
     #[serde(deserialize_with = "lenient::or_default")]
     pub allowed_clusters: BTreeSet<String>,
     /// Bundles.
@@ -144,47 +145,47 @@ policies! {
     /// Backlog quotas.
     #[serde(deserialize_with = "lenient::or_default")]
     pub backlog_quota_map: BTreeMap<BacklogQuotaType, BacklogQuota>,
-    /// Delivery bound per cluster (old name; written with the next).
+    /// Deprecated name of `topic_dispatch_rate`.
     #[serde(rename = "clusterDispatchRate", deserialize_with = "lenient::or_default")]
     pub cluster_dispatch_rate: BTreeMap<String, DispatchRate>,
-    /// Delivery bound of a topic, per cluster.
+    /// Dispatch rate limit of each topic, by cluster.
     #[serde(rename = "topicDispatchRate", deserialize_with = "lenient::or_default")]
     pub topic_dispatch_rate: BTreeMap<String, DispatchRate>,
-    /// Delivery bound of a subscription, per cluster.
+    /// Dispatch rate limit of each subscription, by cluster.
     #[serde(rename = "subscriptionDispatchRate", deserialize_with = "lenient::or_default")]
     pub subscription_dispatch_rate: BTreeMap<String, DispatchRate>,
-    /// Bound of a replicator, per cluster.
+    /// Dispatch rate limit of each replicator, by cluster.
     #[serde(rename = "replicatorDispatchRate", deserialize_with = "lenient::or_default")]
     pub replicator_dispatch_rate: BTreeMap<String, DispatchRate>,
-    /// Bound on subscribing, per cluster.
+    /// Subscribe rate limit, by cluster.
     #[serde(rename = "clusterSubscribeRate", deserialize_with = "lenient::or_default")]
     pub cluster_subscribe_rate: BTreeMap<String, SubscribeRate>,
-    /// Bound on publishing, per cluster.
+    /// Publish rate limit, by cluster.
     #[serde(rename = "publishMaxMessageRate", deserialize_with = "lenient::or_default")]
     pub publish_max_message_rate: BTreeMap<String, PublishRate>,
-    /// Unused since long; shown because clients' structs hold it.
+    /// Obsolete in Pulsar. Included because clients' structs have the field.
     #[serde(deserialize_with = "lenient::or_default")]
     pub latency_stats_sample_rate: BTreeMap<String, i32>,
-    /// Set while the namespace is being deleted: nothing new may appear in it.
+    /// Set while the namespace is being deleted; nothing can be created in it then.
     pub deleted: bool,
     /// Whether unencrypted messages are refused.
     pub encryption_required: bool,
-    /// `None` or `Prefix`.
+    /// Whether subscription names must begin with the role.
     pub subscription_auth_mode: SubscriptionAuthMode,
-    /// Bytes beyond which ledgers are offloaded; −1 is off.
+    /// Topic size in bytes above which ledgers are offloaded; −1 disables it.
     #[serde(deserialize_with = "lenient::int")]
     pub offload_threshold: i64,
-    /// Seconds after which ledgers are offloaded; −1 is off.
+    /// Seconds after which closed ledgers are offloaded; −1 disables it.
     #[serde(deserialize_with = "lenient::int")]
     pub offload_threshold_in_seconds: i64,
     /// Which schema changes are accepted.
     pub schema_compatibility_strategy: SchemaCompatibility,
-    /// Whether producers without schema are refused on topics with one.
+    /// Whether a topic that has a schema rejects producers without one.
     pub schema_validation_enforced: bool,
     /// Subscription types allowed; empty means all.
     #[serde(deserialize_with = "lenient::or_default")]
     pub subscription_types_enabled: BTreeSet<SubscriptionTypeName>,
-    /// Free properties.
+    /// User-defined properties.
     #[serde(deserialize_with = "lenient::or_default")]
     pub properties: BTreeMap<String, String>,
     /// Whether the namespace has moved to another cluster.
@@ -197,21 +198,21 @@ pub enum SubscriptionAuthMode {
     /// Any name.
     #[default]
     None,
-    /// The role is the prefix.
+    /// The name must begin with the role.
     Prefix,
 }
 
-/// A subscription type by name.
+/// A subscription type as it is named in policies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum SubscriptionTypeName {
     /// One consumer.
     Exclusive,
     /// One active consumer.
     Failover,
-    /// By key.
+    /// Messages are distributed by key.
     #[serde(rename = "Key_Shared")]
     KeyShared,
-    /// Round robin.
+    /// Messages are distributed round-robin.
     Shared,
 }
 

@@ -1,10 +1,13 @@
-//! [`Namespaces`]: tenants and namespaces over the metadata store. Look-ups are answered from memory without waiting; every
-//! write is a compare-and-set against the store, never against the cache.
+//! [`Namespaces`] and its operations on tenants and namespaces. Lookups are served from memory. Every write
+//! is a compare-and-set against the metadata store, never against the cache.
 //!
-//! Two races are closed by what transactions compare. A namespace is deleted only after its record says `deleted`, and
-//! whoever creates a topic compares the record's revision ([`Namespaces::creation_guard`]): so no topic can appear in a
-//! namespace that is going. A tenant's record is rewritten by every creation of a namespace, so its deletion, which compares
-//! that revision, cannot miss one.
+//! Transaction conditions prevent two races:
+//!
+//! - A namespace is removed only after its record is marked `deleted`, and topic creation compares the
+//!   revision of that record ([`Namespaces::creation_guard`]). So no topic can be created in a namespace that
+//!   is being deleted.
+//! - Creating a namespace rewrites the tenant's record, and deleting a tenant compares the revision of that
+//!   record. So the deletion cannot miss a new namespace.
 
 use super::bootstrap::create_builtin;
 use super::caches::Caches;
@@ -12,9 +15,9 @@ use super::cas::{self, ATTEMPTS, Step};
 use super::codec::{decode, encode};
 use super::creation::Defaults;
 use super::error::NamespaceError;
-use super::parts::BundlesData;
+use super::keyed_lock::KeyedLock;
 use super::policies::{Policies, Tenant};
-use super::turns::Turns;
+use super::policy_values::BundlesData;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
 use geminga_common::names::{NamespaceName, TenantName};
@@ -22,7 +25,7 @@ use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The registry. Cheap to clone.
+/// The registry of tenants, namespaces, policies and partition counts. Cheap to clone.
 #[derive(Clone)]
 pub struct Namespaces {
     pub(super) inner: Arc<Inner>,
@@ -34,16 +37,16 @@ pub(super) struct Inner {
     defaults: Defaults,
     caches: Arc<Caches>,
     /// Keyed by namespace. Serializes topic creation in namespaces that have a topic limit.
-    pub(super) limit_locks: Turns,
+    pub(super) limit_locks: KeyedLock,
     /// Keyed by topic. Serializes explicit creation of a topic.
-    pub(super) creation_locks: Turns,
+    pub(super) creation_locks: KeyedLock,
 }
 
 impl Namespaces {
-    /// Reads everything and follows it from then on.
+    /// Loads all records and starts the tasks that watch them.
     ///
     /// # Errors
-    /// When the metadata store does not answer.
+    /// Fails if the metadata store is unavailable.
     pub async fn start(
         store: Arc<dyn MetadataStore>,
         defaults: Defaults,
@@ -51,12 +54,12 @@ impl Namespaces {
     ) -> Result<Self, NamespaceError> {
         let keys = Keys::new(&defaults.cluster);
         let caches = Caches::start(&store, &keys, tasks).await?;
-        let (limit_locks, creation_locks) = (Turns::default(), Turns::default());
+        let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
         let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
         Ok(Self { inner })
     }
 
-    /// Creates `public/default` and `pulsar/system` if they are not there, in one transaction.
+    /// Creates `public/default` and `pulsar/system` in one transaction, unless they exist.
     ///
     /// # Errors
     /// Metadata errors.
@@ -65,13 +68,13 @@ impl Namespaces {
         create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
     }
 
-    /// The broker's own rules.
+    /// The broker-level defaults.
     #[must_use]
     pub fn defaults(&self) -> &Defaults {
         &self.inner.defaults
     }
 
-    /// Moves with every change this broker hears of: topics look their policies up again.
+    /// Returns a receiver that is notified when records change, so that topics can reload their policies.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.caches().subscribe()
@@ -102,7 +105,9 @@ impl Namespaces {
     /// All tenants, in name order.
     #[must_use]
     pub fn tenants(&self) -> Vec<TenantName> {
-        self.caches().tenants.below(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
+        self.caches()
+            .tenants
+            .collect_under(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
     }
 
     /// A tenant's record.
@@ -114,10 +119,10 @@ impl Namespaces {
     /// Creates a tenant.
     ///
     /// # Errors
-    /// When it is there already; metadata errors.
+    /// The tenant already exists, or a metadata error.
     pub async fn create_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
         let (key, value) = (self.keys().tenant(tenant), encode(record));
-        let applied = cas::retrying(self.store(), &key, &mut |found| match found {
+        let applied = cas::update(self.store(), &key, &mut |found| match found {
             Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
             None => {
                 let compares = vec![Compare::Absent(key.clone())];
@@ -128,7 +133,7 @@ impl Namespaces {
             }
         })
         .await?;
-        self.caches().tenants.applied(&key, applied);
+        self.caches().tenants.apply(&key, applied);
         self.caches().notify();
         Ok(())
     }
@@ -136,10 +141,10 @@ impl Namespaces {
     /// Replaces a tenant's record.
     ///
     /// # Errors
-    /// When it is not there; metadata errors.
+    /// The tenant does not exist, or a metadata error.
     pub async fn update_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
         let (key, value) = (self.keys().tenant(tenant), encode(record));
-        let applied = cas::retrying(self.store(), &key, &mut |found| {
+        let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             Ok(Step::Write(
@@ -148,28 +153,29 @@ impl Namespaces {
             ))
         })
         .await?;
-        self.caches().tenants.applied(&key, applied);
+        self.caches().tenants.apply(&key, applied);
         self.caches().notify();
         Ok(())
     }
 
-    /// Deletes a tenant without namespaces.
+    /// Deletes a tenant that has no namespaces.
     ///
     /// # Errors
-    /// When it is not there or has namespaces; metadata errors.
+    /// The tenant does not exist or has namespaces, or a metadata error.
     pub async fn delete_tenant(&self, tenant: &TenantName) -> Result<(), NamespaceError> {
         let key = self.keys().tenant(tenant);
         for _ in 0..ATTEMPTS {
             let found = self.store().get(&key).await?;
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-            // After the read above: whoever creates a namespace from here on moves the revision.
+            // This must follow the read above: a namespace created after that read changes the tenant's
+            // revision, which fails the transaction.
             if !self.store().list(&self.keys().namespaces_prefix(tenant), None, 1).await?.is_empty() {
                 return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             let txn = Txn { compares, ops: vec![Op::delete(key.clone())] };
-            if let Some(applied) = cas::attempt(self.store(), &key, txn, None).await? {
-                self.caches().tenants.applied(&key, applied);
+            if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {
+                self.caches().tenants.apply(&key, applied);
                 self.caches().notify();
                 return Ok(());
             }
@@ -181,14 +187,14 @@ impl Namespaces {
     #[must_use]
     pub fn namespaces_of(&self, tenant: &TenantName) -> Vec<NamespaceName> {
         let prefix = self.keys().namespaces_prefix(tenant);
-        self.caches().namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
+        self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
     /// All namespaces, in name order.
     #[must_use]
     pub fn all_namespaces(&self) -> Vec<NamespaceName> {
         let prefix = self.keys().all_namespaces_prefix();
-        self.caches().namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
+        self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
     /// A namespace's policies.
@@ -197,10 +203,10 @@ impl Namespaces {
         self.caches().namespaces.get(&self.keys().namespace(namespace))
     }
 
-    /// A namespace's policies, unless it is not there or going.
+    /// The policies of a namespace that exists and is not being deleted.
     ///
     /// # Errors
-    /// When it is not there or being deleted.
+    /// The namespace does not exist or is being deleted.
     pub fn live_policies(&self, namespace: &NamespaceName) -> Result<Arc<Policies>, NamespaceError> {
         match self.policies(namespace) {
             None => Err(NamespaceError::NamespaceNotFound(namespace.clone())),
@@ -209,11 +215,12 @@ impl Namespaces {
         }
     }
 
-    /// What a transaction that creates a topic must compare, so that the topic cannot appear in a namespace that is being
-    /// deleted. When the comparison fails the policies have changed meanwhile: ask again.
+    /// Returns the condition that a transaction must include to create a topic. It prevents creation in a
+    /// namespace that is being deleted. If the condition fails, the policies have changed: get a new one and
+    /// retry.
     ///
     /// # Errors
-    /// When the namespace is not there or being deleted; metadata errors.
+    /// The namespace does not exist or is being deleted, or a metadata error.
     pub async fn creation_guard(&self, namespace: &NamespaceName) -> Result<Compare, NamespaceError> {
         let key = self.keys().namespace(namespace);
         let found = self.store().get(&key).await?;
@@ -227,7 +234,7 @@ impl Namespaces {
     /// Creates a namespace.
     ///
     /// # Errors
-    /// When its tenant is missing or it is there already; metadata errors.
+    /// The tenant does not exist, the namespace already exists, or a metadata error.
     pub async fn create_namespace(
         &self,
         name: &NamespaceName,
@@ -245,9 +252,9 @@ impl Namespaces {
             let ops =
                 vec![Op::put(tenant_key.clone(), tenant.value.clone()), Op::put(key.clone(), value.clone())];
             if let Some(applied) =
-                cas::attempt(self.store(), &key, Txn { compares, ops }, Some(value.clone())).await?
+                cas::commit(self.store(), &key, Txn { compares, ops }, Some(value.clone())).await?
             {
-                self.caches().namespaces.applied(&key, applied);
+                self.caches().namespaces.apply(&key, applied);
                 self.caches().notify();
                 return Ok(());
             }
@@ -261,14 +268,14 @@ impl Namespaces {
     /// Changes a namespace's policies by compare-and-set; `change` may run several times.
     ///
     /// # Errors
-    /// What `change` answers; when the namespace is not there; metadata errors.
+    /// The error from `change`, the namespace does not exist, or a metadata error.
     pub async fn update_policies(
         &self,
         name: &NamespaceName,
         mut change: impl FnMut(&mut Policies) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().namespace(name);
-        let applied = cas::retrying(self.store(), &key, &mut |found| {
+        let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
             let before: Policies = decode(&found.value)?;
             let mut after = before.clone();
@@ -281,15 +288,17 @@ impl Namespaces {
             Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
         })
         .await?;
-        self.caches().namespaces.applied(&key, applied);
+        self.caches().namespaces.apply(&key, applied);
         self.caches().notify();
         Ok(())
     }
 
-    /// Deletes a namespace without topics: marks it, looks for topics, and removes it or takes the mark back.
+    /// Deletes a namespace that has no topics. First marks it as deleted, then checks for topics, and then
+    /// either removes the record or clears the mark.
     ///
     /// # Errors
-    /// When it is not there or has topics; metadata errors (a namespace left marked is deleted by asking again).
+    /// The namespace does not exist or has topics, or a metadata error. After a metadata error the mark may
+    /// remain; call again to finish the deletion.
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), NamespaceError> {
         self.update_policies(name, |policies| {
             policies.deleted = true;
@@ -305,23 +314,23 @@ impl Namespaces {
             return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
         }
         let key = self.keys().namespace(name);
-        let applied = cas::retrying(self.store(), &key, &mut |found| {
+        let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
             if !decode::<Policies>(&found.value)?.deleted {
-                // Another deletion found a topic and took the mark back.
+                // A concurrent deletion found a topic and cleared the mark.
                 return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
         })
         .await?;
-        self.caches().namespaces.applied(&key, applied);
+        self.caches().namespaces.apply(&key, applied);
         self.caches().notify();
         Ok(())
     }
 
-    /// Whether the store has topics of a namespace, partitioned ones among them: the cache may not know yet what another broker has
-    /// just created.
+    /// Whether the namespace has topics, including partitioned topics. Reads the store, because the cache may
+    /// not yet have a topic that another broker just created.
     async fn has_topics(&self, name: &NamespaceName) -> Result<bool, NamespaceError> {
         for prefix in [self.keys().topics_prefix(name), self.keys().partitioned_prefix(name)] {
             if !self.store().list(&prefix, None, 1).await?.is_empty() {
@@ -331,13 +340,13 @@ impl Namespaces {
         Ok(false)
     }
 
-    /// The keys of the cluster, for transactions that also touch this registry's records.
+    /// The cluster's key layout, for transactions that also involve this registry's records.
     #[must_use]
     pub fn cluster_keys(&self) -> &Keys {
         &self.inner.keys
     }
 
-    /// The store behind, for the schema registry and listings that share it.
+    /// The underlying metadata store.
     #[must_use]
     pub fn metadata(&self) -> Arc<dyn MetadataStore> {
         self.inner.store.clone()

@@ -1,4 +1,4 @@
-//! Tests of the registry beside them.
+//! Tests of the namespace registry over an in-memory metadata store.
 use super::*;
 use geminga_common::clock::ManualClock;
 use geminga_common::metadata::memory::MemoryStore;
@@ -27,7 +27,7 @@ fn topic(text: &str) -> TopicName {
     TopicName::parse(text).unwrap()
 }
 
-/// Stands in for the managed ledger's creation of a topic record.
+/// Creates a topic record, as the managed ledger would.
 async fn store_topic(names: &Namespaces, name: &TopicName) -> TxnOutcome {
     let guard = names.creation_guard(name.namespace()).await.unwrap();
     let txn = Txn { compares: vec![guard], ops: vec![Op::put(names.cluster_keys().topic(name), &b"x"[..])] };
@@ -35,7 +35,7 @@ async fn store_topic(names: &Namespaces, name: &TopicName) -> TxnOutcome {
 }
 
 #[tokio::test]
-async fn bootstrap_makes_the_two_namespaces_once() {
+async fn bootstrap_is_idempotent() {
     let (store, tasks) = (store(), TaskGroup::new());
     let names = open(&store, &tasks).await;
     names.bootstrap().await.unwrap();
@@ -75,7 +75,7 @@ async fn one_broker_sees_what_another_writes() {
 }
 
 #[tokio::test]
-async fn tenants_go_only_when_empty() {
+async fn only_empty_tenants_can_be_deleted() {
     let (store, tasks) = (store(), TaskGroup::new());
     let names = open(&store, &tasks).await;
     let tenant = TenantName::parse("t").unwrap();
@@ -96,7 +96,7 @@ async fn tenants_go_only_when_empty() {
 }
 
 #[tokio::test]
-async fn a_topic_cannot_appear_in_a_namespace_that_is_going() {
+async fn topic_creation_conflicts_with_namespace_deletion() {
     let (store, tasks) = (store(), TaskGroup::new());
     let names = open(&store, &tasks).await;
     let guard = names.creation_guard(&ns("public/default")).await.unwrap();
@@ -106,19 +106,19 @@ async fn a_topic_cannot_appear_in_a_namespace_that_is_going() {
         names.delete_namespace(&ns("public/default")).await,
         Err(NamespaceError::NamespaceNotEmpty(_))
     ));
-    assert!(names.check_load(&topic("t")).is_ok(), "the mark is taken back");
-    // A creator that asked before the deletion began loses against it.
+    assert!(names.check_load(&topic("t")).is_ok(), "the deletion mark is cleared");
+    // A guard obtained before the deletion began no longer passes.
     let late =
         Txn { compares: vec![guard], ops: vec![Op::put(names.cluster_keys().topic(&topic("u")), &b"x"[..])] };
     assert_eq!(names.metadata().txn(late).await.unwrap(), TxnOutcome::CompareFailed);
 }
 
 #[tokio::test]
-async fn a_namespace_stays_for_a_partitioned_topic_that_its_deleter_has_not_heard_of() {
-    let (store, tasks, deaf) = (store(), TaskGroup::new(), TaskGroup::new());
-    let (names, late) = (open(&store, &tasks).await, open(&store, &deaf).await);
-    deaf.stop();
-    assert_eq!(deaf.join(Duration::from_secs(10)).await, Vec::<String>::new());
+async fn namespace_deletion_finds_partitioned_topics_missing_from_the_cache() {
+    let (store, tasks, stopped) = (store(), TaskGroup::new(), TaskGroup::new());
+    let (names, late) = (open(&store, &tasks).await, open(&store, &stopped).await);
+    stopped.stop();
+    assert_eq!(stopped.join(Duration::from_secs(10)).await, Vec::<String>::new());
     names.create_partitioned(&topic("p"), 2, BTreeMap::new()).await.unwrap();
     assert_eq!(late.partition_count(&topic("p")), None, "its watch has ended");
     let deleted = late.delete_namespace(&ns("public/default")).await;
@@ -126,7 +126,7 @@ async fn a_namespace_stays_for_a_partitioned_topic_that_its_deleter_has_not_hear
 }
 
 #[tokio::test]
-async fn partitions_only_grow_and_share_one_name_space_with_plain_topics() {
+async fn partition_counts_only_grow_and_topic_names_are_unique() {
     let (store, tasks) = (store(), TaskGroup::new());
     let names = open(&store, &tasks).await;
     let p = topic("p");
@@ -207,7 +207,7 @@ fn a_metadata_request_finds_creates_or_refuses() {
 }
 
 #[tokio::test]
-async fn the_metadata_request_creates_by_the_namespaces_rule() {
+async fn a_metadata_request_follows_the_auto_creation_policy() {
     let (store, tasks) = (store(), TaskGroup::new());
     let names = open(&store, &tasks).await;
     assert_eq!(names.partition_metadata(&topic("a"), true).await.unwrap(), 0);
@@ -328,7 +328,7 @@ async fn a_topics_creation_depends_on_its_namespace_and_its_partitioned_parent()
 }
 
 #[tokio::test]
-async fn a_topic_that_is_being_deleted_gets_no_partition_and_goes_only_if_none_could_appear() {
+async fn deletion_blocks_new_partitions_and_fails_if_its_mark_was_cleared() {
     let (store, tasks) = (store(), TaskGroup::new());
     let (names, other) = (open(&store, &tasks).await, open(&store, &tasks).await);
     let p = topic("p");
@@ -338,24 +338,20 @@ async fn a_topic_that_is_being_deleted_gets_no_partition_and_goes_only_if_none_c
     assert_eq!(deletion.partitions, 2);
     let late =
         Txn { compares: early, ops: vec![Op::put(names.cluster_keys().topic(&p.partition(0)), &b"x"[..])] };
-    assert_eq!(
-        store.txn(late).await.unwrap(),
-        TxnOutcome::CompareFailed,
-        "asked for before the deletion began"
-    );
+    assert_eq!(store.txn(late).await.unwrap(), TxnOutcome::CompareFailed, "the guard predates the deletion");
     for name in [&p, &p.partition(0)] {
         let refused = other.topic_creation_guard(name).await;
         assert!(matches!(refused, Err(NamespaceError::TopicDeleting(_))), "{name}: {refused:?}");
     }
     assert!(matches!(names.grow_partitioned(&p, 3).await, Err(NamespaceError::TopicDeleting(_))));
-    // Asked for again elsewhere, it is the same deletion; one that fails takes the mark back for both.
+    // A second broker joins the same deletion. If either abandons it, the mark is cleared for both.
     assert_eq!(other.begin_deletion(&p).await.unwrap(), deletion);
     other.abandon_deletion(&p, deletion).await.unwrap();
     assert!(names.topic_creation_guard(&p.partition(0)).await.is_ok());
     let again = other.begin_deletion(&p).await.unwrap();
     assert!(matches!(names.delete_partitioned(&p, deletion).await, Err(NamespaceError::Conflict)));
     names.abandon_deletion(&p, deletion).await.unwrap();
-    assert!(names.topic_creation_guard(&p.partition(0)).await.is_err(), "the mark is another deletion's");
+    assert!(names.topic_creation_guard(&p.partition(0)).await.is_err(), "another deletion set the mark");
     other.delete_partitioned(&p, again).await.unwrap();
     assert!(store.get(&names.cluster_keys().partitioned(&p)).await.unwrap().is_none());
 }

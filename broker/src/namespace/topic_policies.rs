@@ -1,27 +1,28 @@
-//! Policies and properties of single topics, `tp/`: one small record per topic that has any. A partitioned topic has one for
-//! all its partitions, so every look-up goes by the base name.
+//! Topic-level policies and properties. Each topic that has any gets one record under `tp/`. All partitions
+//! of a partitioned topic share one record, so lookups use the base name.
 //!
-//! Pulsar keeps these in a system topic and loses sight of them while it replays; here they are ordinary metadata.
+//! Pulsar keeps these in a system topic, where they are unavailable during replay. Here they are ordinary
+//! metadata.
 
-use super::parts::{
+use super::policies::SubscriptionTypeName;
+use super::policy_values::{
     BacklogQuota, BacklogQuotaType, DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies,
     Persistence, PublishRate, Retention, SchemaCompatibility, SubscribeRate,
 };
-use super::policies::SubscriptionTypeName;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A topic's own policies; `None` leaves the namespace's.
+/// Topic-level policies. Where a field is `None`, the namespace's policy applies.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TopicPolicies {
     /// Seconds after which unacknowledged messages expire.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub message_ttl_seconds: Option<i32>,
-    /// How long acknowledged messages stay.
+    /// Retention of acknowledged messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// Replication of ledgers.
+    /// Ensemble size and quorums of ledgers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub persistence: Option<Persistence>,
     /// Backlog quotas.
@@ -33,46 +34,46 @@ pub struct TopicPolicies {
     /// Delayed delivery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delayed_delivery: Option<DelayedDelivery>,
-    /// Deletion when unused.
+    /// Deletion of the topic when it is inactive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inactive: Option<InactiveTopicPolicies>,
-    /// Most producers.
+    /// Maximum number of producers.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_producers: Option<i32>,
-    /// Most consumers.
+    /// Maximum number of consumers.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_consumers: Option<i32>,
-    /// Largest message in bytes.
+    /// Maximum message size in bytes.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_message_size: Option<i32>,
-    /// Most consumers of a subscription.
+    /// Maximum number of consumers per subscription.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_consumers_per_subscription: Option<i32>,
-    /// Most subscriptions.
+    /// Maximum number of subscriptions.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_subscriptions: Option<i32>,
-    /// Most unacknowledged messages of a consumer.
+    /// Maximum unacknowledged messages per consumer.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_unacked_on_consumer: Option<i32>,
-    /// Most unacknowledged messages of a subscription.
+    /// Maximum unacknowledged messages per subscription.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub max_unacked_on_subscription: Option<i32>,
-    /// Bound on publishing.
+    /// Publish rate limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_rate: Option<PublishRate>,
-    /// Bound on delivery.
+    /// Dispatch rate limit of the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dispatch_rate: Option<DispatchRate>,
-    /// Bound on delivery of a subscription.
+    /// Dispatch rate limit of each subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription_dispatch_rate: Option<DispatchRate>,
-    /// Bound on subscribing.
+    /// Subscribe rate limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscribe_rate: Option<SubscribeRate>,
-    /// Bytes of backlog that start a compaction.
+    /// Backlog size in bytes that triggers compaction.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
     pub compaction_threshold: Option<i64>,
-    /// When closed ledgers go to the object store.
+    /// When closed ledgers are offloaded to the object store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offload: Option<OffloadPolicies>,
     /// Subscription types allowed.
@@ -81,21 +82,21 @@ pub struct TopicPolicies {
     /// Which schema changes are accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_compatibility: Option<SchemaCompatibility>,
-    /// Whether producers without schema are refused on topics with one.
+    /// Whether a topic that has a schema rejects producers without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_validation_enforced: Option<bool>,
-    /// Whether subscriptions come into being on first use.
+    /// Whether subscriptions are created automatically.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_subscription_creation: Option<bool>,
 }
 
-/// What is stored per topic beside its ledgers.
+/// The stored policies and properties of a topic.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TopicRecord {
-    /// Its policies.
+    /// Topic-level policies.
     pub policies: TopicPolicies,
-    /// Its free properties.
+    /// User-defined properties.
     pub properties: BTreeMap<String, String>,
 }
 

@@ -1,25 +1,28 @@
-//! Partitioned topics: a count and free properties under `pt/`. A partition is a topic of its own; its ledgers come with the
-//! first message, so that creating thousands of partitions is one small write.
+//! The operations of [`Namespaces`] on topics: creation checks, partitioned topics, listing, and topic-level
+//! policies.
+//!
+//! A partitioned topic is one record with a count and properties. Each partition is a separate topic that
+//! gets its ledgers with its first message, so creating thousands of partitions takes one small write.
 
-use super::cache::Applied;
+use super::cache::WriteResult;
 use super::cas::{self, ATTEMPTS, Step};
 use super::codec::{decode, encode};
 use super::creation::{AutoCreation, Metadata, ResolveError, check_load, resolve_metadata};
 use super::error::NamespaceError;
+use super::keyed_lock::KeyedGuard;
 use super::listing::DomainMode;
 use super::partitioned::{PARTITIONS_MAX, Partitioned};
 use super::registry::Namespaces;
 use super::topic_policies::TopicRecord;
-use super::turns::Turn;
 use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
 use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A deletion that has begun: the record as [`Namespaces::begin_deletion`] left it.
+/// A deletion in progress. Identifies the revision of the record that [`Namespaces::begin_deletion`] marked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deletion {
-    /// How many partitions are to be deleted.
+    /// Number of partitions to delete.
     pub partitions: u32,
     revision: Revision,
 }
@@ -31,25 +34,26 @@ impl Namespaces {
         self.caches().partitioned.get(&self.keys().partitioned(topic))
     }
 
-    /// How many partitions the topic (for a partition: its parent) has; `None` when it is not partitioned.
+    /// The partition count of the topic, or of its parent if it is a partition. `None` if it is not
+    /// partitioned.
     #[must_use]
     pub fn partition_count(&self, topic: &TopicName) -> Option<u32> {
         self.partitioned(&topic.base()).map(|record| record.partitions)
     }
 
-    /// Whether a topic may be loaded under its name: its namespace is there and its name agrees with the partition counts.
+    /// Checks that a topic may be loaded.
     ///
     /// # Errors
-    /// When not.
+    /// The namespace does not exist or is being deleted, or the name conflicts with the partition count.
     pub fn check_load(&self, topic: &TopicName) -> Result<(), NamespaceError> {
         self.live_policies(topic.namespace())?;
         Ok(check_load(topic, self.partition_count(topic))?)
     }
 
-    /// What first use creates in a namespace.
+    /// The rule for automatic topic creation in a namespace.
     ///
     /// # Errors
-    /// When the namespace is not there.
+    /// The namespace does not exist or is being deleted.
     pub fn auto_creation(&self, namespace: &NamespaceName) -> Result<AutoCreation, NamespaceError> {
         let policies = self.live_policies(namespace)?;
         Ok(AutoCreation::of(&policies, self.defaults()))
@@ -63,11 +67,11 @@ impl Namespaces {
         Ok(self.store().get(&self.keys().topic(topic)).await?.is_some())
     }
 
-    /// Answers a request for partition metadata: 0 for a plain topic. With `may_create` and a partitioned rule the request
-    /// itself creates the metadata.
+    /// Returns the partition count for a partition metadata request, or 0 for a non-partitioned topic. If
+    /// `may_create` is set and the namespace auto-creates partitioned topics, this call creates the topic.
     ///
     /// # Errors
-    /// When the namespace or the topic is not there and may not be created; metadata errors.
+    /// The namespace does not exist, the topic does not exist and may not be created, or a metadata error.
     pub async fn partition_metadata(
         &self,
         topic: &TopicName,
@@ -75,10 +79,12 @@ impl Namespaces {
     ) -> Result<u32, NamespaceError> {
         let rule = self.auto_creation(topic.namespace())?;
         let count = self.partition_count(topic);
-        // The store is asked only where the answer depends on it: a known count, or a plain topic that first use makes, does not.
+        // Read the store only if the result depends on it. It does not if the count is cached, or if a
+        // missing topic would be auto-created as non-partitioned.
         let depends = count.is_none() && (!may_create || !rule.allowed || rule.partitions.is_some());
         let exists = if !topic.is_persistent() {
-            // Unstored topics are nowhere recorded: they are there as soon as somebody asks, as in Pulsar.
+            // Non-persistent topics have no record. As in Pulsar, they count as existing unless the namespace
+            // auto-creates partitioned topics.
             rule.partitions.is_none() || !rule.allowed
         } else {
             depends && self.topic_stored(topic).await?
@@ -88,7 +94,7 @@ impl Namespaces {
             Metadata::Plain => Ok(0),
             Metadata::Create(count) => match self.create_partitioned(topic, count, BTreeMap::new()).await {
                 Ok(()) => Ok(count),
-                // Somebody else was faster: what they made is the answer.
+                // Another request created the topic first, so return its count.
                 Err(NamespaceError::TopicExists(_)) => self.read_partition_count(topic).await,
                 Err(error) => Err(error),
             },
@@ -105,8 +111,8 @@ impl Namespaces {
     /// Creates a partitioned topic.
     ///
     /// # Errors
-    /// When the namespace is missing or has no room for its partitions, the name is taken (as a plain topic too) or is a partition's, or
-    /// the count is out of bounds; metadata errors.
+    /// The namespace does not exist or would exceed its topic limit, a topic of either kind has this name,
+    /// the name is that of a partition, the count is out of range, or a metadata error.
     pub async fn create_partitioned(
         &self,
         topic: &TopicName,
@@ -119,15 +125,15 @@ impl Namespaces {
         if partitions == 0 || partitions > PARTITIONS_MAX {
             return Err(NamespaceError::PartitionCount(partitions));
         }
-        let _room = self.room_for(topic.namespace(), partitions).await?;
+        let _limit_guard = self.room_for(topic.namespace(), partitions).await?;
         let (key, plain) = (self.keys().partitioned(topic), self.keys().topic(topic));
         for _ in 0..ATTEMPTS {
             let guard = self.creation_guard(topic.namespace()).await?;
             let value = encode(&Partitioned { partitions, deleted: false, properties: properties.clone() });
             let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
             let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-            if let Some(applied) = cas::attempt(self.store(), &key, txn, Some(value)).await? {
-                self.caches().partitioned.applied(&key, applied);
+            if let Some(applied) = cas::commit(self.store(), &key, txn, Some(value)).await? {
+                self.caches().partitioned.apply(&key, applied);
                 return Ok(());
             }
             let taken = self.store().get(&key).await?.is_some() || self.store().get(&plain).await?.is_some();
@@ -138,17 +144,17 @@ impl Namespaces {
         Err(NamespaceError::Conflict)
     }
 
-    /// Raises a partition count; the same count is fine.
+    /// Increases a partition count. Passing the current count succeeds and changes nothing.
     ///
     /// # Errors
-    /// When the topic is not partitioned or being deleted, the count would fall or is out of bounds, or the namespace has no room for
-    /// more; metadata errors.
+    /// The topic is not partitioned or is being deleted, the count is lower than the current one or too high,
+    /// the namespace would exceed its topic limit, or a metadata error.
     pub async fn grow_partitioned(&self, topic: &TopicName, wanted: u32) -> Result<(), NamespaceError> {
         if topic.partition_index().is_some() {
             return Err(NamespaceError::PartitionOfPartition(topic.clone()));
         }
         let current = self.partition_count(topic).unwrap_or(wanted);
-        let _room = match wanted.checked_sub(current) {
+        let _limit_guard = match wanted.checked_sub(current) {
             None | Some(0) => None,
             Some(more) => self.room_for(topic.namespace(), more).await?,
         };
@@ -168,7 +174,7 @@ impl Namespaces {
     /// Changes a partitioned topic's properties.
     ///
     /// # Errors
-    /// When the topic is not partitioned or being deleted; metadata errors.
+    /// The topic is not partitioned or is being deleted, or a metadata error.
     pub async fn change_partitioned_properties(
         &self,
         topic: &TopicName,
@@ -187,7 +193,7 @@ impl Namespaces {
         mut change: impl FnMut(&mut Partitioned) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
-        let applied = cas::retrying(self.store(), &key, &mut |found| {
+        let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
             let before: Partitioned = decode(&found.value)?;
             if before.deleted {
@@ -204,20 +210,21 @@ impl Namespaces {
             Ok(Step::Write(txn, Some(value)))
         })
         .await?;
-        self.caches().partitioned.applied(&key, applied);
+        self.caches().partitioned.apply(&key, applied);
         Ok(())
     }
 
-    /// Marks a partitioned topic as being deleted, so that no partition appears again behind the deletion. One that is marked already
-    /// stays so: its deletion was cut short, or is still under way.
+    /// Marks a partitioned topic as being deleted, so that deleted partitions cannot be created again. Also
+    /// succeeds if the topic is already marked by an interrupted or concurrent deletion.
     ///
     /// # Errors
-    /// When the topic is not partitioned; metadata errors.
+    /// The topic is not partitioned, or a metadata error.
     pub async fn begin_deletion(&self, topic: &TopicName) -> Result<Deletion, NamespaceError> {
-        self.mark(topic, true, None).await
+        self.set_deletion_mark(topic, true, None).await
     }
 
-    /// Takes back the mark of a deletion that failed: the topic stays. A record that has changed since is left alone.
+    /// Clears the mark after a failed deletion, so that the topic stays. Does nothing if the record has
+    /// changed since the deletion began.
     ///
     /// # Errors
     /// Metadata errors.
@@ -226,14 +233,14 @@ impl Namespaces {
         topic: &TopicName,
         deletion: Deletion,
     ) -> Result<(), NamespaceError> {
-        match self.mark(topic, false, Some(deletion.revision)).await {
+        match self.set_deletion_mark(topic, false, Some(deletion.revision)).await {
             Ok(_) | Err(NamespaceError::Conflict | NamespaceError::NotPartitioned(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Sets or takes back the mark, if the record is still that of revision `only`.
-    async fn mark(
+    /// Sets or clears the deletion mark. If `only` is given, the record must still have that revision.
+    async fn set_deletion_mark(
         &self,
         topic: &TopicName,
         deleted: bool,
@@ -255,29 +262,30 @@ impl Namespaces {
                 let value = encode(&record);
                 let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
                 let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
-                match cas::attempt(self.store(), &key, txn, Some(value.clone())).await? {
-                    Some(Applied::Written(revision, _)) => (revision, value),
+                match cas::commit(self.store(), &key, txn, Some(value.clone())).await? {
+                    Some(WriteResult::Written(revision, _)) => (revision, value),
                     _ => continue,
                 }
             };
-            self.caches().partitioned.applied(&key, Applied::Written(revision, Some(value)));
+            self.caches().partitioned.apply(&key, WriteResult::Written(revision, Some(value)));
             return Ok(Deletion { partitions, revision });
         }
         Err(NamespaceError::Conflict)
     }
 
-    /// Removes a partition count. The caller has deleted the partitions since the deletion began. Had the mark been taken back
-    /// meanwhile, partitions could have appeared again: then the count stays.
+    /// Removes the record of a partitioned topic. The caller must have deleted the partitions after
+    /// [`Self::begin_deletion`]. If the mark was cleared in between, partitions may have been created again,
+    /// so the record is kept.
     ///
     /// # Errors
-    /// When the topic is not partitioned, or its record has changed since the deletion began; metadata errors.
+    /// The topic is not partitioned, its record has changed since the deletion began, or a metadata error.
     pub async fn delete_partitioned(
         &self,
         topic: &TopicName,
         deletion: Deletion,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
-        let applied = cas::retrying(self.store(), &key, &mut |found| {
+        let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
             if found.mod_revision != deletion.revision {
                 return Err(NamespaceError::Conflict);
@@ -286,7 +294,7 @@ impl Namespaces {
             Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
         })
         .await?;
-        self.caches().partitioned.applied(&key, applied);
+        self.caches().partitioned.apply(&key, applied);
         Ok(())
     }
 
@@ -297,16 +305,17 @@ impl Namespaces {
         let read = |key: &str, record: &Arc<Partitioned>| {
             Some((self.keys().partitioned_of_key(key)?, record.partitions))
         };
-        let mut topics = self.caches().partitioned.below(&prefix, read);
+        let mut topics = self.caches().partitioned.collect_under(&prefix, read);
         topics.sort_unstable();
         topics
     }
 
-    /// The topics of a namespace in name order: stored ones, and each partition of partitioned ones whether loaded or not.
-    /// Unstored plain topics are known to their brokers only.
+    /// Lists the topics of a namespace in name order: all stored topics, and every partition of each
+    /// partitioned topic, loaded or not. Non-persistent, non-partitioned topics are left out, because only
+    /// the brokers that serve them know them.
     ///
     /// # Errors
-    /// When the namespace is not there; metadata errors.
+    /// The namespace does not exist, or a metadata error.
     pub async fn topics(
         &self,
         namespace: &NamespaceName,
@@ -324,31 +333,30 @@ impl Namespaces {
         Ok(topics.into_iter().filter(|topic| mode.takes(topic)).collect())
     }
 
-    /// Whether the namespace's bound on topics leaves room for `more`. 0 is unbounded. Partitions count one by one. The room is kept
-    /// until the answer is dropped: whoever creates them holds it so long.
+    /// Checks that the namespace's topic limit allows `more` new topics. Each partition counts as one topic.
+    /// Hold the returned guard until the topics are created. Returns `None` if there is no limit.
     ///
     /// # Errors
-    /// When the bound would be passed, or the namespace is not there; metadata errors.
+    /// The limit would be exceeded, the namespace does not exist or is being deleted, or a metadata error.
     pub(crate) async fn room_for(
         &self,
         namespace: &NamespaceName,
         more: u32,
-    ) -> Result<Option<Turn>, NamespaceError> {
-        let bound = self.live_policies(namespace)?.max_topics_per_namespace.unwrap_or(0);
-        if bound <= 0 {
+    ) -> Result<Option<KeyedGuard>, NamespaceError> {
+        let limit = self.live_policies(namespace)?.max_topics_per_namespace.unwrap_or(0);
+        if limit <= 0 {
             return Ok(None);
         }
-        let turn = self.inner.limit_locks.take(namespace).await;
-        let there = self.topics(namespace, DomainMode::All).await?.len();
-        let room = usize::try_from(bound).is_ok_and(|bound| there + more as usize <= bound);
-        if room { Ok(Some(turn)) } else { Err(NamespaceError::TooManyTopics(namespace.clone())) }
+        let guard = self.inner.limit_locks.lock(namespace).await;
+        let existing = self.topics(namespace, DomainMode::All).await?.len();
+        let fits = usize::try_from(limit).is_ok_and(|limit| existing + more as usize <= limit);
+        if fits { Ok(Some(guard)) } else { Err(NamespaceError::TooManyTopics(namespace.clone())) }
     }
 
-    /// Refuses with "not found" a name whose topic is nowhere: neither stored, nor a partition of a partitioned topic, nor
-    /// partitioned itself.
+    /// Checks that the name refers to a stored topic, a partitioned topic, or one of its partitions.
     ///
     /// # Errors
-    /// When it is nowhere; metadata errors.
+    /// The topic does not exist, or a metadata error.
     pub async fn check_known(&self, topic: &TopicName) -> Result<(), NamespaceError> {
         let count = self.partition_count(topic);
         let by_count = match (topic.partition_index(), count) {
@@ -362,17 +370,19 @@ impl Namespaces {
         Err(ResolveError::NotFound(topic.clone()).into())
     }
 
-    /// The turn of whoever finds that a topic is not there and creates it then.
-    pub(crate) async fn turn_of(&self, topic: &TopicName) -> Turn {
-        self.inner.creation_locks.take(topic).await
+    /// Locks a topic name on this broker. Hold the guard from the check that the topic does not exist until
+    /// the topic is created.
+    pub(crate) async fn turn_of(&self, topic: &TopicName) -> KeyedGuard {
+        self.inner.creation_locks.lock(topic).await
     }
 
-    /// All that a transaction which creates this very topic must compare: its namespace as in [`Self::creation_guard`]; that a
-    /// plain topic's name is not that of a partitioned one; that a partition's parent is as it was read here.
+    /// Returns all conditions that a transaction must include to create this topic: the one from
+    /// [`Self::creation_guard`], and one on the partitioned-topic record. For a non-partitioned topic that
+    /// record must be absent. For a partition it must be unchanged.
     ///
     /// # Errors
-    /// When the namespace or the partitioned topic of that name is not there or being deleted, or a partition has no parent that
-    /// counts it; metadata errors.
+    /// The namespace does not exist, the namespace or the partitioned topic is being deleted, the name
+    /// conflicts with the partition count, or a metadata error.
     pub async fn topic_creation_guard(&self, topic: &TopicName) -> Result<Vec<Compare>, NamespaceError> {
         let namespace = self.creation_guard(topic.namespace()).await?;
         let key = self.keys().partitioned(&topic.base());
@@ -392,23 +402,24 @@ impl Namespaces {
         Ok(vec![namespace, parent])
     }
 
-    /// The record of a topic (of its partitioned parent for a partition), if it has one.
+    /// The policies and properties of a topic, if it has any. A partition uses its parent's record.
     #[must_use]
     pub fn topic_record(&self, topic: &TopicName) -> Option<Arc<TopicRecord>> {
         self.caches().topics.get(&self.keys().topic_settings(topic))
     }
 
-    /// Changes a topic's record by compare-and-set. An empty outcome removes it.
+    /// Changes a topic's record by compare-and-set; `change` may run several times. A record that becomes
+    /// empty is deleted.
     ///
     /// # Errors
-    /// What `change` answers; metadata errors.
+    /// The error from `change`, or a metadata error.
     pub async fn update_topic_record(
         &self,
         topic: &TopicName,
         mut change: impl FnMut(&mut TopicRecord) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().topic_settings(topic);
-        cas::retrying(self.store(), &key, &mut |found| {
+        cas::update(self.store(), &key, &mut |found| {
             let mut record: TopicRecord = match &found {
                 Some(r) => decode(&r.value)?,
                 None => TopicRecord::default(),
@@ -432,12 +443,12 @@ impl Namespaces {
         })
         .await
         .map(|applied| {
-            self.caches().topics.applied(&key, applied);
+            self.caches().topics.apply(&key, applied);
             self.caches().notify();
         })
     }
 
-    /// Forgets a topic's policies and properties, when the topic is deleted.
+    /// Removes the policies and properties of a deleted topic.
     ///
     /// # Errors
     /// Metadata errors.

@@ -1,21 +1,23 @@
-//! The schema registry: what shapes a topic's messages have, version by version.
+//! The schema registry: the versioned schemas of each topic.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `registry` | [`SchemaRegistry`]: stored versions, get-or-create by compare-and-set |
-//! | `types` | [`SchemaData`], [`SchemaType`], [`SchemaVersion`] and their spellings on the wire and in REST |
-//! | `rules` | pure: which change a strategy accepts |
+//! | `registry` | [`SchemaRegistry`]: storage, and get-or-create by compare-and-set |
+//! | `types` | [`SchemaData`], [`SchemaType`], [`SchemaVersion`] and their wire and REST forms |
+//! | `compatibility` | which schema changes each strategy accepts |
 //!
-//! Decisions: compatibility of differing Avro and JSON schemas is not judged yet; a strategy that would have to judge refuses
-//! with a coded error, because accepting unread would break consumers later. Head and versions are separate records, so that a
-//! topic with many large schemas stays within the metadata store's record size.
+//! Compatibility between different definitions, such as two Avro or JSON schemas, is not checked. A strategy
+//! that needs this check rejects the new schema, because accepting it unchecked could break consumers later.
+//!
+//! The version list and each version are separate records, so that a topic with many large schemas stays
+//! within the metadata store's record size limit.
 
+mod compatibility;
 mod registry;
-mod rules;
 #[cfg(test)]
 mod tests;
 mod types;
 
+pub use compatibility::{Refusal, Source, check_change};
 pub use registry::{SchemaError, SchemaRegistry, StoredSchema};
-pub use rules::{Refusal, Source, check_change};
 pub use types::{SchemaData, SchemaType, SchemaVersion};

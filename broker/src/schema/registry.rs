@@ -1,9 +1,9 @@
-//! Stored schemas. Per topic one head record (which versions there are) and one record per version (the definition).
+//! Schema storage. Each topic has a head record that lists its versions, and one record per version.
 //!
-//! Record of a version: its description in the stored form of [`crate::namespace::encode`], a line feed, the definition's
-//! bytes as they came. The description holds no line feed, because JSON text escapes it.
+//! A version record consists of the description (encoded with [`crate::namespace::encode`]), a line feed, and
+//! the unmodified bytes of the definition. The description contains no line feed, because JSON escapes them.
 
-use super::rules::{Refusal, Source, check_change};
+use super::compatibility::{Refusal, Source, check_change};
 use super::types::{SchemaData, SchemaType, SchemaVersion};
 use crate::namespace::{DecodeError, SchemaCompatibility, decode, encode};
 use bytes::{Bytes, BytesMut};
@@ -14,37 +14,37 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most versions of a topic's schema, deleted ones counted: bounds the head record.
+/// Maximum schema versions per topic, including deleted ones. Limits the size of the head record.
 const VERSIONS_MAX: u64 = 20_000;
-/// Largest definition in bytes: must fit a metadata record with room to spare.
+/// Maximum size of a definition in bytes. It must stay well below the metadata record size limit.
 const DATA_BYTES_MAX: usize = 1 << 20;
 const ATTEMPTS: usize = 32;
 
 /// Why a schema operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SchemaError {
-    /// The topic has no schema, or not this version.
+    /// The topic has no schema, or does not have the requested version.
     #[error("Schema not found")]
     NotFound,
-    /// The schema is not taken.
+    /// The schema was rejected.
     #[error("Incompatible schema: {0}")]
     Incompatible(#[from] Refusal),
     /// The definition is too large.
     #[error("a schema definition of {0} bytes is larger than the {DATA_BYTES_MAX} bytes allowed")]
     TooLarge(usize),
-    /// The type is none that can be stored.
+    /// The schema type is unknown or cannot be stored.
     #[error("schema type {0} cannot be registered")]
     UnknownType(i32),
-    /// The topic has used up its versions.
+    /// The topic has reached the maximum number of versions.
     #[error("the topic has reached the {VERSIONS_MAX} schema versions allowed")]
     TooManyVersions,
-    /// Others kept changing the record; nothing was written.
+    /// The record was modified concurrently; nothing was written.
     #[error("Concurrent modification")]
     Conflict,
-    /// A stored record is damaged or of a later release.
+    /// A stored record is corrupt or was written by a newer release.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The metadata store did not answer.
+    /// The metadata store request failed.
     #[error(transparent)]
     Metadata(#[from] MetaError),
 }
@@ -52,17 +52,17 @@ pub enum SchemaError {
 /// A schema with its version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredSchema {
-    /// Its version.
+    /// The version number.
     pub version: SchemaVersion,
     /// The schema.
     pub schema: SchemaData,
 }
 
-/// Which versions a topic has.
+/// The list of a topic's schema versions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Head {
     next: u64,
-    /// Versions since the last deletion, oldest first: version and sum.
+    /// Version number and checksum of each schema added since the last deletion, oldest first.
     live: Vec<(u64, u32)>,
 }
 
@@ -83,7 +83,7 @@ pub struct SchemaRegistry {
 }
 
 impl SchemaRegistry {
-    /// A registry over a cluster's metadata.
+    /// Creates a registry that uses the cluster's metadata store.
     #[must_use]
     pub fn new(store: Arc<dyn MetadataStore>, cluster: &str) -> Self {
         Self { store, keys: Keys::new(cluster) }
@@ -94,7 +94,7 @@ impl SchemaRegistry {
     /// # Errors
     /// Metadata errors.
     pub async fn latest(&self, topic: &TopicName) -> Result<Option<StoredSchema>, SchemaError> {
-        // The head may move between the two reads; then it is read again.
+        // Retry if the schema is deleted between the two reads.
         for _ in 0..ATTEMPTS {
             let (head, _) = self.head(topic).await?;
             let Some((version, _)) = head.live.last() else {
@@ -107,7 +107,7 @@ impl SchemaRegistry {
         Err(SchemaError::Conflict)
     }
 
-    /// One version of a topic's schema; deleted ones are gone.
+    /// Returns one version of a topic's schema, or `None` if it does not exist or was deleted.
     ///
     /// # Errors
     /// Metadata errors.
@@ -142,13 +142,14 @@ impl SchemaRegistry {
         schema: &SchemaData,
     ) -> Result<Option<SchemaVersion>, SchemaError> {
         let (head, _) = self.head(topic).await?;
-        self.find_same(topic, &head, schema).await
+        self.find_identical(topic, &head, schema).await
     }
 
-    /// Registers a schema unless it is stored already; answers its version either way.
+    /// Returns the version of a schema, and registers the schema first if it is new.
     ///
     /// # Errors
-    /// When the strategy refuses it, it is too large or of no storable type; metadata errors.
+    /// The schema is rejected, too large or of a type that cannot be stored, the topic has too many versions,
+    /// or a metadata error.
     pub async fn get_or_create(
         &self,
         topic: &TopicName,
@@ -156,10 +157,10 @@ impl SchemaRegistry {
         strategy: SchemaCompatibility,
         source: Source,
     ) -> Result<SchemaVersion, SchemaError> {
-        check_form(schema)?;
+        validate(schema)?;
         for _ in 0..ATTEMPTS {
             let (head, revision) = self.head(topic).await?;
-            if let Some(version) = self.find_same(topic, &head, schema).await? {
+            if let Some(version) = self.find_identical(topic, &head, schema).await? {
                 return Ok(version);
             }
             let latest = match head.live.last() {
@@ -174,7 +175,7 @@ impl SchemaRegistry {
             let mut after = head;
             after.next += 1;
             after.live.push((version.0, schema.sum()));
-            let put = Op::put(self.version_key(topic, version), stored_form(schema));
+            let put = Op::put(self.version_key(topic, version), encode_version(schema));
             if self.write_head(topic, revision, &after, vec![put]).await? {
                 return Ok(version);
             }
@@ -182,11 +183,11 @@ impl SchemaRegistry {
         Err(SchemaError::Conflict)
     }
 
-    /// Whether a consumer that brings this schema may read a topic that has one: an identical schema may, unless the strategy
-    /// is `ALWAYS_INCOMPATIBLE`; a differing one by the rules of [`check_change`].
+    /// Checks a consumer's schema against the topic's. `ALWAYS_INCOMPATIBLE` rejects every schema. Other
+    /// strategies accept a schema that is identical to a stored one, and apply [`check_change`] to any other.
     ///
     /// # Errors
-    /// When it may not, or the topic has no schema; metadata errors.
+    /// The schema is rejected, the topic has no schema, or a metadata error.
     pub async fn check_consumer(
         &self,
         topic: &TopicName,
@@ -204,8 +205,8 @@ impl SchemaRegistry {
         Ok(latest.version)
     }
 
-    /// Deletes a topic's schemas; the deletion takes a version number itself, so that no number ever means two schemas.
-    /// A topic without schema is no exception, as in Pulsar.
+    /// Deletes all schemas of a topic. The deletion uses up a version number, even if the topic has no
+    /// schema, as in Pulsar. Version numbers are never reused.
     ///
     /// # Errors
     /// Metadata errors.
@@ -222,7 +223,8 @@ impl SchemaRegistry {
         Err(SchemaError::Conflict)
     }
 
-    /// The head no longer names these records; one left behind by a crash here is never read.
+    /// Deletes version records that the head no longer lists. If the broker crashes first, they stay in the
+    /// store, where only [`Self::get`] can find them.
     async fn drop_versions(&self, topic: &TopicName, live: &[(u64, u32)]) -> Result<(), SchemaError> {
         for chunk in live.chunks(geminga_common::metadata::TXN_OPS_MAX) {
             let ops =
@@ -232,7 +234,7 @@ impl SchemaRegistry {
         Ok(())
     }
 
-    async fn find_same(
+    async fn find_identical(
         &self,
         topic: &TopicName,
         head: &Head,
@@ -270,7 +272,7 @@ impl SchemaRegistry {
         ops.push(Op::put(key, encode(head)));
         match self.store.txn(Txn { compares: vec![compare], ops }).await {
             Ok(TxnOutcome::Committed(_)) => Ok(true),
-            // With an unknown outcome the next round finds the schema as its own, or tries again.
+            // After an unknown outcome the caller reads the head again and sees whether the write applied.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => Ok(false),
             Err(error) => Err(error.into()),
         }
@@ -288,11 +290,11 @@ impl SchemaRegistry {
         let Some(record) = self.store.get(&self.version_key(topic, version)).await? else {
             return Ok(None);
         };
-        Ok(Some(StoredSchema { version, schema: from_stored_form(&record.value)? }))
+        Ok(Some(StoredSchema { version, schema: decode_version(&record.value)? }))
     }
 }
 
-fn check_form(schema: &SchemaData) -> Result<(), SchemaError> {
+fn validate(schema: &SchemaData) -> Result<(), SchemaError> {
     if schema.data.len() > DATA_BYTES_MAX {
         return Err(SchemaError::TooLarge(schema.data.len()));
     }
@@ -302,7 +304,7 @@ fn check_form(schema: &SchemaData) -> Result<(), SchemaError> {
     }
 }
 
-fn stored_form(schema: &SchemaData) -> Bytes {
+fn encode_version(schema: &SchemaData) -> Bytes {
     let description = Description {
         schema_type: schema.schema_type,
         name: schema.name.clone(),
@@ -318,7 +320,7 @@ fn stored_form(schema: &SchemaData) -> Bytes {
     out.freeze()
 }
 
-fn from_stored_form(value: &Bytes) -> Result<SchemaData, DecodeError> {
+fn decode_version(value: &Bytes) -> Result<SchemaData, DecodeError> {
     let at = value.iter().position(|byte| *byte == b'\n').unwrap_or(value.len());
     let description: Description = decode(&value[..at])?;
     let data = if at < value.len() { value.slice(at + 1..) } else { Bytes::new() };

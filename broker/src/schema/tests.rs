@@ -1,4 +1,4 @@
-//! Tests of the registry beside them.
+//! Tests of the schema registry over an in-memory metadata store.
 use super::*;
 use crate::namespace::SchemaCompatibility::{self, AlwaysCompatible, AlwaysIncompatible, Full};
 use bytes::Bytes;
@@ -61,7 +61,7 @@ async fn a_differing_schema_is_refused_unless_everything_is_compatible() {
 }
 
 #[tokio::test]
-async fn a_producer_that_may_not_add_finds_only_what_is_there() {
+async fn without_auto_update_a_producer_can_use_only_stored_schemas() {
     let r = registry();
     let bound = Source::Producer { may_add: false };
     let refused = r.get_or_create(&topic(), &json("a"), AlwaysCompatible, bound).await;
@@ -89,7 +89,7 @@ async fn deletion_takes_a_version_number() {
 }
 
 #[tokio::test]
-async fn a_consumer_is_held_against_the_topics_schema() {
+async fn a_consumer_schema_is_checked_against_the_topics_schema() {
     let r = registry();
     assert!(matches!(r.check_consumer(&topic(), &json("a"), Full).await, Err(SchemaError::NotFound)));
     put(&r, &json("a"), Full).await.unwrap();
@@ -100,7 +100,7 @@ async fn a_consumer_is_held_against_the_topics_schema() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_stored_is_refused() {
+async fn unknown_types_and_oversized_definitions_are_rejected() {
     let r = registry();
     let mut odd = json("a");
     odd.schema_type = SchemaType::AUTO_CONSUME;

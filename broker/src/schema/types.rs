@@ -1,11 +1,11 @@
-//! What a schema is made of, free of protobuf.
+//! Schema types that do not depend on the protobuf definitions.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A schema type by its number on the wire.
+/// A schema type, identified by its number in the wire protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SchemaType(pub i32);
 
@@ -41,42 +41,43 @@ impl SchemaType {
     pub const JSON: Self = Self(2);
     /// Avro.
     pub const AVRO: Self = Self(4);
-    /// A key schema and a value schema, each with its length in front.
+    /// A key schema and a value schema, each prefixed with its length.
     pub const KEY_VALUE: Self = Self(15);
-    /// A consumer that takes whatever there is; never stored.
+    /// Sent by a consumer that accepts any schema. Never stored.
     pub const AUTO_CONSUME: Self = Self(21);
 
-    /// The type of a REST name.
+    /// Parses a type name used in the REST API.
     #[must_use]
     pub fn of_name(name: &str) -> Option<Self> {
         NAMES.iter().find(|(_, n)| *n == name).map(|(number, _)| Self(*number))
     }
 
-    /// The REST name; unknown numbers have none.
+    /// The name used in the REST API. `None` for unknown types and `AUTO_CONSUME`.
     #[must_use]
     pub fn name(self) -> Option<&'static str> {
         NAMES.iter().find(|(number, _)| *number == self.0).map(|(_, name)| *name)
     }
 
-    /// Whether the type needs no definition: two schemas of it are always the same.
+    /// Whether the type has no definition, so that two schemas of this type are always compatible.
     #[must_use]
     pub fn is_primitive(self) -> bool {
         matches!(self.0, 0 | 1 | 5..=14 | 16..=19)
     }
 }
 
-/// A version: dense from 0 per topic, never reused, deletion takes one too.
+/// A schema version. Each topic numbers its versions consecutively from 0 and never reuses a number. A
+/// deletion also uses up a number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SchemaVersion(pub u64);
 
 impl SchemaVersion {
-    /// The form that messages and commands carry: 8 bytes, big-endian.
+    /// Encodes the version as it appears in messages and commands: 8 bytes, big-endian.
     #[must_use]
     pub fn to_bytes(self) -> Bytes {
         Bytes::copy_from_slice(&self.0.to_be_bytes())
     }
 
-    /// Reads the form that messages and commands carry.
+    /// Decodes the result of [`Self::to_bytes`].
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(u64::from_be_bytes(bytes.try_into().ok()?)))
@@ -89,31 +90,33 @@ impl fmt::Display for SchemaVersion {
     }
 }
 
-/// A schema as a client hands it over.
+/// A schema as submitted by a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SchemaData {
-    /// Its type, by its number on the wire.
+    /// The schema type.
     pub schema_type: SchemaType,
     /// The name the client gave it.
     pub name: String,
     /// The definition.
     pub data: Bytes,
-    /// Free properties.
+    /// User-defined properties.
     pub properties: BTreeMap<String, String>,
     /// When it was registered, in milliseconds since 1970.
     pub timestamp_ms: u64,
-    /// Who registered it.
+    /// The user who registered the schema.
     pub user: String,
 }
 
 impl SchemaData {
-    /// Whether two schemas are the same: type and definition count, properties and name do not, as in Pulsar.
+    /// Whether two schemas have the same type and definition. As in Pulsar, the name and properties are
+    /// ignored.
     #[must_use]
     pub fn same_as(&self, other: &Self) -> bool {
         self.schema_type == other.schema_type && self.data == other.data
     }
 
-    /// A short sum over what [`Self::same_as`] compares; equal sums are verified against the bytes.
+    /// A checksum of the fields that [`Self::same_as`] compares. Different schemas can have the same
+    /// checksum, so confirm a match with `same_as`.
     #[must_use]
     pub fn sum(&self) -> u32 {
         let sum = geminga_common::checksum::Crc32c::new().update(&self.schema_type.0.to_be_bytes());

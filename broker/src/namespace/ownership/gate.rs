@@ -1,8 +1,9 @@
-//! [`GatedStore`]: the metadata store as topics, cursor logs and ledgers see it. It changes nothing while the session is in
-//! doubt or lost, so that no roll, trim, ensemble change or new topic begins under a lease that may be another's by now.
+//! [`GatedStore`], the metadata store that topics, cursor logs and ledgers use. It rejects transactions while
+//! the session is in doubt or lost. So no rollover, trim, ensemble change or topic creation starts while
+//! another broker may already own the bundle.
 //!
-//! One choke point instead of a check in each place. It saves work and noise; safety does not rest on it, because the guards of
-//! the transactions and the terms of the bookies hold without it.
+//! One check here replaces a check in each caller. It only avoids wasted work and log noise. Safety comes
+//! from the transaction guards and from fencing on the bookies.
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
@@ -10,14 +11,14 @@ use geminga_common::metadata::session::{Session, Standing};
 use geminga_common::metadata::{MetaError, MetadataStore, Txn, TxnOutcome};
 use std::sync::Arc;
 
-/// A store behind a session.
+/// A metadata store that accepts transactions only while the session's lease is held.
 pub struct GatedStore {
     inner: Arc<dyn MetadataStore>,
     session: Session,
 }
 
 impl GatedStore {
-    /// Puts a gate before a store.
+    /// Wraps `inner`.
     #[must_use]
     pub fn new(inner: Arc<dyn MetadataStore>, session: Session) -> Self {
         Self { inner, session }
@@ -31,7 +32,7 @@ impl MetadataStore for GatedStore {
         match self.session.standing() {
             Standing::Held => self.inner.txn(txn),
             Standing::Doubtful | Standing::Lost => {
-                let why = "this broker's lease is in doubt: nothing is changed until it is renewed";
+                let why = "this broker's lease is in doubt; metadata writes are rejected until it is renewed";
                 ready(Err(MetaError::Unavailable(why.to_owned()))).boxed()
             }
         }

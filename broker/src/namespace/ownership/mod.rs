@@ -1,31 +1,35 @@
-//! Who serves which bundle.
+//! Bundle ownership: which broker serves which bundle.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `state` | taking a bundle: the pure machine |
-//! | `record` | stored forms of owner and epoch |
-//! | `gate` | the store that refuses changes while the session is in doubt |
-//! | `orphans` | bundles without owner whose ledgers were left open |
+//! | [`acquire`] | the state machine that acquires a bundle |
+//! | `record` | stored formats of the owner key and the epoch counter |
+//! | `gate` | a metadata store that rejects writes while the lease is in doubt |
+//! | `orphans` | detection of ledgers that a previous owner left open |
 //!
-//! The rules. An owner key hangs on its broker's lease; its value never repeats, and every transaction on a topic or cursor log
-//! compares it. A lost lease therefore stops control actions; fencing (a higher term at the bookies) stops data. Neither is
-//! trusted alone. Between two thirds of the lease's time and its loss nothing new is begun, while loaded topics go on. What was
-//! owned under a lost lease is void for good: its topics are unloaded, and the bundle is taken anew, at a higher epoch.
+//! A bundle's owner key is attached to its broker's lease. The key's value never repeats, and every
+//! transaction on a topic or cursor log compares it. Losing the lease therefore stops the broker's metadata
+//! changes, while fencing (a higher term on the bookies) stops its data writes. Both are needed.
 //!
-//! Watches are hints: whatever one says about a bundle of ours is read back before it counts.
+//! When two thirds of the lease's TTL pass without renewal, the broker stops acquiring bundles and changing
+//! metadata, but keeps serving loaded topics. When the lease is lost, all ownership under it ends
+//! permanently: the topics are unloaded, and each bundle must be acquired again with a higher epoch.
+//!
+//! Watch events are only hints. The broker reads the owner key before it releases a bundle because of one.
 
+pub mod acquire;
+#[cfg(test)]
+mod acquire_tests;
 mod gate;
 pub(crate) mod orphans;
 mod record;
-pub mod state;
-#[cfg(test)]
-mod state_tests;
 #[cfg(test)]
 mod tests;
 
 pub use gate::GatedStore;
 pub use record::{Member, Owner};
 
+use acquire::{Acquisition, BundleKeys, Candidate, Outcome, Step};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use geminga_common::ids::OwnerEpoch;
@@ -36,65 +40,64 @@ use geminga_common::names::Bundle;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
-use state::{BundleKeys, Outcome, Step, Take, Taker};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Lost bundles that may wait to be unloaded before the watcher pauses.
+/// Capacity of the queue of lost bundles that wait to be unloaded. The watch task waits when it is full.
 const LOST_QUEUE: usize = 1024;
-/// Pause before the owners are watched anew.
+/// Delay before the watch is reopened, and before a commit with an unknown outcome is checked.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
-/// Ownership of one bundle, as transactions need it.
+/// This broker's ownership of one bundle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
     /// The bundle.
     pub bundle: Bundle,
-    /// Its epoch.
+    /// The ownership epoch.
     pub epoch: OwnerEpoch,
-    /// What every transaction compares.
+    /// Conditions that every transaction on the bundle's topics and cursor log must include.
     pub guard: Vec<Compare>,
-    take: u64,
+    acquisition_id: u64,
     generation: u64,
 }
 
-/// Where a bundle is served.
+/// The owner of a bundle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Place {
-    /// Here.
+    /// This broker.
     Mine(Grant),
-    /// By another broker.
+    /// Another broker.
     Other(Member),
 }
 
-/// Why it is not known where a bundle is served. Always worth another try.
+/// Why the owner of a bundle could not be determined. Always retryable.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Undecided {
     /// This broker's own session is in doubt or lost.
-    #[error("this broker has no sure lease in the metadata store right now")]
+    #[error("this broker's metadata lease is in doubt or lost; retry later")]
     NoSession,
-    /// Metadata does not tell.
+    /// The metadata store failed, a record is invalid, or there were too many conflicts.
     #[error("{0}")]
     Metadata(String),
 }
 
-type Taking = Shared<BoxFuture<'static, Result<Place, Undecided>>>;
+type PendingAcquisition = Shared<BoxFuture<'static, Result<Place, Undecided>>>;
 
-/// What ownership works with.
+/// The dependencies of [`Ownership`].
 pub struct Deps {
-    /// The store itself, not a gated one.
+    /// The underlying store; must not be a [`GatedStore`].
     pub metadata: Arc<dyn MetadataStore>,
     /// Key layout.
     pub keys: Arc<Keys>,
     /// This broker.
     pub member: Member,
-    /// This start of it.
+    /// Random id of this broker process.
     pub process: u64,
-    /// Its session.
+    /// The broker's metadata session.
     pub session: Session,
-    /// Source of take ids.
+    /// Source of acquisition ids.
     pub rng: Rng,
 }
 
@@ -106,22 +109,23 @@ struct Inner {
     session: Session,
     rng: Mutex<Rng>,
     held: Mutex<HashMap<Bundle, Grant>>,
-    taking: Mutex<HashMap<Bundle, Taking>>,
+    acquiring: Mutex<HashMap<Bundle, PendingAcquisition>>,
     lost: mpsc::Sender<Bundle>,
 }
 
-/// A handle. Cheap to clone.
+/// Acquires bundles and tracks those that this broker owns. Cheap to clone.
 #[derive(Clone)]
 pub struct Ownership {
     inner: Arc<Inner>,
 }
 
 impl Ownership {
-    /// Watches ownership in `tasks`. Bundles that are lost come through the receiver after they have ceased to be held.
+    /// Starts the task that watches ownership. The returned receiver yields each lost bundle after its grant
+    /// has been removed.
     #[must_use]
     pub fn start(deps: Deps, tasks: &TaskGroup) -> (Self, mpsc::Receiver<Bundle>) {
         let Deps { metadata, keys, member, process, session, rng } = deps;
-        let (lost, told) = mpsc::channel(LOST_QUEUE);
+        let (lost, lost_bundles) = mpsc::channel(LOST_QUEUE);
         let inner = Inner {
             metadata,
             keys,
@@ -130,7 +134,7 @@ impl Ownership {
             session,
             rng: Mutex::new(rng),
             held: Mutex::default(),
-            taking: Mutex::default(),
+            acquiring: Mutex::default(),
             lost,
         };
         let ownership = Self { inner: Arc::new(inner) };
@@ -141,22 +145,23 @@ impl Ownership {
                 () = follower.follow() => {}
             }
         });
-        (ownership, told)
+        (ownership, lost_bundles)
     }
 
-    /// This broker's name in the cluster.
+    /// This broker's id and addresses.
     #[must_use]
     pub fn member(&self) -> &Member {
         &self.inner.member
     }
 
-    /// How sure this broker may be of what it owns.
+    /// The state of this broker's lease: held, in doubt or lost.
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.inner.session.standing()
     }
 
-    /// Where the bundle is served; takes it when nobody does.
+    /// Returns the owner of the bundle, and acquires the bundle if it has none. Concurrent calls for one
+    /// bundle share one acquisition.
     ///
     /// # Errors
     /// [`Undecided`].
@@ -164,20 +169,20 @@ impl Ownership {
         if let Some(grant) = self.held(bundle) {
             return Ok(Place::Mine(grant));
         }
-        let taking = {
-            let mut taking = self.inner.taking.lock();
-            let begin = || self.clone().take(bundle.clone()).boxed().shared();
-            taking.entry(bundle.clone()).or_insert_with(begin).clone()
+        let acquiring = {
+            let mut acquiring = self.inner.acquiring.lock();
+            let begin = || self.clone().acquire(bundle.clone()).boxed().shared();
+            acquiring.entry(bundle.clone()).or_insert_with(begin).clone()
         };
-        let outcome = taking.clone().await;
-        let mut under_way = self.inner.taking.lock();
-        if under_way.get(bundle).is_some_and(|other| other.ptr_eq(&taking)) {
-            under_way.remove(bundle);
+        let outcome = acquiring.clone().await;
+        let mut in_flight = self.inner.acquiring.lock();
+        if in_flight.get(bundle).is_some_and(|other| other.ptr_eq(&acquiring)) {
+            in_flight.remove(bundle);
         }
         outcome
     }
 
-    /// The grant of a bundle that is held under the session's present lease.
+    /// Returns the grant if this broker owns the bundle under its current lease.
     #[must_use]
     pub fn held(&self, bundle: &Bundle) -> Option<Grant> {
         let generation = *self.inner.session.generations().borrow();
@@ -185,64 +190,76 @@ impl Ownership {
         held.get(bundle).filter(|grant| grant.generation == generation).cloned()
     }
 
-    /// Whether a grant still stands, as far as this broker knows.
+    /// Whether a grant is still valid, as far as this broker knows.
     #[must_use]
     pub fn stands(&self, grant: &Grant) -> bool {
-        self.held(&grant.bundle).is_some_and(|held| held.take == grant.take)
+        self.held(&grant.bundle).is_some_and(|held| held.acquisition_id == grant.acquisition_id)
     }
 
-    /// Bundles held.
+    /// The bundles for which this broker has a grant.
     #[must_use]
     pub fn bundles(&self) -> Vec<Bundle> {
         self.inner.held.lock().keys().cloned().collect()
     }
 
-    /// A transaction that compared the grant's guard was lost: reads the owner key, and gives the bundle up unless it is ours.
+    /// Reads the owner key and releases the bundle if the key no longer matches the grant. Call this after a
+    /// transaction with the grant's guard has failed.
     pub async fn verify(&self, bundle: &Bundle) {
         let Some(grant) = self.inner.held.lock().get(bundle).cloned() else { return };
         let read = self.inner.metadata.get(&self.inner.keys.owner(bundle)).await;
         let ours = match read {
-            Ok(Some(record)) => Owner::decode(&record.value).is_ok_and(|owner| owner.take == grant.take),
+            Ok(Some(record)) => {
+                Owner::decode(&record.value).is_ok_and(|owner| owner.acquisition_id == grant.acquisition_id)
+            }
             Ok(None) => false,
-            // No answer is no reason to stop serving.
+            // A failed read does not show that ownership was lost, so keep serving.
             Err(_) => return,
         };
         if !ours {
-            self.give_up(&grant).await;
+            self.release(&grant).await;
         }
     }
 
-    /// Forgets every grant because this broker stops: its topics are unloaded, and the end of its lease frees the owner keys.
+    /// Drops all grants at shutdown, after the topics are unloaded. The owner keys disappear when the lease
+    /// ends.
     pub fn release_all(&self) {
         self.inner.held.lock().clear();
     }
 
-    async fn give_up(&self, grant: &Grant) {
+    async fn release(&self, grant: &Grant) {
         let gone = {
             let mut held = self.inner.held.lock();
             match held.get(&grant.bundle) {
-                Some(now) if now.take == grant.take => held.remove(&grant.bundle).is_some(),
+                Some(now) if now.acquisition_id == grant.acquisition_id => {
+                    held.remove(&grant.bundle).is_some()
+                }
                 _ => false,
             }
         };
         if gone {
-            tracing::warn!(bundle = %grant.bundle, epoch = %grant.epoch, "bundle is no longer ours");
-            // Nobody unloads any more when the broker is gone.
-            let _told = self.inner.lost.send(grant.bundle.clone()).await;
+            tracing::warn!(bundle = %grant.bundle, epoch = %grant.epoch, "lost ownership of bundle");
+            // The send fails only at shutdown, when nothing needs to be unloaded.
+            let _sent = self.inner.lost.send(grant.bundle.clone()).await;
         }
     }
 
-    async fn take(self, bundle: Bundle) -> Result<Place, Undecided> {
+    async fn acquire(self, bundle: Bundle) -> Result<Place, Undecided> {
         let Some((lease, generation)) = self.inner.session.held() else { return Err(Undecided::NoSession) };
         let keys =
             BundleKeys { owner: self.inner.keys.owner(&bundle), counter: self.inner.keys.bundle(&bundle) };
-        let take = self.inner.rng.lock().next_u64();
-        let taker = Taker { member: self.inner.member.clone(), process: self.inner.process, lease, take };
-        match run(&*self.inner.metadata, Take::new(keys.clone(), taker)).await {
+        let acquisition_id = self.inner.rng.lock().next_u64();
+        let candidate = Candidate {
+            member: self.inner.member.clone(),
+            process: self.inner.process,
+            lease,
+            acquisition_id,
+        };
+        match run(&*self.inner.metadata, Acquisition::new(keys.clone(), candidate)).await {
             Outcome::Mine(owner) => {
                 let guard = vec![Compare::ValueIs(keys.owner, owner.encode())];
-                let grant = Grant { bundle: bundle.clone(), epoch: owner.epoch, guard, take, generation };
-                tracing::info!(%bundle, epoch = %grant.epoch, "bundle taken");
+                let grant =
+                    Grant { bundle: bundle.clone(), epoch: owner.epoch, guard, acquisition_id, generation };
+                tracing::info!(%bundle, epoch = %grant.epoch, "acquired bundle");
                 self.inner.held.lock().insert(bundle.clone(), grant);
                 // The lease may have been lost meanwhile.
                 self.held(&bundle).map(Place::Mine).ok_or(Undecided::NoSession)
@@ -253,14 +270,14 @@ impl Ownership {
         }
     }
 
-    /// Gives up what the session or a watch shows to be lost, for ever.
+    /// Releases bundles when the session or the watch shows that they are lost. Never returns.
     async fn follow(&self) {
         let mut generations = self.inner.session.generations();
         loop {
             let mut watch = match self.inner.metadata.watch(&self.inner.keys.all_owners_prefix()).await {
                 Ok(watch) => watch,
                 Err(error) => {
-                    tracing::warn!(%error, "owners cannot be watched yet");
+                    tracing::warn!(%error, "cannot watch bundle owners; retrying");
                     tokio::time::sleep(WATCH_PAUSE).await;
                     continue;
                 }
@@ -280,16 +297,16 @@ impl Ownership {
             tokio::select! {
                 changed = generations.changed() => {
                     if changed.is_err() {
-                        // The session is gone with its process; nothing is left to follow.
+                        // The session is dropped only at shutdown. Wait to be cancelled.
                         return std::future::pending().await;
                     }
                     let generation = *generations.borrow_and_update();
-                    self.end_generations_before(generation).await;
+                    self.release_stale_grants(generation).await;
                 }
                 event = watch.recv() => match event {
                     Some(WatchEvent::Put(record)) => {
-                        let ours = Owner::decode(&record.value).is_ok_and(|o| o.process == self.inner.process);
-                        if !ours {
+                        let owner = Owner::decode(&record.value);
+                        if !owner.is_ok_and(|owner| owner.process == self.inner.process) {
                             self.verify_key(&record.key).await;
                         }
                     }
@@ -313,31 +330,31 @@ impl Ownership {
         }
     }
 
-    async fn end_generations_before(&self, generation: u64) {
-        let void = |grant: &&Grant| grant.generation != generation;
-        let lost: Vec<Grant> = self.inner.held.lock().values().filter(void).cloned().collect();
+    async fn release_stale_grants(&self, generation: u64) {
+        let is_stale = |grant: &&Grant| grant.generation != generation;
+        let lost: Vec<Grant> = self.inner.held.lock().values().filter(is_stale).cloned().collect();
         for grant in lost {
-            self.give_up(&grant).await;
+            self.release(&grant).await;
         }
     }
 }
 
-/// Drives a taking against the store.
-async fn run(store: &dyn MetadataStore, mut take: Take) -> Outcome {
+/// Runs the acquisition state machine against the store.
+async fn run(store: &dyn MetadataStore, mut acquisition: Acquisition) -> Outcome {
     loop {
-        match take.step() {
+        match acquisition.step() {
             Step::ReadOwner => {
-                let read = store.get(&take.keys().owner).await;
-                take.owner(read);
+                let read = store.get(&acquisition.keys().owner).await;
+                acquisition.on_owner_read(read);
             }
             Step::ReadCounter => {
-                let read = store.get(&take.keys().counter).await;
-                take.counter(read);
+                let read = store.get(&acquisition.keys().counter).await;
+                acquisition.on_counter_read(read);
             }
             Step::Commit(txn) => {
                 let answer = store.txn(txn).await;
                 let pause = matches!(answer, Err(MetaError::Unknown(_)));
-                take.committed(answer);
+                acquisition.on_commit(answer);
                 if pause {
                     tokio::time::sleep(WATCH_PAUSE).await;
                 }

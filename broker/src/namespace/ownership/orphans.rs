@@ -1,11 +1,12 @@
-//! Bundles without an owner whose topics or cursor log still have a ledger open: a tail on a bare ack quorum must not wait until
-//! somebody asks for the topic.
+//! Finds unowned bundles whose topics or cursor log still have an open ledger. The last entries of such a
+//! ledger may be stored on only an ack quorum, so its recovery must not wait until a client uses the topic.
 //!
-//! Only an owner opens ledgers, so a bundle without owner that was found closed stays so while its epoch stands: it is looked at
-//! once per epoch. Of the live brokers one is first in line for a bundle; the others would only lose the race.
+//! Only an owner opens ledgers. An unowned bundle without open ledgers therefore stays that way until its
+//! epoch changes, and is scanned once per epoch. Rendezvous hashing assigns each unowned bundle to one live
+//! broker, so that brokers do not race for it.
 //!
-//! A bundle that this broker owns is looked at as well: it may have been taken for one topic that somebody asked for, while others still
-//! have the ledger open that an earlier owner wrote. Their records tell by its epoch.
+//! This broker's own bundles are scanned too. A bundle may have been acquired to serve one topic while other
+//! topics in it still have a previous owner's ledger open. The writer epoch in their records shows this.
 
 use super::record::{Owner, decode_epoch};
 use crate::cursor::chain::Chain;
@@ -17,10 +18,10 @@ use geminga_common::metadata::{MetaError, MetadataStore, Record, list_all};
 use geminga_common::names::{Bundle, TopicName};
 use std::collections::HashMap;
 
-/// Records of topics asked for at once.
+/// Number of topic records listed per request.
 const PAGE: usize = 256;
 
-/// A bundle to be taken, and why.
+/// A bundle with ledgers that need recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Orphan {
     /// The bundle.
@@ -29,29 +30,30 @@ pub(crate) struct Orphan {
     pub(crate) topics: Vec<TopicName>,
 }
 
-/// A bundle that a broker is to look after: its own, or one without owner for which it is first in line.
+/// A bundle that a broker must maintain: either it owns the bundle, or the bundle is unowned and rendezvous
+/// hashing selects this broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Charge {
     /// The bundle.
     pub(crate) bundle: Bundle,
-    /// Of its last owner.
+    /// The epoch of the current or most recent owner.
     epoch: OwnerEpoch,
     is_own: bool,
 }
 
-/// The brokers that are alive, by their `host:port`.
+/// Returns the `host:port` ids of the live brokers.
 pub(crate) async fn live_brokers(store: &dyn MetadataStore, keys: &Keys) -> Result<Vec<String>, MetaError> {
     let live = list_all(store, &keys.live_brokers_prefix()).await?;
     Ok(live.iter().filter_map(|record| keys.live_broker_of_key(&record.key)).collect())
 }
 
-/// Those of `member`.
+/// Returns the bundles that the broker `member` must maintain.
 pub(crate) async fn in_charge_of(
     store: &dyn MetadataStore,
     keys: &Keys,
     member: &str,
 ) -> Result<Vec<Charge>, MetaError> {
-    // Whether it is this broker's.
+    // For each owned bundle, whether `member` is the owner.
     let owned: HashMap<Bundle, bool> = list_all(store, &keys.all_owners_prefix())
         .await?
         .iter()
@@ -65,23 +67,23 @@ pub(crate) async fn in_charge_of(
         let bundle = keys.bundle_of_key(&record.key)?;
         let epoch = decode_epoch(&record.value).ok()?;
         let ours = owned.get(&bundle).copied();
-        let is_mine = ours.unwrap_or_else(|| first_in_line(&bundle, member, &live));
+        let is_mine = ours.unwrap_or_else(|| wins_rendezvous(&bundle, member, &live));
         is_mine.then(|| Charge { bundle, epoch, is_own: ours.is_some() })
     };
     Ok(list_all(store, &keys.all_bundles_prefix()).await?.iter().filter_map(charge).collect())
 }
 
-/// What earlier looks have shown.
+/// Scans for orphans, and remembers which bundles were clean at which epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
-    /// Bundles without owner in which nothing is open.
-    closed_at: HashMap<Bundle, OwnerEpoch>,
-    /// Bundles of this broker in which no earlier owner left anything open.
-    taken_at: HashMap<Bundle, OwnerEpoch>,
+    /// Unowned bundles with no open ledger.
+    clean_unowned: HashMap<Bundle, OwnerEpoch>,
+    /// This broker's bundles in which no previous owner left a ledger open.
+    clean_owned: HashMap<Bundle, OwnerEpoch>,
 }
 
 impl Sweep {
-    /// Looks for orphans that `member` is to take.
+    /// Returns the orphans that the broker `member` must recover.
     pub(crate) async fn look(
         &mut self,
         store: &dyn MetadataStore,
@@ -90,14 +92,14 @@ impl Sweep {
     ) -> Result<Vec<Orphan>, MetaError> {
         let mut orphans = Vec::new();
         for Charge { bundle, epoch, is_own } in in_charge_of(store, keys, member).await? {
-            let known = if is_own { &mut self.taken_at } else { &mut self.closed_at };
+            let known = if is_own { &mut self.clean_owned } else { &mut self.clean_unowned };
             if known.get(&bundle) == Some(&epoch) {
                 continue;
             }
-            // What the present owner has open is served.
+            // Ledgers that the current owner opened are in use, not orphaned.
             let before = if is_own { epoch } else { OwnerEpoch(u64::MAX) };
             let topics = topics_of(store, keys, &bundle, |record| open_topic(keys, record, before)).await?;
-            // An owner opens the cursor log with the first topic.
+            // The cursor log of an owned bundle needs no check: the owner opens it with its first topic.
             if topics.is_empty() && (is_own || !cursor_log_is_open(store, keys, &bundle).await?) {
                 known.insert(bundle, epoch);
             } else {
@@ -108,9 +110,9 @@ impl Sweep {
     }
 }
 
-/// Rendezvous: the live broker with the highest hash for the bundle. A broker that is not listed itself, as in a process of its
-/// own, stands first.
-fn first_in_line(bundle: &Bundle, member: &str, live: &[String]) -> bool {
+/// Rendezvous hashing: whether `member` has the highest hash for the bundle among the live brokers. `member`
+/// itself need not be in `live`.
+fn wins_rendezvous(bundle: &Bundle, member: &str, live: &[String]) -> bool {
     let rank = |broker: &str| crc32c(format!("{bundle} {broker}").as_bytes());
     let own = (rank(member), member);
     live.iter().all(|other| (rank(other), other.as_str()) <= own)
@@ -122,7 +124,7 @@ fn open_topic(keys: &Keys, record: &Record, before: OwnerEpoch) -> Option<TopicN
     keys.topic_of_key(&record.key)
 }
 
-/// What is picked of the records of a bundle's topics.
+/// Calls `pick` on the record of each topic in the bundle and collects the results.
 pub(crate) async fn topics_of<T>(
     store: &dyn MetadataStore,
     keys: &Keys,

@@ -1,39 +1,39 @@
-//! Stored forms of ownership.
+//! Stored formats of the ownership records.
 //!
-//! `owner/{bundle}`, leased:
+//! `owner/{bundle}`, attached to the broker's lease:
 //!
-//! | bytes | what |
+//! | Bytes | Field |
 //! |---|---|
 //! | 1 | version, 1 |
 //! | 8 | epoch, big-endian |
-//! | 8 | process id, minted at start |
-//! | 8 | take id, minted for each taking |
-//! | 2 + n | broker id, `host:port`: length big-endian, UTF-8 |
+//! | 8 | process id, random for each broker start |
+//! | 8 | acquisition id, random for each acquisition |
+//! | 2 + n | broker id, `host:port`: big-endian length, then UTF-8 |
 //! | 2 + n | Pulsar service URL |
 //! | 2 + n | HTTP service URL |
 //!
-//! `live/r/{broker}`, leased: version 1 in one byte, then the same three texts.
+//! `live/r/{broker}`, attached to the lease: the version byte, then the same three strings.
 //!
-//! `bd/{bundle}`, not leased: version 1 in one byte, then the last epoch that was taken, 8 bytes big-endian.
+//! `bd/{bundle}`, without a lease: the version byte, then the latest epoch as 8 big-endian bytes.
 //!
-//! The *value* is what transactions compare, so that it must never repeat: the epoch rises with each taking, and the two random
-//! ids keep it unique even when etcd was restored from a snapshot and the counter went back. Neither record carries a checksum
-//! of its own: both stores check their pages.
+//! Transactions compare the value of the owner key, so that value must never repeat. The epoch rises with
+//! each acquisition, and the two random ids keep the value unique even if etcd is restored from a snapshot
+//! and the counter goes back. The records have no checksum, because etcd and redb check their own pages.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_common::ids::OwnerEpoch;
 
 const VERSION: u8 = 1;
 
-/// A record that cannot be read.
+/// A record that is corrupt or has an unknown version.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("ownership record cannot be read; was it written by a newer version?")]
-pub struct Unreadable;
+#[error("cannot decode ownership record: it is corrupt or was written by a newer version")]
+pub struct InvalidRecord;
 
-/// Where a broker is reached.
+/// A broker's id and addresses.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
-    /// Its name in the cluster, `host:port`.
+    /// The broker's id in the cluster, `host:port`.
     pub id: String,
     /// Pulsar service URL.
     pub pulsar_url: String,
@@ -41,58 +41,58 @@ pub struct Member {
     pub http_url: String,
 }
 
-/// Who owns a bundle.
+/// The value of a bundle's owner key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Owner {
     /// Epoch of this ownership.
     pub epoch: OwnerEpoch,
-    /// Which start of the broker.
+    /// Random id of the broker process.
     pub process: u64,
-    /// Which taking.
-    pub take: u64,
+    /// Random id of the acquisition.
+    pub acquisition_id: u64,
     /// The broker.
     pub member: Member,
 }
 
 impl Owner {
-    /// Stored form.
+    /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(128);
         out.put_u8(VERSION);
-        for word in [self.epoch.0, self.process, self.take] {
+        for word in [self.epoch.0, self.process, self.acquisition_id] {
             out.put_u64(word);
         }
         self.member.put(&mut out);
         out.freeze()
     }
 
-    /// Reads the stored form.
+    /// Decodes the record.
     ///
     /// # Errors
-    /// Anything but what [`Self::encode`] writes.
-    pub fn decode(value: &[u8]) -> Result<Self, Unreadable> {
-        let mut fields = Fields(value);
+    /// The value is not exactly what [`Self::encode`] writes.
+    pub fn decode(value: &[u8]) -> Result<Self, InvalidRecord> {
+        let mut fields = FieldReader(value);
         let mut read = || {
             fields.version()?;
-            let (epoch, process, take) = (OwnerEpoch(fields.u64()?), fields.u64()?, fields.u64()?);
-            Some(Owner { epoch, process, take, member: fields.member()? })
+            let (epoch, process, acquisition_id) = (OwnerEpoch(fields.u64()?), fields.u64()?, fields.u64()?);
+            Some(Owner { epoch, process, acquisition_id, member: fields.member()? })
         };
-        read().filter(|_| fields.0.is_empty()).ok_or(Unreadable)
+        read().filter(|_| fields.0.is_empty()).ok_or(InvalidRecord)
     }
 }
 
 impl Member {
     fn put(&self, out: &mut BytesMut) {
         for text in [&self.id, &self.pulsar_url, &self.http_url] {
-            // Addresses are short; what is longer than this names no host.
+            // Truncate to fit the length field. No valid address is that long.
             let text = &text.as_bytes()[..text.len().min(usize::from(u16::MAX))];
             out.put_u16(text.len() as u16);
             out.put_slice(text);
         }
     }
 
-    /// Stored form under `live/r/`.
+    /// Encodes the record stored under `live/r/`.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(96);
@@ -101,41 +101,41 @@ impl Member {
         out.freeze()
     }
 
-    /// Reads the stored form.
+    /// Decodes the record.
     ///
     /// # Errors
-    /// Anything but what [`Self::encode`] writes.
-    pub fn decode(value: &[u8]) -> Result<Self, Unreadable> {
-        let mut fields = Fields(value);
+    /// The value is not exactly what [`Self::encode`] writes.
+    pub fn decode(value: &[u8]) -> Result<Self, InvalidRecord> {
+        let mut fields = FieldReader(value);
         let mut read = || {
             fields.version()?;
             fields.member()
         };
-        read().filter(|_| fields.0.is_empty()).ok_or(Unreadable)
+        read().filter(|_| fields.0.is_empty()).ok_or(InvalidRecord)
     }
 }
 
-/// What is left of a value.
-struct Fields<'v>(&'v [u8]);
+/// The unread remainder of a value.
+struct FieldReader<'v>(&'v [u8]);
 
-impl<'v> Fields<'v> {
-    fn take(&mut self, n: usize) -> Option<&'v [u8]> {
+impl<'v> FieldReader<'v> {
+    fn bytes(&mut self, n: usize) -> Option<&'v [u8]> {
         let (head, rest) = self.0.split_at_checked(n)?;
         self.0 = rest;
         Some(head)
     }
 
     fn version(&mut self) -> Option<()> {
-        (self.take(1)? == [VERSION]).then_some(())
+        (self.bytes(1)? == [VERSION]).then_some(())
     }
 
     fn u64(&mut self) -> Option<u64> {
-        Some(u64::from_be_bytes(self.take(8)?.try_into().ok()?))
+        Some(u64::from_be_bytes(self.bytes(8)?.try_into().ok()?))
     }
 
     fn text(&mut self) -> Option<String> {
-        let len = u16::from_be_bytes(self.take(2)?.try_into().ok()?);
-        String::from_utf8(self.take(usize::from(len))?.to_vec()).ok()
+        let len = u16::from_be_bytes(self.bytes(2)?.try_into().ok()?);
+        String::from_utf8(self.bytes(usize::from(len))?.to_vec()).ok()
     }
 
     fn member(&mut self) -> Option<Member> {
@@ -143,7 +143,7 @@ impl<'v> Fields<'v> {
     }
 }
 
-/// Stored form of the epoch counter.
+/// Encodes the epoch counter.
 #[must_use]
 pub(super) fn encode_epoch(epoch: OwnerEpoch) -> Bytes {
     let mut out = BytesMut::with_capacity(9);
@@ -152,16 +152,16 @@ pub(super) fn encode_epoch(epoch: OwnerEpoch) -> Bytes {
     out.freeze()
 }
 
-/// Reads the epoch counter.
+/// Decodes the epoch counter.
 ///
 /// # Errors
-/// Anything but what [`encode_epoch`] writes.
-pub(super) fn decode_epoch(value: &[u8]) -> Result<OwnerEpoch, Unreadable> {
+/// The value is not exactly what [`encode_epoch`] writes.
+pub(super) fn decode_epoch(value: &[u8]) -> Result<OwnerEpoch, InvalidRecord> {
     match value.split_first() {
         Some((&VERSION, epoch)) => {
-            epoch.try_into().map(|bytes| OwnerEpoch(u64::from_be_bytes(bytes))).map_err(|_| Unreadable)
+            epoch.try_into().map(|bytes| OwnerEpoch(u64::from_be_bytes(bytes))).map_err(|_| InvalidRecord)
         }
-        _ => Err(Unreadable),
+        _ => Err(InvalidRecord),
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
     fn owner() -> Owner {
         let member =
             Member { id: "a:1".into(), pulsar_url: "pulsar://a:1".into(), http_url: "http://a:2".into() };
-        Owner { epoch: OwnerEpoch(3), process: 0x0102, take: 0xff, member }
+        Owner { epoch: OwnerEpoch(3), process: 0x0102, acquisition_id: 0xff, member }
     }
 
     #[test]
@@ -185,16 +185,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn records_round_trip_and_invalid_input_is_rejected() {
         let value = owner().encode();
         assert_eq!(Owner::decode(&value), Ok(owner()));
         assert_eq!(Member::decode(&owner().member.encode()), Ok(owner().member));
         for cut in 0..value.len() {
-            assert_eq!(Owner::decode(&value[..cut]), Err(Unreadable), "cut at {cut}");
+            assert_eq!(Owner::decode(&value[..cut]), Err(InvalidRecord), "cut at {cut}");
         }
-        assert_eq!(Owner::decode(&[&value[..], b"x"].concat()), Err(Unreadable));
-        assert_eq!(Owner::decode(&[&[2], &value[1..]].concat()), Err(Unreadable), "a newer version");
+        assert_eq!(Owner::decode(&[&value[..], b"x"].concat()), Err(InvalidRecord));
+        assert_eq!(Owner::decode(&[&[2], &value[1..]].concat()), Err(InvalidRecord), "a newer version");
         assert_eq!(decode_epoch(&encode_epoch(OwnerEpoch(7))), Ok(OwnerEpoch(7)));
-        assert_eq!(decode_epoch(&[1, 2]), Err(Unreadable));
+        assert_eq!(decode_epoch(&[1, 2]), Err(InvalidRecord));
     }
 }

@@ -1,4 +1,4 @@
-//! Ownership over the store in memory: one owner, lost leases, the gate, orphans.
+//! Tests of ownership over an in-memory store: exclusivity, lost leases, the gated store and orphans.
 
 use super::orphans::Sweep;
 use super::*;
@@ -11,7 +11,7 @@ use geminga_common::metadata::session::Settings;
 use geminga_common::metadata::{Op, Txn, TxnOutcome};
 use geminga_common::names::{BundleRange, NamespaceName, TopicName};
 
-/// Longer than any test: only what a test does ends a lease.
+/// Longer than any test runs, so a lease ends only when a test ends it.
 const TTL: Duration = Duration::from_secs(1000);
 
 fn bundle() -> Bundle {
@@ -57,7 +57,7 @@ async fn guarded(store: &MemoryStore, grant: &Grant) -> TxnOutcome {
 }
 
 #[tokio::test]
-async fn a_bundle_has_one_owner_until_its_lease_is_lost_and_the_next_is_an_epoch_later() {
+async fn a_lost_lease_passes_the_bundle_to_a_new_owner_with_the_next_epoch() {
     let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let mut first = broker(&store, clock.clone(), 1, &tasks).await;
@@ -67,9 +67,9 @@ async fn a_bundle_has_one_owner_until_its_lease_is_lost_and_the_next_is_an_epoch
     assert_eq!(second.ownership.resolve(&bundle()).await, Ok(Place::Other(member(1))));
     assert!(matches!(guarded(&store, &grant).await, TxnOutcome::Committed(_)));
 
-    // The lease goes without the broker doing anything: the watch says so.
+    // Revoke the lease externally. The broker finds out through its watch.
     store.lease_revoke(first.session.held().unwrap().0).await.unwrap();
-    assert_eq!(guarded(&store, &grant).await, TxnOutcome::CompareFailed, "at once, whoever believes what");
+    assert_eq!(guarded(&store, &grant).await, TxnOutcome::CompareFailed, "the guard fails immediately");
     assert_eq!(first.lost.recv().await, Some(bundle()));
     assert!(!first.ownership.stands(&grant));
     let next = mine(&second).await;
@@ -80,7 +80,7 @@ async fn a_bundle_has_one_owner_until_its_lease_is_lost_and_the_next_is_an_epoch
 }
 
 #[tokio::test]
-async fn asked_at_once_by_many_it_is_taken_once() {
+async fn concurrent_lookups_acquire_the_bundle_once() {
     let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let one = broker(&store, clock, 1, &tasks).await;
@@ -90,7 +90,7 @@ async fn asked_at_once_by_many_it_is_taken_once() {
 }
 
 #[tokio::test]
-async fn in_doubt_nothing_is_changed_and_what_is_loaded_goes_on() {
+async fn a_lease_in_doubt_blocks_writes_but_keeps_existing_grants() {
     let (clock, tasks) = (Arc::new(ManualClock::default()), TaskGroup::new());
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let one = broker(&store, clock.clone(), 1, &tasks).await;
@@ -98,19 +98,19 @@ async fn in_doubt_nothing_is_changed_and_what_is_loaded_goes_on() {
     let change = || Txn { compares: vec![], ops: vec![Op::put("k", "v")] };
     assert!(gate.txn(change()).await.is_ok());
     let grant = mine(&one).await;
-    // The keeper wakes after a quarter of the lease by real time: not within this test.
+    // The keep-alive task runs after a quarter of the TTL in real time, so it does not run in this test.
     clock.advance(TTL * 2 / 3 + Duration::from_secs(1));
     assert!(matches!(gate.txn(change()).await, Err(MetaError::Unavailable(_))));
     assert!(gate.get("k").await.unwrap().is_some());
-    assert!(one.ownership.stands(&grant), "topics that are loaded are served on");
+    assert!(one.ownership.stands(&grant), "loaded topics are still served");
     let other = Bundle { range: BundleRange::parse("0x40000000_0x80000000").unwrap(), ..bundle() };
-    assert_eq!(one.ownership.resolve(&other).await, Err(Undecided::NoSession), "but no more is taken");
+    assert_eq!(one.ownership.resolve(&other).await, Err(Undecided::NoSession), "no new bundle is acquired");
     tasks.stop();
 }
 
-/// A bundle was taken for one topic that somebody asked for; nobody asks for the other.
+/// The bundle was acquired to serve one topic, and no client uses the other topic.
 #[tokio::test]
-async fn what_an_earlier_owner_left_open_is_found_in_ones_own_bundle_too() {
+async fn ledgers_left_open_by_a_previous_owner_are_found_in_owned_bundles() {
     let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let keys = Keys::new("test");
@@ -131,12 +131,12 @@ async fn what_an_earlier_owner_left_open_is_found_in_ones_own_bundle_too() {
     }
     let found = Sweep::default().look(&*store, &keys, &member(2).id).await.unwrap();
     assert_eq!(found.iter().map(|orphan| &orphan.topics[..]).collect::<Vec<_>>(), [&inside[..1]]);
-    assert_eq!(Sweep::default().look(&*store, &keys, &member(1).id).await.unwrap(), [], "another's");
+    assert_eq!(Sweep::default().look(&*store, &keys, &member(1).id).await.unwrap(), [], "not the owner");
     tasks.stop();
 }
 
 #[tokio::test]
-async fn orphans_are_found_once_and_by_the_first_in_line() {
+async fn exactly_one_live_broker_finds_an_orphan() {
     let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let keys = Keys::new("test");
@@ -154,7 +154,7 @@ async fn orphans_are_found_once_and_by_the_first_in_line() {
     one.session.end().await;
     let found = look(&mut sweep, "h:1").await;
     assert_eq!(found.iter().map(|orphan| &orphan.bundle).collect::<Vec<_>>(), [&bundle()]);
-    // With more brokers alive exactly one of them is first in line.
+    // With several live brokers, exactly one is responsible for the bundle.
     for n in [1, 2, 3] {
         let put = Op::put(keys.live_broker(&member(n).id), member(n).encode());
         store.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
@@ -164,7 +164,7 @@ async fn orphans_are_found_once_and_by_the_first_in_line() {
         finders += look(&mut Sweep::default(), &member(n).id).await.len();
     }
     assert_eq!(finders, 1);
-    // Closed: looked at once more, then known.
+    // Once the cursor log is gone, the bundle is no longer an orphan.
     store.txn(Txn { compares: vec![], ops: vec![Op::delete(keys.cursor_log(&bundle()))] }).await.unwrap();
     assert_eq!(look(&mut sweep, "nobody is before zzz").await, []);
     tasks.stop();

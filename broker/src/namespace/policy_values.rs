@@ -1,7 +1,7 @@
-//! The values policies are made of, with the field names of Pulsar's JSON. Shared by namespace and topic policies.
+//! Value types that namespace and topic policies share, with the field names of Pulsar's JSON.
 //!
-//! Numbers keep Pulsar's meaning: −1 or 0 often means "no limit", and the accessors of the policies turn that into options
-//! where the broker reads them.
+//! Numbers keep Pulsar's meaning, where −1 or 0 often means "no limit". The code that reads a policy
+//! interprets these values.
 
 use super::lenient;
 use serde::{Deserialize, Serialize};
@@ -18,14 +18,15 @@ pub struct BundlesData {
 }
 
 impl BundlesData {
-    /// `count` equal bundles, as Pulsar divides the 32-bit hash space.
+    /// Divides the 32-bit hash space into `count` equal bundles, as Pulsar does.
     #[must_use]
     pub fn equal(count: u32) -> Self {
         let count = count.max(1);
         let segment = 0xffff_ffffu64 / u64::from(count);
         let text = |at: u64| format!("0x{at:08x}");
         let mut boundaries = vec![text(0)];
-        // Pulsar rounds the step up by one so that four bundles meet at 0x40000000.
+        // If the count divides 2^32, Pulsar uses the exact quotient. With four bundles, the second then
+        // starts at 0x40000000.
         let step = if 0x1_0000_0000u64.is_multiple_of(u64::from(count)) {
             0x1_0000_0000u64 / u64::from(count)
         } else {
@@ -36,7 +37,7 @@ impl BundlesData {
         Self { boundaries, num_bundles: count as i32 }
     }
 
-    /// The boundaries as numbers.
+    /// Parses the boundaries. Returns `None` unless they ascend strictly from 0 to `u32::MAX`.
     #[must_use]
     pub fn bounds(&self) -> Option<Vec<u32>> {
         let number = |text: &String| u32::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16).ok();
@@ -53,7 +54,7 @@ impl Default for BundlesData {
     }
 }
 
-/// Which backlog a quota bounds.
+/// What a backlog quota limits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BacklogQuotaType {
@@ -79,17 +80,17 @@ pub enum QuotaPolicy {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "BacklogQuotaIn", into = "BacklogQuotaOut")]
 pub struct BacklogQuota {
-    /// Bytes; negative means unbounded.
+    /// Limit in bytes; negative means unlimited.
     pub limit_size: i64,
-    /// Seconds; not positive means unbounded.
+    /// Limit in seconds; 0 or less means unlimited.
     pub limit_time: i32,
-    /// What happens beyond it.
+    /// What happens when the limit is exceeded.
     pub policy: Option<QuotaPolicy>,
 }
 
 #[derive(Deserialize)]
 struct BacklogQuotaIn {
-    // The old name of limitSize, which the Go client's tests still send, quoted.
+    // The deprecated name of `limitSize`. The Go client's tests still send it, as a string.
     #[serde(default, deserialize_with = "lenient::opt_int")]
     limit: Option<i64>,
     #[serde(rename = "limitSize", default, deserialize_with = "lenient::opt_int")]
@@ -130,33 +131,34 @@ impl From<BacklogQuota> for BacklogQuotaOut {
 /// How long acknowledged messages are kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Retention {
-    /// Minutes; 0 off, −1 without bound.
+    /// Minutes; 0 disables retention and −1 means unlimited.
     #[serde(rename = "retentionTimeInMinutes", default, deserialize_with = "lenient::int")]
     pub time_minutes: i32,
-    /// Megabytes; 0 off, −1 without bound.
+    /// Megabytes; 0 disables retention and −1 means unlimited.
     #[serde(rename = "retentionSizeInMB", default, deserialize_with = "lenient::int")]
     pub size_mb: i64,
 }
 
-/// When closed ledgers go to the object store; `None` leaves the level above. Where they go is the broker's configuration.
+/// When closed ledgers are offloaded. A field that is `None` is inherited from the namespace or the broker.
+/// The object store itself is set in the broker's configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct OffloadPolicies {
-    /// Kind of object store, in Pulsar's words.
+    /// Pulsar's driver name for the object store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub managed_ledger_offload_driver: Option<String>,
-    /// Bytes beyond which the oldest ledgers go; below 0 is off.
+    /// The oldest ledgers are offloaded when the topic exceeds this many bytes. Negative disables it.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient::opt_int")]
     pub managed_ledger_offload_threshold_in_bytes: Option<i64>,
-    /// Seconds since their close after which ledgers go; below 0 is off.
+    /// Ledgers are offloaded this many seconds after they close. Negative disables it.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient::opt_int")]
     pub managed_ledger_offload_threshold_in_seconds: Option<i64>,
-    /// How long they also stay on bookies, ms.
+    /// How long offloaded ledgers remain on bookies, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient::opt_int")]
     pub managed_ledger_offload_deletion_lag_in_millis: Option<i64>,
 }
 
-/// Replication of ledgers and the pace of cursor persistence.
+/// Ledger replication settings and the mark-delete rate limit.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Persistence {
     /// Ensemble size.
@@ -182,30 +184,30 @@ pub struct Persistence {
 pub enum TopicType {
     /// Several partitions.
     Partitioned,
-    /// One plain topic.
+    /// A non-partitioned topic.
     NonPartitioned,
 }
 
-/// A namespace's own rule for creating topics on first use.
+/// A namespace's override for automatic topic creation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AutoTopicCreation {
-    /// Whether topics come into being on first use.
+    /// Whether topics are created on first use.
     #[serde(default)]
     pub allow_auto_topic_creation: bool,
-    /// Which type they have; needed when allowed.
+    /// The type of new topics. Required if creation is allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_type: Option<TopicType>,
-    /// How many partitions, when partitioned.
+    /// The partition count of new partitioned topics.
     #[serde(default, deserialize_with = "lenient::opt_int", skip_serializing_if = "Option::is_none")]
     pub default_num_partitions: Option<i32>,
 }
 
-/// A namespace's own rule for creating subscriptions on first use.
+/// A namespace's override for automatic subscription creation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AutoSubscriptionCreation {
-    /// Whether subscriptions come into being on first use.
+    /// Whether subscriptions are created on first use.
     #[serde(default)]
     pub allow_auto_subscription_creation: bool,
 }
@@ -223,17 +225,17 @@ fn thirty() -> i32 {
     30
 }
 
-/// A bound on publishing.
+/// A publish rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PublishRate {
-    /// Messages per second; not positive means unbounded.
+    /// Messages per second; 0 or less means unlimited.
     #[serde(
         rename = "publishThrottlingRateInMsg",
         default = "unlimited32",
         deserialize_with = "lenient::int"
     )]
     pub messages: i32,
-    /// Bytes per second; not positive means unbounded.
+    /// Bytes per second; 0 or less means unlimited.
     #[serde(
         rename = "publishThrottlingRateInByte",
         default = "unlimited64",
@@ -242,24 +244,24 @@ pub struct PublishRate {
     pub bytes: i64,
 }
 
-/// A bound on delivery.
+/// A dispatch rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DispatchRate {
-    /// Messages per period; not positive means unbounded.
+    /// Messages per period; 0 or less means unlimited.
     #[serde(
         rename = "dispatchThrottlingRateInMsg",
         default = "unlimited32",
         deserialize_with = "lenient::int"
     )]
     pub messages: i32,
-    /// Bytes per period; not positive means unbounded.
+    /// Bytes per period; 0 or less means unlimited.
     #[serde(
         rename = "dispatchThrottlingRateInByte",
         default = "unlimited64",
         deserialize_with = "lenient::int"
     )]
     pub bytes: i64,
-    /// Whether the bound is added to the publish rate.
+    /// Whether the limit is added to the current publish rate.
     #[serde(rename = "relativeToPublishRate", default)]
     pub relative_to_publish_rate: bool,
     /// The period in seconds.
@@ -267,10 +269,10 @@ pub struct DispatchRate {
     pub period_seconds: i32,
 }
 
-/// A bound on subscribing.
+/// A subscribe rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SubscribeRate {
-    /// Subscribes per consumer and period; not positive means unbounded.
+    /// Subscribe requests per consumer and period; 0 or less means unlimited.
     #[serde(
         rename = "subscribeThrottlingRatePerConsumer",
         default = "unlimited32",
@@ -288,36 +290,36 @@ pub struct DelayedDelivery {
     /// Granularity in milliseconds.
     #[serde(rename = "tickTime", default, deserialize_with = "lenient::int")]
     pub tick_time_ms: i64,
-    /// Whether delays are kept.
+    /// Whether delayed delivery is enabled.
     #[serde(default)]
     pub active: bool,
-    /// Longest delay in milliseconds; 0 means unbounded.
+    /// Maximum delay in milliseconds; 0 means unlimited.
     #[serde(rename = "maxDeliveryDelayInMillis", default, deserialize_with = "lenient::int")]
     pub delay_max_ms: i64,
 }
 
-/// When an unused topic is deleted.
+/// When an inactive topic is deleted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InactiveTopicPolicies {
     /// `delete_when_no_subscriptions` or `delete_when_subscriptions_caught_up`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inactive_topic_delete_mode: Option<InactiveDeleteMode>,
-    /// Seconds without use.
+    /// How long the topic must be inactive, in seconds.
     #[serde(default, deserialize_with = "lenient::int")]
     pub max_inactive_duration_seconds: i32,
-    /// Whether deletion happens at all.
+    /// Whether inactive topics are deleted.
     #[serde(default)]
     pub delete_while_inactive: bool,
 }
 
-/// What makes a topic unused.
+/// The condition under which a topic counts as inactive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InactiveDeleteMode {
-    /// No subscription is left.
+    /// The topic has no subscriptions.
     DeleteWhenNoSubscriptions,
-    /// All subscriptions have read everything.
+    /// All subscriptions have caught up.
     DeleteWhenSubscriptionsCaughtUp,
 }
 
@@ -325,23 +327,23 @@ pub enum InactiveDeleteMode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum SchemaCompatibility {
-    /// The level above decides.
+    /// Inherit the strategy from the namespace or the broker.
     #[default]
     Undefined,
     /// No change is accepted.
     AlwaysIncompatible,
     /// Every change is accepted.
     AlwaysCompatible,
-    /// New readers read the last schema's data.
+    /// Consumers with the new schema can read data written with the latest stored schema.
     Backward,
-    /// Readers of the last schema read new data.
+    /// Consumers with the latest stored schema can read data written with the new schema.
     Forward,
-    /// Both.
+    /// Both backward and forward compatible.
     Full,
-    /// Backward against every version.
+    /// Backward compatible with every stored version.
     BackwardTransitive,
-    /// Forward against every version.
+    /// Forward compatible with every stored version.
     ForwardTransitive,
-    /// Both against every version.
+    /// Backward and forward compatible with every stored version.
     FullTransitive,
 }

@@ -1,7 +1,8 @@
-//! Takers race over one store, lose answers and leases: at most one ever owns, and epochs rise.
+//! Brokers race for one bundle while responses are lost and leases expire. At most one owns the bundle at a
+//! time, and epochs always rise.
 
+use super::acquire::{Acquisition, BundleKeys, Candidate, Outcome, Step};
 use super::record::{Member, Owner};
-use super::state::{BundleKeys, Outcome, Step, Take, Taker};
 use futures::FutureExt as _;
 use geminga_common::clock::ManualClock;
 use geminga_common::ids::OwnerEpoch;
@@ -26,8 +27,8 @@ fn member(n: u64) -> Member {
 struct Player {
     broker: u64,
     lease: LeaseId,
-    take: Take,
-    /// A transaction that was sent, whose fate is still open.
+    acquisition: Acquisition,
+    /// A transaction that was sent but has not reached the store yet.
     late: Option<Txn>,
 }
 
@@ -45,21 +46,22 @@ impl World {
 
     fn player(&mut self, broker: u64) -> Player {
         let lease = self.grant();
-        let take = self.begin(broker, lease);
-        Player { broker, lease, take, late: None }
+        let acquisition = self.begin(broker, lease);
+        Player { broker, lease, acquisition, late: None }
     }
 
-    fn begin(&mut self, broker: u64, lease: LeaseId) -> Take {
+    fn begin(&mut self, broker: u64, lease: LeaseId) -> Acquisition {
         self.next += 1;
-        let taker = Taker { member: member(broker), process: broker + 100, lease, take: self.next };
-        Take::new(keys(), taker)
+        let candidate =
+            Candidate { member: member(broker), process: broker + 100, lease, acquisition_id: self.next };
+        Acquisition::new(keys(), candidate)
     }
 
     fn stored(&self) -> Option<Owner> {
         now(self.store.get("owner/b")).unwrap().map(|r| Owner::decode(&r.value).unwrap())
     }
 
-    /// Runs a transaction and notes the epoch of every taking that happens, in the order in which they happen.
+    /// Runs a transaction and records the epoch of each successful acquisition, in order.
     fn run(&mut self, txn: Txn) -> Result<TxnOutcome, MetaError> {
         let outcome = now(self.store.txn(txn));
         if let Ok(TxnOutcome::Committed(_)) = outcome {
@@ -69,9 +71,9 @@ impl World {
     }
 
     fn step(&mut self, p: &mut Player) {
-        match p.take.step() {
-            Step::ReadOwner => p.take.owner(now(self.store.get("owner/b"))),
-            Step::ReadCounter => p.take.counter(now(self.store.get("bd/b"))),
+        match p.acquisition.step() {
+            Step::ReadOwner => p.acquisition.on_owner_read(now(self.store.get("owner/b"))),
+            Step::ReadCounter => p.acquisition.on_counter_read(now(self.store.get("bd/b"))),
             Step::Commit(txn) => {
                 let answer = match self.rng.below(4) {
                     0 => {
@@ -84,28 +86,28 @@ impl World {
                     }
                     _ => self.run(txn),
                 };
-                p.take.committed(answer);
+                p.acquisition.on_commit(answer);
             }
             Step::Done(Outcome::Mine(owner)) => {
                 if let Some(stored) = self.stored()
-                    && stored.take == owner.take
+                    && stored.acquisition_id == owner.acquisition_id
                 {
                     assert_eq!(stored, owner, "the value to compare is the one that is stored");
                 }
-                p.take = self.begin(p.broker, p.lease);
+                p.acquisition = self.begin(p.broker, p.lease);
             }
             Step::Done(Outcome::LeaseGone) => {
                 p.lease = self.grant();
-                p.take = self.begin(p.broker, p.lease);
+                p.acquisition = self.begin(p.broker, p.lease);
             }
-            Step::Done(_) => p.take = self.begin(p.broker, p.lease),
+            Step::Done(_) => p.acquisition = self.begin(p.broker, p.lease),
         }
     }
 }
 
 #[test]
-fn races_losses_and_lapses_leave_one_owner_with_rising_epochs() {
-    let mut takings = 0;
+fn races_lost_responses_and_expired_leases_leave_one_owner_with_rising_epochs() {
+    let mut acquired = 0;
     for seed in 0..3000 {
         let store = MemoryStore::new(Arc::new(ManualClock::default()));
         let mut w = World { store, rng: Rng::seeded(seed), next: 0, epochs: Vec::new() };
@@ -124,28 +126,28 @@ fn races_losses_and_lapses_leave_one_owner_with_rising_epochs() {
             }
         }
         assert!(w.epochs.windows(2).all(|pair| pair[0] < pair[1]), "seed {seed}: {:?}", w.epochs);
-        takings += w.epochs.len();
+        acquired += w.epochs.len();
     }
-    assert!(takings > 5_000, "only {takings} takings: the world is too hostile to show anything");
+    assert!(acquired > 5_000, "only {acquired} acquisitions: too many faults for a meaningful test");
 }
 
 #[test]
-fn another_brokers_bundle_is_left_alone_and_a_former_selfs_is_taken_at_once() {
+fn a_broker_overwrites_its_own_stale_owner_key_but_not_another_brokers() {
     let store = MemoryStore::new(Arc::new(ManualClock::default()));
     let mut w = World { store, rng: Rng::seeded(1), next: 0, epochs: Vec::new() };
-    let former = Owner { epoch: OwnerEpoch(4), process: 1, take: 1, member: member(0) };
+    let former = Owner { epoch: OwnerEpoch(4), process: 1, acquisition_id: 1, member: member(0) };
     let lease = w.grant();
     let put = Op::Put { key: "owner/b".into(), value: former.encode(), lease: Some(lease) };
     let counter = Op::put("bd/b", super::record::encode_epoch(OwnerEpoch(4)));
     now(w.store.txn(Txn { compares: vec![], ops: vec![put, counter] })).unwrap();
     let mut other = w.player(1);
     w.step(&mut other);
-    assert_eq!(other.take.step(), Step::Done(Outcome::Other(former)));
+    assert_eq!(other.acquisition.step(), Step::Done(Outcome::Other(former)));
     let mut same = w.player(0);
-    same.take.owner(now(w.store.get("owner/b")));
-    same.take.counter(now(w.store.get("bd/b")));
-    let Step::Commit(txn) = same.take.step() else { panic!() };
-    same.take.committed(w.run(txn));
-    let Step::Done(Outcome::Mine(owner)) = same.take.step() else { panic!() };
+    same.acquisition.on_owner_read(now(w.store.get("owner/b")));
+    same.acquisition.on_counter_read(now(w.store.get("bd/b")));
+    let Step::Commit(txn) = same.acquisition.step() else { panic!() };
+    same.acquisition.on_commit(w.run(txn));
+    let Step::Done(Outcome::Mine(owner)) = same.acquisition.step() else { panic!() };
     assert_eq!((owner.epoch, w.stored()), (OwnerEpoch(5), Some(owner.clone())));
 }

@@ -1,47 +1,47 @@
-//! Pure: may this schema be added behind that one? Kept apart from storage so that the compatibility checks of Avro and JSON
-//! have their place when they arrive.
+//! Decides whether a new schema may follow a topic's latest one. These rules are pure and independent of
+//! storage.
 
 use super::types::SchemaData;
 use crate::namespace::SchemaCompatibility;
 
-/// Who brings a schema.
+/// The kind of client that submits a schema.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
-    /// A producer; `may_add` is the policy `is_allow_auto_update_schema`.
+    /// A producer.
     Producer {
-        /// Whether it may add a version.
+        /// Whether producers may add a version (the policy `is_allow_auto_update_schema`).
         may_add: bool,
     },
-    /// A consumer on a topic that is idle enough to take its schema.
+    /// A consumer. It can register a schema only on an unused topic that has none.
     Consumer,
     /// An administrator through REST.
     Admin,
 }
 
-/// Why a schema is not taken.
+/// Why a schema is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// The strategy takes no second schema.
-    #[error("the compatibility strategy ALWAYS_INCOMPATIBLE takes no further schema")]
+    /// The strategy is `ALWAYS_INCOMPATIBLE`.
+    #[error("the compatibility strategy ALWAYS_INCOMPATIBLE rejects this schema")]
     AlwaysIncompatible,
     /// The types differ.
-    #[error("the topic's schema has another type")]
+    #[error("the schema type differs from the topic's schema type")]
     OtherType,
-    /// The definitions differ and no check tells whether they agree.
+    /// The definitions differ, and checking their compatibility is not implemented.
     #[error(
-        "the definition differs from the topic's schema; compatibility of differing definitions is not judged by this release, \
-             only the strategy ALWAYS_COMPATIBLE takes them"
+        "the definition differs from the topic's schema, and compatibility between definitions is not \
+         checked by this release; set the strategy to ALWAYS_COMPATIBLE to accept it"
     )]
     NotJudged,
-    /// Producers may not add versions here.
+    /// The policy does not allow producers to add versions. The message is Pulsar's.
     #[error("Schema not found and schema auto updating is disabled.")]
     AutoUpdateOff,
 }
 
-/// Decides on a schema that is none of the stored ones. `latest` is the newest stored, if there is one.
+/// Checks a schema that differs from all stored versions. `latest` is the newest stored schema, if any.
 ///
 /// # Errors
-/// When it is refused.
+/// The schema is rejected.
 pub fn check_change(
     latest: Option<&SchemaData>,
     new: &SchemaData,

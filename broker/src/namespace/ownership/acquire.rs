@@ -1,0 +1,212 @@
+//! The state machine that acquires a bundle. It does no I/O: it returns the next read or commit, and the
+//! caller passes in the result.
+//!
+//! One transaction acquires a bundle. It requires that the owner key (absent, or left by this same broker)
+//! and the epoch counter are unchanged since they were read. It writes the owner key under the session's
+//! lease and increments the counter. So only one of several competing brokers wins, and every acquisition
+//! raises the epoch, whatever happened to leases in between.
+//!
+//! If the outcome of the commit is unknown, the owner key is read again. The commit succeeded if the key
+//! holds this acquisition's value. If it does not and the counter is unchanged, the same transaction is sent
+//! again; its conditions ensure that it applies at most once.
+
+use super::record::{Member, Owner, decode_epoch, encode_epoch};
+use bytes::Bytes;
+use geminga_common::ids::OwnerEpoch;
+use geminga_common::metadata::{Compare, LeaseId, MetaError, Op, Record, Revision, Txn, TxnOutcome};
+
+/// Maximum commits per acquisition. A commit is retried after a conflict or an unknown outcome.
+const ROUNDS_MAX: u32 = 16;
+
+/// What to do next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Read the owner key and pass the result to [`Acquisition::on_owner_read`].
+    ReadOwner,
+    /// Read the epoch counter and pass the result to [`Acquisition::on_counter_read`].
+    ReadCounter,
+    /// Commit the transaction and pass the result to [`Acquisition::on_commit`].
+    Commit(Txn),
+    /// The acquisition has finished.
+    Done(Outcome),
+}
+
+/// The result of an acquisition.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Outcome {
+    /// This broker owns the bundle, and the owner key holds this value.
+    Mine(Owner),
+    /// Another broker owns the bundle.
+    Other(Owner),
+    /// The lease has ended, so nothing acquired under it is valid.
+    LeaseGone,
+    /// The store failed, a record is invalid, or there were too many conflicts. Retry later.
+    Undecided(String),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+enum Phase {
+    Owner,
+    /// Holds the value read from the owner key.
+    Counter(Option<Bytes>),
+    Commit {
+        previous: Option<Bytes>,
+        counter: Option<(Revision, OwnerEpoch)>,
+    },
+    Done(Outcome),
+}
+
+/// The broker that tries to acquire a bundle.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Candidate {
+    /// This broker.
+    pub member: Member,
+    /// Random id of this broker process.
+    pub process: u64,
+    /// The session's lease.
+    pub lease: LeaseId,
+    /// Random id of this acquisition.
+    pub acquisition_id: u64,
+}
+
+/// The keys of a bundle.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct BundleKeys {
+    /// `owner/{bundle}`.
+    pub owner: String,
+    /// `bd/{bundle}`.
+    pub counter: String,
+}
+
+/// An acquisition in progress.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Acquisition {
+    keys: BundleKeys,
+    candidate: Candidate,
+    phase: Phase,
+    rounds: u32,
+}
+
+impl Acquisition {
+    /// Starts an acquisition.
+    #[must_use]
+    pub fn new(keys: BundleKeys, candidate: Candidate) -> Self {
+        Self { keys, candidate, phase: Phase::Owner, rounds: 0 }
+    }
+
+    /// The keys of the bundle.
+    #[must_use]
+    pub fn keys(&self) -> &BundleKeys {
+        &self.keys
+    }
+
+    /// What to do next.
+    #[must_use]
+    pub fn step(&self) -> Step {
+        match &self.phase {
+            Phase::Owner => Step::ReadOwner,
+            Phase::Counter(_) => Step::ReadCounter,
+            Phase::Commit { previous, counter } => Step::Commit(self.txn(previous.as_ref(), *counter)),
+            Phase::Done(outcome) => Step::Done(outcome.clone()),
+        }
+    }
+
+    fn owner_record(&self, epoch: OwnerEpoch) -> Owner {
+        let Candidate { member, process, acquisition_id, .. } = self.candidate.clone();
+        Owner { epoch, process, acquisition_id, member }
+    }
+
+    fn txn(&self, previous: Option<&Bytes>, counter: Option<(Revision, OwnerEpoch)>) -> Txn {
+        let BundleKeys { owner, counter: counter_key } = self.keys.clone();
+        let epoch = OwnerEpoch(counter.map_or(0, |(_, last)| last.0) + 1);
+        let owner_unchanged = match previous {
+            None => Compare::Absent(owner.clone()),
+            Some(value) => Compare::ValueIs(owner.clone(), value.clone()),
+        };
+        let counter_unchanged = match counter {
+            None => Compare::Absent(counter_key.clone()),
+            Some((revision, _)) => Compare::ModRevision(counter_key.clone(), revision),
+        };
+        let value = self.owner_record(epoch).encode();
+        Txn {
+            compares: vec![owner_unchanged, counter_unchanged],
+            ops: vec![
+                Op::Put { key: owner, value, lease: Some(self.candidate.lease) },
+                Op::put(counter_key, encode_epoch(epoch)),
+            ],
+        }
+    }
+
+    fn done(&mut self, outcome: Outcome) {
+        self.phase = Phase::Done(outcome);
+    }
+
+    fn retry(&mut self, why: &str) {
+        self.rounds += 1;
+        if self.rounds >= ROUNDS_MAX {
+            self.done(Outcome::Undecided(why.to_owned()));
+        } else {
+            self.phase = Phase::Owner;
+        }
+    }
+
+    /// Handles the result of reading the owner key.
+    pub fn on_owner_read(&mut self, read: Result<Option<Record>, MetaError>) {
+        if self.phase != Phase::Owner {
+            return;
+        }
+        match read {
+            Ok(None) => self.phase = Phase::Counter(None),
+            Ok(Some(record)) => match Owner::decode(&record.value) {
+                // Only this acquisition writes this value, so a commit with an unknown outcome succeeded.
+                Ok(owner)
+                    if owner.process == self.candidate.process
+                        && owner.acquisition_id == self.candidate.acquisition_id =>
+                {
+                    self.done(Outcome::Mine(owner));
+                }
+                // The key was left by an earlier process or an earlier acquisition of this broker. Neither is
+                // still valid, so overwrite it.
+                Ok(owner) if owner.member.id == self.candidate.member.id => {
+                    self.phase = Phase::Counter(Some(record.value));
+                }
+                Ok(owner) => self.done(Outcome::Other(owner)),
+                Err(error) => self.done(Outcome::Undecided(error.to_string())),
+            },
+            Err(error) => self.done(Outcome::Undecided(error.to_string())),
+        }
+    }
+
+    /// Handles the result of reading the epoch counter.
+    pub fn on_counter_read(&mut self, read: Result<Option<Record>, MetaError>) {
+        let Phase::Counter(previous) = &self.phase else { return };
+        let previous = previous.clone();
+        match read {
+            Ok(None) => self.phase = Phase::Commit { previous, counter: None },
+            Ok(Some(record)) => match decode_epoch(&record.value) {
+                Ok(last) => {
+                    self.phase = Phase::Commit { previous, counter: Some((record.mod_revision, last)) }
+                }
+                Err(error) => self.done(Outcome::Undecided(error.to_string())),
+            },
+            Err(error) => self.done(Outcome::Undecided(error.to_string())),
+        }
+    }
+
+    /// Handles the result of the commit.
+    pub fn on_commit(&mut self, result: Result<TxnOutcome, MetaError>) {
+        let Phase::Commit { counter, .. } = &self.phase else { return };
+        let epoch = OwnerEpoch(counter.map_or(0, |(_, last)| last.0) + 1);
+        match result {
+            Ok(TxnOutcome::Committed(_)) => self.done(Outcome::Mine(self.owner_record(epoch))),
+            Ok(TxnOutcome::CompareFailed) => {
+                self.retry("cannot acquire the bundle: too many conflicts with other brokers")
+            }
+            Err(MetaError::LeaseGone(_)) => self.done(Outcome::LeaseGone),
+            Err(MetaError::Unknown(why)) => self.retry(&why),
+            Err(error @ (MetaError::Unavailable(_) | MetaError::Invalid(_) | MetaError::TooLarge(_))) => {
+                self.done(Outcome::Undecided(error.to_string()));
+            }
+        }
+    }
+}
