@@ -1,58 +1,31 @@
-//! [`Namespaces`]: tenants and namespaces over the metadata store. Look-ups are answered from memory without waiting; every
-//! write is a compare-and-set against the store, never against the cache.
+//! [`Namespaces`] and its operations on tenants and namespaces. Lookups are served from memory. Every write
+//! is a compare-and-set against the metadata store, never against the cache.
 //!
-//! Two races are closed by what transactions compare. A namespace is deleted only after its record says `deleted`, and
-//! whoever creates a topic compares the record's revision ([`Namespaces::creation_guard`]): so no topic can appear in a
-//! namespace that is going. A tenant's record is rewritten by every creation of a namespace, so its deletion, which compares
-//! that revision, cannot miss one.
+//! Transaction conditions prevent two races:
+//!
+//! - A namespace is removed only after its record is marked `deleted`, and topic creation compares the
+//!   revision of that record ([`Namespaces::creation_guard`]). So no topic can be created in a namespace that
+//!   is being deleted.
+//! - Creating a namespace rewrites the tenant's record, and deleting a tenant compares the revision of that
+//!   record. So the deletion cannot miss a new namespace.
 
-use super::cache::{Applied, Table};
+use super::bootstrap::create_builtin;
+use super::caches::Caches;
+use super::cas::{self, ATTEMPTS, Step};
+use super::codec::{decode, encode};
+use super::creation::Defaults;
+use super::error::NamespaceError;
+use super::keyed_lock::KeyedLock;
 use super::policies::{Policies, Tenant};
-use super::topic_policies::TopicRecord;
-use super::turns::{Turn, Turns};
-use super::{AutoCreation, NamespaceError, Partitioned, decode, encode};
-use bytes::Bytes;
+use super::policy_values::BundlesData;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
-use geminga_common::names::{NamespaceName, TenantName, TopicName};
-use geminga_common::tasks::{OnFailure, TaskGroup};
-use serde::de::DeserializeOwned;
+use geminga_common::metadata::{Compare, MetadataStore, Op, Txn};
+use geminga_common::names::{NamespaceName, TenantName};
+use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often a compare-and-set is tried against others before it is given up.
-pub(super) const ATTEMPTS: usize = 32;
-/// Pause before a failed watch is opened again.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-
-/// The broker's own rules where a namespace is silent.
-#[derive(Clone, Debug)]
-pub struct Defaults {
-    /// The cluster's name.
-    pub cluster: String,
-    /// Bundles of a new namespace.
-    pub bundles: u32,
-    /// What first use creates.
-    pub auto_topic_creation: AutoCreation,
-    /// Whether first use creates subscriptions.
-    pub auto_subscription_creation: bool,
-}
-
-impl Defaults {
-    /// Pulsar's defaults for a cluster.
-    #[must_use]
-    pub fn of_cluster(cluster: &str) -> Self {
-        Self {
-            cluster: cluster.to_owned(),
-            bundles: 4,
-            auto_topic_creation: AutoCreation { allowed: true, partitions: None },
-            auto_subscription_creation: true,
-        }
-    }
-}
-
-/// The registry. Cheap to clone.
+/// The registry of tenants, namespaces, policies and partition counts. Cheap to clone.
 #[derive(Clone)]
 pub struct Namespaces {
     pub(super) inner: Arc<Inner>,
@@ -62,125 +35,57 @@ pub(super) struct Inner {
     store: Arc<dyn MetadataStore>,
     keys: Keys,
     defaults: Defaults,
-    tenants: Table<Tenant>,
-    namespaces: Table<Policies>,
-    pub(super) partitioned: Table<Partitioned>,
-    pub(super) topics: Table<TopicRecord>,
-    changes: watch::Sender<u64>,
-    /// Of namespaces that bound how many topics they have.
-    pub(super) creating: Turns,
-    /// Of topics that people create by name.
-    topic_turns: Turns,
-}
-
-/// What an attempt at a change decided.
-pub(super) enum Step {
-    /// Write this; the record's value afterwards (`None`: removed).
-    Write(Txn, Option<Bytes>),
-    /// Nothing to do.
-    Unchanged,
+    caches: Arc<Caches>,
+    /// Keyed by namespace. Serializes topic creation in namespaces that have a topic limit.
+    pub(super) limit_locks: KeyedLock,
+    /// Keyed by topic. Serializes explicit creation of a topic.
+    pub(super) creation_locks: KeyedLock,
 }
 
 impl Namespaces {
-    /// Reads everything and follows it from then on.
+    /// Loads all records and starts the tasks that watch them.
     ///
     /// # Errors
-    /// When the metadata store does not answer.
+    /// Fails if the metadata store is unavailable.
     pub async fn start(
         store: Arc<dyn MetadataStore>,
         defaults: Defaults,
         tasks: &TaskGroup,
     ) -> Result<Self, NamespaceError> {
         let keys = Keys::new(&defaults.cluster);
-        let inner = Arc::new(Inner {
-            tenants: Table::new(keys.tenants_prefix()),
-            namespaces: Table::new(keys.all_namespaces_prefix()),
-            partitioned: Table::new(keys.all_partitioned_prefix()),
-            topics: Table::new(keys.all_topic_settings_prefix()),
-            changes: watch::Sender::new(0),
-            creating: Turns::default(),
-            topic_turns: Turns::default(),
-            store,
-            keys,
-            defaults,
-        });
-        follow(&inner, tasks, "tenants", |i| &i.tenants).await?;
-        follow(&inner, tasks, "namespaces", |i| &i.namespaces).await?;
-        follow(&inner, tasks, "partitioned", |i| &i.partitioned).await?;
-        follow(&inner, tasks, "topic-settings", |i| &i.topics).await?;
+        let caches = Caches::start(&store, &keys, tasks).await?;
+        let (limit_locks, creation_locks) = (KeyedLock::default(), KeyedLock::default());
+        let inner = Arc::new(Inner { store, keys, defaults, caches, limit_locks, creation_locks });
         Ok(Self { inner })
     }
 
-    /// Creates `public/default` and `pulsar/system` if they are not there, in one transaction.
+    /// Creates `public/default` and `pulsar/system` in one transaction, unless they exist.
     ///
     /// # Errors
     /// Metadata errors.
     pub async fn bootstrap(&self) -> Result<(), NamespaceError> {
-        let (public, pulsar) = (known_tenant("public"), known_tenant("pulsar"));
-        let mut txn = Txn::default();
-        let mut written = Vec::new();
-        let cluster = self.defaults().cluster.clone();
-        for tenant in [&public, &pulsar] {
-            let key = self.keys().tenant(tenant);
-            let record = Tenant { allowed_clusters: [cluster.clone()].into(), ..Tenant::default() };
-            written.push((key, encode(&record), true));
-        }
-        for (tenant, local) in [(&public, "default"), (&pulsar, "system")] {
-            let name = NamespaceName::new(tenant.clone(), local).expect("the literals are namespace names");
-            written.push((self.keys().namespace(&name), encode(&self.fresh_policies()), false));
-        }
-        for _ in 0..ATTEMPTS {
-            txn.compares.clear();
-            txn.ops.clear();
-            for (key, value, _) in &written {
-                match self.store().get(key).await? {
-                    Some(found) => txn.compares.push(Compare::ModRevision(key.clone(), found.mod_revision)),
-                    None => {
-                        txn.compares.push(Compare::Absent(key.clone()));
-                        txn.ops.push(Op::put(key.clone(), value.clone()));
-                    }
-                }
-            }
-            if txn.ops.is_empty() {
-                return Ok(());
-            }
-            match self.store().txn(txn.clone()).await {
-                Ok(TxnOutcome::Committed(revision)) => {
-                    for (key, value, is_tenant) in &written {
-                        if !txn.compares.contains(&Compare::Absent(key.clone())) {
-                            continue;
-                        }
-                        let applied = Applied::Written(revision, Some(value.clone()));
-                        if *is_tenant {
-                            self.inner.tenants.applied(key, applied);
-                        } else {
-                            self.inner.namespaces.applied(key, applied);
-                        }
-                    }
-                    return Ok(());
-                }
-                // Read again: either it is there now, or it is tried once more.
-                Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Err(NamespaceError::Conflict)
+        let (cluster, policies) = (&self.defaults().cluster, self.fresh_policies());
+        create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
     }
 
-    /// The broker's own rules.
+    /// The broker-level defaults.
     #[must_use]
     pub fn defaults(&self) -> &Defaults {
         &self.inner.defaults
     }
 
-    /// Moves with every change this broker hears of: topics look their policies up again.
+    /// Returns a receiver that is notified when records change, so that topics can reload their policies.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.inner.changes.subscribe()
+        self.caches().subscribe()
     }
 
     pub(super) fn store(&self) -> &dyn MetadataStore {
         &*self.inner.store
+    }
+
+    pub(super) fn caches(&self) -> &Caches {
+        &self.inner.caches
     }
 
     pub(super) fn keys(&self) -> &Keys {
@@ -192,7 +97,7 @@ impl Namespaces {
     pub fn fresh_policies(&self) -> Policies {
         Policies {
             replication_clusters: [self.defaults().cluster.clone()].into(),
-            bundles: super::BundlesData::equal(self.defaults().bundles),
+            bundles: BundlesData::equal(self.defaults().bundles),
             ..Policies::default()
         }
     }
@@ -200,77 +105,78 @@ impl Namespaces {
     /// All tenants, in name order.
     #[must_use]
     pub fn tenants(&self) -> Vec<TenantName> {
-        self.inner.tenants.below(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
+        self.caches()
+            .tenants
+            .collect_under(&self.keys().tenants_prefix(), |key, _| self.keys().tenant_of_key(key))
     }
 
     /// A tenant's record.
     #[must_use]
     pub fn tenant(&self, tenant: &TenantName) -> Option<Arc<Tenant>> {
-        self.inner.tenants.get(&self.keys().tenant(tenant))
+        self.caches().tenants.get(&self.keys().tenant(tenant))
     }
 
     /// Creates a tenant.
     ///
     /// # Errors
-    /// When it is there already; metadata errors.
+    /// The tenant already exists, or a metadata error.
     pub async fn create_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
         let (key, value) = (self.keys().tenant(tenant), encode(record));
-        let applied = self
-            .retrying(&key, &mut |found| match found {
-                Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
-                None => {
-                    let compares = vec![Compare::Absent(key.clone())];
-                    Ok(Step::Write(
-                        Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
-                        Some(value.clone()),
-                    ))
-                }
-            })
-            .await?;
-        self.inner.tenants.applied(&key, applied);
-        self.touched();
+        let applied = cas::update(self.store(), &key, &mut |found| match found {
+            Some(_) => Err(NamespaceError::TenantExists(tenant.clone())),
+            None => {
+                let compares = vec![Compare::Absent(key.clone())];
+                Ok(Step::Write(
+                    Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
+                    Some(value.clone()),
+                ))
+            }
+        })
+        .await?;
+        self.caches().tenants.apply(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
     /// Replaces a tenant's record.
     ///
     /// # Errors
-    /// When it is not there; metadata errors.
+    /// The tenant does not exist, or a metadata error.
     pub async fn update_tenant(&self, tenant: &TenantName, record: &Tenant) -> Result<(), NamespaceError> {
         let (key, value) = (self.keys().tenant(tenant), encode(record));
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(
-                    Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
-                    Some(value.clone()),
-                ))
-            })
-            .await?;
-        self.inner.tenants.applied(&key, applied);
-        self.touched();
+        let applied = cas::update(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(
+                Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] },
+                Some(value.clone()),
+            ))
+        })
+        .await?;
+        self.caches().tenants.apply(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
-    /// Deletes a tenant without namespaces.
+    /// Deletes a tenant that has no namespaces.
     ///
     /// # Errors
-    /// When it is not there or has namespaces; metadata errors.
+    /// The tenant does not exist or has namespaces, or a metadata error.
     pub async fn delete_tenant(&self, tenant: &TenantName) -> Result<(), NamespaceError> {
         let key = self.keys().tenant(tenant);
         for _ in 0..ATTEMPTS {
             let found = self.store().get(&key).await?;
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-            // After the read above: whoever creates a namespace from here on moves the revision.
+            // This must follow the read above: a namespace created after that read changes the tenant's
+            // revision, which fails the transaction.
             if !self.store().list(&self.keys().namespaces_prefix(tenant), None, 1).await?.is_empty() {
                 return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
             let txn = Txn { compares, ops: vec![Op::delete(key.clone())] };
-            if let Some(applied) = self.attempt(&key, txn, None).await? {
-                self.inner.tenants.applied(&key, applied);
-                self.touched();
+            if let Some(applied) = cas::commit(self.store(), &key, txn, None).await? {
+                self.caches().tenants.apply(&key, applied);
+                self.caches().notify();
                 return Ok(());
             }
         }
@@ -281,26 +187,26 @@ impl Namespaces {
     #[must_use]
     pub fn namespaces_of(&self, tenant: &TenantName) -> Vec<NamespaceName> {
         let prefix = self.keys().namespaces_prefix(tenant);
-        self.inner.namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
+        self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
     /// All namespaces, in name order.
     #[must_use]
     pub fn all_namespaces(&self) -> Vec<NamespaceName> {
         let prefix = self.keys().all_namespaces_prefix();
-        self.inner.namespaces.below(&prefix, |key, _| self.keys().namespace_of_key(key))
+        self.caches().namespaces.collect_under(&prefix, |key, _| self.keys().namespace_of_key(key))
     }
 
     /// A namespace's policies.
     #[must_use]
     pub fn policies(&self, namespace: &NamespaceName) -> Option<Arc<Policies>> {
-        self.inner.namespaces.get(&self.keys().namespace(namespace))
+        self.caches().namespaces.get(&self.keys().namespace(namespace))
     }
 
-    /// A namespace's policies, unless it is not there or going.
+    /// The policies of a namespace that exists and is not being deleted.
     ///
     /// # Errors
-    /// When it is not there or being deleted.
+    /// The namespace does not exist or is being deleted.
     pub fn live_policies(&self, namespace: &NamespaceName) -> Result<Arc<Policies>, NamespaceError> {
         match self.policies(namespace) {
             None => Err(NamespaceError::NamespaceNotFound(namespace.clone())),
@@ -309,11 +215,12 @@ impl Namespaces {
         }
     }
 
-    /// What a transaction that creates a topic must compare, so that the topic cannot appear in a namespace that is being
-    /// deleted. When the comparison fails the policies have changed meanwhile: ask again.
+    /// Returns the condition that a transaction must include to create a topic. It prevents creation in a
+    /// namespace that is being deleted. If the condition fails, the policies have changed: get a new one and
+    /// retry.
     ///
     /// # Errors
-    /// When the namespace is not there or being deleted; metadata errors.
+    /// The namespace does not exist or is being deleted, or a metadata error.
     pub async fn creation_guard(&self, namespace: &NamespaceName) -> Result<Compare, NamespaceError> {
         let key = self.keys().namespace(namespace);
         let found = self.store().get(&key).await?;
@@ -324,40 +231,10 @@ impl Namespaces {
         Ok(Compare::ModRevision(key, found.mod_revision))
     }
 
-    /// The turn of whoever finds that a topic is not there and creates it then.
-    pub(crate) async fn turn_of(&self, topic: &TopicName) -> Turn {
-        self.inner.topic_turns.take(topic).await
-    }
-
-    /// All that a transaction which creates this very topic must compare: its namespace as in [`Self::creation_guard`]; that a
-    /// plain topic's name is not that of a partitioned one; that a partition's parent is as it was read here.
-    ///
-    /// # Errors
-    /// When the namespace or the partitioned topic of that name is not there or being deleted, or a partition has no parent that
-    /// counts it; metadata errors.
-    pub async fn topic_creation_guard(&self, topic: &TopicName) -> Result<Vec<Compare>, NamespaceError> {
-        let namespace = self.creation_guard(topic.namespace()).await?;
-        let key = self.keys().partitioned(&topic.base());
-        let parent = self.store().get(&key).await?;
-        let count = match &parent {
-            Some(record) => Some(decode::<Partitioned>(&record.value)?),
-            None => None,
-        };
-        if count.as_ref().is_some_and(|record| record.deleted) {
-            return Err(NamespaceError::TopicDeleting(topic.base()));
-        }
-        super::check_load(topic, count.map(|record| record.partitions))?;
-        let parent = match parent {
-            Some(record) => Compare::ModRevision(key, record.mod_revision),
-            None => Compare::Absent(key),
-        };
-        Ok(vec![namespace, parent])
-    }
-
     /// Creates a namespace.
     ///
     /// # Errors
-    /// When its tenant is missing or it is there already; metadata errors.
+    /// The tenant does not exist, the namespace already exists, or a metadata error.
     pub async fn create_namespace(
         &self,
         name: &NamespaceName,
@@ -374,9 +251,11 @@ impl Namespaces {
             ];
             let ops =
                 vec![Op::put(tenant_key.clone(), tenant.value.clone()), Op::put(key.clone(), value.clone())];
-            if let Some(applied) = self.attempt(&key, Txn { compares, ops }, Some(value.clone())).await? {
-                self.inner.namespaces.applied(&key, applied);
-                self.touched();
+            if let Some(applied) =
+                cas::commit(self.store(), &key, Txn { compares, ops }, Some(value.clone())).await?
+            {
+                self.caches().namespaces.apply(&key, applied);
+                self.caches().notify();
                 return Ok(());
             }
             if self.store().get(&key).await?.is_some() {
@@ -389,36 +268,37 @@ impl Namespaces {
     /// Changes a namespace's policies by compare-and-set; `change` may run several times.
     ///
     /// # Errors
-    /// What `change` answers; when the namespace is not there; metadata errors.
+    /// The error from `change`, the namespace does not exist, or a metadata error.
     pub async fn update_policies(
         &self,
         name: &NamespaceName,
         mut change: impl FnMut(&mut Policies) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().namespace(name);
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
-                let before: Policies = decode(&found.value)?;
-                let mut after = before.clone();
-                change(&mut after)?;
-                if after == before {
-                    return Ok(Step::Unchanged);
-                }
-                let value = encode(&after);
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
-            })
-            .await?;
-        self.inner.namespaces.applied(&key, applied);
-        self.touched();
+        let applied = cas::update(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+            let before: Policies = decode(&found.value)?;
+            let mut after = before.clone();
+            change(&mut after)?;
+            if after == before {
+                return Ok(Step::Unchanged);
+            }
+            let value = encode(&after);
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] }, Some(value)))
+        })
+        .await?;
+        self.caches().namespaces.apply(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
-    /// Deletes a namespace without topics: marks it, looks for topics, and removes it or takes the mark back.
+    /// Deletes a namespace that has no topics. First marks it as deleted, then checks for topics, and then
+    /// either removes the record or clears the mark.
     ///
     /// # Errors
-    /// When it is not there or has topics; metadata errors (a namespace left marked is deleted by asking again).
+    /// The namespace does not exist or has topics, or a metadata error. After a metadata error the mark may
+    /// remain; call again to finish the deletion.
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), NamespaceError> {
         self.update_policies(name, |policies| {
             policies.deleted = true;
@@ -434,24 +314,23 @@ impl Namespaces {
             return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
         }
         let key = self.keys().namespace(name);
-        let applied = self
-            .retrying(&key, &mut |found| {
-                let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
-                if !decode::<Policies>(&found.value)?.deleted {
-                    // Another deletion found a topic and took the mark back.
-                    return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
-                }
-                let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
-                Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
-            })
-            .await?;
-        self.inner.namespaces.applied(&key, applied);
-        self.touched();
+        let applied = cas::update(self.store(), &key, &mut |found| {
+            let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
+            if !decode::<Policies>(&found.value)?.deleted {
+                // A concurrent deletion found a topic and cleared the mark.
+                return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
+            }
+            let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
+            Ok(Step::Write(Txn { compares, ops: vec![Op::delete(key.clone())] }, None))
+        })
+        .await?;
+        self.caches().namespaces.apply(&key, applied);
+        self.caches().notify();
         Ok(())
     }
 
-    /// Whether the store has topics of a namespace, partitioned ones among them: the cache may not know yet what another broker has
-    /// just created.
+    /// Whether the namespace has topics, including partitioned topics. Reads the store, because the cache may
+    /// not yet have a topic that another broker just created.
     async fn has_topics(&self, name: &NamespaceName) -> Result<bool, NamespaceError> {
         for prefix in [self.keys().topics_prefix(name), self.keys().partitioned_prefix(name)] {
             if !self.store().list(&prefix, None, 1).await?.is_empty() {
@@ -461,113 +340,15 @@ impl Namespaces {
         Ok(false)
     }
 
-    /// Runs a compare-and-set until it holds: reads the record, lets `decide` choose, writes.
-    pub(super) async fn retrying(
-        &self,
-        key: &str,
-        decide: &mut (dyn FnMut(Option<Record>) -> Result<Step, NamespaceError> + Send),
-    ) -> Result<Applied, NamespaceError> {
-        for _ in 0..ATTEMPTS {
-            let found = self.store().get(key).await?;
-            match decide(found)? {
-                Step::Unchanged => return Ok(Applied::Unchanged),
-                Step::Write(txn, value) => {
-                    if let Some(applied) = self.attempt(key, txn, value).await? {
-                        return Ok(applied);
-                    }
-                }
-            }
-        }
-        Err(NamespaceError::Conflict)
-    }
-
-    /// One transaction on `key`; `None` when its comparison failed. An unknown outcome is settled by reading back: the record
-    /// states what it should be, so finding exactly that is success, whoever wrote it.
-    pub(super) async fn attempt(
-        &self,
-        key: &str,
-        txn: Txn,
-        value: Option<Bytes>,
-    ) -> Result<Option<Applied>, NamespaceError> {
-        match self.store().txn(txn).await {
-            Ok(TxnOutcome::Committed(revision)) => Ok(Some(Applied::Written(revision, value))),
-            Ok(TxnOutcome::CompareFailed) => Ok(None),
-            Err(MetaError::Unknown(what)) => {
-                let found = self.store().get(key).await?;
-                match (found, value) {
-                    (Some(found), Some(value)) if found.value == value => {
-                        Ok(Some(Applied::Written(found.mod_revision, Some(value))))
-                    }
-                    (None, None) => {
-                        tracing::debug!(key, what, "a removal with unknown outcome has happened");
-                        Ok(Some(Applied::Unchanged))
-                    }
-                    _ => Ok(None),
-                }
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    pub(super) fn touched(&self) {
-        self.inner.touched();
-    }
-
-    /// The keys of the cluster, for transactions that also touch this registry's records.
+    /// The cluster's key layout, for transactions that also involve this registry's records.
     #[must_use]
     pub fn cluster_keys(&self) -> &Keys {
         &self.inner.keys
     }
 
-    /// The store behind, for the schema registry and listings that share it.
+    /// The underlying metadata store.
     #[must_use]
     pub fn metadata(&self) -> Arc<dyn MetadataStore> {
         self.inner.store.clone()
     }
-}
-
-impl Inner {
-    fn touched(&self) {
-        self.changes.send_modify(|count| *count += 1);
-    }
-}
-
-fn known_tenant(name: &str) -> TenantName {
-    TenantName::parse(name).expect("the literal is a tenant name")
-}
-
-/// Fills a table and keeps it filled.
-async fn follow<V: DeserializeOwned + Send + Sync + 'static>(
-    inner: &Arc<Inner>,
-    tasks: &TaskGroup,
-    what: &'static str,
-    table: fn(&Inner) -> &Table<V>,
-) -> Result<(), NamespaceError> {
-    let mut stream = table(inner).open(&*inner.store).await?;
-    let (inner, stop) = (inner.clone(), tasks.token());
-    tasks.spawn(format!("namespace-watch-{what}"), OnFailure::StopProcess, async move {
-        loop {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = table(&inner).follow(&mut stream, || inner.touched()) => {}
-            }
-            loop {
-                match table(&inner).open(&*inner.store).await {
-                    Ok(fresh) => {
-                        stream = fresh;
-                        inner.touched();
-                        break;
-                    }
-                    Err(error) => tracing::warn!(what, %error, "watch could not be opened, trying again"),
-                }
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => return,
-                    () = tokio::time::sleep(REOPEN_PAUSE) => {}
-                }
-            }
-        }
-    });
-    Ok(())
 }

@@ -1,0 +1,23 @@
+//! The metadata record of a partitioned topic, stored under `pt/`.
+
+use super::lenient;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Maximum partitions of a topic. Pulsar has no limit by default, but one request must not be able to create
+/// 2^31 topics.
+pub const PARTITIONS_MAX: u32 = 20_000;
+
+/// A partitioned topic's record. The REST API returns the same JSON.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Partitioned {
+    /// Number of partitions.
+    pub partitions: u32,
+    /// Set while the partitions are being deleted; none may be created then. The record is removed when the
+    /// deletion is complete.
+    #[serde(default)]
+    pub deleted: bool,
+    /// User-defined properties.
+    #[serde(default, deserialize_with = "lenient::or_default", skip_serializing_if = "BTreeMap::is_empty")]
+    pub properties: BTreeMap<String, String>,
+}
