@@ -163,6 +163,7 @@ codes! {
     6012 OBJECT_STORE_NOT_CONFIGURED: "ledgers are offloaded and no object store is configured", pulsar 2, http 500, grpc 9, retry false;
     6013 CLUSTER_RUNNING: "brokers of the cluster run", pulsar 0, http 500, grpc 9, retry false;
     6014 LOSS_NOT_ACCEPTED: "the loss of this store cannot be accepted", pulsar 0, http 500, grpc 9, retry false;
+    6015 CLUSTER_LEVEL_UNSUPPORTED: "the cluster level is higher than this build supports", pulsar 0, http 500, grpc 9, retry false;
     7001 AUTHENTICATION: "the credentials were not accepted", pulsar 3, http 401, grpc 16, retry false;
     7002 AUTHORIZATION: "the role may not do this", pulsar 4, http 403, grpc 7, retry false;
     9001 INTERNAL: "a defect in the server; please report it", pulsar 0, http 500, grpc 13, retry false;

@@ -15,6 +15,8 @@
 //! | [`watermark`], [`budget`], [`retry`] | progress that only moves forward, byte budgets, backoff |
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`connections`] | connection limits for listeners |
+//! | [`http`] | an HTTP server with a connection limit and a header read timeout |
+//! | [`metrics`] | Prometheus encoding, histograms, process metrics |
 //! | [`log_limit`] | rate limiting for log lines |
 //! | [`ports`] | free ports for processes that come back on the same one |
 //! | [`copies`] | counts payload bytes that are copied, for tests |
@@ -27,10 +29,12 @@ pub mod connections;
 pub mod copies;
 pub mod disk;
 pub mod error;
+pub mod http;
 pub mod ids;
 pub mod lane;
 pub mod log_limit;
 pub mod metadata;
+pub mod metrics;
 pub mod museum;
 pub mod names;
 pub mod ports;

@@ -25,6 +25,9 @@
 //! | `older` | the highest ledger id of the time before older metadata were accepted |
 //! | `ids`, `tids` | next block of ledger ids; of topic ids |
 //! | `wm_create`, `wm` | dead-id watermarks: obeyed by creators; obeyed by bookies |
+//! | `level/cluster` | the cluster level ([`super::level`]) |
+//! | `level/b/{id}`, `level/r/{id}` | the level that a bookie or a broker supports; a broker's is leased |
+//! | `level/joined` | rewritten by every node that starts, so that a concurrent raise of the level fails |
 //! | `cfg/{name}` | cluster-wide settings |
 //! | `sch/{tenant}/{ns}/{topic}` | schemas, shared by the partitions and domains of a topic, as in Pulsar |
 //!
@@ -514,6 +517,36 @@ impl Keys {
     #[must_use]
     pub fn wm(&self) -> String {
         self.at(format_args!("wm"))
+    }
+
+    /// The cluster level.
+    #[must_use]
+    pub fn cluster_level(&self) -> String {
+        self.at(format_args!("level/cluster"))
+    }
+
+    /// The highest level that a bookie supports.
+    #[must_use]
+    pub fn bookie_level(&self, id: &BookieId) -> String {
+        self.at(format_args!("level/b/{id}"))
+    }
+
+    /// The highest level that a broker supports, by its `host:port`.
+    #[must_use]
+    pub fn broker_level(&self, broker: &str) -> String {
+        self.at(format_args!("level/r/{}", percent_encode(broker)))
+    }
+
+    /// The key whose revision shows when a node last joined.
+    #[must_use]
+    pub fn level_joined(&self) -> String {
+        self.at(format_args!("level/joined"))
+    }
+
+    /// All keys about levels.
+    #[must_use]
+    pub fn levels_prefix(&self) -> String {
+        self.at(format_args!("level/"))
     }
 
     /// A cluster-wide setting.

@@ -14,6 +14,7 @@ pub mod conformance;
 pub mod etcd;
 pub mod keys;
 mod lease;
+pub mod level;
 pub mod memory;
 mod pages;
 mod pass_on;
