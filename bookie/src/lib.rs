@@ -7,6 +7,7 @@
 //! | [`InProcess`] | `BookieRpc` over bookies of this process |
 //! | [`node`] | a bookie as a process of a cluster: registration, liveness |
 //! | [`service`] | the gRPC edge |
+//! | [`add_metrics`] | the store's Prometheus metrics |
 //! | [`promote`] | a new incarnation for a store that lost data |
 //! | [`accept_loss`] | the same for a store that has the only copy |
 //! | [`Room`] | how full the disk is, in steps with hysteresis (pure) |
@@ -33,6 +34,7 @@ mod in_process;
 pub mod inspect;
 mod journal;
 mod manifest;
+mod metrics;
 pub mod mutant;
 pub mod node;
 mod query;
@@ -51,5 +53,6 @@ pub use engine::{Bookie, Health, accept_loss, promote, view_loss};
 pub use figures::Figures;
 pub use format::losses::AcceptedLoss;
 pub use in_process::InProcess;
+pub use metrics::add_metrics;
 pub use space::{Room, Watermarks};
 pub use store::{Accepted, Losses, Lost, OpenError, Progress, Seen, View, Whose, whose};

@@ -1,6 +1,7 @@
 //! Journal threads: they take turns, and a turn is a batch from admission to its answers.
 
 use super::{Core, Inbox};
+use crate::format::journal::Record;
 use crate::shard::{Admitted, Answer, Op, Shard, Status, answer};
 use geminga_bookie_client::rpc::AddError;
 use geminga_common::clock::Mono;
@@ -135,7 +136,13 @@ impl Core {
         if let Some(batch) = batch {
             let before = self.store.clock.mono();
             let result = self.store.write(&batch, buf);
-            self.latency.sample(self.store.clock.mono().saturating_sub(before), batch.records_len as u64);
+            let (took, bytes) = (self.store.clock.mono().saturating_sub(before), batch.records_len as u64);
+            self.latency.sample(took, bytes);
+            // Nobody waits for an idle marker, and under light load every second write is one.
+            if !matches!(batch.records[..], [Record::Idle]) {
+                self.node.histograms.journal_write.observe(took);
+                self.node.histograms.journal_batch.observe(bytes);
+            }
             if let Err(error) = &result {
                 tracing::error!(code = %Code::DISK_FAILED, %error, "journal write failed: the store stops");
             }

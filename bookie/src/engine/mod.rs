@@ -14,6 +14,7 @@ mod spread;
 
 use crate::config::Config;
 use crate::format::losses::{AcceptedLoss, may_lack};
+use crate::metrics::Histograms;
 use crate::query::ReadStart;
 use crate::shard::{ControlDone, Op, Status};
 use crate::store::{Accepted, OpenError, Progress, Seen, Store, View, open_all};
@@ -70,6 +71,7 @@ struct Node {
     /// Per shard.
     damages: Mutex<Vec<u64>>,
     damage: watch::Sender<u64>,
+    histograms: Histograms,
 }
 
 impl Node {
@@ -156,6 +158,7 @@ impl Bookie {
             health: watch::Sender::new(health),
             rooms: Mutex::new(rooms),
             room: watch::Sender::new(fullest),
+            histograms: Histograms::default(),
         });
         let shards =
             stores.into_iter().enumerate().map(|(number, store)| Core::start(store, number, &node, tasks));
@@ -260,6 +263,14 @@ impl Bookie {
 
     /// See [`geminga_bookie_client::rpc::BookieRpc::read`]. What the cache holds is answered at once.
     pub async fn read(&self, read: Read) -> ReadAnswer {
+        let clock = &self.of(read.ledger).store.clock;
+        let start = clock.mono();
+        let answer = self.read_untimed(read).await;
+        self.node.histograms.read.observe(clock.mono().saturating_sub(start));
+        answer
+    }
+
+    async fn read_untimed(&self, read: Read) -> ReadAnswer {
         let core = self.of(read.ledger);
         let (segments, read) = match core.store.read_start(read) {
             ReadStart::Answered(answer) => return answer,
@@ -364,6 +375,10 @@ impl Bookie {
     #[must_use]
     pub fn figures(&self) -> Figures {
         self.shards.iter().map(|core| core.store.figures()).sum()
+    }
+
+    pub(crate) fn histograms(&self) -> &Histograms {
+        &self.node.histograms
     }
 
     /// Synced writes of the journal since the start.

@@ -3,6 +3,7 @@
 use crate::OpenError;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetaError;
+use geminga_common::metadata::level::LevelError;
 use std::net::SocketAddr;
 
 /// Why a node did not start, or ended.
@@ -87,6 +88,9 @@ pub enum NodeError {
     /// The record in metadata cannot be read.
     #[error("the record of bookie {0} in metadata cannot be read; it may be of a newer version")]
     Record(String),
+    /// The cluster level is too high for this build, or unreadable.
+    #[error(transparent)]
+    Level(LevelError),
     /// Metadata refuses.
     #[error(transparent)]
     Metadata(#[from] MetaError),
@@ -107,6 +111,16 @@ pub enum NodeError {
     Service(String),
 }
 
+/// Store failures become [`NodeError::Metadata`], so that they are retried like any other.
+impl From<LevelError> for NodeError {
+    fn from(error: LevelError) -> Self {
+        match error {
+            LevelError::Metadata(error) => Self::Metadata(error),
+            error => Self::Level(error),
+        }
+    }
+}
+
 impl Coded for NodeError {
     fn code(&self) -> Code {
         match self {
@@ -120,6 +134,7 @@ impl Coded for NodeError {
             }
             Self::Retired(_) => Code::BOOKIE_RETIRED,
             Self::Record(_) => Code::FORMAT_TOO_NEW,
+            Self::Level(error) => error.code(),
             Self::Metadata(_) => Code::METADATA_UNAVAILABLE,
             Self::Failed => Code::DISK_FAILED,
             Self::Released | Self::Condemned(_) => Code::DATA_LOSS,

@@ -5,8 +5,8 @@
 //! The count is committed in metadata before it goes to the disk. A count that does not get there only makes the memory shorter. A store that
 //! writes nothing counts nothing: its disk stays idle.
 
-use super::NodeError;
 use super::registration::{BACKOFF, patiently};
+use super::{NodeError, Parts};
 use crate::Bookie;
 use crate::format::seen as format;
 use crate::mutant::{Mutant, active};
@@ -74,6 +74,19 @@ pub(super) struct Memory {
 }
 
 impl Memory {
+    pub(super) fn new(config: &crate::Config, parts: &Parts, bookie: &Bookie, tasks: &TaskGroup) -> Self {
+        Self {
+            meta: parts.metadata.clone(),
+            keys: Keys::new(&config.cluster),
+            bookie: bookie.clone(),
+            disk: parts.disk.clone(),
+            clock: parts.clock.clone(),
+            data_dir: config.data_dir.clone(),
+            tasks: tasks.clone(),
+            highest: Arc::default(),
+        }
+    }
+
     /// Waits until the metadata are no older than what the store has seen; its count. Nothing is counted yet: what a store has not written
     /// over, it may leave again.
     pub(super) async fn current(&self) -> Result<u64, NodeError> {

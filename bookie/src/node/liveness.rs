@@ -9,12 +9,32 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// A kept key.
 pub(super) struct Liveness {
     end: CancellationToken,
     ended: watch::Receiver<bool>,
+    expires: watch::Receiver<Option<Instant>>,
+}
+
+/// A view of the lease, for the readiness check.
+pub(super) struct LeaseStatus {
+    end: CancellationToken,
+    expires: watch::Receiver<Option<Instant>>,
+}
+
+impl LeaseStatus {
+    /// Whether the key was written or renewed less than a time to live ago.
+    pub(super) fn is_held(&self) -> bool {
+        self.expires.borrow().is_some_and(|expires| Instant::now() < expires)
+    }
+
+    /// Whether the node is shutting down.
+    pub(super) fn is_ending(&self) -> bool {
+        self.end.is_cancelled()
+    }
 }
 
 struct Keeper {
@@ -22,6 +42,7 @@ struct Keeper {
     key: String,
     value: Bytes,
     ttl: Duration,
+    expires: watch::Sender<Option<Instant>>,
 }
 
 impl Liveness {
@@ -34,14 +55,19 @@ impl Liveness {
         tasks: &TaskGroup,
     ) -> Self {
         let (end, (tell, ended)) = (tasks.token().child_token(), watch::channel(false));
-        let (keeper, until) = (Keeper { meta, key, value, ttl }, end.clone());
+        let (renewals, expires) = watch::channel(None);
+        let (keeper, until) = (Keeper { meta, key, value, ttl, expires: renewals }, end.clone());
         tasks.thread("bookie-lease", OnFailure::StopProcess, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("the system grants a small runtime at start-up");
             runtime.block_on(keeper.keep(&until));
             tell.send_replace(true);
         });
-        Self { end, ended }
+        Self { end, ended, expires }
+    }
+
+    pub(super) fn status(&self) -> LeaseStatus {
+        LeaseStatus { end: self.end.clone(), expires: self.expires.clone() }
     }
 
     /// Takes the key away; waits at most this long.
@@ -57,8 +83,9 @@ impl Liveness {
 impl Keeper {
     async fn keep(&self, end: &CancellationToken) {
         let mut lease = None;
-        let mut trouble: Option<(tokio::time::Instant, Reminders)> = None;
+        let mut trouble: Option<(Instant, Reminders)> = None;
         loop {
+            let asked = Instant::now();
             let kept = tokio::select! {
                 kept = self.renew(lease) => kept,
                 () = end.cancelled() => break,
@@ -66,6 +93,7 @@ impl Keeper {
             let pause = match kept {
                 Ok(kept) => {
                     lease = Some(kept);
+                    self.expires.send_replace(Some(asked + self.ttl));
                     if let Some((since, _)) = trouble.take() {
                         tracing::info!(key = self.key, after = ?since.elapsed(), "lease renewed again");
                     }
@@ -73,12 +101,13 @@ impl Keeper {
                 }
                 Err(error) => {
                     let (since, reminders) =
-                        trouble.get_or_insert_with(|| (tokio::time::Instant::now(), Reminders::default()));
+                        trouble.get_or_insert_with(|| (Instant::now(), Reminders::default()));
                     if reminders.due(since.elapsed()) {
                         tracing::warn!(key = self.key, %error, since = ?since.elapsed(), "lease not renewed, trying again");
                     }
                     if matches!(error, MetaError::LeaseGone(_)) {
                         lease = None;
+                        self.expires.send_replace(None);
                     }
                     (self.ttl / 20).max(Duration::from_millis(10))
                 }

@@ -54,6 +54,11 @@ impl<'a> Membership<'a> {
         Ok(membership)
     }
 
+    /// Whether the store has never joined a cluster.
+    pub(super) fn is_new(&self) -> bool {
+        self.on_disk.is_none() && !self.unreadable
+    }
+
     /// Refuses a store that cannot tell its cluster, unless this one knows it. Only reads.
     pub(super) async fn vouch(&self, keys: &Keys, bookie: &Bookie) -> Result<(), NodeError> {
         if !self.unreadable {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `dead_ids` | forgetting what the cluster says is dead |
 //! | `error` | why it does not start, or ends |
+//! | `http` | the HTTP port: metrics, health and readiness |
 //! | `membership` | whether the store is this cluster's |
 //! | `twin` | whether another process runs under its name, or with a copy of its store |
 //! | `history` | whether the metadata are older than what this store has seen |
@@ -18,6 +19,7 @@
 mod dead_ids;
 mod error;
 pub mod history;
+mod http;
 mod liveness;
 mod membership;
 mod news;
@@ -26,6 +28,7 @@ mod twin;
 
 pub use dead_ids::obey_watermark;
 pub use error::NodeError;
+pub use http::HttpServer;
 
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, Whose};
@@ -35,11 +38,12 @@ use geminga_bookie_client::registry::{Registry, View};
 use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Coded;
-use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetadataStore, level};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use membership::Membership;
+use registration::patiently;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +119,7 @@ pub struct Node {
     ended: watch::Receiver<Option<String>>,
     registry: Registry,
     counting: history::Counting,
+    probe: Arc<http::Probe>,
 }
 
 /// Runs a node until it is told to stop or fails; `ready` is called each time it serves: a store that lost something becomes another
@@ -210,12 +215,13 @@ impl Node {
         storage_tasks: TaskGroup,
     ) -> Result<Self, NodeError> {
         let membership = Membership::check(&config.store, &parts, &storage_tasks).await?;
+        let keys = Keys::new(&config.store.cluster);
+        check_level(&*parts.metadata, &keys, membership.is_new()).await?;
         let bookie = open(&config.store, &parts, &storage_tasks).await?;
         let listen = |error| NodeError::Listen { address: config.listen, error };
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
         let advertised = config.advertised.clone().unwrap_or_else(|| address.to_string());
-        let keys = Keys::new(&config.store.cluster);
         membership.vouch(&keys, &bookie).await?;
         let mine = own_word(&config, &bookie, &advertised);
         let live = LiveRecord {
@@ -223,16 +229,7 @@ impl Node {
             address: advertised,
             process: Rng::from_system().next_u64(),
         };
-        let memory = history::Memory {
-            meta: parts.metadata.clone(),
-            keys: keys.clone(),
-            bookie: bookie.clone(),
-            disk: parts.disk.clone(),
-            clock: parts.clock.clone(),
-            data_dir: config.store.data_dir.clone(),
-            tasks: storage_tasks.clone(),
-            highest: Arc::default(),
-        };
+        let memory = history::Memory::new(&config.store, &parts, &bookie, &storage_tasks);
         let seen = memory.current().await?;
         twin::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         membership.join().await?;
@@ -260,6 +257,11 @@ impl Node {
         let liveness =
             liveness::Liveness::start(metadata.clone(), key, live.encode(), config.lease_ttl, &storage_tasks);
         Ok(Self {
+            probe: Arc::new(http::Probe {
+                bookie: bookie.clone(),
+                registry: registry.clone(),
+                lease: liveness.status(),
+            }),
             bookie,
             address,
             registered,
@@ -392,7 +394,21 @@ async fn register(
     if state == NodeState::DataLoss && !mine.data_loss {
         declare().await?;
     }
+    patiently(async || Ok(Some(level::confirm(&*memory.meta, &memory.keys).await?))).await?;
     Ok(state)
+}
+
+/// Refuses a cluster level that this build does not support, before the store is opened. A new store in an
+/// empty cluster sets the level. A store that has joined before does not: there, empty metadata means lost or
+/// wrong metadata.
+async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Result<(), NodeError> {
+    patiently(async || {
+        if is_new {
+            level::initialize(meta, keys).await?;
+        }
+        Ok(Some(level::check(meta, keys).await?))
+    })
+    .await
 }
 
 /// Opens the store, unless it is another bookie's. On a thread: it blocks on the disk until the journal is replayed.

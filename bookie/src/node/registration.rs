@@ -20,7 +20,7 @@ use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_common::error::Code;
 use geminga_common::ids::{BookieId, Incarnation};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, list_all};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, level, list_all};
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use std::time::Duration;
@@ -120,7 +120,7 @@ async fn attempt(
         Some(stored) => Compare::ModRevision(key.clone(), stored.mod_revision),
         None => Compare::Absent(key.clone()),
     };
-    let txn = Txn { compares: vec![compare], ops: vec![Op::put(key, record.encode())] };
+    let txn = Txn { compares: vec![compare], ops: put_record(keys, id, &record) };
     match meta.txn(txn).await? {
         TxnOutcome::Committed(_) => {
             if let Some(known) = known {
@@ -131,6 +131,11 @@ async fn attempt(
         // Somebody changed it meanwhile: look again.
         TxnOutcome::CompareFailed => Ok(None),
     }
+}
+
+/// The writes that store a record. The level announcement is valid only at the record's revision.
+fn put_record(keys: &Keys, id: &BookieId, record: &BookieRecord) -> Vec<Op> {
+    vec![Op::put(keys.bookie(id), record.encode()), level::announce_bookie(keys, id)]
 }
 
 /// The bookie of another name that the cluster knows this very store by. One that it has given up is none.
@@ -180,7 +185,7 @@ pub(super) async fn amend(
         return Ok(Some(()));
     };
     let compares = vec![Compare::ModRevision(key.clone(), stored.mod_revision)];
-    let outcome = meta.txn(Txn { compares, ops: vec![Op::put(key, next.encode())] }).await?;
+    let outcome = meta.txn(Txn { compares, ops: put_record(keys, id, &next) }).await?;
     Ok(matches!(outcome, TxnOutcome::Committed(_)).then_some(()))
 }
 

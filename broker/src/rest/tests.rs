@@ -573,6 +573,7 @@ async fn metrics_redirect_and_carry_topic_labels() {
     assert!(body.contains("pulsar_topics_count{cluster=\"c1\",namespace=\"public/default\"} 1.0\n"));
     assert!(body.contains("process_cpu_seconds_total{"));
     assert_eq!(body.matches("# TYPE pulsar_msg_backlog gauge").count(), 1);
+    assert_eq!(body.matches("# HELP ").count(), body.matches("# TYPE ").count());
     assert!(!metrics::render(&s.rest, &[]).contains("pulsar_msg_backlog"));
     s.tasks.stop();
 }
@@ -586,7 +587,6 @@ fn small_forms() {
     assert_eq!(time::iso_java(-5), "1969-12-31T23:59:59.995Z");
     assert_eq!(time::iso_java(253_402_300_800_000), "+10000-01-01T00:00:00Z");
     assert_eq!(time::iso_java(i64::MIN + 5), "-292275055-05-16T16:47:04.197Z");
-    assert_eq!(metrics::cpu_ticks("1 (a ) b) S 2 3 4 5 6 7 8 9 10 11 30 12 13"), Some(42));
 }
 
 /// What metadata can never hold is refused for good, with the code and the limit, whichever record it was for.
