@@ -6,6 +6,7 @@ mod bare;
 mod disks;
 mod etcd;
 mod health;
+mod level;
 mod older;
 mod repair;
 mod sizes;
@@ -95,6 +96,13 @@ impl Cluster {
         Ok(())
     }
 
+    /// Shuts one process down gracefully.
+    fn stop(&self, name: &str) -> Result<()> {
+        let (good, said) = run(&["cluster", "down", name], self.dir.path())?;
+        ensure!(good, "{said}");
+        Ok(())
+    }
+
     fn status(&self) -> Result<(bool, String)> {
         run(&["cluster", "status"], self.dir.path())
     }
@@ -119,13 +127,14 @@ impl Cluster {
 
     /// The broker's whole answer to a GET.
     fn get(&self, path: &str) -> Result<String> {
-        let host = self.http.trim_start_matches("http://");
-        let mut stream = std::net::TcpStream::connect(host)?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-        std::io::Write::write_all(&mut stream, request.as_bytes())?;
-        let mut answer = String::new();
-        std::io::Read::read_to_string(&mut stream, &mut answer)?;
-        Ok(answer)
+        get(&self.http, path)
+    }
+
+    /// The HTTP address of a bookie or of the broker.
+    fn http_address(&self, name: &str) -> Result<String> {
+        let (_, said) = self.status()?;
+        let line = said.lines().find(|line| line.starts_with(name)).context("no such process")?;
+        line.split_whitespace().nth(5).map(ToOwned::to_owned).context("no HTTP address")
     }
 
     fn signal(&self, name: &str, signal: &str) -> Result<()> {
@@ -140,6 +149,17 @@ impl Drop for Cluster {
             let _stderr = std::io::Write::write_all(&mut std::io::stderr(), format!("{ended:?}").as_bytes());
         }
     }
+}
+
+/// Sends a GET and returns the whole response, with its head.
+fn get(url: &str, path: &str) -> Result<String> {
+    let host = url.trim_start_matches("http://");
+    let mut stream = std::net::TcpStream::connect(host)?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    std::io::Write::write_all(&mut stream, request.as_bytes())?;
+    let mut answer = String::new();
+    std::io::Read::read_to_string(&mut stream, &mut answer)?;
+    Ok(answer)
 }
 
 fn payload(who: &str, n: u64) -> Vec<u8> {

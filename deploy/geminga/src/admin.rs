@@ -33,6 +33,7 @@ pub(crate) fn main(command: AdminCommand) -> anyhow::Result<ExitCode> {
             runtime.block_on(crate::offload::main(args)).map(|()| ExitCode::SUCCESS)
         }
         AdminCommand::RemoveBookie(args) => runtime.block_on(remove(args)).map(|()| ExitCode::SUCCESS),
+        AdminCommand::ClusterLevel(args) => runtime.block_on(crate::cluster_level::main(args)),
         AdminCommand::AcceptMetadata(args) => {
             runtime.block_on(crate::accept_metadata::main(args)).map(|()| ExitCode::SUCCESS)
         }

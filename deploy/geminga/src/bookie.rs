@@ -4,7 +4,7 @@
 use crate::cli::{BookieArgs, BookieCommand};
 use crate::{failure, metadata, process};
 use anyhow::Context as _;
-use geminga_bookie::node::{self, Node, NodeError};
+use geminga_bookie::node::{self, HttpServer, Node, NodeError};
 use geminga_bookie_client::registry::record::Labels;
 use geminga_common::clock::SystemClock;
 use geminga_common::config::ByteSize;
@@ -31,6 +31,9 @@ pub(crate) struct Config {
     bind: IpAddr,
     /// Port of the bookie service, 0 for any. Default 3181.
     port: u16,
+    /// Port of `/metrics`, `/health` and `/ready`, on the `bind` address. Default 0: any free port, which is
+    /// logged at start.
+    http_port: u16,
     /// `host:port` that others reach it by. Default none: the address it listens on, which 0.0.0.0 and `::` are not.
     advertised: String,
     /// What to log. Default `info`.
@@ -62,6 +65,7 @@ impl Default for Config {
             cluster: "standalone".to_owned(),
             bind: IpAddr::from([127, 0, 0, 1]),
             port: 3181,
+            http_port: 0,
             advertised: String::new(),
             log: "info".to_owned(),
             insecure: false,
@@ -103,6 +107,7 @@ fn load(args: &BookieArgs) -> anyhow::Result<Config> {
         ("cluster", text(&args.cluster)),
         ("bind", text(&args.bind)),
         ("port", args.port.map(|port| i64::from(port).into())),
+        ("http_port", args.http_port.map(|port| i64::from(port).into())),
         ("advertised", text(&args.advertised)),
         ("log", text(&args.log)),
         ("insecure", args.insecure.then_some(toml::Value::Boolean(true))),
@@ -162,6 +167,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let dir = process::absolute(&config.data_dir)?;
     let node = config.node(&dir)?;
     let other_way = how_to_start_empty(&node.store);
+    let http = serve_http(&config, &tasks).await?;
     let open = async {
         let store = metadata::open(&config.metadata, &config.cluster, &tasks).await?;
         metadata::check_cluster_name(&store, &config.cluster, metadata::Expect::MaybeNew).await;
@@ -173,7 +179,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     };
     let parts = node::Parts { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };
     let shutdown = CancellationToken::new();
-    let running = node::run(node, parts, |node| ready(node, &dir), shutdown.clone());
+    let running = node::run(node, parts, |node| ready(node, &http, &dir), shutdown.clone());
     tokio::pin!(running);
     let ended = tokio::select! {
         ended = &mut running => ended,
@@ -210,7 +216,16 @@ fn how_to_start_empty(store: &geminga_bookie::Config) -> String {
     )
 }
 
-fn ready(node: &Node, dir: &Path) {
+/// Starts the HTTP port before anything that can take long, so that a liveness probe succeeds during
+/// start-up.
+async fn serve_http(config: &Config, tasks: &TaskGroup) -> anyhow::Result<HttpServer> {
+    let listener = process::listen(config.bind, config.http_port).await?;
+    tracing::info!("serving /metrics, /health and /ready on http://{}", listener.local_addr()?);
+    Ok(HttpServer::start(listener, &config.cluster, process::bounds().http, SystemClock::shared(), tasks))
+}
+
+fn ready(node: &Node, http: &HttpServer, dir: &Path) {
+    http.attach(node);
     let (id, address) = (node.bookie().id(), node.address());
     process::say_ready(format_args!("bookie {id} {address} data {}", dir.display()));
 }

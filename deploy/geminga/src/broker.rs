@@ -5,7 +5,7 @@
 
 use crate::admin::Storage;
 use crate::cli::BrokerArgs;
-use crate::{compaction, failure, metadata, process};
+use crate::{cluster_level, compaction, failure, metadata, process};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
@@ -21,6 +21,7 @@ use geminga_common::clock::{Clock, SystemClock};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::level::{self, Level};
 use geminga_common::metadata::session::{self, Session};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -194,20 +195,24 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let start = async {
         let metadata = metadata::open(&config.metadata, &config.cluster, &below).await?;
         metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
-        let (broker, addresses) = start_broker(&config, metadata.clone(), &tasks, &below).await?;
+        let (broker, addresses, session) = start_broker(&config, metadata.clone(), &tasks, &below).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
-        compaction::start(&config.etcd_compaction, metadata, identity, SystemClock::shared(), &tasks);
+        compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
         let Addresses { pulsar, http, .. } = &addresses;
         process::say_ready(format_args!("{pulsar} {http} metadata {}", config.metadata.url));
-        anyhow::Ok(broker)
+        anyhow::Ok((broker, metadata, session))
     };
-    let broker = tokio::select! {
+    let (broker, metadata, session) = tokio::select! {
         started = start => started?,
         () = told_to_stop.told() => return Ok(()),
     };
-    told_to_stop.told().await;
+    let keys = Keys::new(&config.cluster);
+    let outcome = tokio::select! {
+        () = told_to_stop.told() => Ok(()),
+        error = cluster_level::recheck_after_lease_loss(&*metadata, &keys, &session) => Err(error),
+    };
     process::stop(&broker, &tasks, &below).await;
-    Ok(())
+    outcome
 }
 
 /// The way to bookies, which knows of older metadata if such were ever accepted.
@@ -227,7 +232,8 @@ async fn after_older(
     Ok(Arc::new(Older::new(rpc, up_to, end_empty)))
 }
 
-/// The broker's session, which tells others that it lives.
+/// Joins the cluster, if this build supports its level. The session holds the broker's liveness key and
+/// level.
 async fn take_lease(
     config: &Config,
     metadata: &Arc<dyn MetadataStore>,
@@ -235,10 +241,21 @@ async fn take_lease(
     member: &Member,
     tasks: &TaskGroup,
 ) -> anyhow::Result<Session> {
-    let keys = vec![(Keys::new(&config.cluster).live_broker(&member.id), member.encode())];
-    let settings = session::Settings { ttl: Duration::from_millis(config.lease_ms), keys };
+    let keys = Keys::new(&config.cluster);
+    level::initialize(&**metadata, &keys).await.map_err(cluster_level::failed)?;
+    level::check(&**metadata, &keys).await.map_err(cluster_level::failed)?;
+    let leased = vec![
+        (keys.live_broker(&member.id), member.encode()),
+        (keys.broker_level(&member.id), Level::SUPPORTED.encode()),
+    ];
+    let settings = session::Settings { ttl: Duration::from_millis(config.lease_ms), keys: leased };
     let session = Session::start(metadata.clone(), clock.clone(), settings, tasks).await;
-    session.context("GM-5001: getting a lease from the metadata store")
+    let session = session.context("GM-5001: getting a lease from the metadata store")?;
+    if let Err(error) = level::confirm(&**metadata, &keys).await {
+        session.end().await;
+        return Err(cluster_level::failed(error));
+    }
+    Ok(session)
 }
 
 async fn start_broker(
@@ -246,7 +263,7 @@ async fn start_broker(
     metadata: Arc<dyn MetadataStore>,
     tasks: &TaskGroup,
     below: &TaskGroup,
-) -> anyhow::Result<(Arc<Broker>, Addresses)> {
+) -> anyhow::Result<(Arc<Broker>, Addresses, Session)> {
     let clock = SystemClock::shared();
     let pulsar = process::listen(config.bind, config.pulsar_port).await?;
     let http = process::listen(config.bind, config.http_port).await?;
@@ -291,7 +308,7 @@ async fn start_broker(
         narrowest: Arc::new(registry.narrowest()),
         metadata,
         metadata_url: config.metadata.url.clone(),
-        session,
+        session: session.clone(),
         ledgers: Arc::new(ledgers),
         tasks: tasks.clone(),
         catch_up: process::catch_up(below)?,
@@ -304,7 +321,7 @@ async fn start_broker(
     let broker = Broker::start(config.service.clone(), deps).await.context("starting the broker")?;
     broker.follow_bookies(&registry, config.patience());
     broker.serve(pulsar, http, process::bounds());
-    Ok((broker, addresses))
+    Ok((broker, addresses, session))
 }
 
 #[cfg(test)]

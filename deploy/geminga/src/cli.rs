@@ -138,6 +138,9 @@ pub(crate) struct BookieArgs {
     /// Port of the bookie service; 0 takes any free one. Default 3181.
     #[arg(long)]
     pub(crate) port: Option<u16>,
+    /// Port of `/metrics`, `/health` and `/ready`. Default 0: any free port, which is logged at start.
+    #[arg(long)]
+    pub(crate) http_port: Option<u16>,
     /// `host:port` that others reach it by. Default: the address it listens on; 0.0.0.0 and `::` need one.
     #[arg(long)]
     pub(crate) advertised: Option<String>,
@@ -215,6 +218,8 @@ pub(crate) enum AdminCommand {
     /// Go on with cluster metadata that are older than what bookies have seen of them, when there are no newer ones to put back. Tells what
     /// that means; changes nothing without `--yes`.
     AcceptMetadata(AcceptMetadataArgs),
+    /// Show the cluster level and the level that each node supports, or raise the level after an upgrade.
+    ClusterLevel(crate::cluster_level::Args),
 }
 
 /// Flags of `admin offload`.

@@ -33,7 +33,7 @@ use geminga_bookie_client::registry::record::{BookieRecord, Labels, NodeState};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{BookieId, Incarnation, LedgerId};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, Txn, TxnOutcome};
+use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, Txn, TxnOutcome, level};
 use std::path::PathBuf;
 
 /// What metadata know of the store.
@@ -250,8 +250,11 @@ impl Halves {
             Some(revision) => Compare::ModRevision(key.clone(), revision),
             None => Compare::Absent(key.clone()),
         };
-        let txn = Txn { compares: vec![compare], ops: vec![Op::put(key, record.encode())] };
-        match metadata.txn(txn).await {
+        let mut ops = vec![Op::put(key, record.encode()), level::announce_bookie(&self.keys, &self.id)];
+        if checked.known == Known::Empty {
+            ops.push(level::set_to_supported(&self.keys));
+        }
+        match metadata.txn(Txn { compares: vec![compare], ops }).await {
             Ok(TxnOutcome::Committed(_)) => Ok(()),
             Ok(TxnOutcome::CompareFailed) => Err(failure::coded(
                 Code::INTERNAL,

@@ -9,6 +9,7 @@ mod bookie_settings;
 mod broker;
 mod cli;
 mod cluster;
+mod cluster_level;
 mod compaction;
 mod failure;
 mod halves;

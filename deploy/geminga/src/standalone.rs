@@ -7,7 +7,7 @@
 use crate::admin::Storage;
 use crate::cli::StandaloneArgs;
 use crate::halves::{Checked, Halves};
-use crate::{failure, process};
+use crate::{cluster_level, failure, process};
 use anyhow::Context as _;
 use geminga_bookie::{Bookie, Health, InProcess, OpenError};
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
@@ -20,8 +20,10 @@ use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::level;
 use geminga_common::metadata::redb::{self, RedbStore};
 use geminga_common::metadata::session::{self, Session};
+use geminga_common::metrics::{self, Labels};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use serde::{Deserialize, Serialize};
@@ -204,6 +206,8 @@ async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
     settings.refuse_losses = !config.serve_damaged;
     let _lock = lock(disk.as_ref(), dir)?;
     let (metadata, bookie) = open_halves(settings, &disk, &clock, dir, &storage_tasks).await?;
+    let (labels, store) = (Labels::cluster(&config.broker.cluster), bookie.clone());
+    let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
     process::say_ready(format_args!("{} {} data {}", addresses.pulsar, addresses.http, dir.display()));
@@ -268,6 +272,7 @@ async fn open_metadata(
     let metadata = RedbStore::open(disk.clone(), &path, clock.clone(), tasks)
         .map_err(|error| metadata_failure(&error, &path))?;
     let metadata: Arc<dyn MetadataStore> = Arc::new(metadata);
+    level::check(&*metadata, &halves.keys).await.map_err(cluster_level::failed)?;
     let checked = halves.check(&*metadata, &whose).await?;
     Ok((metadata, halves, checked))
 }

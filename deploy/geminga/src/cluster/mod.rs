@@ -20,7 +20,7 @@ mod up;
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use process::Standing;
-use state::Cluster;
+use state::{Cluster, Kind};
 use std::io::{BufRead as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -134,7 +134,9 @@ fn status(dir: &Path) -> Result<()> {
             _ => ("down", "-".to_owned()),
         };
         down += usize::from(standing != "running");
-        say(format_args!("{:<10} {standing:<8} process {id:<8} 127.0.0.1:{}", p.name, p.port))?;
+        let has_http = p.kind != Kind::Etcd && p.second_port != 0;
+        let http = if has_http { format!(" http://127.0.0.1:{}", p.second_port) } else { String::new() };
+        say(format_args!("{:<10} {standing:<8} process {id:<8} 127.0.0.1:{}{http}", p.name, p.port))?;
     }
     anyhow::ensure!(
         down == 0,

@@ -126,7 +126,8 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
         Kind::Bookie => {
             let mut command = Command::new(own);
             command.args(["bookie", "--id", &process.name, "--cluster", CLUSTER, "--metadata", &metadata]);
-            command.args(["--port", &port, "--data-dir"]).arg(data);
+            command.args(["--port", &port, "--http-port", &process.second_port.to_string()]);
+            command.arg("--data-dir").arg(data);
             configured(&mut command);
             command
         }

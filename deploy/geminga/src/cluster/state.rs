@@ -34,7 +34,7 @@ pub(super) struct Process {
     pub(super) kind: Kind,
     /// etcd: clients; bookie: service; broker: Pulsar.
     pub(super) port: u16,
-    /// etcd: peers; broker: HTTP; bookie: not used.
+    /// etcd: peers; broker and bookie: HTTP. 0 for a bookie that has not yet been started with an HTTP port.
     pub(super) second_port: u16,
     pub(super) running: Option<Running>,
 }
@@ -122,6 +122,18 @@ impl Cluster {
         std::fs::write(&next, serde_json::to_vec_pretty(self)?)
             .map_err(|error| failure::disk(&error, "writing", &next))?;
         std::fs::rename(&next, file(dir)).with_context(|| format!("writing {}", file(dir).display()))
+    }
+
+    /// Gives process `n` a free second port if it has none.
+    pub(super) fn ensure_second_port(&mut self, n: usize) -> Result<()> {
+        while self.processes[n].second_port == 0 {
+            let [port] = ports::free()?;
+            // The ports of stopped processes are free too.
+            if self.processes.iter().all(|p| p.port != port && p.second_port != port) {
+                self.processes[n].second_port = port;
+            }
+        }
+        Ok(())
     }
 
     /// The first process of a kind; every cluster has one of each.

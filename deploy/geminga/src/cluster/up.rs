@@ -86,6 +86,7 @@ fn start(
             Standing::Ending | Standing::Down => {
                 process::wait_gone(&cluster.processes[n], READY, patience)?;
                 patience.interrupted()?;
+                cluster.ensure_second_port(n)?;
                 let started = process::start(dir, cluster, n)?;
                 cluster.processes[n].running = Some(started);
                 // Written before it is waited for: whatever happens, `down` knows of it.

@@ -1,0 +1,165 @@
+//! `geminga admin cluster-level`, and the broker's checks of the level. The rules are in [`level`].
+
+use crate::cli::StorageRole;
+use crate::failure;
+use anyhow::Result;
+use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
+use geminga_common::error::{Code, Coded as _};
+use geminga_common::metadata::MetadataStore;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::level::{self, Level, LevelError, Raise, Survey};
+use geminga_common::metadata::session::Session;
+use geminga_common::retry::{self, Backoff};
+use geminga_common::rng::Rng;
+use geminga_common::tasks::TaskGroup;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Surveys that `--raise` takes before it gives up on a cluster whose nodes keep changing.
+const RAISE_ATTEMPTS: usize = 5;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+/// Flags of `admin cluster-level`.
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct Args {
+    /// Raise the level to the highest that this build supports. This cannot be undone: older releases must
+    /// not run in the cluster afterwards.
+    #[arg(long)]
+    raise: bool,
+    /// Configuration file (TOML) that says where the metadata is.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    /// The table of the file to read: `broker` for a cluster, or `standalone` for a stopped standalone
+    /// server. Default: `standalone` with `--data-dir`, otherwise `broker`.
+    #[arg(long, value_enum)]
+    role: Option<StorageRole>,
+    /// Data directory of a stopped standalone server.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+}
+
+/// The error as a line with its code.
+pub(crate) fn failed(error: impl Into<LevelError>) -> anyhow::Error {
+    match error.into() {
+        LevelError::Metadata(error) => {
+            failure::coded(error.code(), format_args!("cannot access the cluster level: {error}"))
+        }
+        error => failure::coded(error.code(), error),
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn main(args: Args) -> Result<ExitCode> {
+    let tasks = TaskGroup::new();
+    let (file, dir) = (args.config.as_deref(), args.data_dir.as_deref());
+    let storage = match (args.role, dir) {
+        (Some(StorageRole::Broker) | None, None) => crate::broker::storage(file, &tasks).await?,
+        (Some(StorageRole::Broker), Some(_)) => {
+            let text = "--data-dir is for a standalone server. Leave it out, or leave out --role broker";
+            return Err(failure::coded(Code::CONFIG_INVALID, text));
+        }
+        _ => crate::standalone::storage(file, dir, &tasks)?,
+    };
+    let outcome = run(&*storage.metadata, &storage.cluster, args.raise).await;
+    tasks.stop();
+    outcome.map(|()| ExitCode::SUCCESS)
+}
+
+async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()> {
+    let (keys, target) = (Keys::new(cluster), Level::SUPPORTED);
+    let is_removed = |record: &[u8]| BookieRecord::decode(record).is_ok_and(|r| r.state == NodeState::Gone);
+    let (mut out, mut raised) = (std::io::stdout(), false);
+    for _ in 0..RAISE_ATTEMPTS {
+        let survey = level::survey(store, &keys, is_removed).await.map_err(failed)?;
+        if survey.nodes.is_empty() {
+            let text = format!("cluster {cluster} has no brokers and no bookies. Check --config");
+            return Err(failure::coded(Code::NOT_FOUND, text));
+        }
+        let outcome = match raise {
+            true => level::raise(store, &keys, &survey, target).await.map_err(failed)?,
+            false => Raise::NotNeeded,
+        };
+        match outcome {
+            // The next survey also shows a node of level 0 that started during the raise.
+            Raise::Raised => raised = true,
+            Raise::Outdated => {}
+            Raise::NotNeeded => {
+                let done =
+                    if raised { format!("Raised the cluster level to {target}.\n") } else { String::new() };
+                return Ok(write!(out, "{done}{}{}", table(cluster, &survey), advice(&survey))?);
+            }
+            Raise::Blocked => {
+                write!(out, "{}", table(cluster, &survey))?;
+                let text = format!("the cluster level was not raised. {}", blocked(&survey));
+                return Err(failure::coded(Code::PRECONDITION_FAILED, text));
+            }
+        }
+    }
+    Err(failure::coded(Code::CONFLICT, "nodes kept joining or leaving the cluster. Run the command again"))
+}
+
+fn table(cluster: &str, survey: &Survey) -> String {
+    let width = survey.nodes.iter().map(|node| node.name.chars().count()).fold("NAME".len(), usize::max);
+    let row = |role: &str, name: &str, state: &str, level: &dyn std::fmt::Display| {
+        format!("{role:<6}  {name:<width$}  {state:<7}  {level}\n")
+    };
+    let (level, supported) = (survey.level, Level::SUPPORTED);
+    let mut text = format!("Cluster {cluster} is at level {level}. This build supports level {supported}.\n");
+    text += &row("ROLE", "NAME", "STATE", &"SUPPORTS");
+    for node in &survey.nodes {
+        text += &row(node.role, &node.name, if node.running { "running" } else { "stopped" }, &node.level);
+    }
+    text
+}
+
+fn names_below(survey: &Survey, level: Level) -> String {
+    survey.below(level).map(|node| format!("{} {}", node.role, node.name)).collect::<Vec<_>>().join(", ")
+}
+
+fn blocked(survey: &Survey) -> String {
+    format!(
+        "Level {} is blocked by {}. Upgrade and start these nodes, or remove a lost bookie with \
+         `geminga admin remove-bookie`",
+        Level::SUPPORTED,
+        names_below(survey, Level::SUPPORTED)
+    )
+}
+
+fn advice(survey: &Survey) -> String {
+    let too_old = names_below(survey, survey.level);
+    if !too_old.is_empty() {
+        format!("Warning: these nodes are below the cluster level and must be upgraded: {too_old}.\n")
+    } else if survey.level >= Level::SUPPORTED {
+        String::new()
+    } else if survey.below(Level::SUPPORTED).next().is_some() {
+        format!("{}.\n", blocked(survey))
+    } else {
+        format!(
+            "All nodes support level {}. Pass --raise once you no longer need a rollback.\n",
+            Level::SUPPORTED
+        )
+    }
+}
+
+/// Returns an error if the level was raised above this build's while the broker had no lease, and so did not
+/// count. Otherwise it never returns.
+pub(crate) async fn recheck_after_lease_loss(
+    store: &dyn MetadataStore,
+    keys: &Keys,
+    session: &Session,
+) -> anyhow::Error {
+    let (mut generations, mut rng) = (session.generations(), Rng::from_system());
+    // The first lease was confirmed at start-up. Generation 0 means that there is no lease.
+    let mut confirmed = 1;
+    while let Ok(generation) = generations.wait_for(|now| *now > confirmed).await.map(|now| *now) {
+        let is_transient = |error: &LevelError| matches!(error, LevelError::Metadata(_));
+        if let Err(error) = retry::run(BACKOFF, &mut rng, is_transient, || level::confirm(store, keys)).await
+        {
+            return failed(error);
+        }
+        confirmed = generation;
+    }
+    std::future::pending().await
+}
