@@ -1,8 +1,9 @@
-//! Generates the Rust types of `pulsar/wire.proto` and the types and service of `geminga/v1/bookie.proto` into `OUT_DIR`.
+//! Generates the Rust types of `pulsar/wire.proto` and the types and service of `geminga/v1/bookie.proto`
+//! into `OUT_DIR`.
 //!
-//! The schemas are compiled by protox, a library, so that a checkout builds with nothing but cargo: no `protoc`, and no
-//! generated file to keep in step. Every `bytes` field becomes `Bytes`. In Pulsar's every sub-command of `BaseCommand` is boxed:
-//! the envelope holds some sixty of them, of which one is ever set, and unboxed it would weigh 4.5 kB by value.
+//! The schemas are compiled by the protox library, so the build needs no `protoc` and no generated file is
+//! checked in. Every `bytes` field becomes `Bytes`. The sub-commands of Pulsar's `BaseCommand` are boxed:
+//! there are about sixty, only one is ever set, and unboxed they would take 4.5 kB.
 
 use std::{error::Error, fs, path::PathBuf};
 
@@ -16,7 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     pulsar(&out)?;
     bookie(&out)?;
-    // A schema whose package is renamed would leave the include in lib.rs dangling: say so here.
+    // Renaming a schema's package would break the include in lib.rs, so fail here with a clear message.
     for name in ["pulsar.proto.rs", "geminga.bookie.v1.rs"] {
         fs::metadata(out.join(name)).map_err(|_| format!("{name} was not generated"))?;
     }
@@ -48,7 +49,7 @@ fn bookie(out: &PathBuf) -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile([BOOKIE], ["."])?;
     prost_build::Config::new()
         .bytes(["."])
-        // By hand, so that payloads go out without being gathered first.
+        // Implemented by hand, so that payloads are not first copied into one buffer.
         .extern_path(".geminga.bookie.v1.Packed", "crate::packed::Packed")
         .service_generator(Box::new(tonic_prost_build::Services {
             codec: "crate::codec::Codec",

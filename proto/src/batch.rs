@@ -1,7 +1,7 @@
-//! The members of a batch: `[size u32be][SingleMessageMetadata][payload]` repeated, once decompressed and decrypted.
+//! Parses a decompressed and decrypted batch: `[size u32be][SingleMessageMetadata][payload]`, repeated.
 //!
-//! Owner: everything that looks into stored messages (peek, examine, compaction); dispatch never does. Invariants: payloads
-//! share the batch's memory; nothing is allocated by the announced count; after the first error the iterator ends.
+//! Dispatch never parses batches. Payloads share the batch's memory, no allocation depends on the announced
+//! count, and the iterator ends after the first error.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -17,7 +17,7 @@ pub struct BatchMember {
     pub payload: Bytes,
 }
 
-/// Walks the members of an uncompressed batch payload.
+/// Iterates over the messages of an uncompressed batch.
 #[derive(Clone, Debug)]
 pub struct BatchIter {
     rest: Bytes,
@@ -25,8 +25,8 @@ pub struct BatchIter {
 }
 
 impl BatchIter {
-    /// A walk over `count` members, the batch header's `num_messages_in_batch` (negative counts as none). Bytes after the
-    /// last member are ignored, as clients ignore them.
+    /// Iterates over `count` messages, which is the batch's `num_messages_in_batch`; a negative count means
+    /// none. Trailing bytes are ignored, as clients ignore them.
     #[must_use]
     pub fn new(payload: Bytes, count: i32) -> Self {
         Self { rest: payload, left: usize::try_from(count).unwrap_or(0) }
@@ -53,7 +53,7 @@ impl BatchIter {
     }
 }
 
-/// The generated decoder reads a missing size as 0, which would turn the payload into the next header.
+/// The generated decoder reads a missing size as 0, which would make the payload parse as the next header.
 fn has_payload_size(header: &[u8]) -> Result<bool, DecodeError> {
     let mut reader = Reader::new(header);
     let mut found = false;

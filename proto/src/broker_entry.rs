@@ -1,7 +1,9 @@
-//! The block a broker puts in front of a stored entry: when the entry arrived, and the topic-wide index of its last message.
+//! Codec for Pulsar's broker entry metadata: an entry's arrival time and the topic-wide index of its last
+//! message.
 //!
-//! Owner: producer intake writes it, dispatch and index lookups read it. It lies outside the producer's checksum, so adding
-//! it neither copies nor re-signs the message. Invariant: [`BrokerEntry::encode`] writes at most [`MAX_ENCODED`] bytes.
+//! The block precedes the message and is outside the producer's checksum, so it can be added or stripped
+//! without copying the message or recomputing the checksum. Geminga's broker does not add it to the entries
+//! that it stores.
 
 use bytes::{BufMut, BytesMut};
 
@@ -11,20 +13,20 @@ use crate::{
     wire::{Reader, put_small_field, small_field_len},
 };
 
-/// Upper bound of the whole block in bytes: mark, size and two varint fields.
+/// Maximum size of the block in bytes: magic number, size and two varint fields.
 pub const MAX_ENCODED: usize = 2 + 4 + 11 + 11;
 
-/// What the broker knows of an entry.
+/// Broker entry metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BrokerEntry {
     /// Arrival at the broker, milliseconds since the epoch.
     pub broker_timestamp: Option<u64>,
-    /// Index of the entry's last message: messages, not entries, counted from 0 over the life of the topic.
+    /// Index of the entry's last message. Counts messages, not entries, from 0 over the life of the topic.
     pub index: Option<u64>,
 }
 
 impl BrokerEntry {
-    /// Appends the whole block, mark and size included.
+    /// Appends the whole block, including its magic number and size.
     pub fn encode(&self, out: &mut BytesMut) {
         let size = self.broker_timestamp.map_or(0, small_field_len) + self.index.map_or(0, small_field_len);
         out.reserve(MAX_ENCODED);
@@ -39,7 +41,7 @@ impl BrokerEntry {
         }
     }
 
-    /// Reads the contents of a block, as [`crate::payload::MessageParts::broker_entry`] gives them; unknown fields are
+    /// Decodes the contents returned by [`crate::payload::MessageParts::broker_entry`]. Unknown fields are
     /// skipped.
     ///
     /// # Errors

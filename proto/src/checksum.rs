@@ -1,7 +1,6 @@
-//! CRC32C as it guards a message on the wire and at rest.
+//! The CRC32C checksum of messages, on the wire and in storage.
 //!
-//! A thin name over `crc-fast`, which picks the CPU's instructions at run time: the rest of the system says what it means
-//! (the checksum of these bytes) and the choice of library stays here.
+//! A thin wrapper around `crc-fast`, which selects CPU instructions at run time.
 
 /// CRC32C (Castagnoli, iSCSI) of `bytes`.
 #[must_use]

@@ -1,5 +1,5 @@
-//! The gRPC codec of our own services: prost's, but the buffer grows to a message's size at once. Left alone it doubles its way
-//! up, which copies a batch of entries about once more.
+//! The gRPC codec of Geminga's services. It is prost's codec, but reserves the whole message size up front:
+//! growing the buffer by doubling would copy a batch of entries about once more.
 
 use prost::Message;
 use std::marker::PhantomData;
@@ -32,7 +32,7 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> tonic::
     }
 }
 
-/// Encodes into a buffer that has room.
+/// An encoder that reserves the message's size before it encodes.
 #[derive(Clone, Debug)]
 pub struct Reserving<T>(PhantomData<T>);
 

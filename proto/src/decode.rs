@@ -1,9 +1,12 @@
-//! Reading commands.
+//! Decodes commands.
 //!
-//! SEND, FLOW and ACK arrive once per message or batch; they are read by hand, straight from the frame, without building
-//! the envelope. Everything else goes through [`decode_command`]. Invariants: unknown fields are skipped, since newer
-//! clients send them; bytes that are no protobuf, or lack a required field, are an error and never a panic; wherever the
-//! generated decoder accepts a command whose required fields are there, the hand-written one gives the same values.
+//! SEND, FLOW and ACK are on the hot path, so hand-written decoders read them directly from the frame without
+//! building a `BaseCommand`. CONNECT has its own decoder to bound memory use. Everything else goes through
+//! [`decode_command`].
+//!
+//! Unknown fields are skipped, because newer clients send them. Malformed input is an error and never a
+//! panic. If the generated decoder accepts a command that has its required fields, the hand-written decoder
+//! returns the same values.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,7 +16,7 @@ use crate::{
     wire::Reader,
 };
 
-/// Why bytes are not the message they should be. [`DecodeError::code`] is stable for logs and metrics.
+/// Why decoding failed. [`DecodeError::code`] is stable for logs and metrics.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end inside a field.
@@ -28,7 +31,7 @@ pub enum DecodeError {
     /// A group is unbalanced or nested too deeply.
     #[error("group is unbalanced or too deep")]
     BadGroup,
-    /// A known field has the layout of another type.
+    /// A known field has the wrong wire type.
     #[error("field {0} has the wrong wire type")]
     WrongWireType(u32),
     /// A text field is not UTF-8.
@@ -37,10 +40,10 @@ pub enum DecodeError {
     /// A required field is absent.
     #[error("required field {0} is missing")]
     Missing(&'static str),
-    /// A size field is negative or larger than what is there.
+    /// A size field is negative or exceeds the remaining bytes.
     #[error("{0} is out of range")]
     BadSize(&'static str),
-    /// The command is of another type than the decoder called.
+    /// The command's type does not match the decoder that was called.
     #[error("command has type {found}, not {expected}")]
     WrongCommand {
         /// Type the decoder reads.
@@ -48,7 +51,7 @@ pub enum DecodeError {
         /// Type the command has.
         found: i32,
     },
-    /// The generated decoder refused the bytes.
+    /// An error of the generated decoder.
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
 }
@@ -79,7 +82,8 @@ pub struct Send {
     pub producer_id: u64,
     /// Sequence id of the message, or of the first one of a batch.
     pub sequence_id: u64,
-    /// Messages in the entry; the sender's claim, 1 when not said. May be zero or negative: check before use.
+    /// Number of messages that the sender claims for the entry; 1 by default. May be zero or negative, so
+    /// check it before use.
     pub num_messages: i32,
     /// Sequence id of the last message of a batch, to be echoed in the receipt.
     pub highest_sequence_id: Option<u64>,
@@ -91,7 +95,7 @@ pub struct Send {
     pub txnid_least_bits: Option<u64>,
     /// Upper half of the transaction id.
     pub txnid_most_bits: Option<u64>,
-    /// A source message id came along, which only shadow-topic replication may send.
+    /// Whether a source message id is present. Only shadow topic replication may send one.
     pub has_message_id: bool,
 }
 
@@ -100,13 +104,15 @@ pub struct Send {
 pub struct Flow {
     /// The consumer's id on its connection.
     pub consumer_id: u64,
-    /// Messages the consumer is ready to take in addition; 0 and 2^31 or more are illegal, which the caller checks.
+    /// Number of additional permits. The caller must reject 0 and values of 2^31 or more.
     pub message_permits: u32,
 }
 
-/// Type number of an encoded `BaseCommand`, or `None` when it has none or is malformed before it.
+/// The type number of an encoded `BaseCommand`, or `None` if it has no type or is malformed before that
+/// field.
 ///
-/// Real clients send the type first, so this looks at two bytes. A type sent twice counts by its first occurrence here.
+/// Real clients send the type first, so this usually reads two bytes. If the field is repeated, the first
+/// value is returned.
 #[must_use]
 pub fn peek_type(command: &[u8]) -> Option<i32> {
     let mut reader = Reader::new(command);
@@ -119,8 +125,8 @@ pub fn peek_type(command: &[u8]) -> Option<i32> {
     None
 }
 
-/// Calls `body` with the contents of the sub-command `expected`, wherever it lies and as often as it occurs (protobuf
-/// merges repeated occurrences), and checks that the command is of that type.
+/// Calls `body` for each occurrence of the sub-command `expected` (protobuf merges repeated occurrences), and
+/// checks the command's type.
 fn sub_command<'a>(
     command: &'a [u8],
     expected: Type,
@@ -218,8 +224,8 @@ pub fn decode_flow(command: &[u8]) -> Result<Flow, DecodeError> {
 
 /// Reads a CONNECT from an encoded `BaseCommand`.
 ///
-/// Only its own body is decoded: a stranger's frame may carry any other sub-command beside it, and what the generated decoder
-/// makes of two bytes of those takes a hundred in memory.
+/// Only the CONNECT body is decoded. An unauthenticated peer could add other sub-commands to the frame, and
+/// the generated decoder can turn two bytes of those into a hundred bytes of memory.
 ///
 /// # Errors
 /// Malformed protobuf, another command, a missing `client_version`.
@@ -240,8 +246,8 @@ pub fn decode_connect(command: &[u8]) -> Result<CommandConnect, DecodeError> {
 
 /// Reads an ACK from an encoded `BaseCommand`.
 ///
-/// The list of message ids needs an allocation anyway, so the body is left to the generated decoder; only the envelope is
-/// passed over.
+/// The list of message ids needs an allocation anyway, so the generated decoder reads the body and only the
+/// envelope is parsed by hand.
 ///
 /// # Errors
 /// Malformed protobuf, another command, a missing `consumer_id`, `ack_type`, or part of a message id.
@@ -271,7 +277,7 @@ pub fn decode_ack(command: &[u8]) -> Result<CommandAck, DecodeError> {
     Ok(ack)
 }
 
-/// Checks that a message id names a ledger and an entry: an absent one would silently acknowledge position 0.
+/// Checks that a message id has both a ledger and an entry id. A missing one would silently be read as 0.
 fn check_message_id(body: &[u8]) -> Result<(), DecodeError> {
     let mut reader = Reader::new(body);
     let (mut ledger, mut entry) = (false, false);
@@ -289,13 +295,13 @@ fn check_message_id(body: &[u8]) -> Result<(), DecodeError> {
 
 /// Reads any command with the generated decoder. `bytes` fields share the frame's memory.
 ///
-/// Whether the sub-command named by the type is there, and its required fields in it, is left to the caller.
+/// The caller must check that the sub-command for the type and its required fields are present.
 ///
 /// # Errors
 /// Malformed protobuf or no type.
 pub fn decode_command(command: Bytes) -> Result<BaseCommand, DecodeError> {
     if peek_type(&command).is_none() {
-        // The generated decoder would hand back the default type for a missing one.
+        // The generated decoder would return the default type if the field is missing.
         BaseCommand::decode(command)?;
         return Err(DecodeError::Missing("type"));
     }

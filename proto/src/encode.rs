@@ -1,8 +1,8 @@
-//! Writing frames.
+//! Encodes frames.
 //!
-//! [`encode_command`] writes any command. The commands a broker sends once per message are written by hand, straight into
-//! the connection's output buffer: no envelope is built and nothing is allocated beyond the buffer's own growth.
-//! Invariant: what is written by hand decodes to the same command as the generated encoder's output would.
+//! [`encode_command`] encodes any command. The commands that a broker sends for every message have
+//! hand-written encoders, which write directly into the connection's output buffer without building a
+//! `BaseCommand` or allocating. Their output decodes to the same command as the generated encoder's.
 
 use bytes::{BufMut, BytesMut};
 use prost::Message as _;
@@ -18,7 +18,7 @@ const PING: [u8; 13] = [0, 0, 0, 9, 0, 0, 0, 5, 0x08, 18, 0x92, 0x01, 0];
 /// A whole PONG frame.
 const PONG: [u8; 13] = [0, 0, 0, 9, 0, 0, 0, 5, 0x08, 19, 0x9a, 0x01, 0];
 
-/// A size as the frame carries it.
+/// Converts a size to its wire type.
 fn size_field(size: usize) -> u32 {
     u32::try_from(size).expect("a frame is far below 4 GiB")
 }
@@ -26,12 +26,12 @@ fn size_field(size: usize) -> u32 {
 /// Appends a frame that holds only `command`.
 ///
 /// # Panics
-/// If the command takes 4 GiB.
+/// If the command is 4 GiB or larger.
 pub fn encode_command(command: &BaseCommand, out: &mut BytesMut) {
     encode_head(command, 0, out);
 }
 
-/// Appends sizes and command of a frame that `rest_len` more bytes will complete.
+/// Appends the size fields and command of a frame that has `rest_len` more bytes.
 fn encode_head(command: &BaseCommand, rest_len: usize, out: &mut BytesMut) {
     let size = command.encoded_len();
     out.reserve(8 + size);
@@ -40,10 +40,10 @@ fn encode_head(command: &BaseCommand, rest_len: usize, out: &mut BytesMut) {
     command.encode(out).expect("BytesMut grows as needed");
 }
 
-/// Appends a frame of `command`, metadata and payload with checksum: a whole SEND, as a client writes it.
+/// Appends a frame with command, checksum, metadata and payload, as a client writes a SEND.
 ///
 /// # Panics
-/// If the frame takes 4 GiB.
+/// If the frame is 4 GiB or larger.
 pub fn encode_with_payload(
     command: &BaseCommand,
     metadata: &MessageMetadata,
@@ -64,13 +64,14 @@ pub fn pong(out: &mut BytesMut) {
     out.put_slice(&PONG);
 }
 
-/// Length of key and size of a sub-command, and of the type before it; all hot commands have small numbers or two-byte keys.
+/// Encoded size of a `BaseCommand` whose sub-command has `body` bytes. Assumes a type number below 128.
 fn envelope_len(command: Type, body: usize) -> usize {
     let key = (command as u64) << 3 | 2;
     2 + varint_len(key) + varint_len(body as u64) + body
 }
 
-/// Appends sizes, type, key and length of a sub-command of `body` bytes, before `rest_len` bytes after the command.
+/// Appends everything that precedes a sub-command of `body` bytes: the frame's size fields, the type, and the
+/// sub-command's key and length. `rest_len` bytes follow the command.
 fn put_envelope(command: Type, body: usize, rest_len: usize, out: &mut BytesMut) {
     let size = envelope_len(command, body);
     out.reserve(8 + size);
@@ -81,8 +82,8 @@ fn put_envelope(command: Type, body: usize, rest_len: usize, out: &mut BytesMut)
     put_varint(body as u64, out);
 }
 
-/// Appends a SEND_RECEIPT frame. `sequence_id` and `highest_sequence_id` must be those of the SEND, else clients drop the
-/// connection; a duplicate is answered with `u64::MAX` for both `ledger` and `entry`.
+/// Appends a SEND_RECEIPT frame. `sequence_id` and `highest_sequence_id` must match the SEND, or clients drop
+/// the connection. For a duplicate, pass `u64::MAX` as `ledger` and `entry`.
 pub fn send_receipt(
     producer_id: u64,
     sequence_id: u64,
@@ -109,29 +110,31 @@ pub fn send_receipt(
     }
 }
 
-/// What a MESSAGE command says of the entry that follows it.
+/// The fields of a MESSAGE command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageHeader<'a> {
     /// The consumer's id on its connection.
     pub consumer_id: u64,
     /// Ledger of the entry.
     pub ledger: u64,
-    /// Place of the entry in its ledger.
+    /// Entry id.
     pub entry: u64,
-    /// Partition number, or -1 (left out, as it is the default) for a plain topic.
+    /// Partition index, or -1 for a non-partitioned topic. The default -1 is not encoded.
     pub partition: i32,
-    /// Earlier deliveries; left out when 0.
+    /// Number of earlier deliveries. Not encoded if 0.
     pub redelivery_count: u32,
     /// For a batch delivered in part: set bits are the members still to be processed. Empty means all.
     pub ack_set: &'a [i64],
-    /// The epoch the consumer subscribed or redelivered with, so that it can drop older deliveries.
+    /// The epoch of the consumer's last subscribe or redelivery request, so that it can drop older
+    /// deliveries.
     pub consumer_epoch: Option<u64>,
 }
 
-/// Appends sizes and command of a MESSAGE frame, after which the caller puts `rest_len` bytes: the stored entry.
+/// Appends the size fields and command of a MESSAGE frame. The caller then appends the `rest_len` bytes of
+/// the stored entry.
 ///
 /// # Panics
-/// If the frame takes 4 GiB.
+/// If the frame is 4 GiB or larger.
 pub fn message_header(header: &MessageHeader<'_>, rest_len: usize, out: &mut BytesMut) {
     let partition = u64::try_from(header.partition).ok();
     let id =
@@ -163,8 +166,8 @@ pub fn message_header(header: &MessageHeader<'_>, rest_len: usize, out: &mut Byt
     }
 }
 
-/// Appends the ACK_RESPONSE frame of a successful acknowledgement outside any transaction; failures and transactions go
-/// through [`encode_command`].
+/// Appends the ACK_RESPONSE frame of a successful acknowledgement outside any transaction; failures and
+/// transactions go through [`encode_command`].
 pub fn ack_response(consumer_id: u64, request_id: u64, out: &mut BytesMut) {
     let body = small_field_len(consumer_id) + small_field_len(request_id);
     put_envelope(Type::AckResponse, body, 0, out);

@@ -1,15 +1,15 @@
-//! Framing: a connection's byte stream cut into frames, `[total u32be][command size u32be][command][rest]`.
+//! Splits a connection's byte stream into frames: `[total u32be][command size u32be][command][rest]`.
 //!
-//! Owner: the connection reader. Invariants: no byte is copied (a [`Frame`] shares the read buffer's memory); no
-//! allocation is ever sized by a number the peer sent before that number has been checked against [`FrameLimits`]; an error
-//! leaves the stream unusable, since there is no mark to resynchronise on, so the connection is closed.
+//! A [`Frame`] shares the read buffer's memory, so nothing is copied. Sizes from the peer are checked against
+//! [`FrameLimits`] before they are used for any allocation. The protocol has no marker for resynchronising,
+//! so the connection must be closed after an error.
 
 use bytes::{Bytes, BytesMut};
 
 /// `max_message_size` announced to clients unless configured otherwise, in bytes.
 pub const DEFAULT_MAX_MESSAGE_SIZE: usize = 5 * 1024 * 1024;
 
-/// What a frame may hold beyond the largest message: command, metadata, sizes; in bytes.
+/// Bytes allowed in a frame beyond the maximum message size, for the command, metadata and size fields.
 pub const FRAME_PADDING: usize = 10 * 1024;
 
 /// Bytes of the length field that opens a frame.
@@ -25,7 +25,7 @@ pub struct FrameLimits {
 }
 
 impl FrameLimits {
-    /// Limits that let through messages of `max_message_size` bytes.
+    /// Limits that allow messages of `max_message_size` bytes.
     #[must_use]
     pub const fn for_message_size(max_message_size: usize) -> Self {
         Self { max_frame: max_message_size.saturating_add(FRAME_PADDING) }
@@ -38,19 +38,21 @@ impl Default for FrameLimits {
     }
 }
 
-/// One frame, sharing the memory of the buffer it was cut from.
+/// One frame. It shares the read buffer's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The encoded `BaseCommand`; never empty.
     pub command: Bytes,
-    /// What follows the command: empty, or for SEND and MESSAGE the part [`crate::payload::parse_payload`] reads.
+    /// The bytes after the command: the input of [`crate::payload::parse_payload`] for SEND and MESSAGE,
+    /// otherwise empty.
     pub rest: Bytes,
 }
 
-/// Why a frame, or the part after its command, cannot be read. [`FrameError::code`] is stable for logs and metrics.
+/// Why a frame, or the part after its command, cannot be read. [`FrameError::code`] is stable for logs and
+/// metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The total size leaves no room for a command.
+    /// The total size is too small for a command.
     #[error("frame of {total} bytes is too short to hold a command")]
     TooShort {
         /// Total size as sent.
@@ -61,29 +63,29 @@ pub enum FrameError {
     TooLarge {
         /// Size of the whole frame in bytes.
         frame: usize,
-        /// The limit in force.
+        /// The limit in bytes.
         limit: usize,
     },
     /// The command is empty or reaches past the end of its frame.
-    #[error("command of {command} bytes does not fit a frame that has room for {room}")]
+    #[error("command of {command} bytes is empty or exceeds the {room} bytes left in its frame")]
     BadCommandSize {
         /// Command size as sent.
         command: usize,
-        /// Bytes there are for it.
+        /// Bytes left in the frame.
         room: usize,
     },
-    /// The part after the command ends inside one of its own fields.
-    #[error("message ends inside its {field}: {needed} bytes needed, {found} there")]
+    /// The part after the command is truncated.
+    #[error("message ends inside its {field}: {needed} bytes needed, {found} available")]
     PayloadTruncated {
-        /// The field that is cut off.
+        /// The truncated field.
         field: &'static str,
-        /// Bytes the field takes.
+        /// Bytes needed.
         needed: usize,
-        /// Bytes there are.
+        /// Bytes available.
         found: usize,
     },
     /// The checksum does not match the bytes it covers.
-    #[error("checksum is {stored:#010x} but the message has {computed:#010x}")]
+    #[error("checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     ChecksumMismatch {
         /// Checksum carried by the message.
         stored: u32,
@@ -112,26 +114,25 @@ fn size_at(buf: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_be_bytes(*field) as usize)
 }
 
-/// Length of the whole frame at the head of `buf`, or of the length field itself while that is incomplete, in bytes
-/// counted from the start of `buf`.
+/// The total length of the frame at the start of `buf`, or 4 while its length field is incomplete.
 ///
-/// The number is the peer's claim: size a buffer by it only after [`next_frame`] answered `Ok(None)` for the same bytes,
-/// which means that it is within the limits.
+/// The value comes from the peer. Use it to size a buffer only after [`next_frame`] returned `Ok(None)` for
+/// the same bytes, which means that it is within the limits.
 #[must_use]
 pub fn needed(buf: &[u8]) -> usize {
     size_at(buf, 0).map_or(TOTAL_FIELD, |total| total.saturating_add(TOTAL_FIELD))
 }
 
-/// Cuts the next whole frame off `buf`, or answers `None` when more bytes must be read first.
+/// Removes and returns the next complete frame, or returns `None` if more bytes are needed.
 ///
-/// Sizes are checked as soon as they are there, before the frame has arrived.
+/// Sizes are checked as soon as they arrive, without waiting for the rest of the frame.
 ///
 /// # Errors
-/// [`FrameError::TooShort`], [`FrameError::TooLarge`] and [`FrameError::BadCommandSize`]; `buf` is then left as it was and
-/// the connection must be closed.
+/// [`FrameError::TooShort`], [`FrameError::TooLarge`] or [`FrameError::BadCommandSize`]. `buf` is then
+/// unchanged, and the connection must be closed.
 pub fn next_frame(buf: &mut BytesMut, limits: FrameLimits) -> Result<Option<Frame>, FrameError> {
     let Some(total) = size_at(buf, 0) else { return Ok(None) };
-    // The smallest command is one key and one value, but its size field alone decides here.
+    // Only the command's size field must fit here. The command size itself is checked below.
     let Some(room) = total.checked_sub(HEAD - TOTAL_FIELD) else {
         return Err(FrameError::TooShort { total });
     };

@@ -1,27 +1,26 @@
-//! The wires: Pulsar's, and our own between brokers and bookies. This file is only a map; everything here is a pure function over
-//! bytes.
+//! Geminga's wire formats. The codecs are pure functions over bytes.
 //!
 //! Between brokers and bookies:
 //! - [`bookie`]: messages, client and server generated from `geminga/v1/bookie.proto`
-//! - [`packed`]: its message of many entries, by hand
+//! - [`packed`]: the hand-written message that carries a batch of entries
 //! - [`codec`]: the gRPC codec
 //!
 //! Pulsar:
 //! - [`pulsar`]: the messages generated from `pulsar/wire.proto`
-//! - [`frame`]: cutting the byte stream of a connection into frames
-//! - [`payload`]: what follows the command of SEND and MESSAGE: broker entry block, checksum, metadata, payload
-//! - [`encode`]: writing frames; by hand for the commands sent once per message
-//! - [`decode`]: reading commands; by hand for the commands received once per message
-//! - [`metadata_view`]: the fields of a message header a broker needs, without decoding the rest
-//! - [`broker_entry`]: the block a broker puts in front of a stored entry
-//! - [`batch`]: the members of an uncompressed batch
+//! - [`frame`]: splitting a connection's byte stream into frames
+//! - [`payload`]: the part of SEND and MESSAGE after the command: broker entry metadata, checksum, metadata,
+//!   payload
+//! - [`encode`], [`decode`]: command codecs, hand-written for the hot path
+//! - [`metadata_view`]: allocation-free access to the message metadata that a broker needs
+//! - [`broker_entry`]: Pulsar's broker entry metadata
+//! - [`batch`]: the messages of an uncompressed batch
 //! - [`checksum`], [`murmur`]: CRC32C and the key hash
-//! - [`test_support`]: the entry point of fuzz runs
+//! - [`test_support`]: the fuzzing entry point
 //!
 //! Admin REST API:
 //! - [`admin`]: the JSON bodies that the broker and the CLI share
 //!
-//! `wire` holds the protobuf primitives under the hand-written codecs.
+//! `wire` holds the protobuf primitives for the hand-written codecs.
 
 pub mod admin;
 pub mod batch;
@@ -49,7 +48,7 @@ pub mod pulsar {
     include!(concat!(env!("OUT_DIR"), "/pulsar.proto.rs"));
 }
 
-/// What brokers and bookies say to each other, generated from `geminga/v1/bookie.proto` at build time.
+/// The broker-to-bookie protocol, generated from `geminga/v1/bookie.proto` at build time.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, rustdoc::all)]
 pub mod bookie {
     include!(concat!(env!("OUT_DIR"), "/geminga.bookie.v1.rs"));

@@ -1,14 +1,16 @@
-//! The fields of a message header that a broker needs, read in one pass without allocating.
+//! Reads the fields of `MessageMetadata` that a broker needs, in one pass and without allocating.
 //!
-//! Owner: producer intake and dispatch. Decoding the whole `MessageMetadata` allocates for every string and property; a
-//! broker looks at a few numbers and keys and passes the rest on unread. Invariants: text and bytes borrow from the message;
-//! presence is kept where it carries meaning (a batch of one is still a batch); whatever the generated decoder accepts, with
-//! the required fields there, is accepted here with the same values. Properties and fields not listed here are passed over
-//! unread, so a view may accept bytes that the generated decoder refuses.
+//! The generated decoder allocates for every string and property, but publishing and dispatch need only a few
+//! numbers and keys. Strings and bytes borrow from the message, and a field's presence is kept where it
+//! matters (a batch of one is still a batch).
+//!
+//! Any metadata that the generated decoder accepts and that has the required fields is read here with the
+//! same values. Other fields are skipped without validation, so a view may accept bytes that the generated
+//! decoder rejects.
 
 use crate::{decode::DecodeError, wire::Reader};
 
-/// What a broker reads of a message header.
+/// The message metadata that a broker needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MetadataView<'a> {
     /// Name of the producer, unique on its topic.
@@ -39,7 +41,7 @@ pub struct MetadataView<'a> {
     pub encryption_keys: usize,
     /// Version of the schema the payload was written with.
     pub schema_version: Option<&'a [u8]>,
-    /// Milliseconds since the epoch before which the message is to be held back.
+    /// Delivery is delayed until this time, in milliseconds since the epoch.
     pub deliver_at_time: Option<i64>,
     /// Set on internal markers.
     pub marker_type: Option<i32>,
@@ -51,13 +53,13 @@ pub struct MetadataView<'a> {
     pub highest_sequence_id: Option<u64>,
     /// The message has no value: a tombstone for compaction.
     pub null_value: bool,
-    /// Common name of the chunks of one message.
+    /// The id shared by all chunks of one message.
     pub uuid: Option<&'a str>,
     /// Number of chunks of the message.
     pub num_chunks_from_msg: Option<i32>,
     /// Size of the whole chunked message in bytes.
     pub total_chunk_msg_size: Option<i32>,
-    /// Place of this chunk, from 0.
+    /// Index of this chunk, from 0.
     pub chunk_id: Option<i32>,
     /// The message has no key, as opposed to an empty one.
     pub null_partition_key: bool,
@@ -126,11 +128,12 @@ impl<'a> MetadataView<'a> {
         self.num_messages_in_batch.is_some()
     }
 
-    /// Most messages that a payload of so many bytes can hold: 1 unless it is a batch. What a header announces is the sender's word;
-    /// this is what its bytes allow, compressed ones at the best ratio there is (zstd: 128 KiB in 4 bytes). Nothing is decompressed.
+    /// An upper bound on the number of messages in a payload of this size; 1 unless it is a batch. Use it to
+    /// validate the count that the sender claims. Nothing is decompressed: the bound assumes the best
+    /// possible ratio (zstd can encode 128 KiB in 4 bytes).
     #[must_use]
     pub fn members_max(&self, payload_bytes: usize) -> u32 {
-        /// Size field and the one required field of a member's header; its payload may be empty.
+        /// The smallest batch member: the size field, the one required metadata field and an empty payload.
         const MEMBER_BYTES_MIN: usize = 6;
         const RATIO_MAX: usize = 1 << 15;
         if !self.is_batch() {

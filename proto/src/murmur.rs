@@ -1,6 +1,7 @@
 //! Murmur3 (x86, 32 bits, seed 0): the hash that maps a message key to a partition and to a Key_Shared slot.
 //!
-//! Clients compute the same value on their side, so it may never change. Pulsar drops the sign bit; [`key_hash`] is that form.
+//! Clients compute the same value on their side, so it may never change. Pulsar drops the sign bit;
+//! [`key_hash`] is that form.
 
 const C1: u32 = 0xcc9e_2d51;
 const C2: u32 = 0x1b87_3593;

@@ -1,6 +1,7 @@
-//! The message `Packed` of `geminga/v1/bookie.proto`, by hand: a table and one blob of data. What is sent may be in many pieces,
-//! which are written one after the other into the transport's buffer without being gathered first; what is received shares the
-//! transport's buffers, in as many pieces as those are.
+//! A hand-written codec for the `Packed` message of `geminga/v1/bookie.proto`: a table and one data blob.
+//!
+//! When sending, the blob may consist of many pieces, which are written to the transport's buffer without
+//! being concatenated first. When receiving, the pieces share the transport's buffers.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{
@@ -12,7 +13,7 @@ use prost::{DecodeError, Message};
 const TABLE: u32 = 1;
 const DATA: u32 = 2;
 
-/// A table of fixed layout and the bytes it speaks of.
+/// A table with a fixed layout and the data that it describes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Packed {
     /// The table.
@@ -28,7 +29,7 @@ impl Packed {
         self.data.iter().map(Bytes::len).sum()
     }
 
-    /// The data as one piece. Gathers if there are several.
+    /// Returns the table and the data as one buffer. Copies the data if it has several pieces.
     #[must_use]
     pub fn into_blob(mut self) -> (Bytes, Bytes) {
         let data = match self.data.len() {
@@ -64,7 +65,7 @@ impl Message for Packed {
             TABLE => field::merge(wire_type, &mut self.table, buf, context),
             DATA => {
                 check_wire_type(WireType::LengthDelimited, wire_type)?;
-                // A field that comes twice counts once, the last time, as everywhere in protobuf.
+                // If the field is repeated, the last value wins, as usual in protobuf.
                 self.data = pieces(buf, context)?;
                 Ok(())
             }
@@ -82,11 +83,11 @@ impl Message for Packed {
     }
 }
 
-/// A blob with its length before it, as it lies in the buffer.
+/// Reads a length-prefixed blob as slices of the underlying buffers.
 fn pieces(buf: &mut impl Buf, context: DecodeContext) -> Result<Vec<Bytes>, DecodeError> {
     let len = decode_varint(buf)?;
     if len > buf.remaining() as u64 {
-        // The library alone can make the error that says so: it gets a field that is cut short.
+        // Only prost can construct its "buffer underflow" error, so give it a truncated field.
         field::merge(WireType::LengthDelimited, &mut Bytes::new(), &mut &[1_u8][..], context)?;
     }
     let (mut left, mut out) = (len as usize, Vec::with_capacity(1));
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The same message as prost would have made it.
+    /// The same message with prost's derived codec.
     #[derive(Clone, PartialEq, Message)]
     struct Plain {
         #[prost(bytes = "bytes", tag = "1")]
@@ -114,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_are_those_of_the_schema(table: Vec<u8>, pieces: Vec<Vec<u8>>) {
+        fn the_encoding_matches_the_derived_codec(table: Vec<u8>, pieces: Vec<Vec<u8>>) {
             let packed = Packed { table: table.into(), data: pieces.into_iter().map(Bytes::from).collect() };
             let plain = Plain { table: packed.table.clone(), data: packed.data.concat().into() };
             prop_assert_eq!(packed.encode_to_vec(), plain.encode_to_vec());
@@ -124,7 +125,10 @@ mod tests {
         }
 
         #[test]
-        fn data_stay_in_the_pieces_in_which_they_came(data in prop::collection::vec(any::<u8>(), 1..100), cut: prop::sample::Index) {
+        fn decoded_data_shares_the_input_buffers(
+            data in prop::collection::vec(any::<u8>(), 1..100),
+            cut: prop::sample::Index,
+        ) {
             let packed = Packed { table: Bytes::new(), data: vec![data.clone().into()] };
             let whole = Bytes::from(packed.encode_to_vec());
             let cut = cut.index(whole.len());
@@ -136,7 +140,7 @@ mod tests {
         }
 
         #[test]
-        fn anything_may_be_decoded(bytes: Vec<u8>) {
+        fn arbitrary_bytes_decode_like_the_derived_codec(bytes: Vec<u8>) {
             let (ours, plain) = (Packed::decode(&bytes[..]), Plain::decode(&bytes[..]));
             prop_assert_eq!(ours.is_ok(), plain.is_ok());
             if let (Ok(ours), Ok(plain)) = (ours, plain) {

@@ -1,24 +1,25 @@
-//! The part of a SEND or MESSAGE frame after the command, which is also what is stored as an entry:
-//! `[0x0e02 size broker-entry]? [0x0e01 crc32c]? [metadata size][metadata][payload]`.
+//! The part of a SEND or MESSAGE frame after the command, which is also what is stored as an entry: `[0x0e02
+//! size broker-entry]? [0x0e01 crc32c]? [metadata size][metadata][payload]`.
 //!
-//! Owner: producer intake, dispatch, peek. Invariants: bytes are never copied; the checksum covers everything from the
-//! metadata size to the end, hence neither the command nor the broker entry, which a broker may add or strip without
-//! touching what the producer signed. A part without the 0x0e01 mark carries no checksum and is accepted. The marks cannot
-//! be confused with a metadata size: they would announce 234 MiB of metadata, beyond any frame limit.
+//! Parsing copies nothing. The checksum covers everything from the metadata size to the end. It excludes the
+//! command and the broker entry metadata, so a broker can add or strip the latter. A message without the
+//! 0x0e01 magic number has no checksum and is accepted. A magic number cannot be mistaken for a metadata
+//! size: it would mean over 224 MiB, which is beyond the frame limit.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use crate::{checksum::crc32c, frame::FrameError, pulsar::MessageMetadata};
 
-/// Marks a checksum.
+/// The magic number that precedes a checksum.
 pub const MAGIC_CHECKSUM: u16 = 0x0e01;
-/// Marks a broker entry block.
+/// The magic number that precedes broker entry metadata.
 pub const MAGIC_BROKER_ENTRY: u16 = 0x0e02;
 
-/// Where the pieces of a message lie in its bytes.
+/// A message and the offsets of its parts.
 ///
-/// Positions rather than slices: cutting a `Bytes` costs an atomic count each, and most callers want one piece only.
+/// Offsets are cheaper than slices: each `Bytes` slice costs an atomic increment, and most callers need only
+/// one part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageParts {
     bytes: Bytes,
@@ -49,7 +50,7 @@ fn has_magic(bytes: &[u8], at: usize, magic: u16) -> bool {
     bytes.get(at..).is_some_and(|rest| rest.starts_with(&magic.to_be_bytes()))
 }
 
-/// Finds the pieces of a message. The checksum is read, not verified, and the metadata is not decoded.
+/// Locates the parts of a message without verifying the checksum or decoding the metadata.
 ///
 /// # Errors
 /// [`FrameError::PayloadTruncated`] when a size reaches past the end.
@@ -84,7 +85,7 @@ pub fn parse_payload(rest: Bytes) -> Result<MessageParts, FrameError> {
 impl MessageParts {
     /// Contents of the broker entry block, for [`crate::broker_entry::BrokerEntry::decode`].
     ///
-    /// A client never sends one: in a SEND its presence is an offence.
+    /// Clients never send this block, so its presence in a SEND is a protocol violation.
     #[must_use]
     pub fn broker_entry(&self) -> Option<&[u8]> {
         self.broker_entry.and_then(|(start, end)| self.bytes.get(start..end))
@@ -108,7 +109,7 @@ impl MessageParts {
         self.bytes.slice(self.covered_at + 4..self.payload_at)
     }
 
-    /// The payload as the producer sent it: perhaps a batch, perhaps compressed, perhaps encrypted.
+    /// The payload as the producer sent it, possibly batched, compressed or encrypted.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         self.bytes.get(self.payload_at..).unwrap_or_default()
@@ -126,7 +127,7 @@ impl MessageParts {
         &self.bytes
     }
 
-    /// The message without its broker entry block, sharing memory: what goes to a client that cannot read the block.
+    /// The message without its broker entry metadata, for clients that do not support it. Shares memory.
     #[must_use]
     pub fn without_broker_entry(&self) -> Bytes {
         self.bytes.slice(self.message_at..)
@@ -143,11 +144,11 @@ impl MessageParts {
     }
 }
 
-/// Appends checksum block, metadata and payload: the inverse of [`parse_payload`], used by clients and for messages that
-/// a broker itself writes.
+/// Appends checksum block, metadata and payload: the inverse of [`parse_payload`], used by clients and for
+/// messages that a broker itself writes.
 ///
 /// # Panics
-/// If the metadata takes 4 GiB, which no frame can carry.
+/// If the metadata is 4 GiB or larger.
 pub fn encode_payload(metadata: &MessageMetadata, payload: &[u8], out: &mut BytesMut) {
     let size = metadata.encoded_len();
     out.reserve(10 + size + payload.len());

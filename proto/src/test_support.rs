@@ -1,8 +1,8 @@
-//! The entry point of fuzz runs over the whole crate.
+//! The fuzzing entry point for this crate.
 //!
-//! It is an ordinary function so that a property test, a long random run and a coverage-guided fuzzer can share it. It
-//! panics when a promise is broken (a decoder disagrees with the generated one, a frame grows the buffer), and on nothing
-//! that the bytes can say.
+//! It is an ordinary function, so that property tests, long random runs and coverage-guided fuzzers can share
+//! it. Invalid input is fine. It panics only on a violated invariant, for example if a hand-written decoder
+//! disagrees with the generated one.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -18,11 +18,11 @@ use crate::{
     pulsar::{BaseCommand, MessageMetadata, base_command::Type},
 };
 
-/// Feeds `data` as a stream to the framing, every frame to every decoder, and `data` itself to every decoder too, since few
-/// random bytes make a frame.
+/// Splits `data` into frames and runs every decoder on each frame. Also runs them on `data` itself, because
+/// random bytes rarely form a frame.
 ///
 /// # Panics
-/// Only when the crate breaks one of its promises.
+/// If an invariant of this crate is violated.
 pub fn fuzz_frames(data: &[u8]) {
     let limits = FrameLimits::default();
     let mut buf = BytesMut::from(data);
@@ -73,19 +73,19 @@ fn check_command(command: &Bytes) {
     if let (Ok(ours), Some(connect)) = (&decode_connect(command), full.connect.as_deref()) {
         assert_eq!(ours, connect);
     }
-    // What was understood can be written and read again.
+    // A decoded command must survive re-encoding.
     let mut out = BytesMut::new();
     encode_command(&full, &mut out);
     let again = next_frame(&mut out, FrameLimits { max_frame: usize::MAX });
     let again = again.ok().flatten().map(|frame| BaseCommand::decode(frame.command));
-    // Compared as bytes: a NaN among the rates differs from itself.
+    // Compare bytes, because a NaN in a rate field is not equal to itself.
     assert_eq!(again.and_then(Result::ok).map(|cmd| cmd.encode_to_vec()), Some(full.encode_to_vec()));
 }
 
 /// Runs the payload side: parts, checksum, broker entry, metadata, batch.
 fn check_payload(rest: Bytes) {
     let Ok(parts) = parse_payload(rest) else { return };
-    // Either answer is right; only a panic would be wrong.
+    // Either result is fine; the call only must not panic.
     let _verified = parts.verify_checksum();
     if let Some(block) = parts.broker_entry()
         && let Ok(entry) = BrokerEntry::decode(block)
@@ -111,7 +111,7 @@ fn check_metadata(metadata: &[u8]) {
     assert_view(&view, &full);
 }
 
-/// Asserts that a view and the whole metadata say the same.
+/// Asserts that a view matches the fully decoded metadata.
 ///
 /// # Panics
 /// When they differ.

@@ -1,9 +1,8 @@
-//! Protobuf primitives for the hand-written codecs: varints, keys, length-delimited fields, skipping.
+//! Protobuf primitives for the hand-written codecs: varints, keys, length-delimited fields and skipping.
 //!
-//! Owner: this crate's codecs only. Invariants: nothing panics and nothing allocates, whatever the bytes; a read that
-//! fails leaves the error to the caller and the reader is not used again. The rules for what is well-formed are those of
-//! prost (ten-byte varints whose last byte is 0 or 1, no field number 0, groups balanced and at most 100 deep), so that a
-//! hand-written decoder never disagrees with the generated one.
+//! Reading never panics or allocates, whatever the input. A reader must not be used after an error. The
+//! validity rules are prost's (a varint has at most ten bytes and the tenth is 0 or 1; no field number 0;
+//! groups are balanced and at most 100 deep), so that hand-written and generated decoders agree.
 
 use bytes::BufMut;
 
@@ -101,7 +100,7 @@ impl<'a> Reader<'a> {
         if key.wire == WireType::Varint { self.varint() } else { Err(DecodeError::WrongWireType(key.field)) }
     }
 
-    /// Value of an `int64` field: negative numbers travel as two's complement.
+    /// Value of an `int64` field. Negative numbers are encoded in two's complement.
     pub(crate) fn i64(&mut self, key: Key) -> Result<i64, DecodeError> {
         self.u64(key).map(u64::cast_signed)
     }
@@ -131,7 +130,7 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.bytes(key)?).map_err(|_| DecodeError::NotUtf8(key.field))
     }
 
-    /// Passes over a field of no interest.
+    /// Skips a field.
     pub(crate) fn skip(&mut self, key: Key) -> Result<(), DecodeError> {
         self.skip_nested(key, MAX_GROUP_DEPTH)
     }
@@ -157,7 +156,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Bytes a varint takes.
+/// Encoded size of a varint in bytes.
 #[inline]
 pub(crate) const fn varint_len(value: u64) -> usize {
     // Seven bits per byte, and zero still takes one.

@@ -1,4 +1,4 @@
-//! Commands, by hand-written bytes.
+//! Tests of the command codecs against hand-written bytes.
 
 use bytes::{Bytes, BytesMut};
 
@@ -24,13 +24,14 @@ fn send(more: &[u8]) -> Bytes {
 
 #[test]
 fn the_envelope_is_small_by_value() {
-    // The type, padded to a word, and one pointer for each of the 58 sub-commands: one left unboxed would show.
+    // One word for the type and one pointer for each of the 58 sub-commands. An unboxed one would add to the
+    // size.
     assert_eq!(size_of::<BaseCommand>(), size_of::<usize>() * (1 + 58));
 }
 
 #[test]
 fn a_sub_commands_number_is_its_type() {
-    // A few far apart; the rest follow from the schema's generation. Key = number << 3 | 2.
+    // Spot checks. A field's key is `number << 3 | 2`.
     let mut command = BaseCommand { r#type: Type::TopicMigrated as i32, ..BaseCommand::default() };
     command.topic_migrated = Some(Box::default());
     let mut out = BytesMut::new();
@@ -43,11 +44,11 @@ fn a_sub_commands_number_is_its_type() {
 }
 
 #[test]
-fn connect_is_read_without_what_stands_beside_it() {
+fn decoding_connect_ignores_other_sub_commands() {
     let connect = [0x08, 2, 0x12, 5, 0x0a, 1, b'c', 0x20, 21];
     let read = decode_connect(&connect).unwrap();
     assert_eq!((read.client_version.as_str(), read.protocol_version()), ("c", 21));
-    // An ACK whose body is no message; the generated decoder refuses all of it.
+    // Add an ACK with a malformed body, which makes the generated decoder reject the whole command.
     let beside = [&connect[..], &[0x52, 2, 0xff, 0xff]].concat();
     assert_eq!(decode_connect(&beside), Ok(read));
     assert!(decode_command(Bytes::from(beside)).is_err());
@@ -166,7 +167,7 @@ fn any_command_needs_a_type() {
     assert_eq!(decode_command(bytes(&[&[0xff]])).unwrap_err().code(), "bad-protobuf");
 }
 
-/// What `write` appends after bytes that were there before.
+/// Returns the bytes that `write` appends to a non-empty buffer.
 fn written(write: impl FnOnce(&mut BytesMut)) -> Vec<u8> {
     let mut out = BytesMut::from(&b"x"[..]);
     write(&mut out);
@@ -223,7 +224,7 @@ fn a_message_header_counts_the_bytes_that_follow() {
 }
 
 #[test]
-fn a_whole_send_frame_comes_back() {
+fn a_send_frame_round_trips() {
     let command = BaseCommand {
         r#type: Type::Send as i32,
         send: Some(Box::new(CommandSend { producer_id: 1, sequence_id: 2, ..CommandSend::default() })),

@@ -1,4 +1,4 @@
-//! Framing, by hand-written bytes.
+//! Tests of framing against hand-written bytes.
 
 use bytes::BytesMut;
 
@@ -70,7 +70,7 @@ fn a_total_without_room_for_a_command_size_is_refused() {
 
 #[test]
 fn a_command_that_is_empty_or_overruns_its_frame_is_refused_at_once() {
-    // Only the head is there: the peer must not make us wait for the rest.
+    // Only the size fields have arrived, and the error must not wait for the rest.
     let mut input = buf(&[&[0, 0, 0, 10, 0, 0, 0, 7]]);
     assert_eq!(next(&mut input), Err(FrameError::BadCommandSize { command: 7, room: 6 }));
     let mut input = buf(&[&[0, 0, 0, 10, 0, 0, 0, 0]]);

@@ -1,4 +1,4 @@
-//! What follows the command: blocks, checksum, metadata, broker entry, batch; by hand-written bytes.
+//! Tests of checksums, metadata, broker entry metadata and batches against hand-written bytes.
 
 use bytes::{Bytes, BytesMut};
 
@@ -72,7 +72,7 @@ fn a_cut_inside_any_size_or_block_is_an_error() {
         let verdict = parse_payload(Bytes::copy_from_slice(&good[..cut]));
         assert!(matches!(verdict, Err(FrameError::PayloadTruncated { .. })), "cut at {cut}");
     }
-    // From there on it is a shorter payload, which is legal.
+    // Any longer prefix is a valid message with a shorter payload.
     assert_eq!(parse_payload(Bytes::copy_from_slice(&good[..payload_at])).unwrap().payload(), b"");
 }
 
@@ -82,7 +82,7 @@ fn sizes_beyond_the_end_are_errors() {
     assert_eq!(huge, Err(FrameError::PayloadTruncated { field: "metadata", needed: 0xffff_ffff, found: 2 }));
     let entry = parse_payload(bytes(&[&[0x0e, 0x02, 0xff, 0xff, 0xff, 0xff], COVERED]));
     assert!(matches!(entry, Err(FrameError::PayloadTruncated { field: "broker entry", .. })));
-    // Blocks in the wrong order: the second mark reads as a metadata size of 234 MiB.
+    // Blocks in the wrong order: the second magic number is read as a metadata size of 224 MiB.
     let swapped = parse_payload(bytes(&[&checksum_block(1), ENTRY_BLOCK, COVERED]));
     assert!(matches!(swapped, Err(FrameError::PayloadTruncated { field: "metadata", .. })));
 }
@@ -124,7 +124,7 @@ fn a_broker_entry_is_written_and_read() {
 fn a_view_reads_the_fields_a_broker_needs() {
     let encoded = [
         &[0x0a, 1, b'p', 0x10, 7, 0x18, 9][..],
-        &[0x22, 6, 0x0a, 1, b'k', 0x12, 1, b'v'], // a property, passed over
+        &[0x22, 6, 0x0a, 1, b'k', 0x12, 1, b'v'], // a property, skipped
         &[0x32, 1, b'K', 0x88, 0x01, 1, 0x92, 0x01, 1, 0xff], // partition key, base64 flag, ordering key
         &[0x58, 1],                               // a batch of one
         &[0x6a, 0, 0x6a, 0],                      // two encryption keys
@@ -147,13 +147,13 @@ fn a_payload_bounds_how_many_messages_it_can_hold() {
     let batch = MetadataView { num_messages_in_batch: Some(1 << 30), ..MetadataView::default() };
     assert_eq!(MetadataView::default().members_max(1 << 20), 1, "no batch, one message");
     assert_eq!((batch.members_max(0), batch.members_max(17), batch.members_max(18)), (1, 2, 3));
-    // Empty members are the smallest there are, and they fit.
+    // Empty members are the smallest possible, and the bound allows them.
     let empty: Vec<u8> = (0..1000).flat_map(|_| member(b"")).collect();
     assert_eq!(batch.members_max(empty.len()), 1000);
     let packed = MetadataView { compression: 3, uncompressed_size: 60_000, ..batch };
-    assert_eq!(packed.members_max(100), 10_000, "as far as the announced size goes");
+    assert_eq!(packed.members_max(100), 10_000, "bounded by the announced size");
     let bomb = MetadataView { uncompressed_size: u32::MAX, ..packed };
-    assert_eq!(bomb.members_max(100), (100 << 15) / 6, "and no further than compression does");
+    assert_eq!(bomb.members_max(100), (100 << 15) / 6, "bounded by the best compression ratio");
 }
 
 #[test]

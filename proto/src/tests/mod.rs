@@ -1,4 +1,5 @@
-//! Tests of the wire format: vectors written by hand for each rule, and properties against the generated codec.
+//! Tests of the wire format: vectors written by hand for each rule, and properties against the generated
+//! codec.
 
 mod codec;
 mod framing;

@@ -1,4 +1,5 @@
-//! The hand-written codecs against the generated one, over generated values and over damaged and random bytes.
+//! Property tests that compare the hand-written codecs with the generated ones, on valid, corrupted and
+//! random input.
 
 use bytes::{Bytes, BytesMut};
 use proptest::{collection::vec, option, prelude::*};
@@ -133,7 +134,7 @@ fn only_command(mut out: BytesMut) -> (BaseCommand, usize) {
     (BaseCommand::decode(frame.command).unwrap(), frame.rest.len())
 }
 
-/// Damage: overwrite, insert or remove a byte at a position, several times.
+/// Applies edits that insert, remove or overwrite a byte, or truncate the input.
 fn damage(bytes: &mut Vec<u8>, edits: &[(u8, u16, u8)]) {
     for &(kind, at, value) in edits {
         let at = usize::from(at) % (bytes.len() + 1);
@@ -174,7 +175,7 @@ proptest! {
     }
 
     #[test]
-    fn receipts_by_hand_decode_to_what_was_meant(
+    fn hand_encoded_receipts_round_trip(
         ids in (number(), number(), option::of(number()), number(), number()),
     ) {
         let (producer_id, sequence_id, highest_sequence_id, ledger_id, entry_id) = ids;
@@ -203,7 +204,7 @@ proptest! {
     }
 
     #[test]
-    fn message_headers_by_hand_decode_to_what_was_meant(
+    fn hand_encoded_message_headers_round_trip(
         ids in (number(), number(), number(), -1..i32::MAX, any::<u32>()),
         ack_set in vec(any::<i64>(), 0..80),
         consumer_epoch in option::of(number()),
