@@ -1,4 +1,4 @@
-//! The allocator of the server's process: `process` names it, says how long it keeps what was freed, and in pages of what size.
+//! The server's global allocator (mimalloc) and its tuning.
 
 mod process;
 

@@ -1,37 +1,39 @@
-//! The process's allocator: when freed memory goes back to the kernel, and the size of its pages.
+//! Installs mimalloc, sets its purge delay and disables transparent huge pages.
 //!
-//! Bytes of messages come from it and go back to it by the tens of megabytes: what clients send lies in it until a flush. Memory that is
-//! given back to the kernel in between is faulted in again, page by page and zeroed, within the same second. The figures are in the
-//! broker's README.
+//! Published messages stay in memory until the next flush, so tens of megabytes are allocated and freed at a
+//! time. Memory that is returned to the kernel between flushes has to be faulted in and zeroed again within
+//! the same second.
 
 use std::ffi::{c_int, c_long};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay` of mimalloc 3; a test holds it against the value that is documented.
+/// The index of `mi_option_purge_delay` in mimalloc 3. A test checks it against the option's documented
+/// default.
 const PURGE_DELAY: c_int = 15;
-/// Freed memory goes back to the kernel after so long without use, in ms: longer than a busy server takes from one flush to the next, and
-/// not so long that what one kind of load has freed is there still under the next.
-const KEPT_MS: c_long = 2_500;
+/// Milliseconds after which unused memory is returned to the kernel. This is longer than the time between two
+/// flushes of a busy server, but short enough that one workload's freed memory does not add to the next
+/// one's.
+const PURGE_DELAY_MS: c_long = 2_500;
 
-/// Sets the allocator up. The first thing a process does; again changes nothing.
+/// Configures the allocator. Call it first in `main`. Idempotent.
 pub fn set_up() {
-    small_pages();
-    keep_freed(KEPT_MS);
+    disable_huge_pages();
+    set_purge_delay(PURGE_DELAY_MS);
 }
 
-/// The allocator asks for pages of 2 MiB, of which an idle server fills a tenth: without them it takes 17 MB instead of 28, after a load a
-/// third less, and no more CPU for a message.
-fn small_pages() {
+/// Disables the 2 MiB pages that mimalloc requests, of which an idle server uses a tenth. This cuts idle
+/// memory from 28 MB to 17 MB and memory after load by a third, at no CPU cost per message.
+fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
-    // Where the kernel has no such switch it has no such pages either, or the memory is the price.
+    // A failure is harmless: either the kernel has no huge pages, or the process uses more memory.
     let _costs_memory_only = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 #[expect(unsafe_code, reason = "no library wraps the allocator's options")]
-fn keep_freed(ms: c_long) {
-    // SAFETY: stores a number in a table of the allocator, with an atomic write, whatever other threads do.
+fn set_purge_delay(ms: c_long) {
+    // SAFETY: this atomically stores a number in mimalloc's option table, which is safe from any thread.
     unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, ms) };
 }
 
@@ -40,16 +42,16 @@ mod tests {
     use super::*;
 
     #[expect(unsafe_code, reason = "no library wraps the allocator's options")]
-    fn kept() -> c_long {
+    fn purge_delay() -> c_long {
         // SAFETY: reads a number from the same table.
         unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) }
     }
 
     #[test]
-    fn the_option_is_the_one_that_is_meant() {
-        // A second is what mimalloc 3 documents for it, and for no other option.
-        assert_eq!(kept(), 1000, "the allocator numbers its options anew: look the purge delay up");
+    fn the_option_index_is_the_purge_delay() {
+        // The purge delay is the only option of mimalloc 3 with a documented default of 1000.
+        assert_eq!(purge_delay(), 1000, "mimalloc renumbered its options: update PURGE_DELAY");
         set_up();
-        assert_eq!(kept(), KEPT_MS);
+        assert_eq!(purge_delay(), PURGE_DELAY_MS);
     }
 }

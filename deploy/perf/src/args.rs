@@ -1,4 +1,4 @@
-//! The command line of `geminga perf`. Pure data and its checks; every option acts or is refused.
+//! The command line of `geminga perf` and its validation.
 
 use anyhow::{Result, ensure};
 use geminga_common::config::ByteSize;
@@ -12,39 +12,40 @@ fn bytes(text: &str) -> Result<usize> {
 /// Measures a Pulsar-protocol server under load.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// What to do.
+    /// The workload to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The two kinds of load.
+/// The workloads.
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Command {
-    /// Publish messages; latency runs from the intended send time to the receipt.
+    /// Publish messages and measure the latency from the scheduled send time to the receipt.
     Produce(ProduceArgs),
-    /// Consume messages; latency runs from the intended send time to arrival.
+    /// Consume messages and measure the latency from the scheduled send time to delivery.
     Consume(ConsumeArgs),
 }
 
-/// What both loads need.
+/// Options shared by both workloads.
 #[derive(clap::Args, Clone, Debug)]
 pub struct CommonArgs {
     /// Service URL.
     #[arg(long, default_value = "pulsar://127.0.0.1:6650")]
     pub url: String,
-    /// Topic; with several topics, the prefix of their names.
+    /// Topic name, or the name prefix if --topics is above 1.
     #[arg(long, default_value = "persistent://public/default/perf")]
     pub topic: String,
-    /// Number of topics: `TOPIC-0`, `TOPIC-1` and so on when more than one. A partitioned topic counts once and is used whole.
+    /// Number of topics, named `TOPIC-0`, `TOPIC-1` and so on if above 1. A partitioned topic counts as one,
+    /// and all its partitions are used.
     #[arg(long, default_value_t = 1)]
     pub topics: usize,
     /// Connections per broker.
     #[arg(long, default_value_t = 1)]
     pub connections: usize,
-    /// Seconds to measure; 0 for no end.
+    /// Stop after measuring for this many seconds; 0 means no limit.
     #[arg(long, default_value_t = 0.0)]
     pub duration: f64,
-    /// Messages to measure; 0 for no end.
+    /// Stop after measuring this many messages; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub messages: u64,
     /// Seconds of load before measuring starts.
@@ -58,34 +59,35 @@ pub struct CommonArgs {
 /// Options of `perf produce`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ProduceArgs {
-    /// Options of both loads.
+    /// Shared options.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// Messages per second over all producers; 0 for as fast as receipts allow.
+    /// Total messages per second across all producers; 0 sends as fast as --max-pending allows.
     #[arg(long, default_value_t = 1000.0)]
     pub rate: f64,
-    /// Payload size, such as 100 (bytes) or 4K. From 16 bytes on the payload carries its intended send time.
+    /// Payload size, such as 100 (bytes) or 4K. Payloads of at least 16 bytes carry their scheduled send
+    /// time.
     #[arg(long, default_value_t = 1024, value_parser = bytes)]
     pub size: usize,
     /// Producers per topic or partition.
     #[arg(long, default_value_t = 1)]
     pub producers: usize,
-    /// Gather messages into batches (the default).
+    /// Enable batching (the default).
     #[arg(long, overrides_with = "no_batch")]
     pub batch: bool,
-    /// Send each message as an entry of its own.
+    /// Disable batching.
     #[arg(long, overrides_with = "batch")]
     pub no_batch: bool,
-    /// Most messages in a batch.
+    /// Maximum number of messages in a batch.
     #[arg(long, default_value_t = 1000)]
     pub batch_messages: u32,
-    /// Most payload bytes in a batch.
+    /// Maximum size of a batch, such as 131072 (bytes) or 128K.
     #[arg(long, default_value_t = 131_072, value_parser = bytes)]
     pub batch_bytes: usize,
-    /// Longest time the first message of a batch waits for others, in milliseconds.
+    /// Maximum time to wait for a batch to fill, in milliseconds.
     #[arg(long, default_value_t = 1.0)]
     pub batch_delay_ms: f64,
-    /// Messages that one producer may have without receipt.
+    /// Maximum number of unacknowledged messages per producer.
     #[arg(long, default_value_t = 1000)]
     pub max_pending: usize,
 }
@@ -97,9 +99,9 @@ pub enum SubscriptionType {
     Exclusive,
     /// One active consumer, others stand by.
     Failover,
-    /// Messages spread over the consumers.
+    /// Messages are distributed across the consumers.
     Shared,
-    /// Messages spread by key.
+    /// Messages are distributed across the consumers by key.
     #[value(name = "key_shared", alias = "key-shared")]
     KeyShared,
 }
@@ -107,19 +109,19 @@ pub enum SubscriptionType {
 /// Where a new subscription starts.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InitialPosition {
-    /// With the next message.
+    /// Start with the next published message.
     Latest,
-    /// With the oldest message there is.
+    /// Start with the oldest retained message.
     Earliest,
 }
 
 /// Options of `perf consume`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ConsumeArgs {
-    /// Options of both loads.
+    /// Shared options.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// Subscription; with several, the prefix of their names.
+    /// Subscription name, or the name prefix if --subscriptions is above 1.
     #[arg(long, default_value = "perf")]
     pub subscription: String,
     /// Number of subscriptions on each topic.
@@ -128,13 +130,13 @@ pub struct ConsumeArgs {
     /// Type of the subscriptions.
     #[arg(long, value_enum, ignore_case = true, default_value = "exclusive")]
     pub subscription_type: SubscriptionType,
-    /// Consumers on each subscription of each topic or partition.
+    /// Consumers per subscription, on each topic or partition.
     #[arg(long, default_value_t = 1)]
     pub consumers: usize,
     /// Where new subscriptions start.
     #[arg(long, value_enum, default_value = "latest")]
     pub initial_position: InitialPosition,
-    /// Messages a consumer lets the broker send ahead.
+    /// Receiver queue size: the number of messages that each consumer prefetches.
     #[arg(long, default_value_t = 1000)]
     pub receiver_queue: u32,
 }
@@ -161,7 +163,7 @@ impl CommonArgs {
         if self.topics == 1 { vec![base] } else { (0..self.topics).map(|i| format!("{base}-{i}")).collect() }
     }
 
-    /// Time of load before measuring.
+    /// Duration of the warm-up.
     pub(crate) fn warmup(&self) -> Duration {
         Duration::from_secs_f64(self.warmup)
     }
@@ -187,7 +189,10 @@ impl ProduceArgs {
         );
         ensure!(self.producers > 0, "--producers must be at least 1");
         ensure!(self.max_pending > 0, "--max-pending must be at least 1");
-        ensure!(self.batch_messages > 0 && self.batch_bytes > 0, "a batch must hold at least one message");
+        ensure!(
+            self.batch_messages > 0 && self.batch_bytes > 0,
+            "--batch-messages and --batch-bytes must be at least 1"
+        );
         ensure!(is_span(self.batch_delay_ms), "--batch-delay-ms must be 0 or more");
         Ok(())
     }
@@ -197,15 +202,21 @@ impl ConsumeArgs {
     /// Checks what the parser cannot.
     pub(crate) fn validate(&self) -> Result<()> {
         self.common.validate()?;
-        ensure!(self.subscriptions > 0 && self.consumers > 0, "there must be a subscription and a consumer");
+        ensure!(
+            self.subscriptions > 0 && self.consumers > 0,
+            "--subscriptions and --consumers must be at least 1"
+        );
         ensure!(self.receiver_queue > 0, "--receiver-queue must be at least 1");
         let alone = self.subscription_type == SubscriptionType::Exclusive;
-        ensure!(!alone || self.consumers == 1, "an exclusive subscription takes one consumer");
+        ensure!(
+            !alone || self.consumers == 1,
+            "an exclusive subscription allows only one consumer; pass another --subscription-type"
+        );
         Ok(())
     }
 }
 
-/// A length of time a `Duration` can hold, with a year as the most that makes sense.
+/// Whether `value` is non-negative and small enough for a `Duration`. The limit is a year in milliseconds.
 fn is_span(value: f64) -> bool {
     (0.0..=31_536_000_000.0).contains(&value)
 }
@@ -247,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_options_are_rejected() {
         for line in
             ["--topics 0", "--producers 0", "--max-pending 0", "--rate -1", "--duration NaN", "--warmup=-3"]
         {

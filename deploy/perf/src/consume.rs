@@ -1,8 +1,8 @@
-//! The consuming run: opens the consumers, sends acks in groups, reports.
+//! `perf consume`: opens the consumers, sends grouped acks and prints the report.
 
 use crate::args::ConsumeArgs;
 use crate::client::{Consumer, Pool, Subscription, expand_partitions};
-use crate::report::{Recorder, Watch};
+use crate::report::{Recorder, Supervisor};
 use crate::stamp::WallClock;
 use anyhow::Result;
 use geminga_common::clock::SystemClock;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Longest wait of an ack for company.
+/// Interval at which grouped acks are sent.
 const ACK_EVERY: Duration = Duration::from_millis(100);
 
 /// Runs `perf consume`.
@@ -33,14 +33,14 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
             }
         }
     });
-    let watch = Watch { common: &args.common, recorder: &recorder, clock: &clock };
+    let supervisor = Supervisor { common: &args.common, recorder: &recorder, clock: &clock };
     let enough = async {
         match args.common.messages() {
             Some(n) => recorder.reached(n).await,
             None => std::future::pending().await,
         }
     };
-    let outcome = watch.run(&mut failures, || {}, enough).await;
+    let outcome = supervisor.run(&mut failures, || {}, enough).await;
     let report = recorder.report("consume", &args.common.url, recorder.span());
     report.print(args.common.json)?;
     outcome?;

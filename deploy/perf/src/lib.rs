@@ -1,16 +1,16 @@
-//! `geminga perf`: a load generator over a small Pulsar client of its own. This file is only a map.
+//! `geminga perf`: a load generator with its own minimal Pulsar client.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
 //! | `args` | the command line |
-//! | `schedule` | which producer may send how much, and when the next one is due: pure |
-//! | `produce`, `consume` | the two runs |
-//! | `stamp` | what a payload carries: the intended send time |
-//! | `report` | histograms, progress lines, the table and the JSON at the end |
-//! | `client` | connection, lookup, producer and consumer sides of the wire |
+//! | `schedule` | the send times of each producer |
+//! | `produce`, `consume` | the two workloads |
+//! | `stamp` | the send timestamp in each payload |
+//! | `report` | histograms, progress lines and the final report |
+//! | `client` | connections, lookup, producers and consumers |
 //!
-//! Latency is counted from the time at which the schedule wanted a message to leave, not from the time at which it left:
-//! a server that stalls is charged with every message it held up.
+//! Latency is measured from a message's scheduled send time, not its actual one. This avoids coordinated
+//! omission: a server stall counts against every message that it delayed.
 
 mod args;
 mod client;

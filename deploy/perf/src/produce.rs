@@ -1,12 +1,12 @@
-//! The publishing run: opens the producers, drives them by the schedule from one thread, reports.
+//! `perf produce`: opens the producers, drives them from one pacing thread and prints the report.
 //!
-//! The pacing thread parks to the microsecond between two send times, which a timer wheel of milliseconds cannot; it only
-//! fills output buffers, so it never waits for the network.
+//! The pacing thread parks with microsecond precision, which tokio's millisecond timers lack. It only fills
+//! output buffers and never waits for the network.
 
 use crate::args::ProduceArgs;
 use crate::client::{Pool, Producer, ProducerOptions, Waker, expand_partitions};
-use crate::report::{Recorder, Watch};
-use crate::schedule::{Agenda, Pace};
+use crate::report::{Recorder, Supervisor};
+use crate::schedule::{DueQueue, Pace};
 use crate::stamp::{Payloads, WallClock};
 use anyhow::{Context as _, Result, bail};
 use geminga_common::clock::{Mono, SystemClock};
@@ -17,18 +17,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Messages taken from one producer before others get their turn.
+/// Maximum number of messages sent by one producer before the next producer runs.
 const TURN: usize = 256;
-/// Longest nap of the pacing thread, so that it notices the end.
-const NAP: Duration = Duration::from_millis(20);
-/// Longest wait for the last receipts.
+/// Maximum time that the pacing thread parks, so that it notices the end of the run.
+const PARK_MAX: Duration = Duration::from_millis(20);
+/// How long to wait for the last receipts.
 const DRAIN: Duration = Duration::from_secs(30);
 
 /// What the run and its pacing thread share.
 struct Control {
     stop: AtomicBool,
     sent: AtomicU64,
-    /// Messages after which the thread ends.
+    /// The thread stops after sending this many messages.
     limit: AtomicU64,
     waker: Arc<Waker>,
 }
@@ -38,7 +38,7 @@ struct Pacer {
     payloads: Payloads,
     clock: WallClock,
     control: Arc<Control>,
-    agenda: Agenda,
+    queue: DueQueue,
     turn: usize,
 }
 
@@ -69,9 +69,9 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
             control.limit.store(until, Ordering::Release);
         }
     };
-    let watch = Watch { common: &args.common, recorder: &recorder, clock: &clock };
+    let supervisor = Supervisor { common: &args.common, recorder: &recorder, clock: &clock };
     let mut returned = None;
-    let outcome = watch
+    let outcome = supervisor
         .run(&mut failures, begin_measuring, async {
             returned = (&mut done).await.ok();
         })
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     {
         outcome = Err(why);
     }
-    let report = recorder.report("produce", &args.common.url, watch.measured());
+    let report = recorder.report("produce", &args.common.url, supervisor.measured());
     report.print(args.common.json)?;
     let producers = outcome?;
     for producer in &producers {
@@ -130,7 +130,7 @@ async fn open_producers(
     Ok(producers)
 }
 
-/// Starts the pacing thread; it hands the producers back when it ends.
+/// Starts the pacing thread, which returns the producers when it ends.
 fn start_pacer(
     args: &ProduceArgs,
     mut producers: Vec<Producer>,
@@ -139,19 +139,19 @@ fn start_pacer(
     tasks: &TaskGroup,
 ) -> oneshot::Receiver<Result<Vec<Producer>>> {
     let start = clock.mono();
-    let mut agenda = Agenda::default();
+    let mut queue = DueQueue::default();
     let n = producers.len();
     for (index, producer) in producers.iter_mut().enumerate() {
         producer.start(Pace::new(start, args.rate, index, n));
-        agenda.add(producer.due(start), index);
+        queue.add(producer.due(start), index);
     }
-    // A turn never overruns the window by more than the window itself.
+    // A producer sends at most one window of messages per turn.
     let turn = TURN.min(args.max_pending);
     let payloads = Payloads::new(args.size, &mut Rng::seeded(1));
-    let pacer = Pacer { producers, payloads, clock: clock.clone(), control: control.clone(), agenda, turn };
+    let pacer = Pacer { producers, payloads, clock: clock.clone(), control: control.clone(), queue, turn };
     let (done, wait) = oneshot::channel();
     tasks.thread("perf-pacer", OnFailure::StopProcess, move || {
-        // The run may have ended with an error and no longer care.
+        // The receiver is gone if the run ended with an error.
         let _ = done.send(pacer.run());
     });
     wait
@@ -164,19 +164,20 @@ impl Pacer {
         while !self.control.stop.load(Ordering::Acquire) && !self.limit_reached() {
             let now = self.clock.mono();
             for index in self.control.waker.take() {
-                self.agenda.add(now, index);
+                self.queue.add(now, index);
             }
-            // Taken first, stepped then: a producer that is due again at once must not keep the others or the end waiting.
-            due.extend(std::iter::from_fn(|| self.agenda.pop_due(now)));
+            // Collect the due producers first, so that one that is immediately due again cannot starve the
+            // others or delay the stop.
+            due.extend(std::iter::from_fn(|| self.queue.pop_due(now)));
             for index in due.drain(..) {
                 if let Some(next) = self.step(index, now)? {
-                    self.agenda.add(next, index);
+                    self.queue.add(next, index);
                 }
             }
             let now = self.clock.mono();
-            let nap = self.agenda.next_at().map_or(NAP, |at| at.saturating_sub(now).min(NAP));
-            if !nap.is_zero() {
-                std::thread::park_timeout(nap);
+            let park = self.queue.next_at().map_or(PARK_MAX, |at| at.saturating_sub(now).min(PARK_MAX));
+            if !park.is_zero() {
+                std::thread::park_timeout(park);
             }
         }
         let publish_ms = self.publish_time_ms(self.clock.mono());
@@ -195,7 +196,7 @@ impl Pacer {
         self.clock.wall_us(at) / 1000
     }
 
-    /// Gives one producer its turn; answers when it wants the next, or none when its window is full.
+    /// Sends one producer's due messages. Returns when to run it next, or `None` if its window is full.
     fn step(&mut self, index: usize, now: Mono) -> Result<Option<Mono>> {
         let publish_ms = self.publish_time_ms(now);
         let mut next = Some(now);
@@ -206,7 +207,7 @@ impl Pacer {
                 next = Some(due);
                 break;
             }
-            if !producer.has_room() {
+            if !producer.has_capacity() {
                 next = None;
                 break;
             }
@@ -219,7 +220,7 @@ impl Pacer {
         }
         let producer = &mut self.producers[index];
         match producer.batch_deadline() {
-            // A full window opens only by receipts, so what waits in the batch must leave.
+            // Only receipts can free a full window, so the open batch must be sent.
             Some(at) if at <= now || next.is_none() => producer.send_batch(publish_ms)?,
             Some(at) => next = next.map(|next| next.min(at)),
             None => {}
@@ -232,9 +233,9 @@ impl Pacer {
 /// Waits for the receipts of what was sent.
 async fn drain(producers: &[Producer], failures: &mut mpsc::Receiver<String>) -> Result<()> {
     let all = async {
-        let mut look = tokio::time::interval(Duration::from_millis(2));
+        let mut poll = tokio::time::interval(Duration::from_millis(2));
         while producers.iter().any(|producer| producer.outstanding() > 0) {
-            look.tick().await;
+            poll.tick().await;
         }
     };
     tokio::select! {

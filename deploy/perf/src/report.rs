@@ -1,6 +1,6 @@
-//! What a run measured: histograms, the progress line of each second, and the table or JSON at its end.
+//! Measurements of a run: histograms, the progress line printed every second, and the final table or JSON.
 //!
-//! One lock guards one histogram; a run's hot side takes it once per entry, the progress line once per second.
+//! One lock guards all counters. The hot path takes it once per entry, not per message.
 
 use crate::args::CommonArgs;
 use crate::stamp::WallClock;
@@ -14,14 +14,14 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-/// Longest latency told apart, in microseconds; anything beyond counts as this.
+/// The highest latency that can be recorded, in microseconds. Higher values are clamped.
 const LATENCY_US_MAX: u64 = 3_600_000_000;
 
 /// Shared counters of a run.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     state: Mutex<State>,
-    /// Told when `wanted` messages have been counted.
+    /// Notified when `wanted` messages have been counted.
     reached: Notify,
 }
 
@@ -41,7 +41,7 @@ struct State {
     wanted: u64,
 }
 
-/// One second's figures.
+/// Statistics of one progress interval.
 #[derive(Debug)]
 pub(crate) struct Progress {
     /// Messages of the interval.
@@ -52,7 +52,7 @@ pub(crate) struct Progress {
     max_ms: f64,
 }
 
-/// The figures of a whole run.
+/// Statistics of a whole run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     /// `produce` or `consume`.
@@ -62,14 +62,14 @@ pub(crate) struct Report {
     seconds: f64,
     /// Messages acknowledged or received.
     pub(crate) messages: u64,
-    /// Messages refused.
+    /// Messages that the broker rejected.
     pub(crate) failed: u64,
     bytes: u64,
     messages_per_second: f64,
     megabytes_per_second: f64,
-    /// From the intended send time; produce: to the receipt, consume: to arrival.
+    /// From the scheduled send time to the receipt (produce) or to delivery (consume).
     latency_ms: Latency,
-    /// The first refusal, word for word.
+    /// The first send error.
     pub(crate) first_failure: Option<String>,
 }
 
@@ -121,7 +121,8 @@ impl Recorder {
         self.state.lock().expect("no holder of this lock panics")
     }
 
-    /// Counts one entry: its messages' latencies in microseconds, their payload bytes, and when it was settled.
+    /// Records one entry: the latencies of its messages in microseconds, its payload bytes and its completion
+    /// time.
     pub(crate) fn entry(&self, latencies_us: impl Iterator<Item = u64>, bytes: u64, at: Mono) {
         let mut state = self.lock();
         state.first_at.get_or_insert(at);
@@ -165,13 +166,13 @@ impl Recorder {
         state.first_failure.get_or_insert_with(|| why.to_owned());
     }
 
-    /// Measuring starts now, without a warm-up: what was counted already stays.
+    /// Starts measuring in a run without warm-up, keeping what was already recorded.
     pub(crate) fn begin(&self, now: Mono) {
         let mut state = self.lock();
         state.restarted_at = if state.last_at.is_zero() { now } else { now.min(state.last_at) };
     }
 
-    /// Forgets everything but failures: the warm-up is over.
+    /// Ends the warm-up: resets everything except failures.
     pub(crate) fn restart(&self, now: Mono) {
         let mut state = self.lock();
         state.restarted_at = now;
@@ -187,7 +188,7 @@ impl Recorder {
         state.messages + state.interval_messages
     }
 
-    /// Ends an interval and answers its figures.
+    /// Ends the current interval and returns its statistics.
     pub(crate) fn interval(&self) -> Progress {
         let state = &mut *self.lock();
         let progress = Progress {
@@ -205,7 +206,7 @@ impl Recorder {
         progress
     }
 
-    /// The whole run's figures, over `measured` time.
+    /// The statistics of the whole run, with rates computed over `measured`.
     pub(crate) fn report(&self, mode: &'static str, url: &str, measured: Duration) -> Report {
         self.interval();
         let state = self.lock();
@@ -291,8 +292,8 @@ impl Report {
     }
 }
 
-/// Watches over a run: warm-up, progress lines, its end.
-pub(crate) struct Watch<'a> {
+/// Supervises a run: ends the warm-up, prints progress and decides when to stop.
+pub(crate) struct Supervisor<'a> {
     /// Options of the run.
     pub(crate) common: &'a CommonArgs,
     /// Its counters.
@@ -301,9 +302,9 @@ pub(crate) struct Watch<'a> {
     pub(crate) clock: &'a WallClock,
 }
 
-impl Watch<'_> {
-    /// Returns when `enough` does, when the asked time is over, or when the user interrupts; `begin_measuring` is called
-    /// when the warm-up is over.
+impl Supervisor<'_> {
+    /// Returns when `enough` completes, the duration has passed or the user interrupts. Calls
+    /// `begin_measuring` when the warm-up ends, if there is one.
     pub(crate) async fn run(
         &self,
         failures: &mut mpsc::Receiver<String>,
@@ -327,7 +328,7 @@ impl Watch<'_> {
         second.tick().await;
         if self.common.warmup().is_zero() {
             begin_measuring = None;
-            // Whoever was quick has received already: that counts.
+            // Messages that have already arrived are counted.
             self.recorder.begin(self.clock.mono());
         }
         loop {

@@ -1,4 +1,4 @@
-//! Entry of the load generator: hands the parsed command to its run.
+//! The entry point of the load generator.
 
 use crate::args::{Args, Command};
 use crate::{consume, produce};
@@ -6,7 +6,7 @@ use crate::{consume, produce};
 /// Runs a load until its duration or message count is reached, or until interrupted, and prints the report.
 ///
 /// # Errors
-/// Bad options, no connection, a refused producer or consumer, a connection lost on the way, messages that failed.
+/// On invalid options, a failed or lost connection, a rejected producer or consumer, or failed messages.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Produce(args) => produce::run(args).await,

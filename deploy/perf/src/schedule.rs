@@ -1,9 +1,9 @@
-//! The open-loop schedule of a run: pure, time passed in.
+//! The open-loop send schedule. Does no I/O and reads no clock.
 //!
-//! Every producer has its own evenly spaced send times, shifted against the others' so that together they make the asked
-//! rate. A producer whose window is full keeps its place in time: when receipts free it, all messages that fell due
-//! meanwhile go out with the send times they should have had. At rate 0 there are no send times: a message is due when the
-//! window has room for it.
+//! Each producer has evenly spaced send times, staggered so that all producers together reach the requested
+//! rate. A full window does not shift the schedule: when receipts free it, the overdue messages are sent with
+//! their original send times. At rate 0 there is no schedule, and a message is due whenever the window has
+//! space.
 
 use geminga_common::clock::Mono;
 use std::cmp::Reverse;
@@ -19,7 +19,8 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// The pace of producer `index` of `producers` that share `rate` messages per second from `start` on.
+    /// The schedule of producer `index` out of `producers`, which together send `rate` messages per second
+    /// from `start`.
     pub(crate) fn new(start: Mono, rate: f64, index: usize, producers: usize) -> Self {
         if rate <= 0.0 {
             return Self { start, interval_ns: 0.0 };
@@ -29,7 +30,7 @@ impl Pace {
         Self { start: start + Duration::from_nanos(shift as u64), interval_ns }
     }
 
-    /// When message `n` of this producer should leave; `now` at rate 0.
+    /// The scheduled send time of message `n`; `now` at rate 0.
     pub(crate) fn due(&self, n: u64, now: Mono) -> Mono {
         if self.interval_ns == 0.0 {
             return now;
@@ -38,19 +39,19 @@ impl Pace {
     }
 }
 
-/// Which producer is to be looked at next, and when.
+/// A queue of producers, ordered by when they are next due.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct DueQueue {
     times: BinaryHeap<Reverse<(Mono, usize)>>,
 }
 
-impl Agenda {
-    /// Notes that producer `index` has something to do at `at`.
+impl DueQueue {
+    /// Schedules producer `index` to run at `at`.
     pub(crate) fn add(&mut self, at: Mono, index: usize) {
         self.times.push(Reverse((at, index)));
     }
 
-    /// The next producer whose time has come.
+    /// Removes and returns the next producer that is due.
     pub(crate) fn pop_due(&mut self, now: Mono) -> Option<usize> {
         let Reverse((at, index)) = *self.times.peek()?;
         if at > now {
@@ -60,7 +61,7 @@ impl Agenda {
         Some(index)
     }
 
-    /// Time of the earliest note.
+    /// The earliest scheduled time.
     pub(crate) fn next_at(&self) -> Option<Mono> {
         self.times.peek().map(|Reverse((at, _))| *at)
     }
@@ -97,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn the_agenda_hands_out_by_time() {
-        let mut agenda = Agenda::default();
-        agenda.add(Duration::from_millis(5), 1);
-        agenda.add(Duration::from_millis(2), 2);
-        assert_eq!(agenda.pop_due(Duration::from_millis(1)), None);
-        assert_eq!(agenda.next_at(), Some(Duration::from_millis(2)));
-        assert_eq!(agenda.pop_due(Duration::from_millis(9)), Some(2));
-        assert_eq!(agenda.pop_due(Duration::from_millis(9)), Some(1));
-        assert_eq!(agenda.pop_due(Duration::from_millis(9)), None);
+    fn producers_are_popped_in_time_order() {
+        let mut queue = DueQueue::default();
+        queue.add(Duration::from_millis(5), 1);
+        queue.add(Duration::from_millis(2), 2);
+        assert_eq!(queue.pop_due(Duration::from_millis(1)), None);
+        assert_eq!(queue.next_at(), Some(Duration::from_millis(2)));
+        assert_eq!(queue.pop_due(Duration::from_millis(9)), Some(2));
+        assert_eq!(queue.pop_due(Duration::from_millis(9)), Some(1));
+        assert_eq!(queue.pop_due(Duration::from_millis(9)), None);
     }
 }

@@ -1,18 +1,19 @@
-//! What a payload carries: a mark, the intended send time in microseconds since 1970, then bytes of which half are random,
-//! so that a compressing disk or server is not flattered.
+//! The payload format: a magic number, the scheduled send time in microseconds since the Unix epoch, and
+//! filler. Half of the payload is random, so that compression in a disk or server does not inflate the
+//! results.
 //!
-//! The time must be comparable between two processes of one machine and finer than a millisecond, while the clock seam has
-//! a wall clock of milliseconds and a monotonic clock without epoch. [`WallClock`] joins them: it watches for the moment at
-//! which the millisecond turns and counts monotonic time from there.
+//! Timestamps must be comparable between processes on one machine and finer than a millisecond. `Clock`
+//! offers only a millisecond wall clock and a monotonic clock without an epoch. [`WallClock`] combines them:
+//! it waits for the wall clock to tick and counts monotonic time from there.
 
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::rng::Rng;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Opens a stamped payload.
-const MARK: [u8; 8] = *b"gm-perf\x01";
-/// Bytes a stamp takes.
+/// The magic number at the start of a stamped payload.
+const MAGIC: [u8; 8] = *b"gm-perf\x01";
+/// Size of the magic number and timestamp in bytes.
 pub(crate) const STAMP: usize = 16;
 
 /// Wall-clock time in microseconds.
@@ -64,19 +65,19 @@ impl Payloads {
         Self { bytes }
     }
 
-    /// The next payload, stamped where there is room.
+    /// The next payload, stamped if it is large enough.
     pub(crate) fn next(&mut self, intended_us: u64) -> &[u8] {
-        if let Some((mark, time)) = self.bytes.get_mut(..STAMP).map(|head| head.split_at_mut(8)) {
-            mark.copy_from_slice(&MARK);
+        if let Some((magic, time)) = self.bytes.get_mut(..STAMP).map(|head| head.split_at_mut(8)) {
+            magic.copy_from_slice(&MAGIC);
             time.copy_from_slice(&intended_us.to_be_bytes());
         }
         &self.bytes
     }
 }
 
-/// The intended send time a payload carries, in microseconds since 1970.
+/// Reads a payload's scheduled send time, in microseconds since the Unix epoch.
 pub(crate) fn read(payload: &[u8]) -> Option<u64> {
-    let time = payload.strip_prefix(&MARK)?.first_chunk::<8>()?;
+    let time = payload.strip_prefix(&MAGIC)?.first_chunk::<8>()?;
     Some(u64::from_be_bytes(*time))
 }
 
@@ -86,7 +87,7 @@ mod tests {
     use geminga_common::clock::SystemClock;
 
     #[test]
-    fn a_stamp_comes_back() {
+    fn a_stamp_round_trips() {
         let mut payloads = Payloads::new(100, &mut Rng::seeded(1));
         assert_eq!(read(payloads.next(77)), Some(77));
         assert_eq!(payloads.next(77).len(), 100);

@@ -1,8 +1,8 @@
-//! One connection to a broker, shared by many producers and consumers, and the pool that hands connections out.
+//! A broker connection shared by many producers and consumers, and the connection pool.
 //!
-//! Owner: a reader task cuts frames and calls the producer or consumer concerned, in order and without a queue between; a
-//! writer task sends whatever has been put into the output buffer. The buffer is bounded by what its writers may have
-//! outstanding: the windows of the producers, and acks and permits of what the consumers received.
+//! A reader task decodes frames and calls the producer or consumer directly, in order. A writer task sends
+//! the output buffer. That buffer is bounded by the producers' pending windows and by the acks and permits
+//! for received messages.
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::{Bytes, BytesMut};
@@ -22,31 +22,31 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-/// The newest protocol version whose commands this client can take.
+/// The newest protocol version that this client supports.
 const PROTOCOL_VERSION: i32 = 20;
-/// Slot of the CONNECT among the requests that wait; real request ids start above.
+/// The pseudo request id of CONNECT. Real request ids are higher.
 const CONNECT_REQUEST: u64 = 0;
-/// Bytes asked for at each read.
+/// Bytes requested by each socket read.
 const READ_CHUNK: usize = 256 * 1024;
-/// Largest message of a broker that names no limit, in bytes: Pulsar's default.
+/// Pulsar's default maximum message size in bytes, used if the broker announces none.
 const MESSAGE_MAX_DEFAULT: usize = 5 << 20;
-/// Longest wait for the answer to a request.
+/// Timeout of a request.
 const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Takes the reason for which a run cannot go on; only the first one counts.
+/// Reports a fatal error of the run. Only the first one is kept.
 pub(crate) type FailureSender = mpsc::Sender<String>;
 
-/// What a connection tells a producer.
+/// Receives the broker's responses for one producer.
 pub(crate) trait ReceiptSink: Send + Sync {
-    /// An entry is on stable storage. An error closes the connection.
+    /// Handles a SEND_RECEIPT. Returning an error closes the connection.
     fn receipt(&self, receipt: &CommandSendReceipt) -> Result<()>;
-    /// An entry was refused. An error closes the connection.
+    /// Handles a SEND_ERROR. Returning an error closes the connection.
     fn refused(&self, error: &CommandSendError) -> Result<()>;
 }
 
-/// What a connection tells a consumer.
+/// Receives the messages for one consumer.
 pub(crate) trait MessageSink: Send + Sync {
-    /// An entry arrived. An error closes the connection.
+    /// Handles a MESSAGE. Returning an error closes the connection.
     fn message(&self, connection: &Connection, message: &CommandMessage, rest: Bytes) -> Result<()>;
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Connection {
     waiting: Mutex<HashMap<u64, oneshot::Sender<BaseCommand>>>,
     sinks: Mutex<Sinks>,
     next_id: AtomicU64,
-    /// Largest message the broker takes, in bytes, once it has said so.
+    /// The broker's maximum message size in bytes.
     message_max: AtomicUsize,
 }
 
@@ -72,7 +72,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Connection {
-    /// Connects and shakes hands. `broker` is named when `address` is a proxy in front of it.
+    /// Connects and performs the handshake. `broker` is the target broker if `address` is a proxy.
     async fn open(
         address: &str,
         broker: Option<&str>,
@@ -130,17 +130,18 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Largest message that the broker takes, in bytes.
+    /// The broker's maximum message size in bytes.
     pub(crate) fn message_max(&self) -> usize {
         self.message_max.load(Ordering::Relaxed)
     }
 
-    /// A fresh id, for requests, producers and consumers alike.
+    /// A new id for a request, producer or consumer.
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a request that carries `request_id` and waits for the answer. An ERROR becomes an error.
+    /// Sends a request and waits for the response with the same `request_id`. An ERROR response becomes
+    /// `Err`.
     pub(crate) async fn request(&self, request_id: u64, command: &BaseCommand) -> Result<BaseCommand> {
         let answer = self.exchange(request_id, command).await?;
         if answer.error.is_some() {
@@ -156,7 +157,7 @@ impl Connection {
         self.flush();
         let answered = tokio::time::timeout(REQUEST_TIMEOUT, wait).await;
         lock(&self.waiting).remove(&request_id);
-        answered.context("no answer within 30 s")?.context("the connection was lost")
+        answered.context("no response within 30 s")?.context("the connection was lost")
     }
 
     /// Adds frames to the output without sending yet; [`Self::flush`] sends.
@@ -164,23 +165,23 @@ impl Connection {
         frames(&mut lock(&self.out));
     }
 
-    /// Has the writer send what is in the output.
+    /// Wakes the writer task to send the output buffer.
     pub(crate) fn flush(&self) {
         self.wake.notify_one();
     }
 
-    /// Registers who takes the receipts of a producer id.
+    /// Registers the receiver of a producer's receipts.
     pub(crate) fn add_producer(&self, id: u64, sink: Arc<dyn ReceiptSink>) {
         lock(&self.sinks).producers.insert(id, sink);
     }
 
-    /// Registers who takes the messages of a consumer id.
+    /// Registers the receiver of a consumer's messages.
     pub(crate) fn add_consumer(&self, id: u64, sink: Arc<dyn MessageSink>) {
         lock(&self.sinks).consumers.insert(id, sink);
     }
 
     fn close(&self, failure: &FailureSender, why: String) {
-        // A full channel already holds an earlier reason.
+        // If the channel is full, an earlier failure was already reported.
         let _ = failure.try_send(why);
         lock(&self.waiting).clear();
         *lock(&self.sinks) = Sinks::default();
@@ -230,19 +231,19 @@ impl Connection {
             return Ok(());
         }
         if command.close_producer.is_some() || command.close_consumer.is_some() {
-            bail!("the broker closed a producer or consumer: its topic moves or was unloaded");
+            bail!("the broker closed a producer or consumer: its topic was unloaded or moved");
         }
         if let Some(id) = answered_request(&command)
             && let Some(waiting) = lock(&self.waiting).remove(&id)
         {
-            // Nobody waits any more when the request timed out.
+            // The receiver is gone if the request timed out.
             let _ = waiting.send(command);
         }
         Ok(())
     }
 }
 
-/// The request that a command answers.
+/// The id of the request that a command responds to.
 fn answered_request(command: &BaseCommand) -> Option<u64> {
     if command.connected.is_some() {
         return Some(CONNECT_REQUEST);
@@ -258,15 +259,15 @@ fn answered_request(command: &BaseCommand) -> Option<u64> {
         .or_else(|| command.partition_metadata_response.as_ref().map(|c| c.request_id))
 }
 
-/// The words of an ERROR command.
+/// Formats an ERROR command.
 fn describe_error(command: &BaseCommand) -> String {
     match &command.error {
         Some(error) => format!("{}: {}", error.error().as_str_name(), error.message),
-        None => format!("unexpected answer of type {}", command.r#type),
+        None => format!("unexpected response of type {}", command.r#type),
     }
 }
 
-/// Connections by broker and proxy, several per broker in turn.
+/// Connections keyed by broker and proxy. The connections to one broker are used round-robin.
 pub(crate) struct Pool {
     service: String,
     per_broker: usize,
@@ -294,12 +295,12 @@ impl Pool {
         self.get(service, None, 0).await
     }
 
-    /// The first connection to another broker, for lookups it is to answer.
+    /// The first connection to the broker that a lookup was redirected to.
     pub(crate) async fn redirected(&mut self, url: &str) -> Result<Arc<Connection>> {
         self.get(address(url)?, None, 0).await
     }
 
-    /// A connection to the broker at `url`, through the service URL if so asked.
+    /// A connection to the broker at `url`, proxied through the service URL if `through_service` is set.
     pub(crate) async fn broker(&mut self, url: &str, through_service: bool) -> Result<Arc<Connection>> {
         self.turn += 1;
         let nth = self.turn % self.per_broker;

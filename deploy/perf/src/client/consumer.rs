@@ -1,7 +1,7 @@
-//! One consumer: permits, arrival times, acknowledgements.
+//! A consumer: flow permits, latency recording and acknowledgements.
 //!
-//! Owner: the connection's reader calls [`Consumer::message`]; a timer calls [`Consumer::send_acks`]. Acks travel in groups:
-//! cumulative where the subscription type allows, else as lists of ids.
+//! The connection's reader task calls [`Consumer::message`], and a timer calls [`Consumer::send_acks`]. Acks
+//! are grouped: cumulative if the subscription type allows it, otherwise as lists of ids.
 
 use super::connection::{Connection, MessageSink, Pool};
 use super::lookup;
@@ -21,7 +21,7 @@ use geminga_proto::pulsar::{
 use prost::Message as _;
 use std::sync::{Arc, Mutex};
 
-/// Entries whose acks wait for company at most.
+/// Number of pending acks that triggers a send.
 const ACK_GROUP: usize = 1000;
 
 /// What to subscribe to, and how.
@@ -33,7 +33,7 @@ pub(crate) struct Subscription {
     pub(crate) kind: SubscriptionType,
     /// Where it starts when it is new.
     pub(crate) initial: InitialPosition,
-    /// Messages the broker may send ahead.
+    /// Number of messages to prefetch.
     pub(crate) receiver_queue: u32,
 }
 
@@ -129,7 +129,7 @@ impl Consumer {
         self.connection.flush();
     }
 
-    /// Says good-bye to the broker, after the last acks.
+    /// Sends the remaining acks and closes the consumer.
     pub(crate) async fn close(&self) -> Result<()> {
         self.send_acks();
         let request_id = self.connection.next_id();
@@ -142,7 +142,7 @@ impl Consumer {
         self.connection.request(request_id, &command).await.map(|_| ())
     }
 
-    /// Notes an entry's arrival; answers how many messages it held.
+    /// Records the latencies of an entry. Returns its number of messages.
     fn record(&self, parts: &MessageParts) -> Result<u32> {
         let metadata = MessageMetadata::decode(parts.metadata_bytes())?;
         let now = self.clock.mono();

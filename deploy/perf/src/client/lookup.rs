@@ -1,4 +1,4 @@
-//! From topic names to connections: partition counts, then the broker of each topic or partition.
+//! Topic lookup: gets the partition count, then finds the broker of each topic or partition.
 
 use super::connection::{Connection, Pool};
 use anyhow::{Context as _, Result, bail};
@@ -23,7 +23,7 @@ pub(crate) async fn expand_partitions(pool: &mut Pool, topic: &str) -> Result<Ve
         ..Default::default()
     };
     let answer = connection.request(request_id, &command).await?;
-    let answer = answer.partition_metadata_response.context("no partition count in the answer")?;
+    let answer = answer.partition_metadata_response.context("no partition count in the response")?;
     if answer.response() == command_partitioned_topic_metadata_response::LookupType::Failed {
         bail!("{topic}: {}: {}", answer.error().as_str_name(), answer.message());
     }
@@ -51,7 +51,7 @@ pub(super) async fn connect(pool: &mut Pool, topic: &str) -> Result<Arc<Connecti
             ..Default::default()
         };
         let answer = connection.request(request_id, &command).await?;
-        let answer = answer.lookup_topic_response.context("no lookup answer")?;
+        let answer = answer.lookup_topic_response.context("unexpected response to a lookup")?;
         match answer.response() {
             LookupType::Failed => bail!("{topic}: {}: {}", answer.error().as_str_name(), answer.message()),
             LookupType::Connect => {

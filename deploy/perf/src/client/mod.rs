@@ -1,7 +1,7 @@
-//! A Pulsar client as small as a load generator needs. This file is only a map.
+//! A minimal Pulsar client for the load generator.
 //!
-//! What it does not do, on purpose: reconnect (a lost connection ends the run with an error, so that no figure hides an
-//! outage), TLS, authentication, compression, schemas.
+//! It deliberately does not reconnect: a lost connection ends the run with an error, so that results cannot
+//! hide an outage. It also has no TLS, authentication, compression or schemas.
 
 mod connection;
 mod consumer;

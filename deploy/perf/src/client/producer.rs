@@ -1,7 +1,7 @@
-//! One producer: a window of entries without receipt, batches, and the matching of receipts to send times.
+//! A producer: batching, the window of pending entries, and matching receipts to send times.
 //!
-//! Owner: the pacing thread calls the sending half; the connection's reader calls [`Shared`]. Invariant: receipts come in
-//! the order of the sends, so the head of the pending queue is always the one answered; anything else ends the run.
+//! The pacing thread calls [`Producer`], and the connection's reader task calls [`Shared`]. Receipts must
+//! arrive in send order, so each one matches the head of the pending queue; any other order ends the run.
 
 use super::connection::{Connection, Pool, ReceiptSink};
 use super::lookup;
@@ -27,21 +27,21 @@ use std::time::Duration;
 /// How a producer sends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProducerOptions {
-    /// Gather messages into batches.
+    /// Whether to batch messages.
     pub(crate) batching: bool,
-    /// Most messages in a batch.
+    /// Maximum number of messages in a batch.
     pub(crate) batch_messages: u32,
-    /// Most payload bytes in a batch.
+    /// Maximum size of a batch in bytes.
     pub(crate) batch_bytes: usize,
-    /// Longest wait of a batch's first message.
+    /// Maximum time to wait for a batch to fill.
     pub(crate) batch_delay: Duration,
-    /// Messages without receipt at most.
+    /// Maximum number of messages that await a receipt.
     pub(crate) max_pending: usize,
     /// Payload bytes of a message.
     pub(crate) size: usize,
 }
 
-/// Wakes the pacing thread for producers whose window has room again.
+/// Wakes the pacing thread when a producer's window is no longer full.
 #[derive(Debug, Default)]
 pub(crate) struct Waker {
     ready: Mutex<Vec<usize>>,
@@ -72,14 +72,14 @@ impl Waker {
     }
 }
 
-/// An entry without receipt.
+/// An entry that awaits its receipt.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// Number of its first message, which is its sequence id.
+    /// The sequence id of its first message.
     sequence: u64,
     count: u32,
     bytes: u64,
-    /// When its first message was handed over; the send time where there is no schedule.
+    /// When its first message was queued. Used as the send time at rate 0.
     at: Mono,
 }
 
@@ -99,8 +99,8 @@ impl Shared {
         let head = self.pending.lock().expect("no holder of this lock panics").pop_front();
         match head {
             Some(head) if head.sequence == sequence => Ok(head),
-            Some(head) => bail!("answer for sequence {sequence} while {} is first in line", head.sequence),
-            None => bail!("answer for sequence {sequence} while none is outstanding"),
+            Some(head) => bail!("receipt for sequence id {sequence}, expected {}", head.sequence),
+            None => bail!("receipt for sequence id {sequence}, but no message is pending"),
         }
     }
 
@@ -161,10 +161,10 @@ impl Producer {
     ) -> Result<Self> {
         let connection = lookup::connect(pool, topic).await?;
         let limit = connection.message_max();
-        // A broker closes the connection on a frame that is too large and cannot say why.
+        // A broker closes the connection on an oversized frame without giving a reason, so check here.
         ensure!(
             options.size <= limit,
-            "--size {} is above the server's limit of {limit} bytes a message (its max_message_size)",
+            "--size {} is above the server's limit of {limit} bytes per message (its max_message_size)",
             options.size
         );
         let id = connection.next_id();
@@ -187,7 +187,7 @@ impl Producer {
             ..Default::default()
         };
         let answer = connection.request(request_id, &command).await.with_context(|| topic.to_owned())?;
-        let answer = answer.producer_success.context("no PRODUCER_SUCCESS in the answer")?;
+        let answer = answer.producer_success.context("no PRODUCER_SUCCESS in the response")?;
         let send = CommandSend { producer_id: id, ..Default::default() };
         Ok(Self {
             id,
@@ -208,44 +208,45 @@ impl Producer {
         })
     }
 
-    /// Sets the pace before the first message and starts to listen for receipts.
+    /// Sets the schedule and registers for receipts. Call it before the first message.
     pub(crate) fn start(&mut self, pace: Pace) {
-        let shared = Arc::get_mut(&mut self.shared).expect("nobody shares it before the start");
+        let shared = Arc::get_mut(&mut self.shared).expect("not shared before the start");
         shared.pace = pace;
         self.connection.add_producer(self.id, self.shared.clone());
     }
 
-    /// Number of the next message.
+    /// Sequence id of the next message.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
-    /// When the next message should leave.
+    /// The scheduled send time of the next message.
     pub(crate) fn due(&self, now: Mono) -> Mono {
         self.shared.pace.due(self.next, now)
     }
 
-    /// Messages without receipt, the open batch included.
+    /// Messages that await a receipt, including those in the open batch.
     pub(crate) fn outstanding(&self) -> usize {
         self.shared.in_flight.load(Ordering::Acquire)
     }
 
-    /// Whether the window takes another message. If not, the waker will name this producer once it does.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Whether the window has space for another message. If not, the waker reports this producer once it has.
+    pub(crate) fn has_capacity(&self) -> bool {
         if self.outstanding() < self.options.max_pending {
             return true;
         }
         self.shared.stalled.store(true, Ordering::Release);
-        // A receipt may have come between the look and the note: then there is room, unless it saw the note and wakes us.
+        // A receipt may have arrived before `stalled` was set, so check again. If it cleared the flag, it
+        // wakes us.
         self.outstanding() < self.options.max_pending && self.shared.stalled.swap(false, Ordering::AcqRel)
     }
 
-    /// When the open batch must leave.
+    /// When the open batch must be sent.
     pub(crate) fn batch_deadline(&self) -> Option<Mono> {
         (self.batch_count > 0).then(|| self.batch_at + self.options.batch_delay)
     }
 
-    /// Takes one message; sends it or adds it to the open batch.
+    /// Sends one message, or adds it to the open batch.
     pub(crate) fn push(&mut self, payload: &[u8], now: Mono, publish_time_ms: u64) -> Result<()> {
         self.shared.in_flight.fetch_add(1, Ordering::AcqRel);
         let sequence = self.next;
@@ -317,12 +318,12 @@ impl Producer {
         Ok(())
     }
 
-    /// Has the connection send what was written.
+    /// Flushes the connection.
     pub(crate) fn flush(&self) {
         self.connection.flush();
     }
 
-    /// Says good-bye to the broker.
+    /// Closes the producer.
     pub(crate) async fn close(&self) -> Result<()> {
         let request_id = self.connection.next_id();
         let close = CommandCloseProducer { producer_id: self.id, request_id, ..Default::default() };
