@@ -1,4 +1,5 @@
-//! Refuses to build for any system but Linux. The journal relies on `O_DSYNC` flushing the drive's cache, which macOS does not do.
+//! Refuses to build for any system but Linux. The journal relies on `O_DSYNC` flushing the drive's cache,
+//! which macOS does not do.
 
 #[allow(clippy::print_stdout)] // Cargo reads directives from standard output
 fn main() -> Result<(), &'static str> {

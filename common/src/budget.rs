@@ -1,11 +1,13 @@
-//! A budget of bytes: who wants memory takes a permit first, and the bytes come back when the permit is dropped.
+//! A memory budget: callers acquire a permit before they allocate, and dropping the permit releases its
+//! bytes.
 //!
-//! Owner: whoever made the budget; permits own their share of it (`'static`), so they travel with the bytes they stand for.
-//! Invariants: what is out never exceeds the limit, but for one request larger than the limit, which is granted when nothing
-//! else is out (else it could never be served). Waiters are served in order: a small request does not overtake a large one.
+//! Permits are `'static`, so they can travel with the data they account for. Usage never exceeds the limit,
+//! with one exception: a request larger than the limit is granted when nothing else is held, because it could
+//! never be served otherwise. Waiters are served in FIFO order, so a small request does not overtake a large
+//! one.
 //!
-//! Taking and giving back without waiters are a few atomic steps; the lock is met only when somebody waits. tokio's semaphore
-//! is not used because it counts 32-bit permits per call and never grants more than there are.
+//! Without waiters, acquire and release use only atomics. tokio's semaphore is not used because it takes a
+//! 32-bit count per call and cannot grant more than its capacity.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -26,17 +28,18 @@ struct Waiter {
 struct Inner {
     limit: u64,
     used: AtomicU64,
-    /// Length of `queue`, readable without its lock. A waiter raises it before it looks at `used` a last time, a release
-    /// lowers `used` before it looks here (both sequentially consistent), so one of the two sees the other.
+    /// Length of `queue`, readable without the lock. A waiter increments it before its last read of `used`,
+    /// and a release decrements `used` before it reads this field. Both are sequentially consistent, so no
+    /// wake-up is lost.
     waiting: AtomicUsize,
     queue: Mutex<VecDeque<Waiter>>,
 }
 
-/// A budget. Cloning shares it.
+/// A byte budget. Clones share the same budget.
 #[derive(Clone, Debug)]
 pub struct Budget(Arc<Inner>);
 
-/// Bytes taken from a budget; dropping gives them back.
+/// Bytes acquired from a budget. Dropping the permit releases them.
 #[derive(Debug)]
 pub struct Permit {
     budget: Arc<Inner>,
@@ -57,26 +60,26 @@ impl Budget {
         self.0.limit
     }
 
-    /// Bytes that are out now.
+    /// Bytes currently held by permits.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.0.used.load(Ordering::Relaxed)
     }
 
-    /// Requests that wait now.
+    /// Number of waiting requests.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.0.waiting.load(Ordering::Relaxed)
     }
 
-    /// Takes bytes if they are there and nobody waits for some.
+    /// Acquires `bytes` if they are available and no request is waiting.
     #[must_use]
     pub fn try_take(&self, bytes: u64) -> Option<Permit> {
         let free = self.0.waiting.load(Ordering::SeqCst) == 0 && self.0.acquire(bytes);
         free.then(|| Permit { budget: self.0.clone(), bytes })
     }
 
-    /// Takes bytes, waiting for its turn. Giving up (dropping the future) is fine.
+    /// Acquires `bytes`, waiting in FIFO order. Cancel-safe.
     pub async fn take(&self, bytes: u64) -> Permit {
         if let Some(permit) = self.try_take(bytes) {
             return permit;
@@ -88,23 +91,24 @@ impl Budget {
             self.0.waiting.store(queue.len(), Ordering::SeqCst);
             self.0.serve(&mut queue);
         }
-        let mut place = Place { budget: &self.0, granted: Some(granted) };
-        let granted = place.granted.as_mut().expect("taken only below");
-        let permit = granted.await.expect("a waiter leaves the queue only when granted or given up");
-        place.granted = None;
+        let mut slot = QueueSlot { budget: &self.0, granted: Some(granted) };
+        let granted = slot.granted.as_mut().expect("taken only below");
+        let permit = granted.await.expect("a waiter leaves the queue only when granted or cancelled");
+        slot.granted = None;
         permit
     }
 }
 
-/// A place in the queue. Leaving it early lets those behind move up.
-struct Place<'b> {
+/// Removes a cancelled waiter from the queue, so that the waiters behind it can be served.
+struct QueueSlot<'b> {
     budget: &'b Arc<Inner>,
     granted: Option<oneshot::Receiver<Permit>>,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueSlot<'_> {
     fn drop(&mut self) {
-        // The receiver goes first: a permit that is in it already goes back, and its waiter counts as gone.
+        // Drop the receiver first: this releases a permit that was already sent, and marks the waiter as
+        // cancelled.
         if self.granted.take().is_some() {
             let mut queue = self.budget.queue.lock();
             queue.retain(|waiter| !waiter.grant.is_closed());
@@ -120,20 +124,21 @@ impl Inner {
         self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, fits).is_ok()
     }
 
-    /// Grants from the front for as long as the front fits.
+    /// Grants permits from the front of the queue until a request does not fit.
     fn serve(self: &Arc<Self>, queue: &mut VecDeque<Waiter>) {
         while let Some(front) = queue.front() {
-            let gave_up = front.grant.is_closed();
-            if !gave_up && !self.acquire(front.bytes) {
+            let cancelled = front.grant.is_closed();
+            if !cancelled && !self.acquire(front.bytes) {
                 break;
             }
-            let Waiter { bytes, grant } = queue.pop_front().expect("it has a front");
+            let Waiter { bytes, grant } = queue.pop_front().expect("the queue is not empty");
             self.waiting.store(queue.len(), Ordering::SeqCst);
-            if gave_up {
+            if cancelled {
                 continue; // nothing was acquired for it
             }
             if let Err(mut refused) = grant.send(Permit { budget: self.clone(), bytes }) {
-                // Gave up meanwhile. A plain drop would come back for the lock that is held here.
+                // The waiter was cancelled just now. Dropping a non-empty permit would deadlock on the queue
+                // lock.
                 self.used.fetch_sub(std::mem::take(&mut refused.bytes), Ordering::SeqCst);
             }
         }
@@ -141,7 +146,7 @@ impl Inner {
 
     fn release(self: &Arc<Self>, bytes: u64) {
         let before = self.used.fetch_sub(bytes, Ordering::SeqCst);
-        debug_assert!(before >= bytes, "more given back than was out");
+        debug_assert!(before >= bytes, "released more bytes than were held");
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.serve(&mut self.queue.lock());
         }
@@ -149,25 +154,25 @@ impl Inner {
 }
 
 impl Permit {
-    /// Bytes it holds.
+    /// Bytes held by this permit.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Takes `bytes` of it into a permit of their own; `None` when it holds fewer.
+    /// Moves `bytes` into a new permit. Returns `None` if this permit holds fewer.
     #[must_use]
     pub fn split(&mut self, bytes: u64) -> Option<Permit> {
         self.bytes = self.bytes.checked_sub(bytes)?;
         Some(Permit { budget: self.budget.clone(), bytes })
     }
 
-    /// Takes another permit's bytes in.
+    /// Adds the bytes of `other` to this permit.
     ///
     /// # Panics
-    /// When the other is of another budget: its bytes would go back to the wrong one.
+    /// If `other` belongs to a different budget.
     pub fn merge(&mut self, mut other: Permit) {
-        assert!(Arc::ptr_eq(&self.budget, &other.budget), "permits of one budget merge");
+        assert!(Arc::ptr_eq(&self.budget, &other.budget), "cannot merge permits of different budgets");
         self.bytes += std::mem::take(&mut other.bytes);
     }
 }

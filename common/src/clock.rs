@@ -1,20 +1,22 @@
-//! The seam for time. Machines take time as an argument; shells take a [`Clock`]. Only this file reads the system's clocks.
+//! The time abstraction. State machines take the time as an argument, and the code that drives them takes a
+//! [`Clock`]. Only this file reads the system clocks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A point on the monotonic clock: time since the clock was made.
+/// A monotonic timestamp: the time since the clock was created.
 pub type Mono = Duration;
 
-/// Where time comes from.
+/// A source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// Monotonic time since this clock was made. Never goes back.
+    /// Monotonic time since this clock was created.
     fn mono(&self) -> Mono;
-    /// Wall-clock time in milliseconds since 1970. May jump; used for time stamps only, never for safety.
+    /// Wall-clock time in milliseconds since the Unix epoch. It may jump, so use it for timestamps and never
+    /// for safety.
     fn wall_ms(&self) -> u64;
 }
 
-/// The machine's clocks.
+/// The system clocks.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -23,12 +25,12 @@ pub struct SystemClock {
 impl SystemClock {
     /// A clock that starts now.
     #[must_use]
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // only this file may read the system clocks
     pub fn new() -> Self {
         Self { start: Instant::now() }
     }
 
-    /// The same, shared.
+    /// Creates a shared system clock.
     #[must_use]
     pub fn shared() -> Arc<dyn Clock> {
         Arc::new(Self::new())
@@ -46,13 +48,13 @@ impl Clock for SystemClock {
         self.start.elapsed()
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // only this file may read the system clocks
     fn wall_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
     }
 }
 
-/// A clock that moves only when told, for tests and simulation.
+/// A clock that is advanced manually, for tests and simulation.
 #[cfg(any(test, feature = "test-util"))]
 #[derive(Debug, Default)]
 pub struct ManualClock {

@@ -1,12 +1,12 @@
-//! Layered configuration: flags > environment > file > default. One TOML file holds a table per role; each role's crate owns
-//! its struct, here is the machinery.
+//! Layered configuration: flags > environment > file > default.
 //!
-//! Owner: the program's entry, once at start-up. A role's struct derives `Serialize`, `Deserialize` and `Default` with
-//! `#[serde(default)]`, nested tables included; what its default serialises to is the list of known keys. An `Option` that is
-//! `None` by default would not show there, so an absent value is spelt as an empty string or list instead.
+//! One TOML file holds a table for each role. Each role's crate defines its own struct, and this module loads
+//! it once at start-up. The struct and its nested tables derive `Serialize`, `Deserialize` and `Default` with
+//! `#[serde(default)]`. The serialised default value defines the known keys. An `Option` that defaults to
+//! `None` would be missing from it, so use an empty string or list for "not set".
 //!
-//! Invariant: no setting is silently ignored. An unknown key, in the file or the environment, is an error that names the
-//! nearest known one.
+//! No setting is silently ignored: an unknown key in the file or the environment is an error that suggests
+//! the closest known key.
 
 use crate::error::{Code, Coded};
 use serde::de::{DeserializeOwned, Error as _};
@@ -42,43 +42,43 @@ impl fmt::Display for Source {
     }
 }
 
-/// Why a configuration cannot be used.
+/// Why a configuration is invalid.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file is not TOML.
     #[error("the configuration file is not valid TOML, line {line}: {reason}")]
     Syntax {
-        /// Line, from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// What is wrong there.
+        /// The parser's message.
         reason: String,
     },
-    /// A key that nobody knows.
+    /// An unknown key.
     #[error("unknown key '{key}' in {source_of}{}", nearest.as_ref().map(|n| format!("; did you mean '{n}'?")).unwrap_or_default())]
     UnknownKey {
-        /// The key as it was spelt.
+        /// The key as the user wrote it.
         key: String,
-        /// The nearest known key, if one is near.
+        /// The most similar known key, if any is close.
         nearest: Option<String>,
-        /// Where it was.
+        /// Where the key was set.
         source_of: Source,
     },
-    /// A value of the wrong kind or out of range.
-    #[error("'{key}' in {source_of} cannot be used: {reason}")]
+    /// A value has the wrong type or is out of range.
+    #[error("invalid value for '{key}' in {source_of}: {reason}")]
     Value {
         /// The key.
         key: String,
-        /// What is wrong.
+        /// Why the value is invalid.
         reason: String,
-        /// Where it was.
+        /// Where the value was set.
         source_of: Source,
     },
-    /// The values do not make a configuration together.
-    #[error("table [{table}] cannot be used: {reason}")]
+    /// The merged table is invalid as a whole.
+    #[error("invalid table [{table}]: {reason}")]
     Table {
         /// The table.
         table: String,
-        /// What is wrong.
+        /// Why the table is invalid.
         reason: String,
     },
 }
@@ -94,7 +94,7 @@ impl Coded for ConfigError {
 }
 
 impl ConfigError {
-    /// With its key spelt from the top of the file on.
+    /// Prefixes the key with the name of its table.
     fn within(self, table: &str) -> Self {
         let from_top = |key: String| format!("{table}.{key}");
         match self {
@@ -106,7 +106,7 @@ impl ConfigError {
         }
     }
 
-    /// Whether it is the file that has to be changed.
+    /// Whether the error is in the configuration file.
     #[must_use]
     pub fn is_in_file(&self) -> bool {
         match self {
@@ -127,10 +127,10 @@ fn parse(file: &str) -> Result<Table, ConfigError> {
     })
 }
 
-/// Refuses a file with a table that no role owns. [`load`] looks at its own table only.
+/// Rejects a file that has a table of no known role. [`load`] checks only its own table.
 ///
 /// # Errors
-/// When the file is not TOML or holds another top-level key than the given tables.
+/// If the file is not valid TOML or has a top-level key that is not in `tables`.
 pub fn check_tables(file: &str, tables: &[&str]) -> Result<(), ConfigError> {
     match parse(file)?.keys().find(|key| !tables.contains(&key.as_str())) {
         Some(key) => Err(unknown(key, tables.iter().copied(), Source::File)),
@@ -138,8 +138,8 @@ pub fn check_tables(file: &str, tables: &[&str]) -> Result<(), ConfigError> {
     }
 }
 
-/// Refuses a file in which a role's table holds a key that nobody knows or a value that does not fit. For the tables of the other
-/// roles: what is misspelt there would show only when that role starts, perhaps on another machine.
+/// Validates another role's table. Without this check, a typo there would show only when that role starts,
+/// perhaps on another machine.
 ///
 /// # Errors
 /// As [`load`].
@@ -147,11 +147,12 @@ pub fn check<T: DeserializeOwned + Serialize + Default>(table: &str, file: &str)
     load::<T>(table, Some(file), std::iter::empty(), Table::new()).map(drop)
 }
 
-/// Loads a role's configuration from table `table` of the file's text, from variables `GEMINGA_{TABLE}_{KEY}` (nested keys
-/// joined by `_`, so `GEMINGA_STANDALONE_PULSAR_PORT`), and from flags, the later layer winning key by key.
+/// Loads a role's configuration. Each layer overrides the previous one key by key: table `table` of the file,
+/// the variables `GEMINGA_{TABLE}_{KEY}` (nested keys are joined by `_`, as in
+/// `GEMINGA_STANDALONE_PULSAR_PORT`), and `flags`.
 ///
 /// # Errors
-/// On an unknown key in any layer, and on a value that does not fit its key.
+/// If any layer has an unknown key or an invalid value.
 pub fn load<T: DeserializeOwned + Serialize + Default>(
     table: &str,
     file: Option<&str>,
@@ -166,7 +167,7 @@ pub fn load<T: DeserializeOwned + Serialize + Default>(
                 overlay::<T>(&mut merged, layer, Source::File).map_err(|error| error.within(table))?;
             }
             Some(other) => {
-                let reason = format!("it is a table, not {}", kind(&other));
+                let reason = format!("expected a table, found {}", kind(&other));
                 return Err(ConfigError::Value { key: table.to_owned(), reason, source_of: Source::File });
             }
             None => {}
@@ -176,39 +177,39 @@ pub fn load<T: DeserializeOwned + Serialize + Default>(
     let prefix = format!("GEMINGA_{}_", table.to_uppercase().replace('-', "_"));
     for (name, text) in env {
         let Some(rest) = name.strip_prefix(&prefix) else { continue };
-        let spelt = |path: &Path| path.join("_").to_uppercase().replace('-', "_");
-        let Some(path) = known.iter().find(|path| spelt(path) == rest) else {
-            let names: Vec<_> = known.iter().map(|path| format!("{prefix}{}", spelt(path))).collect();
+        let name_of = |path: &Path| path.join("_").to_uppercase().replace('-', "_");
+        let Some(path) = known.iter().find(|path| name_of(path) == rest) else {
+            let names: Vec<_> = known.iter().map(|path| format!("{prefix}{}", name_of(path))).collect();
             return Err(unknown(&name, names.iter().map(String::as_str), Source::Environment));
         };
         let now = at(&merged, path).expect("known paths lead to values");
         let invalid =
             |reason| ConfigError::Value { key: name.clone(), reason, source_of: Source::Environment };
-        let value = value_like(now, &text).map_err(invalid)?;
+        let value = parse_like(now, &text).map_err(invalid)?;
         set::<T>(&mut merged, path, value).map_err(invalid)?;
     }
     overlay::<T>(&mut merged, flags, Source::Flags)?;
     merged.try_into().map_err(|e: toml::de::Error| reject(e.message().to_owned()))
 }
 
-/// The keys from a table's top to a value.
+/// The path of keys from the role's table to a value.
 type Path = Vec<String>;
 
 fn kind(value: &Value) -> &'static str {
     match value {
-        Value::String(_) => "a text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Table(_) => "a table",
         _ => "a single value",
     }
 }
 
-/// The names beside which a key stands: its parent's keys, spelt from the top.
+/// The dotted names of all keys in the same table as `path`.
 fn siblings(table: &Table, path: &[String]) -> Vec<String> {
     let Some((_, above)) = path.split_last() else { return Vec::new() };
     let inner = above.iter().try_fold(table, |table, key| table.get(key)?.as_table());
-    let spelt = |key: &String| [above, std::slice::from_ref(key)].concat().join(".");
-    inner.map(|inner| inner.keys().map(spelt).collect()).unwrap_or_default()
+    let name_of = |key: &String| [above, std::slice::from_ref(key)].concat().join(".");
+    inner.map(|inner| inner.keys().map(name_of).collect()).unwrap_or_default()
 }
 
 /// All paths to values that are not tables.
@@ -231,7 +232,7 @@ fn at<'t>(table: &'t Table, path: &[String]) -> Option<&'t Value> {
     inner.get(last)
 }
 
-/// Puts a value in its place, if the configuration would still be one. Layers are tried value by value, so that an error can
+/// Sets one value if the result still deserialises. Values are applied one at a time so that an error can
 /// name its key.
 fn set<T: DeserializeOwned>(merged: &mut Table, path: &[String], value: Value) -> Result<(), String> {
     let mut tried = merged.clone();
@@ -258,7 +259,7 @@ fn overlay<T: DeserializeOwned>(
         match (at(merged, &path), value) {
             (None, _) => {
                 let mut names: Vec<_> = known.iter().map(|path| path.join(".")).collect();
-                // Tables too: a misspelt one is nearer to its own name than to those of the keys in it.
+                // Include table names, so that a misspelt table gets its own name as the suggestion.
                 names.extend(siblings(merged, &path));
                 return Err(unknown(&dotted, names.iter().map(String::as_str), source_of));
             }
@@ -272,7 +273,7 @@ fn overlay<T: DeserializeOwned>(
                 // Templates often put every value in quotes.
                 let value = match (now, value) {
                     (Value::Integer(_) | Value::Float(_) | Value::Boolean(_), Value::String(text)) => {
-                        value_like(now, &text).map_err(invalid)?
+                        parse_like(now, &text).map_err(invalid)?
                     }
                     (_, value) => value,
                 };
@@ -283,8 +284,8 @@ fn overlay<T: DeserializeOwned>(
     Ok(())
 }
 
-/// Reads a text as the kind of value that the key has now. A list is separated by commas.
-fn value_like(now: &Value, text: &str) -> Result<Value, String> {
+/// Parses `text` as the type of the key's current value. Lists are comma-separated.
+fn parse_like(now: &Value, text: &str) -> Result<Value, String> {
     let text = text.trim();
     let bad = |kind: &str| format!("'{text}' is not {kind}");
     match now {
@@ -294,7 +295,7 @@ fn value_like(now: &Value, text: &str) -> Result<Value, String> {
         Value::Array(_) if text.is_empty() => Ok(Value::Array(Vec::new())),
         Value::Array(items) => {
             let kind = items.first().cloned().unwrap_or(Value::String(String::new()));
-            text.split(',').map(|item| value_like(&kind, item)).collect::<Result<_, _>>().map(Value::Array)
+            text.split(',').map(|item| parse_like(&kind, item)).collect::<Result<_, _>>().map(Value::Array)
         }
         _ => Ok(Value::String(text.to_owned())),
     }
@@ -302,7 +303,7 @@ fn value_like(now: &Value, text: &str) -> Result<Value, String> {
 
 fn unknown<'k>(key: &str, known: impl Iterator<Item = &'k str>, source_of: Source) -> ConfigError {
     let nearest = known.map(|known| (distance(key, known), known)).min();
-    // Further away than a third of its letters, a name is no help.
+    // Suggest a name only if at most a third of its characters differ.
     let nearest = nearest.filter(|(far, known)| *far <= known.len().max(key.len()).div_ceil(3));
     ConfigError::UnknownKey {
         key: key.to_owned(),
@@ -327,8 +328,7 @@ fn distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
-/// Splits `500ms` into 500 and `ms`.
-/// A number with more digits than any that is allowed is the largest there is.
+/// Splits `500ms` into 500 and `ms`. A number that overflows becomes `u128::MAX`.
 fn number_and_unit(text: &str) -> Option<(u128, &str)> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -339,14 +339,14 @@ fn number_and_unit(text: &str) -> Option<(u128, &str)> {
     Some((number, text[digits..].trim()))
 }
 
-/// The number in the unit's smallest, if it is one at all; an error if it is too large.
+/// Converts `text` to the base unit. Returns `None` if it is malformed, and an error if it overflows.
 fn scaled(text: &str, unit: impl Fn(&str) -> Option<u64>) -> Option<Result<u64, UnitError>> {
     let (number, name) = number_and_unit(text)?;
     let small = number.checked_mul(u128::from(unit(name)?)).and_then(|n| u64::try_from(n).ok());
     Some(small.ok_or_else(|| UnitError::TooLarge(text.trim().to_owned())))
 }
 
-/// A text that is no size or no duration.
+/// A string that is not a valid size or duration.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnitError {
     /// Not a size.
@@ -355,12 +355,12 @@ pub enum UnitError {
     /// Not a duration.
     #[error("'{0}' is not a duration; it should look like 500ms, 30s, 10m, 12h or 7d")]
     Duration(String),
-    /// More than can be counted, whatever the setting.
-    #[error("'{0}' is too large; no size is above 16777215TiB and no duration above 213503d")]
+    /// The value overflows 64 bits.
+    #[error("'{0}' is too large; the maximum is 16777215TiB for sizes and 213503d for durations")]
     TooLarge(String),
 }
 
-/// A length of time that reads and prints as `500ms`. A bare number is refused: its unit would be a guess.
+/// A duration that is parsed and printed with a unit, such as `500ms`. A number without a unit is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Duration(pub std::time::Duration);
 
@@ -375,13 +375,13 @@ const TIMES: [(&str, u64); 7] = [
 ];
 
 impl Duration {
-    /// That many milliseconds.
+    /// A duration of `n` milliseconds.
     #[must_use]
     pub const fn millis(n: u64) -> Self {
         Self(std::time::Duration::from_millis(n))
     }
 
-    /// That many seconds.
+    /// A duration of `n` seconds.
     #[must_use]
     pub const fn secs(n: u64) -> Self {
         Self(std::time::Duration::from_secs(n))

@@ -1,8 +1,8 @@
 //! Connection limits for listeners.
 //!
-//! Every connection is an open file, and the store fails when it cannot open one. A connection over the limit is
-//! therefore closed right after it is accepted, and is logged and counted. Each port has its own limit, so that
-//! health checks and metrics still answer while the Pulsar port is full.
+//! Every connection is an open file, and the store fails when it cannot open one. A connection over the limit
+//! is therefore closed right after it is accepted, and is logged and counted. Each port has its own limit, so
+//! that health checks and metrics still answer while the Pulsar port is full.
 
 use crate::clock::{Clock, Mono};
 use crate::error::Code;
@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// File descriptors reserved for the store and for outgoing connections, if the open-file limit allows that many.
+/// File descriptors reserved for the store and for outgoing connections, if the open-file limit allows that
+/// many.
 const RESERVE_MIN: usize = 128;
 /// Connections that every port allows, however low the open-file limit is.
 const CONNECTIONS_MIN: usize = 4;
@@ -35,8 +36,9 @@ impl ConnectionLimits {
     /// No limits, for servers inside a test process.
     pub const NONE: Self = Self { pulsar: usize::MAX, http: usize::MAX };
 
-    /// Derives the limits from the open-file limit. A quarter of it (at least 128, at most half) is reserved for
-    /// the store. The HTTP port gets an eighth of the rest, at most 256, and the Pulsar port gets the remainder.
+    /// Derives the limits from the open-file limit. A quarter of it (at least 128, at most half) is reserved
+    /// for the store. The HTTP port gets an eighth of the rest, at most 256, and the Pulsar port gets the
+    /// remainder.
     #[must_use]
     pub fn of_open_files(limit: u64) -> Self {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);

@@ -1,7 +1,8 @@
-//! Counts payload bytes that are moved in user space between one socket and another, so that a test can hold the path to one
-//! copy. Every place that copies payloads calls [`note`]; without the feature `test-util` it is nothing.
+//! Counts the payload bytes that are copied in user space, so that a test can check that a message is copied
+//! only once between sockets. All code that copies payloads calls [`note`], which is a no-op without the
+//! `test-util` feature.
 
-/// A payload's bytes were copied here.
+/// Records a copy of `bytes` payload bytes.
 #[inline]
 pub fn note(bytes: usize) {
     #[cfg(any(test, feature = "test-util"))]

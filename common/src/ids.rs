@@ -1,5 +1,5 @@
-//! Newtypes for every id. They order and print; they offer no arithmetic beyond `next()`, so that a ledger id can never
-//! be mistaken for an entry id or be summed with one.
+//! Newtypes for ids. They can be ordered and printed but have no arithmetic beyond stepping by one, so that a
+//! ledger id cannot be confused with an entry id or added to one.
 
 use std::fmt;
 
@@ -35,38 +35,40 @@ macro_rules! id {
 }
 
 id!(
-    /// A ledger: cluster-wide monotone, never reused, below 2^63 because clients read it as signed.
+    /// A ledger id: increasing across the cluster and never reused. It stays below 2^63 because clients read
+    /// it as signed.
     LedgerId,
     "ledger"
 );
 id!(
-    /// An entry within its ledger: dense from 0.
+    /// An entry id: consecutive from 0 within its ledger.
     EntryId,
     "entry"
 );
 id!(
-    /// A topic's own id: never reused, so a topic that is deleted and made again inherits nothing.
+    /// A topic id. It is never reused, so a deleted and recreated topic inherits nothing.
     TopicId,
     "topic"
 );
 id!(
-    /// A fencing term of one ledger: 1 at creation, raised by every recovery.
+    /// The fencing term of a ledger: 1 at creation, incremented by every recovery.
     Term,
     "term"
 );
 id!(
-    /// Minted when a bookie's store is formatted or declared damaged: the same address with another incarnation is another
-    /// store.
+    /// Identifies one lifetime of a bookie's store. It changes when the store is formatted or declared
+    /// corrupt, so a different incarnation at the same address is a different store.
     Incarnation,
     "incarnation"
 );
 id!(
-    /// The epoch of a bundle's owner: raised by each take-over.
+    /// The ownership epoch of a bundle: incremented by each takeover.
     OwnerEpoch,
     "epoch"
 );
 id!(
-    /// Contiguous number of a message along its topic, across ledgers and recoveries; an entry of n messages spans n of them.
+    /// A message's consecutive index in its topic, across ledgers and recoveries. An entry of n messages uses
+    /// n indexes.
     MessageIndex,
     "index"
 );
@@ -81,13 +83,14 @@ id!(
     "consumer"
 );
 id!(
-    /// A request on one client connection, chosen by the client; `RequestId::NONE` marks an unasked-for message.
+    /// A request on one client connection, chosen by the client. `RequestId::NONE` marks an unsolicited
+    /// command.
     RequestId,
     "request"
 );
 
 impl RequestId {
-    /// The wire's −1: no request is being answered.
+    /// Encoded as -1 on the wire: the command does not answer a request.
     pub const NONE: RequestId = RequestId(u64::MAX);
 }
 
@@ -104,7 +107,7 @@ impl EntryId {
 pub struct BookieId(std::sync::Arc<str>);
 
 impl BookieId {
-    /// A bookie id; any text of 1 to 255 bytes without white space, control characters or `/` is one.
+    /// Accepts 1 to 255 bytes without white space, control characters or `/`.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         let bad = |c: char| c.is_whitespace() || c.is_control() || c == '/';
@@ -125,7 +128,7 @@ impl fmt::Display for BookieId {
     }
 }
 
-/// One entry of one ledger; ordered along a topic, because a topic's ledger ids only rise.
+/// The position of an entry. Positions sort in topic order because a topic's ledger ids increase.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position {
     /// The ledger.

@@ -1,11 +1,12 @@
-//! A lane: threads of their own and of a lower priority, for work that nobody's acknowledgement waits for.
+//! A pool of low-priority threads for work that no acknowledgement waits for.
 //!
-//! Where one thread serves all connections, a megabyte that is copied and checked on it is a millisecond that every publisher
-//! waits, whatever the system's scheduler thinks of it. What runs in a lane waits for them instead: on a thread that is theirs
-//! never, on a core that they leave. A lane that is not given threads ([`Lane::here`]) runs everything where it is asked for, so that a
-//! simulator sees one thread and one order.
+//! Copying and checksumming a megabyte on a thread that serves connections delays every publisher by a
+//! millisecond, and the operating system's scheduler cannot prevent that. In this pool, such work uses other
+//! threads and mostly the CPU time that is left over. A pool without threads ([`Lane::here`]) runs work
+//! inline, so that simulations stay single-threaded and deterministic.
 //!
-//! Locks are shared with whoever holds none for long: a thread of low priority that sleeps in one keeps others from it.
+//! Beware of priority inversion: a low-priority thread that is descheduled while it holds a lock blocks all
+//! other users, so share only locks that are held briefly.
 
 use crate::tasks::{OnFailure, TaskGroup};
 use std::future::Future;
@@ -15,31 +16,31 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// By how much a lane's threads are nicer than the one that makes it: with 10 a busy lane gets a tenth of a core that others want
-/// whole, and all of what they leave.
+/// The nice increment of pool threads over the creating thread. At 10, a busy pool gets about a tenth of a
+/// contended core and all idle time.
 pub const NICER: i32 = 10;
-/// Nicest that the system knows.
-const NICEST: i32 = 19;
-/// Longest that what is under way may still take when the group stops.
+/// The highest nice value.
+const NICE_MAX: i32 = 19;
+/// How long running work may continue after the task group stops.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// The lane's threads have ended: the process stops.
+/// The pool's threads have exited because the process is stopping.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the process is stopping")]
 pub struct Stopped;
 
 #[derive(Debug)]
-struct Own {
+struct Pool {
     threads: Handle,
-    /// Work under way.
+    /// Number of running jobs.
     running: Arc<AtomicUsize>,
 }
 
-/// Where such work runs. Cloning shares it.
+/// A low-priority thread pool. Clones share the same pool.
 #[derive(Clone, Debug, Default)]
-pub struct Lane(Option<Arc<Own>>);
+pub struct Lane(Option<Arc<Pool>>);
 
-/// Counts what is under way, however it ends.
+/// Decrements the number of running jobs when it is dropped.
 struct Running(Arc<AtomicUsize>);
 
 impl Drop for Running {
@@ -49,30 +50,31 @@ impl Drop for Running {
 }
 
 impl Lane {
-    /// No threads: work runs in the task that asks for it.
+    /// A pool without threads, which runs work in the calling task.
     #[must_use]
     pub fn here() -> Self {
         Self(None)
     }
 
-    /// So many threads (at least one), nicer by [`NICER`] than the thread that calls this; they end with the group.
+    /// Starts `threads` threads (at least one) whose nice value is [`NICER`] above the caller's. They stop
+    /// with `tasks`.
     ///
     /// # Errors
-    /// The system refuses what a runtime needs.
+    /// If the runtime cannot be created.
     pub fn new(tasks: &TaskGroup, name: &'static str, threads: usize) -> std::io::Result<Self> {
-        let nice = nicer();
+        let nice = pool_nice();
         let mut builder =
             if threads > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
         if threads > 1 {
             builder.worker_threads(threads);
         }
         let runtime =
-            builder.thread_name(name).on_thread_start(move || step_back(nice)).enable_all().build()?;
-        let own = Own { threads: runtime.handle().clone(), running: Arc::default() };
-        let (stop, running) = (tasks.token(), own.running.clone());
+            builder.thread_name(name).on_thread_start(move || set_nice(nice)).enable_all().build()?;
+        let pool = Pool { threads: runtime.handle().clone(), running: Arc::default() };
+        let (stop, running) = (tasks.token(), pool.running.clone());
         tasks.thread(name, OnFailure::StopProcess, move || {
-            // A runtime of one thread runs on this one, which it does not start.
-            step_back(nice);
+            // A single-threaded runtime runs on this thread, for which `on_thread_start` is not called.
+            set_nice(nice);
             serve(runtime, async move {
                 stop.cancelled().await;
                 let done = async {
@@ -83,43 +85,43 @@ impl Lane {
                 let _late_work_ends_here = tokio::time::timeout(LINGER, done).await;
             });
         });
-        Ok(Self(Some(Arc::new(own))))
+        Ok(Self(Some(Arc::new(pool))))
     }
 
-    /// Runs work in the lane and waits for it; work that nobody waits for any more is dropped. What it spawns runs in the lane as
-    /// well. A panic goes on in the caller.
+    /// Runs `work` in the pool and waits for it. Dropping the future cancels the work. Tasks that it spawns
+    /// also run in the pool, and a panic propagates to the caller.
     ///
     /// # Errors
-    /// The lane has ended.
-    #[allow(clippy::disallowed_methods)] // this is the seam; the caller's task has the name
+    /// If the pool has stopped.
+    #[allow(clippy::disallowed_methods)] // the work belongs to the caller's named task
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Stopped> {
-        let Some(own) = &self.0 else { return Ok(work.await) };
-        own.running.fetch_add(1, Ordering::Relaxed);
-        let running = Running(own.running.clone());
-        let work = own.threads.spawn(async move {
+        let Some(pool) = &self.0 else { return Ok(work.await) };
+        pool.running.fetch_add(1, Ordering::Relaxed);
+        let running = Running(pool.running.clone());
+        let work = pool.threads.spawn(async move {
             let _running = running;
             work.await
         });
         joined(AbortOnDropHandle::new(work).await)
     }
 
-    /// Runs work that blocks, such as reading a file, on a further thread of this priority, which ends when it was idle for a while;
-    /// it goes on when nobody waits for it any more. A lane without threads runs it here. A panic goes on in the caller.
+    /// Runs blocking work, such as a file read, on an additional low-priority thread that exits when it is
+    /// idle. The work is not cancelled when the future is dropped. A panic propagates to the caller.
     ///
     /// # Errors
-    /// The lane has ended.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    /// If the pool has stopped.
+    #[allow(clippy::disallowed_methods)] // the work belongs to the caller's named task
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let Some(own) = &self.0 else { return Ok(work()) };
-        own.running.fetch_add(1, Ordering::Relaxed);
-        let running = Running(own.running.clone());
-        let work = own.threads.spawn_blocking(move || {
+        let Some(pool) = &self.0 else { return Ok(work()) };
+        pool.running.fetch_add(1, Ordering::Relaxed);
+        let running = Running(pool.running.clone());
+        let work = pool.threads.spawn_blocking(move || {
             let _running = running;
             work()
         });
@@ -137,41 +139,42 @@ fn joined<T>(outcome: Result<T, tokio::task::JoinError>) -> Result<T, Stopped> {
     }
 }
 
-/// Files that are still read must not keep the process from ending.
+/// Runs until `until` completes. Does not wait for blocking reads, so that they cannot delay the exit.
 fn serve(runtime: Runtime, until: impl Future<Output = ()>) {
     runtime.block_on(until);
     runtime.shutdown_background();
 }
 
-/// How nice a lane's threads are that this thread makes. Told as a number, because threads start others, which inherit it.
+/// The nice value for a pool created by this thread. It is absolute because threads inherit their parent's
+/// value, so an increment would accumulate.
 #[cfg(target_os = "linux")]
-fn nicer() -> i32 {
+fn pool_nice() -> i32 {
     let now = rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap_or(0);
-    (now + NICER).min(NICEST)
+    (now + NICER).min(NICE_MAX)
 }
 
-/// Makes the calling thread nicer by [`NICER`], for good. What it starts inherits it.
+/// Permanently raises the calling thread's nice value by [`NICER`]. Threads that it starts inherit the value.
 pub fn step_aside() {
-    step_back(nicer());
+    set_nice(pool_nice());
 }
 
-/// Makes this thread so nice. A system that refuses it is no reason not to run.
+/// Sets this thread's nice value. A failure is only logged.
 #[cfg(target_os = "linux")]
-fn step_back(nice: i32) {
+fn set_nice(nice: i32) {
     // Linux takes a thread's id here and changes that thread alone.
     if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice) {
-        tracing::warn!(%error, "the priority of a thread cannot be lowered");
+        tracing::warn!(%error, "cannot lower the thread's priority");
     }
 }
 
 /// Other systems have one priority for a whole process.
 #[cfg(not(target_os = "linux"))]
-fn nicer() -> i32 {
+fn pool_nice() -> i32 {
     0
 }
 
 #[cfg(not(target_os = "linux"))]
-fn step_back(_nice: i32) {}
+fn set_nice(_nice: i32) {}
 
 #[cfg(test)]
 mod tests {
@@ -185,9 +188,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lanes_threads_are_others_and_nicer_and_so_is_what_is_spawned_there() {
+    async fn work_and_its_subtasks_run_on_low_priority_threads() {
         let (here, nice) = this();
-        let wanted = (nice + NICER).min(NICEST);
+        let wanted = (nice + NICER).min(NICE_MAX);
         for threads in [1, 3] {
             let tasks = TaskGroup::new();
             let lane = Lane::new(&tasks, "lane", threads).unwrap();
@@ -197,7 +200,7 @@ mod tests {
                 spawning.spawn("inner", OnFailure::Log, async move {
                     tell.send(this()).unwrap();
                 });
-                #[allow(clippy::disallowed_methods)] // what files are read on
+                #[allow(clippy::disallowed_methods)] // file reads use these threads
                 let blocking = tokio::task::spawn_blocking(this).await.unwrap();
                 [this(), told.await.unwrap(), blocking]
             });
@@ -212,21 +215,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_blocks_has_a_thread_of_its_own_of_the_same_priority() {
+    async fn blocking_work_gets_its_own_low_priority_thread() {
         let (here, nice) = this();
         let tasks = TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
         let (go, gone) = std::sync::mpsc::sync_channel(1);
         let (blocking, free) = (lane.clone(), lane.clone());
         let both = async move {
-            // The lane's one thread serves others meanwhile: one of them ends the wait.
+            // The pool's only worker stays free, so it can run the job that ends the wait.
             let waits = blocking.blocking(move || gone.recv().map(|()| this()));
             tokio::join!(waits, free.run(async move { go.send(()).unwrap() }))
         };
         let (seen, _) = lane.run(both).await.unwrap();
         let (thread, niceness) = seen.unwrap().unwrap();
         assert_ne!(thread, here);
-        assert_eq!(niceness, (nice + NICER).min(NICEST));
+        assert_eq!(niceness, (nice + NICER).min(NICE_MAX));
         assert_eq!(Lane::here().blocking(this).await, Ok((here, nice)));
         tasks.stop();
         assert_eq!(tasks.join(Duration::from_secs(20)).await, Vec::<String>::new());
@@ -234,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_never_yields_keeps_nobody_else_waiting() {
+    async fn busy_work_does_not_block_the_caller() {
         let tasks = TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
         let done = Arc::new(AtomicBool::new(false));
@@ -244,20 +247,20 @@ mod tests {
                 std::hint::spin_loop();
             }
         });
-        // On one thread with it this would never get a turn.
+        // This would hang if both futures ran on one thread.
         let (ended, ()) = tokio::join!(work, async { done.store(true, Ordering::Relaxed) });
         assert_eq!(ended, Ok(()));
         tasks.stop();
     }
 
     #[tokio::test]
-    async fn a_lane_without_threads_runs_where_it_is_asked() {
+    async fn a_pool_without_threads_runs_work_inline() {
         let here = std::thread::current().id();
         assert_eq!(Lane::here().run(async { std::thread::current().id() }).await, Ok(here));
     }
 
     #[tokio::test]
-    async fn work_under_way_ends_with_the_group_and_later_work_is_refused() {
+    async fn shutdown_finishes_running_work_and_rejects_new_work() {
         let tasks = TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
         let (go, gone) = tokio::sync::oneshot::channel::<()>();
@@ -274,10 +277,10 @@ mod tests {
     }
 
     #[tokio::test]
-    #[should_panic(expected = "told to the caller")]
-    async fn a_panic_goes_on_in_the_caller() {
+    #[should_panic(expected = "panic in the pool")]
+    async fn a_panic_propagates_to_the_caller() {
         let tasks = TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
-        let _panics = lane.run(async { panic!("told to the caller") }).await;
+        let _panics = lane.run(async { panic!("panic in the pool") }).await;
     }
 }

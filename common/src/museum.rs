@@ -1,9 +1,11 @@
-//! The museum: known bugs of peers that tests can bring back, to show that they would be caught.
+//! Bug injection: tests can enable known bugs of similar systems, to prove that the test suite would catch
+//! them.
 //!
-//! Each room keeps its own list of names, an enum that is an [`Exhibit`], and asks [`active`] where the bug would sit. Without feature
-//! `museum` every question is a constant `false` and vanishes from the code; no build that ships has the feature.
+//! Each crate lists its bugs in an enum that implements [`Exhibit`], and calls [`active`] where the bug would
+//! be. Without the `museum` feature, which no shipped build has, that call is a constant `false` and is
+//! optimised away.
 
-/// A list of bugs that can be brought back.
+/// An enum of injectable bugs.
 pub trait Exhibit: Copy + Eq + 'static {}
 
 #[cfg(feature = "museum")]
@@ -17,13 +19,13 @@ mod switch {
         static ACTIVE: RefCell<Option<Box<dyn Any>>> = const { RefCell::new(None) };
     }
 
-    /// Whether the bug is back, on this thread.
+    /// Whether the bug is injected on this thread.
     #[must_use]
     pub fn active<E: Exhibit>(bug: E) -> bool {
         ACTIVE.with_borrow(|back| back.as_ref().and_then(|back| back.downcast_ref()) == Some(&bug))
     }
 
-    /// A bug is back for as long as this lives.
+    /// Keeps a bug injected until it is dropped.
     #[must_use]
     #[derive(Debug)]
     pub struct Back(PhantomData<*const ()>);
@@ -34,7 +36,7 @@ mod switch {
         }
     }
 
-    /// Brings a bug back on this thread. One at a time, of whatever list.
+    /// Injects a bug on this thread, replacing any bug that was injected before.
     pub fn bring_back<E: Exhibit>(bug: E) -> Back {
         ACTIVE.set(Some(Box::new(bug)));
         Back(PhantomData)
@@ -44,7 +46,7 @@ mod switch {
 #[cfg(feature = "museum")]
 pub use switch::{Back, active, bring_back};
 
-/// Whether the bug is back: never in this build.
+/// Whether the bug is injected: always false without the `museum` feature.
 #[cfg(not(feature = "museum"))]
 #[must_use]
 pub const fn active<E: Exhibit>(_: E) -> bool {
@@ -70,7 +72,7 @@ mod tests {
     impl Exhibit for Theirs {}
 
     #[test]
-    fn one_bug_of_one_list_is_back_on_one_thread() {
+    fn only_the_injected_bug_is_active_and_only_on_its_thread() {
         assert!(!active(Mine::First));
         let back = bring_back(Mine::First);
         assert!(active(Mine::First) && !active(Mine::Second) && !active(Theirs::First));

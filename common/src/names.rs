@@ -1,12 +1,10 @@
-//! Names of tenants, namespaces, topics and subscriptions: parsed once at the edge, valid by construction from there on.
+//! Validated names of tenants, namespaces, topics and subscriptions.
 //!
-//! Owner: whoever parses a request. Invariants: a name that exists obeys Pulsar 4.2's rules, prints as clients spell it, and
-//! reading back what it prints gives an equal name. A topic or namespace name is one `Arc`, so that handing one around costs
-//! a counter and looking its text up costs nothing; the obvious other (three strings, joined for each log line and map
-//! lookup) allocates on hot paths.
+//! Every name follows Pulsar 4.2's rules, prints as clients write it, and parses back to an equal name. A
+//! name is a single `Arc` that holds its full text, so cloning, logging and map lookups do not allocate.
 //!
-//! Two bounds are ours, because Pulsar has none and a name travels in every record and path: see [`LOCAL_BYTES_MAX`] and
-//! [`SUBSCRIPTION_BYTES_MAX`].
+//! Pulsar does not limit the length of topic and subscription names. Geminga does, because names appear in
+//! every record and path: see [`LOCAL_BYTES_MAX`] and [`SUBSCRIPTION_BYTES_MAX`].
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,16 +16,16 @@ mod tests;
 
 pub use bundle::{Bundle, BundleError, BundleRange, Bundles, topic_hash};
 
-/// Most bytes of a topic's local name, not counting a partition suffix.
+/// Maximum length of a topic's local name in bytes, excluding a partition suffix.
 pub const LOCAL_BYTES_MAX: usize = 2048;
-/// Most bytes of a subscription name.
+/// Maximum length of a subscription name in bytes.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 1024;
-/// Most bytes of a tenant's name, and of a namespace's local name.
+/// Maximum length of a tenant name or a namespace's local name in bytes.
 pub const ENTITY_BYTES_MAX: usize = 255;
 
 const PARTITION_SUFFIX: &str = "-partition-";
 
-/// Why a text is not a name. The message is meant for the person who typed it.
+/// Why a name is invalid. The messages are shown to users.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NameError {
     /// No tenant was given.
@@ -36,9 +34,10 @@ pub enum NameError {
     /// No namespace was given.
     #[error("the namespace name is empty")]
     EmptyNamespace,
-    /// A tenant or namespace name holds a character outside Pulsar's rule.
+    /// A tenant or namespace name contains a character that Pulsar does not allow.
     #[error(
-        "'{0}' holds the character {1:?}; tenant and namespace names may hold letters, digits and _ - = : . only"
+        "'{0}' contains the character {1:?}; tenant and namespace names may contain letters, digits \
+         and _ - = : . only"
     )]
     ForbiddenCharacter(String, char),
     /// A tenant or namespace name is too long.
@@ -50,8 +49,8 @@ pub enum NameError {
     /// Neither `[domain://]tenant/namespace/topic` nor a bare topic name.
     #[error("'{0}' is not a topic name; it should look like [persistent://]tenant/namespace/topic or topic")]
     TopicShape(String),
-    /// A domain other than the two.
-    #[error("unknown topic domain '{0}'; it is persistent or non-persistent")]
+    /// The domain is neither `persistent` nor `non-persistent`.
+    #[error("unknown topic domain '{0}'; expected persistent or non-persistent")]
     UnknownDomain(String),
     /// `tenant/cluster/namespace/topic`, which Pulsar dropped in 4.2; also a topic name with a `/` in it.
     #[error(
@@ -61,17 +60,18 @@ pub enum NameError {
     /// No topic was given.
     #[error("the topic name is empty")]
     EmptyTopic,
-    /// A tenant or namespace that URLs cannot name.
-    #[error("'{0}' is a step of a path, not a name")]
+    /// A tenant or namespace name is `.` or `..`.
+    #[error("'{0}' is a relative path segment and cannot be used as a name")]
     PathStep(String),
-    /// A topic name holds NUL, which no URL can name. Other control characters are taken, as Pulsar takes them.
-    #[error("the topic name {0:?} holds NUL")]
+    /// A topic name contains NUL, which cannot appear in a URL. Other control characters are allowed, as in
+    /// Pulsar.
+    #[error("the topic name {0:?} contains a NUL character")]
     Nul(String),
     /// The topic name ends with a slash.
     #[error("the topic name '{0}' ends with '/'")]
     TrailingSlash(String),
-    /// A topic name holds a slash.
-    #[error("the topic name '{0}' holds a '/'")]
+    /// A topic name contains a slash.
+    #[error("the topic name '{0}' contains a '/'")]
     SlashInTopic(String),
     /// The topic's local name is too long.
     #[error("a topic name of {0} bytes is longer than the {LOCAL_BYTES_MAX} bytes allowed")]
@@ -84,18 +84,18 @@ pub enum NameError {
     SubscriptionTooLong(usize),
 }
 
-/// Reads the name of a cluster, for `#[serde(deserialize_with)]`: as a tenant's, because it is a step of metadata keys and of the keys
-/// in a bucket.
+/// Deserialises a cluster name, for `#[serde(deserialize_with)]`. It follows the rules for tenant names
+/// because it is a segment of metadata keys and object keys.
 ///
 /// # Errors
-/// A text that says what such a name may hold.
+/// If the name is invalid. The message lists the allowed characters.
 pub fn deserialize_cluster<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = <String as serde::Deserialize>::deserialize(from)?;
-    let allowed = format!("letters, digits and _ - = : . only, 1 to {ENTITY_BYTES_MAX} of them");
+    let allowed = format!("1 to {ENTITY_BYTES_MAX} letters, digits or _ - = : .");
     match check_entity(&text, NameError::EmptyNamespace) {
         Ok(()) => Ok(text),
         Err(_) => {
-            Err(serde::de::Error::custom(format!("'{text}' is no name of a cluster: it may hold {allowed}")))
+            Err(serde::de::Error::custom(format!("'{text}' is not a valid cluster name: use {allowed}")))
         }
     }
 }
@@ -108,7 +108,7 @@ fn check_entity(text: &str, empty: NameError) -> Result<(), NameError> {
     if text.len() > ENTITY_BYTES_MAX {
         return Err(NameError::EntityTooLong(text.len()));
     }
-    // No URL can name these: clients and proxies resolve them as steps of the path.
+    // These cannot appear in a URL, because clients and proxies resolve them as relative path segments.
     if matches!(text, "." | "..") {
         return Err(NameError::PathStep(text.to_owned()));
     }
@@ -159,7 +159,7 @@ macro_rules! text_impls {
             }
         }
 
-        /// Lets maps keyed by the name be searched by text.
+        /// Allows maps keyed by the name to be searched with a `&str`.
         impl std::borrow::Borrow<str> for $name {
             fn borrow(&self) -> &str {
                 self.as_str()
@@ -195,10 +195,10 @@ pub struct TenantName(Arc<str>);
 text_impls!(TenantName);
 
 impl TenantName {
-    /// A tenant's name.
+    /// Parses a tenant name.
     ///
     /// # Errors
-    /// When empty, too long, or with a character outside Pulsar's rule.
+    /// If the name is empty, too long, `.` or `..`, or has a character that Pulsar does not allow.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         check_entity(text, NameError::EmptyTenant)?;
         Ok(Self(text.into()))
@@ -226,7 +226,7 @@ impl NamespaceName {
     /// Parses `tenant/local`.
     ///
     /// # Errors
-    /// When it has another shape, or a part is not a name.
+    /// If the format is wrong or a part is invalid.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         match text.split_once('/') {
             Some((tenant, local)) if !local.contains('/') => Self::new(TenantName::parse(tenant)?, local),
@@ -237,7 +237,7 @@ impl NamespaceName {
     /// The namespace `local` of a tenant.
     ///
     /// # Errors
-    /// When `local` is empty, too long, or with a character outside Pulsar's rule.
+    /// If `local` is empty, too long, `.` or `..`, or has a character that Pulsar does not allow.
     pub fn new(tenant: TenantName, local: &str) -> Result<Self, NameError> {
         check_entity(local, NameError::EmptyNamespace)?;
         let full = format!("{tenant}/{local}");
@@ -274,7 +274,7 @@ impl NamespaceName {
 pub enum Domain {
     /// Stored on bookies before they are acknowledged.
     Persistent,
-    /// Passed on to whoever is connected.
+    /// Delivered to the connected consumers without being stored.
     NonPersistent,
 }
 
@@ -291,7 +291,7 @@ impl Domain {
         }
     }
 
-    /// The domain as names spell it.
+    /// The domain as it appears in topic names.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -315,17 +315,19 @@ struct TopicInner {
     partition: Option<u32>,
 }
 
-/// A topic's name, `domain://tenant/namespace/local`; a partition of a partitioned topic is a topic of its own.
+/// A topic's name, `domain://tenant/namespace/local`; a partition of a partitioned topic is a topic of its
+/// own.
 #[derive(Clone)]
 pub struct TopicName(Arc<TopicInner>);
 
 text_impls!(TopicName);
 
 impl TopicName {
-    /// Parses `[domain://]tenant/namespace/local`, or a bare `local`, which means `persistent://public/default/local`.
+    /// Parses `[domain://]tenant/namespace/local`, or a bare `local`, which means
+    /// `persistent://public/default/local`.
     ///
     /// # Errors
-    /// When the shape is another, a part is not a name, or the local part is too long.
+    /// If the format is wrong, a part is invalid, or the local name is too long.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let (domain, path) = match text.split_once("://") {
             Some((domain, path)) => (Domain::parse(domain)?, path),
@@ -350,7 +352,7 @@ impl TopicName {
     /// The topic `local` (not percent-encoded) of a namespace.
     ///
     /// # Errors
-    /// When `local` is empty, too long or holds a `/` or NUL.
+    /// If `local` is empty, too long, or contains `/` or NUL.
     pub fn new(domain: Domain, namespace: NamespaceName, local: &str) -> Result<Self, NameError> {
         if local.is_empty() {
             return Err(NameError::EmptyTopic);
@@ -411,20 +413,21 @@ impl TopicName {
         &self.0.full
     }
 
-    /// The local part percent-encoded for REST paths and keys: letters, digits and `- _ .` stay, all else becomes `%XX`.
+    /// The local part percent-encoded for REST paths and keys: letters, digits and `- _ .` stay, all else
+    /// becomes `%XX`.
     #[must_use]
     pub fn local_encoded(&self) -> String {
         percent_encode(self.local())
     }
 
-    /// The index N of a name that ends with `-partition-N`. A number with leading zeros or above 2^31 − 1 is no index, as in
-    /// Pulsar: such a name is an ordinary one.
+    /// The index N of a name that ends with `-partition-N`. As in Pulsar, a number with leading zeros or
+    /// above 2^31 - 1 is not an index, and the name is then an ordinary topic name.
     #[must_use]
     pub fn partition_index(&self) -> Option<u32> {
         self.0.partition
     }
 
-    /// Partition `index` of this topic; of a partition, its sibling.
+    /// The name of partition `index`. If this name is itself a partition, its suffix is replaced.
     ///
     /// # Panics
     /// When `index` is above 2^31 − 1, which no partition count reaches.
@@ -435,7 +438,7 @@ impl TopicName {
         Self::new(self.domain(), self.namespace().clone(), &local).expect("a suffix keeps a valid name valid")
     }
 
-    /// The partitioned topic that a partition belongs to; of any other topic, itself.
+    /// The name without its partition suffix, if it has one.
     #[must_use]
     pub fn base(&self) -> Self {
         if self.partition_index().is_none() {
@@ -464,14 +467,14 @@ fn split_partition(local: &str) -> Option<(&str, u32)> {
     i32::try_from(index).is_ok().then_some((base, index))
 }
 
-/// A subscription's name: nearly any text, as in Pulsar.
+/// A subscription name. As in Pulsar, any characters are allowed.
 #[derive(Clone)]
 pub struct SubscriptionName(Arc<str>);
 
 text_impls!(SubscriptionName);
 
 impl SubscriptionName {
-    /// A subscription's name.
+    /// Parses a subscription name.
     ///
     /// # Errors
     /// When empty or too long.
@@ -492,8 +495,8 @@ impl SubscriptionName {
     }
 }
 
-/// Percent-encodes UTF-8 text: ASCII letters, digits and `- _ .` stay, every other byte becomes `%XX`. The outcome holds
-/// neither `/` nor `~` nor white space.
+/// Percent-encodes every byte except ASCII letters, digits and `- _ .`. The result never contains `/`, `~` or
+/// white space.
 #[must_use]
 pub fn percent_encode(text: &str) -> String {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
@@ -510,8 +513,8 @@ pub fn percent_encode(text: &str) -> String {
     out
 }
 
-/// Undoes [`percent_encode`], taking unencoded characters as they are (`+` too). `None` on a broken escape or bytes that
-/// are not UTF-8.
+/// Reverses [`percent_encode`]. Unencoded characters, including `+`, are kept. Returns `None` for a malformed
+/// escape or invalid UTF-8.
 #[must_use]
 pub fn percent_decode(text: &str) -> Option<String> {
     let mut out = Vec::with_capacity(text.len());

@@ -1,8 +1,9 @@
-//! Trying again: exponential backoff with jitter.
+//! Exponential backoff, with or without jitter.
 //!
-//! Owner: whoever makes the call. The waits are a pure function of attempt and random source, so that machines can use them;
-//! [`run`] is the driver for plain async code, and dropping its future ends it. Half of each wait is fixed and half random:
-//! all-random waits are sometimes none at all, and fixed ones keep those who failed together together.
+//! A wait is a pure function of the attempt number and the random source, so state machines can use it too.
+//! [`run`] is the retry loop for async code; dropping its future cancels it. With jitter, half of each wait
+//! is fixed and half is random: a fully random wait can be zero, and a fixed one keeps callers that failed
+//! together synchronised.
 
 use crate::rng::Rng;
 use std::future::Future;
@@ -11,11 +12,11 @@ use std::time::Duration;
 /// How long to wait between attempts, and how often to try.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {
-    /// Longest wait after the first failure.
+    /// Upper bound of the wait after the first failure.
     pub first: Duration,
-    /// Longest wait ever; each failure doubles the wait up to here.
+    /// The bound doubles with each failure, up to this maximum.
     pub max: Duration,
-    /// Attempts in all, the first one included; `None` is without end.
+    /// Total attempts, including the first. `None` is unlimited.
     pub attempts_max: Option<u32>,
 }
 
@@ -38,7 +39,7 @@ impl Backoff {
         Retries { backoff: self, failures: 0 }
     }
 
-    /// The wait after failure number `failure`, counted from 0; between half and the whole of its bound.
+    /// The wait after failure number `failure` (counted from 0), with jitter: 50 to 100 % of [`Self::bound`].
     #[must_use]
     pub fn delay(&self, failure: u32, rng: &mut Rng) -> Duration {
         let bound = self.bound(failure);
@@ -47,7 +48,7 @@ impl Backoff {
         fixed + Duration::from_nanos(rng.below(random_nanos.saturating_add(1)))
     }
 
-    /// The waits one after the other; ends when there are no attempts left.
+    /// The successive waits, with jitter. Ends when no attempts are left.
     pub fn delays<'r>(&self, rng: &'r mut Rng) -> impl Iterator<Item = Duration> + use<'r> {
         let backoff = *self;
         let waits_max = backoff.attempts_max.map_or(u32::MAX, |attempts| attempts.saturating_sub(1));
@@ -76,11 +77,11 @@ impl Retries {
     }
 }
 
-/// Calls until a call succeeds, fails for good, or the attempts are used up; answers the last outcome. At least one call is
-/// made.
+/// Repeats `call` until it succeeds, fails with an error that is not retryable, or no attempts are left.
+/// Makes at least one call.
 ///
 /// # Errors
-/// The last call's.
+/// The error of the last call.
 pub async fn run<T, E, F: Future<Output = Result<T, E>>>(
     backoff: Backoff,
     rng: &mut Rng,
@@ -99,33 +100,33 @@ pub async fn run<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// When to speak of something that goes on for long: at once, a second later, and then at twice the distance each time, up to 30 s.
-/// Pure: the caller tells how long it has gone on.
+/// Decides when to log a persistent problem again: immediately, after one second, and then at doubling
+/// intervals of up to 30 s.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Reminders {
     next: Duration,
-    spoken: u32,
+    logged: u32,
 }
 
 impl Reminders {
-    /// Longest silence.
+    /// Maximum interval between two log lines.
     pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-    /// Whether to speak now, `since` the trouble began.
+    /// Whether to log now, given the time `since` the problem began.
     pub fn due(&mut self, since: Duration) -> bool {
         if since < self.next {
             return false;
         }
-        let distance = Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(self.spoken));
-        self.next = since + distance.min(Self::SILENCE_MAX);
-        self.spoken += 1;
+        let interval = Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(self.logged));
+        self.next = since + interval.min(Self::SILENCE_MAX);
+        self.logged += 1;
         true
     }
 
-    /// Whether anything was said, so that its end is worth a word as well.
+    /// Whether the problem was logged, in which case its end should be logged too.
     #[must_use]
     pub fn has_spoken(&self) -> bool {
-        self.spoken > 0
+        self.logged > 0
     }
 }
 
@@ -145,13 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn reminders_come_at_once_and_then_ever_more_seldom() {
+    fn reminders_start_at_once_and_back_off() {
         let mut reminders = Reminders::default();
         assert!(!reminders.has_spoken());
         // Asked five times a second, for five minutes.
         let asked = (0..1500).map(|n| Duration::from_millis(n * 200));
-        let said: Vec<u64> = asked.filter(|since| reminders.due(*since)).map(|at| at.as_secs()).collect();
-        assert_eq!(said, [0, 1, 3, 7, 15, 31, 61, 91, 121, 151, 181, 211, 241, 271]);
+        let logged_at: Vec<u64> =
+            asked.filter(|since| reminders.due(*since)).map(|at| at.as_secs()).collect();
+        assert_eq!(logged_at, [0, 1, 3, 7, 15, 31, 61, 91, 121, 151, 181, 211, 241, 271]);
         assert!(reminders.has_spoken());
     }
 
@@ -159,7 +161,7 @@ mod tests {
         Backoff { first: Duration::from_micros(1), max: Duration::from_micros(8), attempts_max: Some(4) };
 
     #[tokio::test]
-    async fn tries_until_it_works_or_may_not_go_on() {
+    async fn run_stops_on_success_a_fatal_error_or_the_last_attempt() {
         let calls = Cell::new(0);
         let outcome_of = async |good_call: u32, retryable: bool| {
             calls.set(0);

@@ -1,4 +1,5 @@
-//! The seam for randomness: a seeded source that is handed around. Production seeds it from the system once.
+//! The source of randomness. It is passed explicitly so that simulations can seed it; production seeds it
+//! from the system.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng};
@@ -8,15 +9,15 @@ use rand::{Rng as _, SeedableRng};
 pub struct Rng(StdRng);
 
 impl Rng {
-    /// A source that repeats for the same seed.
+    /// A deterministic generator.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// A source that nobody can repeat.
+    /// A generator seeded by the operating system.
     #[must_use]
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // only this file may use system randomness
     pub fn from_system() -> Self {
         Self(StdRng::from_rng(&mut rand::rng()))
     }
@@ -28,7 +29,7 @@ impl Rng {
 
     /// A number below `bound`; 0 for bound 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        // The bias of a plain remainder is below 2^-32 for the bounds used here, and determinism matters more.
+        // The modulo bias is below 2^-32 for the bounds in use, and a plain remainder is deterministic.
         if bound == 0 { 0 } else { self.next_u64() % bound }
     }
 }

@@ -1,5 +1,5 @@
-//! Named tasks and threads with one owner. Everything that runs beside its caller is spawned here, so that shutdown can name
-//! who is late and a panic is never swallowed.
+//! Groups of named tasks and threads. All background work is spawned here, so that shutdown can report what
+//! is still running and no panic goes unnoticed.
 
 use crate::error::Code;
 use futures::FutureExt as _;
@@ -13,12 +13,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// What a task's panic means.
+/// What to do when a task panics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnFailure {
-    /// Log it: the task served one peer only.
+    /// Log the panic. For tasks that serve a single peer.
     Log,
-    /// Stop the process: state that others rely on is gone.
+    /// Abort the process. For tasks that own state on which others rely.
     StopProcess,
 }
 
@@ -33,7 +33,7 @@ struct Inner {
     stop: CancellationToken,
     next: AtomicU64,
     running: Mutex<BTreeMap<u64, Cow<'static, str>>>,
-    left: Notify,
+    finished: Notify,
 }
 
 struct Registration {
@@ -51,7 +51,7 @@ impl Drop for Registration {
                 std::process::abort();
             }
         }
-        self.inner.left.notify_waiters();
+        self.inner.finished.notify_waiters();
     }
 }
 
@@ -69,19 +69,19 @@ impl TaskGroup {
             stop: CancellationToken::new(),
             next: AtomicU64::new(0),
             running: Mutex::default(),
-            left: Notify::new(),
+            finished: Notify::new(),
         };
         Self { inner: Arc::new(inner) }
     }
 
-    /// Cancelled when the group is told to stop; tasks watch it.
+    /// A token that is cancelled when the group stops. Tasks must watch it.
     #[must_use]
     pub fn token(&self) -> CancellationToken {
         self.inner.stop.clone()
     }
 
     /// Runs a future as a named task on the current runtime.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // all tasks are spawned here
     pub fn spawn(
         &self,
         name: impl Into<Cow<'static, str>>,
@@ -89,15 +89,16 @@ impl TaskGroup {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let registration = self.register(name.into(), on_failure);
-        // An async block would hold the future twice: as it was given, and as it is awaited.
+        // `map` instead of an async block, which would store the future twice: as a capture and while
+        // awaiting it.
         let _detached = tokio::spawn(task.map(move |()| drop(registration)));
     }
 
     /// Runs a closure on a named thread of its own.
     ///
     /// # Panics
-    /// When the system refuses a thread.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    /// If the thread cannot be created.
+    #[allow(clippy::disallowed_methods)] // all threads are spawned here
     pub fn thread(
         &self,
         name: impl Into<Cow<'static, str>>,
@@ -115,23 +116,23 @@ impl TaskGroup {
             .expect("the system grants a thread at start-up");
     }
 
-    /// Tells every task to stop.
+    /// Signals every task to stop.
     pub fn stop(&self) {
         self.inner.stop.cancel();
     }
 
-    /// Waits until all have left; at the deadline answers the names of those still there.
+    /// Waits for all tasks and threads to finish. Returns the names of those still running after `deadline`.
     pub async fn join(&self, deadline: Duration) -> Vec<String> {
-        let all_left = async {
+        let all_finished = async {
             loop {
-                let left = self.inner.left.notified();
+                let finished = self.inner.finished.notified();
                 if self.inner.running.lock().is_empty() {
                     return;
                 }
-                left.await;
+                finished.await;
             }
         };
-        match tokio::time::timeout(deadline, all_left).await {
+        match tokio::time::timeout(deadline, all_finished).await {
             Ok(()) => Vec::new(),
             Err(_) => self.inner.running.lock().values().map(ToString::to_string).collect(),
         }

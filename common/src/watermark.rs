@@ -1,24 +1,24 @@
-//! Progress that only moves forward: watched instead of polled.
+//! A value that only increases and that other tasks can watch instead of polling.
 
 use tokio::sync::watch;
 
-/// The moving end of a watermark. Owned by whoever makes the progress.
+/// The writing side of a watermark.
 #[derive(Debug)]
 pub struct Watermark<T>(watch::Sender<T>);
 
-/// The watching end.
+/// The reading side of a watermark.
 pub type Watcher<T> = watch::Receiver<T>;
 
 impl<T: Ord + Copy + std::fmt::Debug> Watermark<T> {
-    /// A watermark at its start.
+    /// Creates a watermark at `start`.
     pub fn new(start: T) -> Self {
         Self(watch::Sender::new(start))
     }
 
-    /// Moves forward; staying is fine.
+    /// Advances to `to`, which may equal the current value.
     ///
     /// # Panics
-    /// When told to go back: progress that goes back is a defect that must not be hidden.
+    /// If `to` is lower than the current value, which is a bug in the caller.
     pub fn advance(&self, to: T) {
         self.0.send_if_modified(|now| {
             assert!(to >= *now, "a watermark never goes back: {to:?} after {now:?}");
@@ -28,12 +28,12 @@ impl<T: Ord + Copy + std::fmt::Debug> Watermark<T> {
         });
     }
 
-    /// Where it stands.
+    /// The current value.
     pub fn get(&self) -> T {
         *self.0.borrow()
     }
 
-    /// A watcher.
+    /// Subscribes to changes.
     pub fn watch(&self) -> Watcher<T> {
         self.0.subscribe()
     }

@@ -1,4 +1,4 @@
-//! The budget's promises: never above the limit, in order, nothing lost when somebody gives up.
+//! Tests that a budget keeps its limit, serves waiters in order and leaks nothing on cancellation.
 
 use super::*;
 use futures::FutureExt as _;
@@ -10,7 +10,7 @@ fn now<T>(future: &mut BoxFuture<'_, T>) -> Option<T> {
 }
 
 #[test]
-fn permits_count_and_come_back() {
+fn permits_are_counted_and_released() {
     let budget = Budget::new(10);
     let mut a = budget.try_take(6).unwrap();
     assert!(budget.try_take(5).is_none());
@@ -35,7 +35,7 @@ fn a_request_above_the_limit_is_served_alone() {
     let mut large = budget.take(100).boxed();
     assert!(now(&mut large).is_none());
     drop(small);
-    let permit = now(&mut large).expect("empty otherwise");
+    let permit = now(&mut large).expect("nothing else is held");
     assert_eq!(budget.used(), 100);
     assert!(budget.try_take(1).is_none());
     drop(permit);
@@ -48,7 +48,7 @@ fn waiters_are_served_in_order() {
     let held = budget.try_take(8).unwrap();
     let (mut first, mut second) = (budget.take(5).boxed(), budget.take(1).boxed());
     assert!(now(&mut first).is_none() && now(&mut second).is_none());
-    assert!(budget.try_take(1).is_none(), "nobody overtakes");
+    assert!(budget.try_take(1).is_none(), "a new request must not overtake waiters");
     assert_eq!(budget.waiting(), 2);
     drop(held);
     let (first, second) = (now(&mut first).unwrap(), now(&mut second).unwrap());
@@ -56,7 +56,7 @@ fn waiters_are_served_in_order() {
 }
 
 #[test]
-fn giving_up_lets_those_behind_move_up() {
+fn cancelling_a_waiter_unblocks_the_next() {
     let budget = Budget::new(10);
     let held = budget.try_take(8).unwrap();
     let (mut first, mut second) = (budget.take(5).boxed(), budget.take(1).boxed());
@@ -68,7 +68,7 @@ fn giving_up_lets_those_behind_move_up() {
 }
 
 #[test]
-fn giving_up_after_the_grant_gives_the_bytes_back() {
+fn cancelling_after_the_grant_releases_the_bytes() {
     let budget = Budget::new(10);
     let held = budget.try_take(8).unwrap();
     let (mut first, mut second) = (budget.take(10).boxed(), budget.take(10).boxed());
@@ -109,7 +109,7 @@ enum Step {
     Try(u64),
     Take(u64),
     Poll(usize),
-    GiveUp(usize),
+    Cancel(usize),
     Drop(usize),
     Split(usize, u64),
 }
@@ -122,7 +122,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         (0..=LIMIT).prop_map(Step::Try),
         (0..=LIMIT).prop_map(Step::Take),
         (0..8_usize).prop_map(Step::Poll),
-        (0..8_usize).prop_map(Step::GiveUp),
+        (0..8_usize).prop_map(Step::Cancel),
         (0..8_usize).prop_map(Step::Drop),
         (0..8_usize, 0..10_u64).prop_map(|(at, bytes)| Step::Split(at, bytes)),
     ];
@@ -151,7 +151,7 @@ proptest! {
                         drop(takers.remove(at));
                     }
                 }
-                Step::GiveUp(at) if at < takers.len() => drop(takers.remove(at)),
+                Step::Cancel(at) if at < takers.len() => drop(takers.remove(at)),
                 Step::Drop(at) if at < permits.len() => drop(permits.remove(at)),
                 Step::Split(at, bytes) if at < permits.len() => {
                     let part = permits[at].split(bytes);
@@ -161,14 +161,14 @@ proptest! {
             }
             let held: u64 = permits.iter().map(Permit::bytes).sum();
             prop_assert!(budget.used() >= held);
-            prop_assert!(budget.used() <= LIMIT, "{} bytes are out", budget.used());
+            prop_assert!(budget.used() <= LIMIT, "{} bytes are held", budget.used());
         }
-        // Every waiter gets its turn once the others have let go.
+        // Every waiter is served once all other permits are released.
         permits.clear();
         while !takers.is_empty() {
             let before = takers.len();
             takers.retain_mut(|taker| now(taker).is_none());
-            prop_assert!(takers.len() < before, "a waiter is stuck with {} bytes out", budget.used());
+            prop_assert!(takers.len() < before, "a waiter is stuck with {} bytes held", budget.used());
         }
         prop_assert_eq!((budget.used(), budget.waiting()), (0, 0));
     }

@@ -1,4 +1,4 @@
-//! Sizes in bytes, as configuration files and flags spell them.
+//! Parsing and printing of byte sizes in configuration files and flags.
 
 use super::UnitError;
 use serde::de::Error as _;
@@ -8,25 +8,26 @@ use std::str::FromStr;
 
 /// A number of bytes. It prints as `8MiB`.
 ///
-/// A bare number is bytes. `K`, `M`, `G` and `T` are powers of 1024, as in Pulsar, and so are `Ki` and `KiB` and their kin. `KB`,
-/// `MB`, `GB` and `TB` are powers of 1000. Case is ignored. A fraction needs a unit and is rounded down to whole bytes.
+/// A bare number is bytes. `K`, `M`, `G` and `T` are powers of 1024, as in Pulsar, and so are the `Ki` and
+/// `KiB` forms. `KB`, `MB`, `GB` and `TB` are powers of 1000. Case is ignored. A fraction needs a unit and is
+/// rounded down to whole bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteSize(pub u64);
 
 impl ByteSize {
-    /// That many KiB.
+    /// A size of `n` KiB.
     #[must_use]
     pub const fn kib(n: u64) -> Self {
         Self(n << 10)
     }
 
-    /// That many MiB.
+    /// A size of `n` MiB.
     #[must_use]
     pub const fn mib(n: u64) -> Self {
         Self(n << 20)
     }
 
-    /// That many GiB.
+    /// A size of `n` GiB.
     #[must_use]
     pub const fn gib(n: u64) -> Self {
         Self(n << 30)

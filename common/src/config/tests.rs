@@ -1,4 +1,4 @@
-//! Layers, unknown keys and units.
+//! Tests of configuration layers, unknown keys and units.
 
 use super::*;
 use proptest::prelude::*;
@@ -48,7 +48,7 @@ fn try_load(file: &str, env: &[(&str, &str)], flags: &str) -> Result<Role, Confi
 }
 
 #[test]
-fn nothing_said_is_the_default() {
+fn unset_keys_have_their_defaults() {
     assert_eq!(load::<Role>("standalone", None, std::iter::empty(), Table::new()), Ok(Role::default()));
     assert_eq!(
         try_load("[bookie]\nx = 1", &[("PATH", "/bin"), ("GEMINGA_BOOKIE_X", "1")], ""),
@@ -92,7 +92,7 @@ fn numbers_may_be_quoted() {
 }
 
 #[test]
-fn unknown_keys_are_errors_that_help() {
+fn unknown_keys_are_errors_with_a_suggestion() {
     let error = try_load("[standalone]\npulsar_prot = 1", &[], "").unwrap_err();
     assert_eq!(
         error.to_string(),

@@ -1,21 +1,21 @@
-//! A new file written from front to back by direct writes, whatever the lengths: whole pages by-pass the page cache, the rest of the
-//! last one goes through it.
+//! Sequential writer for a new file. Whole pages are written with direct I/O, and the final partial page goes
+//! through the page cache.
 //!
-//! Owner: whoever writes the file. The bytes lie in one buffer that the caller appends to and may patch until they are written.
-//! Invariants: what is handed to the disk starts at a multiple of [`ALIGN`], in the file and in memory; an index into the buffer
-//! stays good until the next write.
+//! The caller appends to one buffer and may patch bytes until they are written. Every direct write starts at
+//! a multiple of [`ALIGN`], both in the file and in memory. An index into the buffer stays valid until the
+//! next write.
 
 use super::{ALIGN, Disk, DiskFile, OpenMode};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The file being written. Nothing is there before the first write, and nothing is durable before the caller syncs.
+/// A file being written. The first write creates it, and nothing is durable until the caller syncs.
 pub struct DirectAppend<'a> {
     disk: &'a dyn Disk,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
-    /// `lead` bytes of nothing, then what is not written yet.
+    /// `lead` bytes of alignment padding, followed by the unwritten data.
     buf: Vec<u8>,
     lead: usize,
     written: u64,
@@ -37,27 +37,28 @@ fn lead(buf: &[u8]) -> usize {
 }
 
 impl<'a> DirectAppend<'a> {
-    /// A file at `path`, which must be free; about `room` bytes are gathered between writes.
+    /// Prepares a file at `path`, which must not exist. `capacity` is the expected number of bytes between
+    /// writes.
     #[must_use]
-    pub fn new(disk: &'a dyn Disk, path: PathBuf, room: usize) -> Self {
-        let mut buf = Vec::with_capacity(room + 2 * ALIGN);
+    pub fn new(disk: &'a dyn Disk, path: PathBuf, capacity: usize) -> Self {
+        let mut buf = Vec::with_capacity(capacity + 2 * ALIGN);
         let lead = lead(&buf);
         buf.resize(lead, 0);
         Self { disk, path, file: None, buf, lead, written: 0 }
     }
 
-    /// The buffer, to be appended to. What stood in it may be patched, its length only grows.
+    /// The buffer to append to. The caller may patch its contents but must not shorten it.
     pub fn buf(&mut self) -> &mut Vec<u8> {
         &mut self.buf
     }
 
-    /// Where in the file the byte at this index of the buffer lies.
+    /// The file offset of the byte at `index` in the buffer.
     #[must_use]
     pub fn offset(&self, index: usize) -> u64 {
         self.written + (index - self.lead) as u64
     }
 
-    /// Length of the file so far, written or not.
+    /// Length of the file, including unwritten bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.offset(self.buf.len())
@@ -69,7 +70,7 @@ impl<'a> DirectAppend<'a> {
         self.len() == 0
     }
 
-    /// Bytes that wait to be written.
+    /// Number of unwritten bytes.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.buf.len() - self.lead
@@ -78,7 +79,7 @@ impl<'a> DirectAppend<'a> {
     /// Writes all whole pages.
     ///
     /// # Errors
-    /// Those of the disk; the file is then to be given up.
+    /// On a disk error. The caller must then discard the file.
     pub fn write(&mut self) -> io::Result<()> {
         let whole = self.pending() / ALIGN * ALIGN;
         if whole == 0 {
@@ -97,10 +98,11 @@ impl<'a> DirectAppend<'a> {
         Ok(())
     }
 
-    /// Writes the rest; the answer is to be synced, which makes the whole file durable, but for its name.
+    /// Writes the remaining bytes and returns the file. Syncing it makes all data durable; the name needs a
+    /// directory sync.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// On a disk error.
     pub fn finish(mut self) -> io::Result<Arc<dyn DiskFile>> {
         self.write()?;
         let mode = if self.file.take().is_some() { OpenMode::ReadWrite } else { OpenMode::CreateNew };
@@ -111,7 +113,7 @@ impl<'a> DirectAppend<'a> {
         Ok(tail)
     }
 
-    /// Moves the bytes to an aligned address, if the buffer has grown and moved.
+    /// Realigns the data after the buffer was reallocated.
     fn align(&mut self) {
         if lead(&self.buf) == self.lead % ALIGN {
             return;
@@ -134,7 +136,8 @@ mod tests {
     use crate::disk::{RealDisk, sim::SimDisk};
     use std::path::Path;
 
-    /// Appends `count` pieces of `size` bytes, writing now and then; the file must hold them all.
+    /// Appends `count` pieces of `size` bytes, writes after every `every` pieces, and checks the file's
+    /// contents.
     fn writes(disk: &dyn Disk, path: &Path, size: usize, count: usize, every: usize) {
         let mut file = DirectAppend::new(disk, path.to_path_buf(), 16 << 10);
         let mut expected = Vec::new();
@@ -154,11 +157,11 @@ mod tests {
         assert_eq!(stored.len().unwrap(), expected.len() as u64);
         let mut bytes = vec![0; expected.len()];
         stored.read_exact_at(&mut bytes, 0).unwrap();
-        assert!(bytes == expected, "other bytes came back");
+        assert!(bytes == expected, "file contents differ");
     }
 
     #[test]
-    fn any_lengths_make_the_file_they_say() {
+    fn appends_of_any_length_are_read_back() {
         let (sim, dir) = (SimDisk::new(), tempfile::tempdir().unwrap());
         sim.create_dir_all(Path::new("/d")).unwrap();
         for (n, (size, count, every)) in

@@ -1,5 +1,5 @@
-//! What every [`Disk`] must do, tried from outside. Run on the real and the simulated disk; crash behaviour, which only the
-//! simulation can show, is tried there.
+//! The conformance suite for [`Disk`], run on both the real and the simulated disk. Crash behaviour is tested
+//! only on the simulated disk.
 
 use super::{ALIGN, AlignedBuf, Disk, OpenMode};
 use std::io::ErrorKind;
@@ -8,12 +8,12 @@ use std::path::Path;
 /// Runs all cases in `root`, which exists and is empty.
 ///
 /// # Panics
-/// When a rule is broken.
+/// If the disk fails a check.
 pub fn run(disk: &dyn Disk, root: &Path) {
     names(disk, root);
     contents(disk, root);
     direct(disk, root);
-    room(disk, root);
+    allocation(disk, root);
     locks(disk, root);
     let space = disk.space(root).expect("space of an existing directory");
     assert!(space.available <= space.total && space.total > 0, "{space:?}");
@@ -66,7 +66,7 @@ fn contents(disk: &dyn Disk, root: &Path) {
     file.set_len(8).expect("grow");
     assert_eq!(file.len().expect("len"), 8);
     file.read_exact_at(&mut buf[..8], 0).expect("read");
-    assert_eq!(&buf[..8], b"hel\0\0\0\0\0", "cut bytes do not come back");
+    assert_eq!(&buf[..8], b"hel\0\0\0\0\0", "truncated bytes read as zero");
     let reader = disk.open(&path, OpenMode::Read).expect("open");
     assert!(reader.write_all_at(b"x", 0).is_err(), "a file opened for reading takes no writes");
     let writer = disk.open(&path, OpenMode::ReadWrite).expect("open");
@@ -103,12 +103,12 @@ fn direct(disk: &dyn Disk, root: &Path) {
     assert_eq!(beyond, Err(ErrorKind::UnexpectedEof));
 }
 
-fn room(disk: &dyn Disk, root: &Path) {
+fn allocation(disk: &dyn Disk, root: &Path) {
     let path = root.join("room");
     let file = disk.open(&path, OpenMode::CreateNew).expect("create");
     let supported = |result: std::io::Result<()>| match result {
         Err(error) if error.kind() == ErrorKind::Unsupported => false,
-        other => other.map(|()| true).expect("it works, or says that it cannot"),
+        other => other.map(|()| true).expect("success or Unsupported"),
     };
     if supported(file.allocate(3 * ALIGN as u64)) {
         assert_eq!(file.len().expect("len"), 3 * ALIGN as u64);

@@ -1,11 +1,13 @@
-//! The seam for files. Everything that Geminga stores goes through [`Disk`], so that the crash enumerator can hold every
-//! write back, tear it, lose it or fail its sync, and so that Linux-only calls stay in one file.
+//! The file system abstraction. All storage goes through [`Disk`], so that crash tests can delay, tear or
+//! lose any write and fail any sync, and so that Linux-specific calls stay in one file.
 //!
-//! Rules every implementation keeps (the conformance suite checks them):
-//! - `write_at` on a [`OpenMode::JournalDirect`] file is durable when it returns; on others only after `sync_data`.
-//! - A created, renamed or removed name is durable only after `sync_dir` of its directory.
-//! - A failed sync is final: the caller must not retry it and believe the second answer (pages may have been dropped). Who goes on
-//!   all the same writes again first ([`RedbFile::reopen`]).
+//! Every implementation follows these rules, which the conformance suite checks:
+//! - A write to an [`OpenMode::JournalDirect`] file is durable when it returns. Other writes are durable only
+//!   after `sync_data`.
+//! - A create, rename or remove is durable only after `sync_dir` on its directory.
+//! - A failed sync must not simply be retried: the kernel may have dropped the dirty pages, so a later
+//!   success proves nothing. A caller that continues must first rewrite the data, as [`RedbFile::reopen`]
+//!   does.
 
 use std::any::Any;
 use std::io;
@@ -28,23 +30,23 @@ use rustix::io::Errno;
 /// Alignment of offsets, lengths and buffers on a [`OpenMode::JournalDirect`] file, in bytes.
 pub const ALIGN: usize = 4096;
 
-/// Whether a read failed because the medium does not give back what lies there, as at a bad sector: damage, like a flipped bit, and no
-/// reason to give up what lies around it. Other failures say nothing of what is stored.
+/// Whether a read failed with a media error, such as a bad sector. Treat this as local corruption: the
+/// surrounding data may still be good. Other errors say nothing about the stored data.
 #[must_use]
 pub fn unreadable(error: &io::Error) -> bool {
-    // Past the page cache Linux tells a bad sector (`NODATA`) and a wrong checksum of the device (`ILSEQ`) from other failures.
+    // With direct I/O, Linux reports a bad sector as `ENODATA` and a device checksum mismatch as `EILSEQ`.
     is_one_of(error, &[Errno::IO, Errno::NODATA, Errno::ILSEQ])
 }
 
-/// Whether a call failed because the process or the machine has run out of open files or memory: nothing is wrong with what is stored, and
-/// the same call may succeed a moment later.
+/// Whether a call failed for a transient reason, such as a lack of file descriptors or memory. The stored
+/// data is intact and a retry may succeed.
 #[must_use]
 pub fn exhausted(error: &io::Error) -> bool {
     is_one_of(error, &[Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN, Errno::INTR])
 }
 
 fn is_one_of(error: &io::Error, codes: &[Errno]) -> bool {
-    let named = error.get_ref().and_then(|inner| inner.downcast_ref::<real::Named>());
+    let named = error.get_ref().and_then(|inner| inner.downcast_ref::<real::PathError>());
     let code = named.map_or(error, |named| &named.error).raw_os_error();
     codes.iter().any(|errno| Some(errno.raw_os_error()) == code)
 }
@@ -58,26 +60,28 @@ pub enum OpenMode {
     ReadWrite,
     /// A new file, reading and writing; fails with `AlreadyExists` if the name is taken.
     CreateNew,
-    /// A new file for aligned direct writes that by-pass the page cache, durable after `sync_data`: what is written once and read
-    /// much later takes no memory, no second copy and no burst of write-back beside the journal.
+    /// A new file for aligned direct writes; durable after `sync_data`. For data that is read much later,
+    /// bypassing the page cache saves memory and a copy, and avoids write-back bursts that compete with the
+    /// journal.
     CreateDirect,
-    /// Existing, fully written file: aligned direct writes that are durable when they return (`O_DIRECT | O_DSYNC`).
+    /// Existing, fully written file: aligned direct writes that are durable when they return (`O_DIRECT |
+    /// O_DSYNC`).
     JournalDirect,
-    /// Existing file, aligned direct reads that by-pass the page cache: after a failed sync the cache shows pages that never
-    /// reached the disk.
+    /// Existing file, aligned direct reads. They bypass the page cache, which after a failed sync may hold
+    /// pages that never reached the disk.
     ReadDirect,
 }
 
-/// Bytes on the file system that holds a directory.
+/// Size and free space of a file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
-    /// What is used and what is available together: the size of the file system without what only an administrator may use.
+    /// Used plus available bytes. Excludes the blocks reserved for root.
     pub total: u64,
-    /// What an unprivileged writer may still use.
+    /// Bytes available to an unprivileged process.
     pub available: u64,
 }
 
-/// A file system. Calls block: they are made from disk threads only, never from an async worker.
+/// A file system. Calls block, so make them only on disk threads and never on an async worker.
 pub trait Disk: Send + Sync + 'static {
     /// Creates a directory and its parents; existing ones are fine.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
@@ -93,13 +97,14 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Space on the file system of `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
-    /// Takes the exclusive lock named by `path` for as long as the answer lives. `WouldBlock` when another process holds it.
+    /// Takes an exclusive lock on `path` until the returned guard is dropped. Fails with `WouldBlock` if
+    /// another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>>;
 }
 
 /// An open file.
 pub trait DiskFile: Send + Sync + 'static {
-    /// Fills `buf` from `offset`; `UnexpectedEof` when the file ends before.
+    /// Fills `buf` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `buf` at `offset`.
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
@@ -109,13 +114,13 @@ pub trait DiskFile: Send + Sync + 'static {
     fn len(&self) -> io::Result<u64>;
     /// Sets the length; new bytes read as zero.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Makes the file at least `len` bytes long with room on the disk behind every byte; new bytes read as zero. `Unsupported`
-    /// where the file system cannot.
+    /// Preallocates disk space so that the file is at least `len` bytes long; new bytes read as zero. Fails
+    /// with `Unsupported` if the file system cannot do this.
     fn allocate(&self, _len: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Gives the room of a range back to the disk: it reads as zero and the length stays. Needs no room itself. `Unsupported` where
-    /// the file system cannot. Durable after `sync_data`.
+    /// Punches a hole: frees the range, which then reads as zero, and keeps the file length. Needs no free
+    /// space and is durable after `sync_data`. Fails with `Unsupported` if the file system cannot do this.
     fn punch(&self, _offset: u64, _len: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -125,7 +130,7 @@ pub trait DiskFile: Send + Sync + 'static {
     }
 }
 
-/// A zeroed byte buffer whose start and length are multiples of [`ALIGN`], as direct I/O wants it.
+/// A zeroed buffer whose address and length are multiples of [`ALIGN`], as direct I/O requires.
 #[derive(Debug)]
 pub struct AlignedBuf {
     raw: Vec<u8>,

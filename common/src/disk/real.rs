@@ -1,8 +1,8 @@
-//! Files on the machine's own file systems. Linux only: `build.rs` refuses other systems.
+//! The [`Disk`] implementation for real file systems. Linux only: `build.rs` rejects other systems.
 //!
-//! Owner: whoever opened it; everything is stateless but the open files. Direct writes use `O_DIRECT | O_DSYNC`; a file system
-//! without direct I/O (tmpfs) gets `O_DSYNC` alone, which promises the same and only costs the page cache. Alignment is checked
-//! either way, so that code tried on tmpfs does not first fail on a real disk.
+//! Journal writes use `O_DIRECT | O_DSYNC`. A file system without direct I/O (tmpfs) gets `O_DSYNC` alone,
+//! which is equally durable but uses the page cache. Alignment is checked in both cases, so that code tested
+//! on tmpfs does not fail later on a real disk.
 
 use super::{ALIGN, Disk, DiskFile, OpenMode, Space};
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs};
@@ -14,8 +14,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// `O_DSYNC`, spelled here because rustix's constant of that name is `O_SYNC` on Linux, which also makes every write wait for
-/// the file's time stamps.
+/// `O_DSYNC`. rustix's constant of that name is `O_SYNC` on Linux, which would also make every write wait for
+/// the file's timestamps.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64"))]
 const DSYNC: u32 = 0o10000;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64")))]
@@ -28,23 +28,23 @@ const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 pub struct RealDisk;
 
 impl RealDisk {
-    /// The same, shared.
+    /// Returns the disk as a shared trait object.
     #[must_use]
     pub fn shared() -> Arc<dyn Disk> {
         Arc::new(Self)
     }
 }
 
-/// The system's errors do not say which file they are about; people have to know.
+/// An I/O error with the path of its file, which the operating system's errors lack.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {error}", path.display())]
-pub(super) struct Named {
+pub(super) struct PathError {
     path: Box<Path>,
     pub(super) error: io::Error,
 }
 
 fn named<T>(path: &Path, outcome: io::Result<T>) -> io::Result<T> {
-    outcome.map_err(|error| io::Error::new(error.kind(), Named { path: path.into(), error }))
+    outcome.map_err(|error| io::Error::new(error.kind(), PathError { path: path.into(), error }))
 }
 
 struct RealFile {
@@ -57,21 +57,22 @@ fn open_flagged(path: &Path, write: bool, flags: u32) -> io::Result<File> {
     OpenOptions::new().read(true).write(write).custom_flags(flags.cast_signed()).open(path)
 }
 
-/// What is there, if anything is, has to be a file. The system opens a directory for reading like one, and what it says of the first
-/// read depends on the file system; opening a pipe waits for whoever writes to it.
+/// Checks that `path`, if it exists, is a regular file. Opening a directory for reading succeeds and the
+/// first read then fails in a way that depends on the file system. Opening a pipe blocks until it has a
+/// writer.
 fn is_file(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {
-        Ok(there) if there.is_dir() => Err(io::Error::new(io::ErrorKind::IsADirectory, "it is a directory")),
-        Ok(there) if !there.is_file() => Err(io::Error::new(
+        Ok(found) if found.is_dir() => Err(io::Error::new(io::ErrorKind::IsADirectory, "it is a directory")),
+        Ok(found) if !found.is_file() => Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "it is a device, a pipe or a socket, and no file",
+            "it is a device, pipe or socket, not a regular file",
         )),
-        // Opening it says what is wrong.
+        // Any other problem is reported by the open call.
         _ => Ok(()),
     }
 }
 
-/// Opens with `DIRECT`, or without where the file system has none.
+/// Opens with `O_DIRECT`, or without it if the file system does not support it.
 fn open_direct(path: &Path, write: bool, flags: u32) -> io::Result<File> {
     match open_flagged(path, write, flags | DIRECT) {
         Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
@@ -91,14 +92,14 @@ impl Disk for RealDisk {
         for entry in named(dir, std::fs::read_dir(dir))? {
             let name = named(dir, entry)?.file_name().into_string();
             let foreign =
-                |name| io::Error::new(io::ErrorKind::InvalidData, format!("foreign file name {name:?}"));
+                |name| io::Error::new(io::ErrorKind::InvalidData, format!("file name {name:?} is not UTF-8"));
             names.push(name.map_err(foreign)?);
         }
         names.sort_unstable();
         Ok(names)
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // `RealDisk` wraps the file system
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         named(path, is_file(path))?;
         let file = match mode {
@@ -118,17 +119,17 @@ impl Disk for RealDisk {
         Ok(Arc::new(RealFile { file, path: path.into(), aligned }))
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // `RealDisk` wraps the file system
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         named(to, std::fs::rename(from, to))
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // `RealDisk` wraps the file system
     fn remove(&self, path: &Path) -> io::Result<()> {
         named(path, std::fs::remove_file(path))
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // `RealDisk` wraps the file system
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         named(dir, File::open(dir).and_then(|file| file.sync_all()))
     }
@@ -136,7 +137,7 @@ impl Disk for RealDisk {
     fn space(&self, dir: &Path) -> io::Result<Space> {
         let found = statvfs(dir)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        // As `df` counts: what is kept for the administrator is neither used nor of any use here.
+        // Like `df`, count the blocks reserved for root as neither used nor available.
         let used = found.f_blocks.saturating_sub(found.f_bfree);
         let available = found.f_bavail.min(found.f_bfree);
         Ok(Space { total: bytes(used.saturating_add(available)), available: bytes(available) })
@@ -156,7 +157,7 @@ impl RealFile {
             && buf.len().is_multiple_of(ALIGN)
             && buf.as_ptr().addr().is_multiple_of(ALIGN);
         if self.aligned && !good {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "direct access that is not aligned"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "unaligned direct I/O"));
         }
         Ok(())
     }
@@ -186,7 +187,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        // The room must be there: unlike the C library, nothing here falls back to writing zeros.
+        // Unlike `posix_fallocate`, this call never falls back to writing zeros.
         named(&self.path, fallocate(&self.file, FallocateFlags::empty(), 0, len).map_err(io::Error::from))
     }
 
@@ -201,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_the_rules_of_a_disk() {
+    fn passes_the_conformance_suite() {
         let dir = tempfile::tempdir().unwrap();
         super::super::conformance::run(&RealDisk, dir.path());
     }
@@ -223,7 +224,7 @@ mod tests {
         let pipe = dir.path().join("pipe");
         rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
         let error = RealDisk.open(&pipe, OpenMode::Read).err().unwrap();
-        assert!(error.to_string().contains("no file"), "{error}");
+        assert!(error.to_string().contains("not a regular file"), "{error}");
         let opened = RealDisk.open(&path, OpenMode::CreateNew).unwrap();
         let error = opened.read_exact_at(&mut [0; 8], 0).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_sector_is_told_from_other_failures_with_the_name_of_the_file_too() {
+    fn media_errors_are_recognised_with_and_without_a_path() {
         for (errno, bad) in [
             (Errno::IO, true),
             (Errno::NODATA, true),
@@ -243,13 +244,13 @@ mod tests {
         ] {
             let error = || io::Error::from(errno);
             let with_name = named::<()>(Path::new("/d/x"), Err(error())).unwrap_err();
-            let told = [error(), with_name].map(|error| super::super::unreadable(&error));
-            assert_eq!(told, [bad, bad], "{errno}");
+            let detected = [error(), with_name].map(|error| super::super::unreadable(&error));
+            assert_eq!(detected, [bad, bad], "{errno}");
         }
     }
 
     #[test]
-    fn keeps_them_without_direct_io() {
+    fn passes_the_conformance_suite_without_direct_io() {
         let shm = Path::new("/dev/shm");
         if !shm.is_dir() {
             return; // no tmpfs here

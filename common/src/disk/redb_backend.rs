@@ -1,15 +1,17 @@
-//! redb over our [`Disk`], so that its files are under the crash enumerator too.
+//! A redb storage backend on top of [`Disk`], so that crash tests cover redb's files too.
 //!
-//! Owner: the redb database it is given to. Invariant: a file under its final name is a complete redb database. redb refuses a
-//! file whose first bytes were never written, so a crash in the middle of the first opening must not leave one: a new database
-//! is made under another name, closed, and renamed.
+//! A file under its final name is always a complete redb database. redb rejects a file whose header was never
+//! written, so a new database is created under a temporary name, closed and then renamed.
 //!
-//! After a failed call redb gives its database up; [`RedbFile::reopen`] makes the file fit to be opened again. What was written
-//! since the last good sync is in doubt then: a failed sync leaves pages that read as written and never reach the disk, and no later
-//! sync writes them. A database that took them for durable would build on sand. So the file remembers where it has written
-//! ([`Doubts`]), and reopening writes there what it reads there, and syncs: what redb then finds is what the disk holds. To redb that
-//! is a crash in the middle of a commit, which it is made for: until it has synced, it overwrites nothing that the commit before needs.
-//! A write that failed is not in doubt itself: redb writes the header that would make its page count only after all pages.
+//! After an I/O error redb refuses further use of the database, and [`RedbFile::reopen`] prepares the file to
+//! be opened again. A failed sync can leave pages in the page cache that read back correctly but that no
+//! later sync writes, so the database must not treat them as durable. The backend therefore tracks the ranges
+//! written since the last successful sync ([`Doubts`]). Reopening reads those ranges, writes them back and
+//! syncs, after which the cache and the disk agree.
+//!
+//! To redb this looks like a crash during a commit, from which it recovers: it overwrites nothing that the
+//! previous commit needs until it has synced. A failed page write need not be tracked, because redb writes
+//! the header that references a page only after all pages.
 
 use super::{ALIGN, AlignedBuf, Disk, DiskFile, OpenMode, unreadable};
 use parking_lot::Mutex;
@@ -21,9 +23,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where the header is, which is written in place.
+/// Size of the header page, which redb overwrites in place.
 const HEADER_BYTES: u64 = 4096;
-/// Most bytes written again at once.
+/// Maximum number of bytes rewritten in one call.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A redb storage backend over a file of a [`Disk`].
@@ -33,25 +35,26 @@ pub struct RedbFile {
     doubts: Doubts,
 }
 
-/// What became of a database file's calls to the disk. Cheap to clone; outlives the database.
+/// Tracks the unsynced writes and I/O errors of a database file. Cheap to clone; outlives the database.
 #[derive(Clone, Debug, Default)]
 pub struct Doubts {
-    shared: Arc<Mutex<Doubt>>,
+    shared: Arc<Mutex<Unsynced>>,
 }
 
 #[derive(Debug, Default)]
-struct Doubt {
-    /// Ranges written since the last good sync, start to end; none touches another.
+struct Unsynced {
+    /// Ranges written since the last successful sync, as start to end. Overlapping and adjacent ranges are
+    /// merged.
     written: BTreeMap<u64, u64>,
-    /// The length was set since then.
+    /// Whether the length changed since that sync.
     resized: bool,
-    /// The first failure since it was last asked for.
+    /// The first error since the last `take_failure`.
     failure: Option<io::Error>,
-    /// Something did not come back from the medium.
+    /// Whether a read failed with a media error.
     unreadable: bool,
 }
 
-impl Doubt {
+impl Unsynced {
     fn add(&mut self, mut start: u64, mut end: u64) {
         while let Some((&from, &to)) = self.written.range(..=end).next_back().filter(|(_, to)| **to >= start)
         {
@@ -70,20 +73,19 @@ impl Doubt {
 }
 
 impl Doubts {
-    /// The first failed call since this was last asked, which redb's own error may not name.
+    /// Takes the first I/O error since the previous call. redb's own error may not include it.
     #[must_use]
     pub fn take_failure(&self) -> Option<io::Error> {
         self.shared.lock().failure.take()
     }
 
-    /// Whether the medium did not give back something that the database wanted to read: the file is damaged then, and whatever else failed
-    /// did so for another reason.
+    /// Whether a read failed with a media error, which means that the file is corrupt.
     #[must_use]
     pub fn unreadable(&self) -> bool {
         self.shared.lock().unreadable
     }
 
-    /// Notes a failure.
+    /// Records the error, if there is one, and returns `outcome` unchanged.
     fn of<T>(&self, outcome: io::Result<T>) -> io::Result<T> {
         outcome.inspect_err(|error| {
             let again = io::Error::new(error.kind(), error.to_string());
@@ -91,14 +93,14 @@ impl Doubts {
         })
     }
 
-    /// Writes what is in doubt once more and syncs. On a failure all of it stays in doubt.
-    fn settle(&self, file: &dyn DiskFile) -> io::Result<()> {
-        let mut doubt = self.shared.lock();
+    /// Rewrites all unsynced ranges and syncs. On failure they all stay tracked.
+    fn rewrite_and_sync(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let mut unsynced = self.shared.lock();
         let len = file.len()?;
-        if doubt.resized {
+        if unsynced.resized {
             file.set_len(len)?;
         }
-        for (&start, &end) in &doubt.written {
+        for (&start, &end) in &unsynced.written {
             let mut at = start;
             while at < end.min(len) {
                 let mut bytes = vec![0; (end.min(len) - at).min(CHUNK_BYTES) as usize];
@@ -108,7 +110,7 @@ impl Doubts {
             }
         }
         file.sync_data()?;
-        *doubt = Doubt::default();
+        *unsynced = Unsynced::default();
         Ok(())
     }
 }
@@ -120,36 +122,36 @@ impl fmt::Debug for RedbFile {
 }
 
 impl RedbFile {
-    /// Opens a database file, making an empty database if there is none. The directory exists, and the caller holds the data
-    /// directory's lock: this file is not locked. Blocks on the disk.
+    /// Opens a database file, or creates an empty database. The directory must exist, and the caller must
+    /// hold the data directory's lock because the file itself is not locked. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// On a disk error.
     pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         match disk.open(path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::create(disk, path),
             Ok(file) => {
-                write_what_is_only_cached(disk, path, &*file)?;
+                rewrite_cache_only_pages(disk, path, &*file)?;
                 Ok(Self { path: path.to_owned(), file, doubts: Doubts::default() })
             }
             Err(error) => Err(error),
         }
     }
 
-    /// What becomes of this file's calls from now on.
+    /// Returns a handle to this file's tracker of unsynced writes and errors.
     #[must_use]
     pub fn doubts(&self) -> Doubts {
         self.doubts.clone()
     }
 
-    /// Opens a database file again, after a database over it has failed and is closed, and makes durable what it shows; `doubts` are
-    /// the failed one's. Never makes a file. Blocks on the disk.
+    /// Reopens the file of a database that failed and was closed, and makes its visible contents durable.
+    /// `doubts` is the tracker of the failed database. Never creates a file. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Those of the disk, `NotFound` among them; `doubts` stay what they were.
+    /// On a disk error, including `NotFound`. The tracker is then unchanged.
     pub fn reopen(disk: &dyn Disk, path: &Path, doubts: &Doubts) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::ReadWrite)?;
-        doubts.settle(&*file)?;
+        doubts.rewrite_and_sync(&*file)?;
         Ok(Self { path: path.to_owned(), file, doubts: doubts.clone() })
     }
 
@@ -158,7 +160,8 @@ impl RedbFile {
         unfinished.push(".new");
         let unfinished = PathBuf::from(unfinished);
         match disk.remove(&unfinished) {
-            // Gone for good before its name serves again: else a crash may rename what was left behind instead of what is written now.
+            // Make the removal durable before the name is reused, or after a crash the rename could apply to
+            // the old file.
             Ok(()) => disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -171,22 +174,23 @@ impl RedbFile {
             redb::Error::Io(error) => error,
             other => io::Error::other(other),
         })?);
-        // Closing writes once more and tells nobody whether that went well.
-        doubts.settle(&*file)?;
+        // Closing the database writes once more and ignores any error.
+        doubts.rewrite_and_sync(&*file)?;
         disk.rename(&unfinished, path)?;
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
         Ok(Self { path: path.to_owned(), file, doubts: Doubts::default() })
     }
 }
 
-/// A process that ended after a failed sync took its [`Doubts`] with it, and the next one would believe pages that only the cache has. So
-/// what the disk itself has otherwise is written again.
-fn write_what_is_only_cached(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
+/// Rewrites the pages whose cached contents differ from the disk. If the previous process exited after a
+/// failed sync, its [`Doubts`] are lost, and this process would otherwise trust pages that exist only in the
+/// page cache.
+fn rewrite_cache_only_pages(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
     let (len, direct) = (file.len()?, disk.open(path, OpenMode::ReadDirect)?);
     let longest = len.min(CHUNK_BYTES) as usize;
     let (mut seen, mut stored) = (AlignedBuf::zeroed(longest), AlignedBuf::zeroed(longest));
     let mut written = false;
-    // A part that differs, or cannot be read as a whole, is looked at page by page.
+    // A chunk that differs or cannot be read is checked page by page.
     let mut parts: Vec<(u64, u64)> =
         (0..len).step_by(CHUNK_BYTES as usize).map(|at| (at, CHUNK_BYTES)).collect();
     while let Some((at, most)) = parts.pop() {
@@ -202,7 +206,8 @@ fn write_what_is_only_cached(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) 
             file.write_all_at(seen, at)?;
             written = true;
         }
-        // What not even the cache has is found out by whoever needs it.
+        // A page that cannot be read even from the cache is skipped; the error surfaces when redb needs that
+        // page.
     }
     if written { file.sync_data() } else { Ok(()) }
 }
@@ -226,16 +231,16 @@ impl StorageBackend for RedbFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // What is written while this runs is not covered by it.
+        // This sync does not cover writes that are made while it runs.
         let covered = std::mem::take(&mut *self.doubts.shared.lock());
         let synced = self.file.sync_data();
-        let mut doubt = self.doubts.shared.lock();
+        let mut unsynced = self.doubts.shared.lock();
         if synced.is_err() {
-            doubt.add_all(covered.written, covered.resized);
+            unsynced.add_all(covered.written, covered.resized);
         }
-        doubt.failure = covered.failure.or(doubt.failure.take());
-        doubt.unreadable |= covered.unreadable;
-        drop(doubt);
+        unsynced.failure = covered.failure.or(unsynced.failure.take());
+        unsynced.unreadable |= covered.unreadable;
+        drop(unsynced);
         self.doubts.of(synced)
     }
 
@@ -256,17 +261,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_written_is_remembered_byte_for_byte(writes in prop::collection::vec((0_u64..200, 1_u64..40), 0..30)) {
-            let mut doubt = Doubt::default();
+        fn written_ranges_are_tracked_exactly(
+            writes in prop::collection::vec((0_u64..200, 1_u64..40), 0..30),
+        ) {
+            let mut unsynced = Unsynced::default();
             let mut bytes = std::collections::BTreeSet::new();
             for (start, len) in writes {
-                doubt.add(start, start + len);
+                unsynced.add(start, start + len);
                 bytes.extend(start..start + len);
             }
-            let covered: Vec<u64> = doubt.written.iter().flat_map(|(&start, &end)| start..end).collect();
+            let covered: Vec<u64> = unsynced.written.iter().flat_map(|(&start, &end)| start..end).collect();
             prop_assert_eq!(covered, bytes.into_iter().collect::<Vec<_>>());
-            let ends: Vec<u64> = doubt.written.values().copied().collect();
-            prop_assert!(doubt.written.keys().skip(1).zip(ends).all(|(next, end)| *next > end), "merged");
+            let ends: Vec<u64> = unsynced.written.values().copied().collect();
+            prop_assert!(unsynced.written.keys().skip(1).zip(ends).all(|(next, end)| *next > end), "merged");
         }
     }
 
@@ -290,7 +297,7 @@ mod tests {
         (0..200).map(|key| table.get(key).unwrap().unwrap().value()).collect()
     }
 
-    /// A sync fails, the process ends over it, the next one goes on with what it sees, and then the power goes.
+    /// A sync fails and the process exits. The next process reads the database, and then power is lost.
     #[test]
     fn what_the_next_process_sees_after_a_failed_sync_is_on_the_disk() {
         use crate::disk::sim::{Crash, SimDisk};

@@ -3,8 +3,8 @@
 use super::keys::{ALL_CLUSTERS, Keys};
 use super::{MetaError, MetadataStore};
 
-/// Whether a bookie has ever registered in the cluster. A broker with a mistyped cluster name also leaves keys behind, so other
-/// keys prove nothing.
+/// Whether a bookie has ever registered in the cluster. A broker with a mistyped cluster name also leaves
+/// keys behind, so other keys prove nothing.
 ///
 /// # Errors
 /// As [`MetadataStore::list`].

@@ -1,7 +1,8 @@
-//! What every [`MetadataStore`] must do, tried from outside: one suite for all implementations.
+//! The conformance suite that every [`MetadataStore`] must pass.
 //!
-//! Every case starts on a fresh, empty store. Time passes only through [`Fixture::advance`], so that a manual clock and a
-//! real server can both be behind it; a real server's seconds may be short, and its leases may end a little late.
+//! Each case starts with an empty store. Time passes only through [`Fixture::advance`], so the suite works
+//! with a manual clock and with a real server. For a real server, time can be scaled down and leases may
+//! expire slightly late.
 
 use super::{Compare, LeaseId, MetaError, MetadataStore, Op, Record, Revision, TXN_OPS_MAX, Txn, TxnOutcome};
 use super::{WatchEvent, WatchStream, list_all};
@@ -9,15 +10,15 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A store to try, and a way to let its time pass.
+/// A store under test, and a way to advance its time.
 pub struct Fixture {
     /// An empty store.
     pub store: Arc<dyn MetadataStore>,
-    /// Lets the store's clock go on.
+    /// Advances the store's clock.
     pub advance: Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync>,
-    /// How long one second of the suite's leases is. One second unless time is real.
+    /// The suite's unit of time: one second with a manual clock, less with a real server.
     pub second: Duration,
-    /// How late a lease may end.
+    /// How long after its deadline a lease may still exist.
     pub late: Duration,
 }
 
@@ -73,7 +74,7 @@ impl Fixture {
 /// Runs every case, each on a store of its own.
 ///
 /// # Panics
-/// When a rule is broken.
+/// If the store fails a check.
 pub async fn run(make: impl Fn() -> Fixture) {
     reads_and_writes(make()).await;
     compares(make()).await;
@@ -83,7 +84,7 @@ pub async fn run(make: impl Fn() -> Fixture) {
     revisions_rise(make()).await;
     listing_pages(make()).await;
     concurrent_counters(make()).await;
-    watches_tell_in_order(make()).await;
+    watch_events_are_ordered(make()).await;
     slow_watchers_resync(make()).await;
     leases_expire(make()).await;
     leases_kept_alive(make()).await;
@@ -103,7 +104,7 @@ async fn reads_and_writes(f: Fixture) {
     assert_eq!(f.get("a").await, None);
     let before = f.put("b", "1").await;
     let nothing = f.commit(vec![], vec![Op::delete("never there")]).await;
-    assert_eq!(nothing, before, "what changes nothing takes no revision");
+    assert_eq!(nothing, before, "a no-op does not advance the revision");
 }
 
 async fn compares(f: Fixture) {
@@ -171,7 +172,7 @@ async fn malformed_is_refused(f: Fixture) {
     assert!(matches!(f.store.txn(empty).await, Err(MetaError::Invalid(_))));
     assert!(f.keys("").await.is_empty());
     f.commit(vec![], many[..TXN_OPS_MAX].to_vec()).await;
-    assert_eq!(f.keys("m").await.len(), TXN_OPS_MAX, "the bound itself is allowed");
+    assert_eq!(f.keys("m").await.len(), TXN_OPS_MAX, "the limit itself is allowed");
 }
 
 async fn revisions_rise(f: Fixture) {
@@ -196,10 +197,10 @@ async fn listing_pages(f: Fixture) {
     };
     assert_eq!(page(None, 2).await, ["p/a", "p/b/1"]);
     assert_eq!(page(Some("p/b/1"), 2).await, ["p/c", "p/é"]);
-    assert_eq!(page(Some("p/b"), 1).await, ["p/b/1"], "a key that is not there is a place too");
+    assert_eq!(page(Some("p/b"), 1).await, ["p/b/1"], "`after` need not exist");
     assert!(page(Some("p/é"), 2).await.is_empty());
     assert!(page(Some("z"), 2).await.is_empty());
-    assert_eq!(page(Some("a"), 1).await, ["p/a"], "a place before the prefix is its start");
+    assert_eq!(page(Some("a"), 1).await, ["p/a"], "`after` may precede the prefix");
     assert!(page(None, 0).await.is_empty());
 }
 
@@ -225,10 +226,10 @@ async fn concurrent_counters(f: Fixture) {
 }
 
 async fn next(stream: &mut WatchStream) -> WatchEvent {
-    stream.recv().await.expect("the watch goes on")
+    stream.recv().await.expect("the watch is open")
 }
 
-async fn watches_tell_in_order(f: Fixture) {
+async fn watch_events_are_ordered(f: Fixture) {
     f.put("w/before", "x").await;
     let mut watch = f.store.watch("w/").await.expect("watch");
     let first = f.commit(vec![], vec![Op::put("w/a", "1"), Op::put("other", "1")]).await;
@@ -242,7 +243,7 @@ async fn watches_tell_in_order(f: Fixture) {
     assert_eq!(next(&mut watch).await, put("w/b", "2", third));
     assert!(watch.try_recv().is_err(), "nothing else happened below the prefix");
     drop(watch);
-    f.put("w/c", "a watcher that left is no trouble").await;
+    f.put("w/c", "a dropped watch does not affect writes").await;
 }
 
 async fn slow_watchers_resync(f: Fixture) {
@@ -261,7 +262,7 @@ async fn slow_watchers_resync(f: Fixture) {
             other => panic!("{other:?}"),
         }
     }
-    assert!(keys < 100 * TXN_OPS_MAX, "a queue without bound");
+    assert!(keys < 100 * TXN_OPS_MAX, "the watch queue must be bounded");
     let last = f.put("s/after", "x").await;
     loop {
         match next(&mut slow).await {
@@ -291,7 +292,7 @@ async fn leases_expire(f: Fixture) {
     assert_eq!(f.put_leased("l/c", lease).await, Err(MetaError::LeaseGone(lease)));
     let op = Op::Put { key: "l/c".into(), value: "v".into(), lease: Some(lease) };
     let lost = Txn { compares: vec![Compare::Exists("l/none".into())], ops: vec![op] };
-    assert_eq!(f.store.txn(lost).await, Ok(TxnOutcome::CompareFailed), "what is not written needs no lease");
+    assert_eq!(f.store.txn(lost).await, Ok(TxnOutcome::CompareFailed), "conditions come before leases");
     assert_eq!(f.store.lease_keep_alive(lease).await, Err(MetaError::LeaseGone(lease)));
     assert_eq!(f.store.lease_revoke(lease).await, Err(MetaError::LeaseGone(lease)));
     assert_eq!(f.keys("l/").await, ["l/b"]);

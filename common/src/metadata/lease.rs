@@ -1,7 +1,7 @@
-//! The book of leases: which are alive, until when, and which keys die with them.
+//! The lease table of the in-memory and redb stores: live leases, their deadlines and their attached keys.
 //!
-//! Owner: the store that holds it, under its lock or on its thread. Pure: time comes in as an argument. Invariants: a key is
-//! tied to at most one lease, and only to one that is in the book.
+//! The store serialises access and passes in the time. A key is attached to at most one lease, which is
+//! always in the table.
 
 use super::{LeaseId, MetaError};
 use crate::clock::Mono;
@@ -41,13 +41,13 @@ impl Leases {
         if self.by_id.contains_key(&id) { Ok(()) } else { Err(MetaError::LeaseGone(id)) }
     }
 
-    /// Whether a key hangs on a lease.
-    pub(super) fn is_tied(&self, key: &str) -> bool {
+    /// Whether the key is attached to a lease.
+    pub(super) fn is_attached(&self, key: &str) -> bool {
         self.of_key.contains_key(key)
     }
 
-    /// Records that a key was written: it now hangs on `lease` alone, or on none.
-    pub(super) fn tie(&mut self, key: &str, lease: Option<LeaseId>) {
+    /// Attaches a key to `lease`, or to none, replacing its previous lease.
+    pub(super) fn attach(&mut self, key: &str, lease: Option<LeaseId>) {
         if let Some(before) = self.of_key.remove(key)
             && let Some(lease) = self.by_id.get_mut(&before)
         {
@@ -60,7 +60,7 @@ impl Leases {
         }
     }
 
-    /// Ends a lease; answers the keys that die with it.
+    /// Removes a lease and returns the keys that must be deleted with it.
     pub(super) fn revoke(&mut self, id: LeaseId) -> Result<Vec<String>, MetaError> {
         let lease = self.by_id.remove(&id).ok_or(MetaError::LeaseGone(id))?;
         for key in &lease.keys {
@@ -69,12 +69,12 @@ impl Leases {
         Ok(lease.keys.into_iter().collect())
     }
 
-    /// Leases whose time is over.
+    /// The leases that have expired.
     pub(super) fn expired(&self, now: Mono) -> Vec<LeaseId> {
         self.by_id.iter().filter(|(_, lease)| lease.deadline <= now).map(|(id, _)| *id).collect()
     }
 
-    /// When the next lease runs out.
+    /// The earliest deadline.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         self.by_id.values().map(|lease| lease.deadline).min()
     }

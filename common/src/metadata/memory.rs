@@ -1,7 +1,7 @@
-//! A metadata store in memory: what simulations and unit tests use, and the plainest statement of the trait's meaning.
+//! An in-memory metadata store for simulations and unit tests, and the reference implementation of the trait.
 //!
-//! Owner: whoever made it; nothing survives it. One lock makes every call atomic. Leases run out by the given [`Clock`], looked
-//! at on every call and by [`MemoryStore::tick`]; no task runs beside the callers, so a simulation stays deterministic.
+//! One lock makes every call atomic. Lease expiry is checked against the given [`Clock`] on every call and by
+//! [`MemoryStore::tick`]. There is no background task, so simulations stay deterministic.
 
 use super::lease::Leases;
 use super::watches::Watches;
@@ -45,7 +45,7 @@ impl MemoryStore {
         Self { clock, state: Mutex::default() }
     }
 
-    /// Lets leases run out whose time is over, for tests that wait on a watch while nobody calls.
+    /// Expires overdue leases, for tests that wait on a watch without making calls.
     pub fn tick(&self) {
         self.with(|_| ());
     }
@@ -54,7 +54,7 @@ impl MemoryStore {
         let now = self.clock.mono();
         let mut state = self.state.lock();
         for lease in state.leases.expired(now) {
-            let keys = state.leases.revoke(lease).expect("an expired lease is in the book");
+            let keys = state.leases.revoke(lease).expect("an expired lease is in the table");
             state.remove_all(keys);
         }
         call(&mut state)
@@ -105,33 +105,33 @@ impl State {
         for op in txn.ops {
             match op {
                 Op::Put { key, value, lease } => {
-                    self.leases.tie(&key, lease);
+                    self.leases.attach(&key, lease);
                     self.records.insert(key.clone(), (revision, value.clone()));
                     changes.push(WatchEvent::Put(Record { key, value, mod_revision: revision }));
                 }
                 Op::Delete { key } => {
-                    self.leases.tie(&key, None);
+                    self.leases.attach(&key, None);
                     if self.records.remove(&key).is_some() {
                         changes.push(WatchEvent::Deleted(key, revision));
                     }
                 }
             }
         }
-        Ok(TxnOutcome::Committed(self.tell(revision, &changes)))
+        Ok(TxnOutcome::Committed(self.notify(revision, &changes)))
     }
 
     fn remove_all(&mut self, keys: Vec<String>) {
         let revision = Revision(self.revision.0 + 1);
         let removed: Vec<_> = keys.into_iter().filter(|key| self.records.remove(key).is_some()).collect();
         let changes: Vec<_> = removed.into_iter().map(|key| WatchEvent::Deleted(key, revision)).collect();
-        self.tell(revision, &changes);
+        self.notify(revision, &changes);
     }
 
-    /// Takes the revision if there were changes.
-    fn tell(&mut self, revision: Revision, changes: &[WatchEvent]) -> Revision {
+    /// If there are changes, advances to `revision` and notifies the watches. Returns the current revision.
+    fn notify(&mut self, revision: Revision, changes: &[WatchEvent]) -> Revision {
         if !changes.is_empty() {
             self.revision = revision;
-            self.watches.tell(changes);
+            self.watches.notify(changes);
         }
         self.revision
     }
@@ -185,7 +185,7 @@ mod tests {
     use crate::metadata::conformance::{self, Fixture};
 
     #[tokio::test]
-    async fn keeps_the_rules_of_a_store() {
+    async fn passes_the_conformance_suite() {
         conformance::run(|| {
             let clock = Arc::new(ManualClock::default());
             let store = Arc::new(MemoryStore::new(clock.clone()));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tick_lets_leases_run_out_while_nobody_calls() {
+    async fn a_tick_expires_leases_without_other_calls() {
         let clock = Arc::new(ManualClock::default());
         let store = MemoryStore::new(clock.clone());
         let lease = store.lease_grant(Duration::from_secs(1)).await.unwrap();

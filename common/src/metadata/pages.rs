@@ -1,11 +1,12 @@
-//! Listing a prefix that may hold more records than one answer should carry.
+//! Paginated listing of a prefix.
 
 use super::{MetaError, MetadataStore, Record};
 
-/// Records in a page of those who work on each before they read on.
+/// Records per page.
 const PAGE: usize = 256;
 
-/// The records under a prefix in the order of their keys, a page at a time. It is no snapshot: each page is as new as the call that brought it.
+/// Lists a prefix in key order, one page at a time. This is not a snapshot: each page is read at the newest
+/// revision.
 pub struct Pages<'a> {
     store: &'a dyn MetadataStore,
     prefix: &'a str,
@@ -13,16 +14,17 @@ pub struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    /// Before the first key under `prefix`. Nothing is asked yet.
+    /// Starts before the first key under `prefix`, without calling the store.
     #[must_use]
     pub fn new(store: &'a dyn MetadataStore, prefix: &'a str) -> Self {
         Self { store, prefix, after: None }
     }
 
-    /// The next page, never an empty one; `None` behind the last. A short page is not the end: keys may have come while it was worked on.
+    /// Returns the next non-empty page, or `None` at the end. A short page does not end the listing, because
+    /// keys may have been added since.
     ///
     /// # Errors
-    /// As [`MetadataStore::list`]. The next call then asks for the same page, as it does after one that was dropped.
+    /// As [`MetadataStore::list`]. After an error or a cancellation, the next call requests the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>, MetaError> {
         let page = self.store.list(self.prefix, self.after.as_deref(), PAGE).await?;
         let Some(last) = page.last() else { return Ok(None) };
@@ -56,7 +58,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_record_comes_once_and_so_do_those_behind_a_short_page() {
+    async fn every_record_is_listed_once_even_after_a_short_page() {
         let store = MemoryStore::new(Arc::new(ManualClock::at_wall_ms(0)));
         put(&store, "p/", 0..PAGE + 1).await;
         put(&store, "q/", 0..4 * PAGE).await;

@@ -1,7 +1,8 @@
-//! [`pass_on!`](crate::pass_on): what a store that stands before another one does not change.
+//! [`pass_on!`](crate::pass_on): method delegation for metadata stores that wrap another store.
 
-/// Inside `impl MetadataStore`: hands the named calls on to the store in a field. For stores that gate, count or fail some calls of
-/// another. Names: `get`, `list`, `txn`, `watch`, `leases` (all three of them).
+/// Inside `impl MetadataStore`, delegates the named methods to the store in a field. Useful for wrappers that
+/// gate, count or fail only some calls. The names are `get`, `list`, `txn`, `watch` and `leases` (all three
+/// lease methods).
 ///
 /// ```ignore
 /// impl MetadataStore for GatedStore {

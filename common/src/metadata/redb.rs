@@ -1,31 +1,31 @@
-//! The metadata store of a standalone process: a redb database, one thread, one commit for whatever has queued up.
+//! The metadata store of a standalone server: a redb database with group commit.
 //!
-//! Owner: its thread holds the database; handles only send requests down a bounded queue, so no disk call is made on an async
-//! worker. While one commit waits for the disk the next requests gather (natural batching); each transaction of a batch is
-//! evaluated in order on the outcome of those before it, and all are answered after the one durable commit.
+//! One thread owns the database. Handles send requests over a bounded queue, so async workers never touch the
+//! disk. Requests that arrive during a commit form the next batch. Its transactions are evaluated in order,
+//! each seeing the previous ones, and are all answered after one durable commit. Reads use the same thread
+//! and wait for at most one commit, which is acceptable because no hot path reads metadata.
 //!
 //! Invariants:
-//! - An answer `Committed` is given, and a watch told, only after the durable commit. Reads see durable commits only.
-//! - Leases live in memory and end with the process. Their keys are listed in a table of their own, which the process's first opening
-//!   purges; no later one does.
-//! - Without requests there are no writes.
+//! - `Committed` is returned, and watches are notified, only after the commit is durable. Reads see only
+//!   durable commits.
+//! - Leases exist only in memory. Their keys are listed in a separate table and are deleted when a process
+//!   first opens the store, but not when it reopens it.
+//! - An idle store writes nothing.
 //!
-//! After a failed call to the disk (full, I/O error) redb answers nothing any more. The store shuts the database and opens it again,
-//! by itself and for as long as it takes; `outage.rs` is the machine, with its picture. What holds in the meantime:
-//! - A transaction whose *commit* failed answers `Unknown`. One that failed before its commit, or finds the store out of service,
-//!   answers `Unavailable`: then it is certain that nothing was written. No transaction is retried.
-//! - Pages that failed to sync look written. What was written since the last good sync is therefore written again and synced before
-//!   the database is opened (`RedbFile::reopen`): what is read afterwards is what the disk holds.
-//! - A batch commits as a whole and takes a revision, so the reopened database is at the last known revision, or at that of the one
-//!   commit in doubt: which of the two tells whether it happened. At any other it is not the file that was open, or has lost what was
-//!   acknowledged, and is not served.
-//! - If it did happen, the book of leases becomes the commit's and every watch is told `Resync`; if not, nothing has changed anywhere.
-//! - Leases are renewed meanwhile, because that needs no disk; they do not run out before their keys can go, and those that ran out go
-//!   before the first request after the outage is served.
-//! - The directory's lock belongs to whoever opened the store and is not touched.
-//!
-//! Reads share the thread and so wait for at most one commit. A second thread for reads would spare them that, and is not here
-//! because nothing hot reads metadata.
+//! After a disk error (full disk, I/O error) redb rejects all calls. The store then closes the database and
+//! keeps trying to reopen it; `outage.rs` has the state machine. During an outage:
+//! - A transaction whose commit failed returns `Unknown`. One that failed before its commit, or arrived
+//!   during the outage, returns `Unavailable` and wrote nothing. No transaction is retried.
+//! - Everything written since the last successful sync is rewritten and synced before the database is
+//!   reopened (`RedbFile::reopen`), so later reads match the disk.
+//! - A batch commits atomically and advances the revision, so the reopened database's revision shows whether
+//!   the uncertain commit happened. Any other revision means that the file was replaced or lost acknowledged
+//!   data, and the store refuses to use it.
+//! - If the commit happened, its lease table is adopted and every watch gets `Resync`. Otherwise nothing has
+//!   changed.
+//! - Leases can still be renewed, because that needs no disk. They cannot expire, because their keys cannot
+//!   be deleted. Overdue leases expire before the first request after the outage.
+//! - The caller keeps holding the directory lock.
 
 use super::{LeaseId, MetaError, MetadataStore, Record, Txn, TxnOutcome, WatchStream};
 use crate::clock::Clock;
@@ -50,9 +50,9 @@ mod worker;
 
 const FORMAT_VERSION: u64 = 1;
 
-/// Requests that may wait.
+/// Capacity of the request queue.
 const QUEUE: usize = 1024;
-/// Most requests taken into one commit.
+/// Maximum number of requests per commit.
 const BATCH: usize = 256;
 /// redb's page cache in bytes.
 const CACHE_BYTES: usize = 64 << 20;
@@ -63,17 +63,17 @@ pub enum OpenError {
     /// The disk failed.
     #[error("the metadata store's disk failed: {0}")]
     Disk(io::Error),
-    /// redb refused the file: it is damaged, or none of its own.
-    #[error("the metadata store is damaged: {0}")]
+    /// The file is corrupt or is not a redb database.
+    #[error("the metadata store is corrupt: {0}")]
     Database(redb::Error),
-    /// Written by a newer program; nothing was changed.
+    /// A newer version wrote the file. It was left unchanged.
     #[error("the metadata store has format {0}; this program reads up to {FORMAT_VERSION}")]
     FormatTooNew(u64),
 }
 
 impl From<io::Error> for OpenError {
     fn from(error: io::Error) -> Self {
-        // What redb says of a file that ends too soon or does not begin as its own do.
+        // redb reports a truncated file or a wrong magic number with these error kinds.
         let damage = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
         if damage { Self::Database(redb::Error::Io(error)) } else { Self::Disk(error) }
     }
@@ -98,18 +98,18 @@ enum Request {
     Revoke(LeaseId, Answer<()>),
 }
 
-/// A handle to the store. Its thread ends when the group is told to stop, or with the last handle.
+/// A handle to the store. The store's thread stops with the task group, or when the last handle is dropped.
 #[derive(Debug)]
 pub struct RedbStore {
     requests: mpsc::Sender<Request>,
 }
 
 impl RedbStore {
-    /// Opens the store in the file `path`, whose directory exists and stays locked by the caller, and starts its thread in
-    /// `tasks`. Blocks on the disk.
+    /// Opens the store in the file `path` and starts its thread in `tasks`. The directory must exist and stay
+    /// locked by the caller. Blocks on disk I/O.
     ///
     /// # Errors
-    /// When the disk or redb fails, or the format is newer than this program's.
+    /// If the disk fails, the file is corrupt, or its format is too new.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -131,7 +131,7 @@ impl RedbStore {
         let stopped = || MetaError::Unavailable("shutting down".to_owned());
         let (answer, answered) = oneshot::channel();
         self.requests.send(request(answer)).await.map_err(|_| stopped())?;
-        // The thread answers every request that it took; it drops those it never looked at.
+        // The thread answers every request that it dequeues, so a dropped request was never run.
         answered.await.unwrap_or_else(|_| Err(stopped()))
     }
 }

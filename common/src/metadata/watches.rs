@@ -1,16 +1,16 @@
-//! The watches of one store: bounded channels that never hold the store up.
+//! Delivers watch events over bounded channels, without ever blocking the store.
 //!
-//! Owner: the store, under its lock or on its thread, so that events leave in revision order. Invariant: a reader that missed
-//! an event finds a [`WatchEvent::Resync`] in its place. The last free slot of a channel is kept for it: once it is taken,
-//! events are dropped until the reader has come to it, because the listing that follows shows their outcome.
+//! The store serialises access, so events are sent in revision order. A receiver that missed events gets
+//! [`WatchEvent::Resync`] instead, for which the last free slot of the channel is reserved. While the channel
+//! is full, further events are dropped: the listing that follows the `Resync` includes their effects.
 
 use super::{WatchEvent, WatchStream};
 use tokio::sync::mpsc;
 
-/// Events a slow reader may have waiting.
+/// Capacity of a watch's channel.
 const WATCH_QUEUE: usize = 1024;
 
-/// One watch, as the store sees it.
+/// The sending side of a watch.
 #[derive(Debug)]
 pub(super) struct Watch {
     prefix: String,
@@ -39,14 +39,14 @@ impl Watch {
         &self.prefix
     }
 
-    /// Resolves when the reader has left.
-    pub(super) async fn left(&self) {
+    /// Resolves when the receiver is dropped.
+    pub(super) async fn closed(&self) {
         self.events.closed().await;
     }
 
-    /// Tells changes, which are in effect already, as far as they are below the prefix; false once the reader has left.
-    pub(super) fn tell(&self, changes: &[WatchEvent]) -> bool {
-        let mut there = true;
+    /// Sends the committed changes that match the prefix. Returns false if the receiver was dropped.
+    pub(super) fn notify(&self, changes: &[WatchEvent]) -> bool {
+        let mut open = true;
         for event in changes {
             if !key_of(event).is_none_or(|key| key.starts_with(&self.prefix)) {
                 continue;
@@ -57,9 +57,9 @@ impl Watch {
                 1 => WatchEvent::Resync,
                 _ => event.clone(),
             };
-            there &= self.events.try_send(event).is_ok();
+            open &= self.events.try_send(event).is_ok();
         }
-        there
+        open
     }
 }
 
@@ -71,13 +71,13 @@ impl Watches {
         stream
     }
 
-    /// Tells one transaction's changes.
-    pub(super) fn tell(&mut self, changes: &[WatchEvent]) {
-        let mut some_left = false;
+    /// Sends one transaction's changes to all watches.
+    pub(super) fn notify(&mut self, changes: &[WatchEvent]) {
+        let mut some_closed = false;
         for watch in &self.0 {
-            some_left |= !watch.tell(changes);
+            some_closed |= !watch.notify(changes);
         }
-        if some_left {
+        if some_closed {
             self.0.retain(|watch| !watch.events.is_closed());
         }
     }

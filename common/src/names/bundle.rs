@@ -1,29 +1,30 @@
 //! Bundles: a namespace's topics split by hash into ranges. A bundle is the unit of ownership.
 //!
-//! Invariants: the ranges of a [`Bundles`] are ascending, not empty, and cover 0x00000000..=0xffffffff without gap or overlap;
-//! as in Pulsar each range excludes its upper bound, except the last, which ends at 0xffffffff and includes it.
+//! Invariants: the ranges of a [`Bundles`] are ascending, not empty, and cover 0x00000000..=0xffffffff
+//! without gap or overlap; as in Pulsar each range excludes its upper bound, except the last, which ends at
+//! 0xffffffff and includes it.
 
 use super::{NameError, NamespaceName, TopicName};
 use std::fmt;
 use std::str::FromStr;
 
-/// The last hash there is; the printed upper bound of the last bundle.
+/// The largest hash, which is the upper bound of the last bundle.
 const HASH_MAX: u32 = u32::MAX;
 
-/// Most bundles a namespace may have, as in Pulsar.
+/// Maximum number of bundles in a namespace.
 pub(crate) const BUNDLES_MAX: u32 = 4096;
 
-/// Where a topic lies among bundles: CRC32 (IEEE) of its whole name, as in Pulsar.
+/// The hash that assigns a topic to a bundle: CRC32 (IEEE) of its full name, as in Pulsar.
 #[must_use]
 pub fn topic_hash(topic: &TopicName) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, topic.as_str().as_bytes()) as u32
 }
 
-/// Why bundles cannot be made or read.
+/// Why a bundle name, count or split is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BundleError {
     /// A bundle count outside 1..=4096.
-    #[error("{0} bundles asked for; a namespace has 1 to {BUNDLES_MAX}")]
+    #[error("invalid bundle count {0}; a namespace has 1 to {BUNDLES_MAX} bundles")]
     Count(u32),
     /// Bounds that do not ascend from 0x00000000 to 0xffffffff.
     #[error("bundle boundaries must ascend from 0x00000000 to 0xffffffff")]
@@ -34,7 +35,7 @@ pub enum BundleError {
     /// Not of the form `tenant/namespace/0x00000000_0x40000000`.
     #[error("'{0}' is not a bundle; it should look like tenant/namespace/0x00000000_0x40000000")]
     BundleShape(String),
-    /// The namespace in a bundle's name is no namespace.
+    /// The namespace in a bundle name is invalid.
     #[error(transparent)]
     Namespace(#[from] NameError),
     /// The range to split is not one of the bundles, or the split point is not inside it.
@@ -77,7 +78,7 @@ impl BundleRange {
     /// Parses `0x00000000_0x40000000`.
     ///
     /// # Errors
-    /// On any other shape, and on an empty range.
+    /// If the format is wrong or the range is empty.
     pub fn parse(text: &str) -> Result<Self, BundleError> {
         let bound = |part: &str| {
             let digits = part.strip_prefix("0x").filter(|d| d.len() == 8)?;
@@ -115,10 +116,10 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// Parses what a bundle prints as.
+    /// Parses `tenant/namespace/0x00000000_0x40000000`.
     ///
     /// # Errors
-    /// On any other shape.
+    /// If the format is wrong or a part is invalid.
     pub fn parse(text: &str) -> Result<Self, BundleError> {
         let Some((namespace, range)) = text.rsplit_once('/') else {
             return Err(BundleError::BundleShape(text.to_owned()));
@@ -139,7 +140,7 @@ impl fmt::Display for Bundle {
     }
 }
 
-/// How a namespace is split.
+/// The bundle boundaries of a namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bundles {
     /// Ascending; first 0, last [`HASH_MAX`].
@@ -147,7 +148,7 @@ pub struct Bundles {
 }
 
 impl Bundles {
-    /// Equal bundles, with Pulsar's bounds (Pulsar's default is 4).
+    /// Creates `count` equal bundles with the same boundaries as Pulsar, whose default count is 4.
     ///
     /// # Errors
     /// When `count` is not 1..=4096.
@@ -160,7 +161,7 @@ impl Bundles {
         Ok(Self { bounds: lower.chain([HASH_MAX]).collect() })
     }
 
-    /// Equal bundles, for a count that the program itself chose.
+    /// Like [`Bundles::new`], for a count that is known to be valid.
     ///
     /// # Panics
     /// When `count` is not 1..=4096.
@@ -193,10 +194,10 @@ impl Bundles {
         self.bounds.windows(2).map(|pair| BundleRange { lower: pair[0], upper: pair[1] })
     }
 
-    /// The range a hash lies in.
+    /// The range that contains `hash`.
     #[must_use]
     pub fn range_of(&self, hash: u32) -> BundleRange {
-        // The last bound is a bound of the last range, not the start of one.
+        // The last boundary does not start a range.
         let starts = &self.bounds[..self.bounds.len() - 1];
         let at = starts.partition_point(|&lower| lower <= hash) - 1;
         BundleRange { lower: self.bounds[at], upper: self.bounds[at + 1] }

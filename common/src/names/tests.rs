@@ -1,4 +1,4 @@
-//! What is a name and what is not, as Pulsar 4.2 answers it.
+//! Tests that names are accepted and rejected as in Pulsar 4.2.
 
 use super::*;
 use proptest::prelude::*;
@@ -23,7 +23,7 @@ fn short_and_long_forms_name_the_same_topic() {
 }
 
 #[test]
-fn odd_local_names_are_names() {
+fn unusual_local_names_are_valid() {
     for local in [
         " ",
         "a b",
@@ -51,7 +51,7 @@ fn odd_local_names_are_names() {
 }
 
 #[test]
-fn what_is_not_a_topic_name_says_why() {
+fn invalid_topic_names_have_specific_errors() {
     let is = |text: &str| TopicName::parse(text).expect_err("must be refused");
     assert_eq!(is(""), NameError::EmptyTopic);
     assert_eq!(is("a/b"), NameError::TopicShape("a/b".into()));
@@ -70,7 +70,7 @@ fn what_is_not_a_topic_name_says_why() {
 }
 
 #[test]
-fn steps_of_a_path_and_nul_are_no_names() {
+fn dot_segments_and_nul_are_rejected() {
     for step in [".", ".."] {
         assert_eq!(TenantName::parse(step), Err(NameError::PathStep(step.into())));
         assert!(NamespaceName::parse(&format!("a/{step}")).is_err());
@@ -135,7 +135,7 @@ fn bundles_have_pulsars_bounds() {
 }
 
 #[test]
-fn the_topic_hash_is_the_catalogues_crc32() {
+fn the_topic_hash_is_standard_crc32() {
     assert_eq!(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, b"123456789"), 0xCBF4_3926);
     let name = topic("orders");
     let bundle = Bundles::default_of(4).bundle_of(&name);
@@ -173,7 +173,7 @@ proptest! {
         let base = topic(&local).base();
         let partition = base.partition(index);
         prop_assert_eq!(partition.partition_index(), Some(index));
-        // A base that is itself spelt like a partition is a sibling, not a parent.
+        // If the base itself looks like a partition, `partition` replaces its suffix instead of adding one.
         if base.partition_index().is_none() {
             prop_assert_eq!(partition.base(), base);
         }

@@ -1,4 +1,5 @@
-//! The pictures of a simulated disk: file contents in shared pages, names, and the changes between what runs and what is durable.
+//! The state of a simulated disk: file contents in shared pages, file names, and the changes that are not yet
+//! durable.
 
 use super::SECTOR;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ pub(super) type Inode = u64;
 pub(super) struct Content {
     pub(super) len: u64,
     pages: Vec<Option<Arc<[u8; PAGE]>>>,
-    /// Pages given back to the disk.
+    /// Pages freed by hole punching.
     holes: BTreeSet<usize>,
 }
 
@@ -57,7 +58,7 @@ impl Content {
         Ok(())
     }
 
-    /// Whole pages within the range read as zero and take no room any more; of the others the part within is zeroed.
+    /// Zeroes the range and frees the pages that lie entirely within it.
     fn punch(&mut self, offset: u64, len: u64) {
         let end = (offset + len).min(self.len);
         let (first, last) = ((offset as usize).div_ceil(PAGE), end as usize / PAGE);
@@ -68,7 +69,7 @@ impl Content {
         }
     }
 
-    /// Bytes it takes on the disk.
+    /// Bytes allocated on the disk.
     pub(super) fn allocated(&self) -> u64 {
         (self.len.next_multiple_of(PAGE as u64)).saturating_sub((self.holes.len() * PAGE) as u64)
     }
@@ -89,7 +90,7 @@ impl Content {
     }
 }
 
-/// One picture of the disk.
+/// A snapshot of the disk.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Image {
     pub(super) files: BTreeMap<Inode, Arc<Content>>,
@@ -97,7 +98,7 @@ pub(super) struct Image {
     pub(super) dirs: BTreeSet<PathBuf>,
 }
 
-/// A change of the disk, in the order of calls.
+/// One modification of the disk.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Write {
@@ -140,7 +141,7 @@ pub(super) enum Change {
     MakeDir {
         path: PathBuf,
     },
-    /// A sync that failed: what it should have made durable never will be.
+    /// A failed sync. The changes that it covered never become durable.
     Dropped {
         file: Option<Inode>,
         dir: Option<PathBuf>,
@@ -218,7 +219,7 @@ impl Image {
         let mut at = 0;
         let mut number = 0;
         while at < bytes.len() {
-            // Sectors are those of the device: the first piece ends where one does.
+            // Split at the device's sector boundaries, so the first piece may be short.
             let place = (*offset as usize + at) % SECTOR;
             let end = (at + SECTOR - place).min(bytes.len());
             if keep(number) {
@@ -229,7 +230,7 @@ impl Image {
     }
 }
 
-/// The durable picture and what is on its way there.
+/// The durable image and the changes that are not yet durable.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Medium {
     pub(super) durable: Image,
@@ -242,7 +243,7 @@ impl Medium {
             Change::Sync { file } => self.settle(|c| c.file() == Some(*file)),
             Change::SyncDir { dir } => self.settle(|c| c.in_dir(dir)),
             Change::DirectWrite { file, .. } => {
-                // The write by-passes the cache, and what it makes durable includes the earlier writes below it.
+                // A direct write also makes the earlier writes to the same file durable.
                 self.pending.push(change.clone());
                 self.settle(|c| c.file() == Some(*file));
             }

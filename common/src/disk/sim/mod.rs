@@ -1,12 +1,15 @@
-//! A disk in memory that can lose power. It keeps two pictures, what is durable and what running programs see, and the changes
-//! between them; a crash image is the durable picture plus any part of those changes, torn at sectors.
+//! An in-memory disk that can simulate power loss.
 //!
-//! Owner: the test. Content lies in shared pages, so that a crash image costs a few pointers. Dropped handles and locks of a
-//! "crashed" program do not matter: an image is a disk of its own.
+//! It keeps the durable image, the image that running programs see, and the pending changes between the two.
+//! A crash image is the durable image plus any subset of the pending changes, torn at sector boundaries. It
+//! is an independent disk, so the crashed program's handles and locks do not affect it, and it is cheap
+//! because pages are shared.
 //!
-//! What is modelled: unsynced writes lost, kept or torn at 512-byte sectors, in any subset; names durable only after a directory
-//! sync; a failed sync that leaves pages looking clean but lost; a lying sync; a full disk, found when writing or not before the sync;
-//! flipped bits; pages that cannot be read. Not modelled: a length change separate from its data, misdirected writes, stalls.
+//! Modelled: unsynced writes that are lost, kept or torn at 512-byte sectors; names that are durable only
+//! after a directory sync; a failed sync that leaves lost pages marked clean; a sync that falsely reports
+//! success; a full disk, reported by the write or only by the sync; bit flips; unreadable pages.
+//!
+//! Not modelled: a length change that is separate from its data, misdirected writes and stalls.
 
 mod image;
 #[cfg(test)]
@@ -22,46 +25,46 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Unit of tearing, in bytes.
+/// The granularity of torn writes, in bytes.
 pub const SECTOR: usize = 512;
 
-/// What survives a crash of what was not yet durable.
+/// Which pending changes survive a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Crash {
     /// Nothing.
     Lost,
     /// Everything.
     Kept,
-    /// All but one change, by number.
+    /// All except the change with this index.
     AllBut(usize),
-    /// One change alone, by number.
+    /// Only the change with this index.
     Only(usize),
-    /// Everything, the last change torn before this sector.
+    /// Everything, but of the last change only the sectors before this one.
     TornAfter(usize),
-    /// Everything, the last change torn: only from this sector on.
+    /// Everything, but of the last change only the sectors from this one on.
     TornBefore(usize),
-    /// Any subset of sectors of any subset of changes.
+    /// A random subset of the sectors of all changes, chosen with this seed.
     Random(u64),
 }
 
 #[derive(Debug, Default)]
 struct Faults {
-    /// This many syncs (or direct writes) from now on one fails.
+    /// Number of syncs or direct writes that succeed before one fails.
     sync_error_in: Option<u64>,
-    /// Only syncs of files with this extension count for that.
+    /// If set, only syncs of files with this extension are counted.
     sync_error_of: Option<&'static str>,
-    /// It fails for want of room.
-    sync_finds_no_room: bool,
+    /// Whether the failing sync reports a full disk.
+    sync_reports_full: bool,
     lying_sync: bool,
     bytes_left: Option<u64>,
-    /// Size of the disk: files give room back when they shrink, are punched or removed.
+    /// Size of the disk. Truncating, punching or removing a file frees space.
     capacity: Option<u64>,
     read_only: bool,
-    /// The process may open no more files.
+    /// Every open fails with `EMFILE`.
     no_files: bool,
-    /// How many it may open before it has to close some.
+    /// Number of file descriptors left.
     files_left: Option<u64>,
-    /// Pages that the medium does not give back, until they are written again.
+    /// Pages that are unreadable until they are overwritten.
     bad_pages: BTreeSet<(Inode, u64)>,
 }
 
@@ -69,7 +72,7 @@ struct Faults {
 struct State {
     live: Image,
     medium: Medium,
-    /// Files of which the cache shows what a failed sync has lost.
+    /// Files whose cached contents include data that a failed sync lost.
     dropped: BTreeSet<Inode>,
     log: Option<Vec<Change>>,
     calls: u64,
@@ -78,7 +81,7 @@ struct State {
     locks: BTreeSet<PathBuf>,
 }
 
-/// A simulated disk. Cloning shares it.
+/// A simulated disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -119,13 +122,14 @@ impl SimDisk {
         state.log = Some(Vec::new());
     }
 
-    /// Changes recorded so far: where an event stands among them.
+    /// Number of changes recorded so far, for placing an event in the history.
     #[must_use]
     pub fn position(&self) -> usize {
         self.state.lock().log.as_ref().map_or(0, Vec::len)
     }
 
-    /// What was recorded, as points at which power may fail. `start` is the disk as it was when recording began.
+    /// The recorded changes, as a sequence of crash points. `start` is the disk as it was when recording
+    /// began.
     #[must_use]
     pub fn history(&self, start: &SimDisk) -> History {
         let medium = start.state.lock().medium.clone();
@@ -133,7 +137,7 @@ impl SimDisk {
         History { medium, changes, at: 0 }
     }
 
-    /// A disk with the same content, apart from this one.
+    /// An independent copy of this disk.
     #[must_use]
     pub fn fork(&self) -> Self {
         let state = self.state.lock();
@@ -143,82 +147,84 @@ impl SimDisk {
         forked
     }
 
-    /// The disk after a crash now.
+    /// The disk as it would be after a crash at this moment.
     #[must_use]
     pub fn crash(&self, crash: &Crash) -> Self {
         Self::of(crash_image(&self.state.lock().medium, crash))
     }
 
-    /// The n-th sync or direct write from now on (0: the next) fails; what it should have made durable is lost, though later reads
-    /// still show it.
+    /// Makes the n-th sync or direct write from now fail (0 is the next one). The data that it covered is
+    /// lost, although later reads still return it.
     pub fn fail_sync_in(&self, n: u64) {
         self.fail_sync(n, None, false);
     }
 
-    /// The same for the n-th sync of a file with this extension.
+    /// Like [`SimDisk::fail_sync_in`], counting only syncs of files with this extension.
     pub fn fail_sync_of(&self, extension: &'static str, n: u64) {
         self.fail_sync(n, Some(extension), false);
     }
 
-    /// The same, and the error says that the disk is full: many a file system looks for room only when what was written goes to the disk.
+    /// Like [`SimDisk::fail_sync_of`], but reports a full disk. Many file systems allocate space only at
+    /// write-back.
     pub fn no_room_at_sync_of(&self, extension: &'static str, n: u64) {
         self.fail_sync(n, Some(extension), true);
     }
 
-    fn fail_sync(&self, n: u64, of: Option<&'static str>, no_room: bool) {
+    fn fail_sync(&self, n: u64, of: Option<&'static str>, disk_full: bool) {
         let faults = &mut self.state.lock().faults;
         (faults.sync_error_in, faults.sync_error_of) = (Some(n), of);
-        faults.sync_finds_no_room = no_room;
+        faults.sync_reports_full = disk_full;
     }
 
-    /// Takes a failure back that [`SimDisk::fail_sync_in`] announced and that has not struck yet.
+    /// Cancels a scheduled sync failure that has not happened yet.
     pub fn disarm(&self) {
         self.state.lock().faults.sync_error_in = None;
     }
 
-    /// Whether a failure was announced that has not struck yet.
+    /// Whether a scheduled sync failure has not happened yet.
     #[must_use]
     pub fn armed(&self) -> bool {
         self.state.lock().faults.sync_error_in.is_some()
     }
 
-    /// Syncs and direct writes say they are done and do nothing.
+    /// Makes syncs and direct writes report success without making anything durable.
     pub fn lie(&self, lying: bool) {
         self.state.lock().faults.lying_sync = lying;
     }
 
-    /// Only this many more bytes fit; `None` lifts the limit.
+    /// Allows files to grow by only this many more bytes. `None` removes the limit.
     pub fn limit(&self, bytes: Option<u64>) {
         self.state.lock().faults.bytes_left = bytes;
     }
 
-    /// The disk has this size from now on, and what is removed, cut or punched makes room again; `None`: as large as can be.
+    /// Sets the size of the disk; `None` is unlimited. Unlike with [`SimDisk::limit`], freed space can be
+    /// reused.
     pub fn capacity(&self, bytes: Option<u64>) {
         self.state.lock().faults.capacity = bytes;
     }
 
-    /// Bytes that named files take.
+    /// Bytes allocated to files that have a name.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state.lock().used()
     }
 
-    /// Nothing can be changed from now on, as on a file system mounted read-only.
+    /// Makes the file system read-only.
     pub fn read_only(&self, on: bool) {
         self.state.lock().faults.read_only = on;
     }
 
-    /// No file can be opened from now on, as in a process with too many; those that are open stay it.
+    /// Makes every open fail with `EMFILE`. Files that are already open keep working.
     pub fn no_more_files(&self, on: bool) {
         self.state.lock().faults.no_files = on;
     }
 
-    /// Only so many more files can be open at once from now on; `None` lifts the limit.
+    /// Limits how many more files can be open at the same time. `None` removes the limit.
     pub fn files_left(&self, files: Option<u64>) {
         self.state.lock().faults.files_left = files;
     }
 
-    /// The files there are, with their lengths.
+    /// All files, with their lengths.
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let state = self.state.lock();
@@ -239,7 +245,7 @@ impl SimDisk {
         Ok(out)
     }
 
-    /// Flips one bit of a file, on the medium and in every picture.
+    /// Flips one bit of a file, in both the live and the durable image.
     pub fn flip(&self, path: &Path, byte: u64, bit: u8) {
         let mut state = self.state.lock();
         let Some(file) = state.live.names.get(path).copied() else { return };
@@ -254,7 +260,8 @@ impl SimDisk {
         }
     }
 
-    /// The page that holds this byte of a file cannot be read from now on, until it is written again. Forks and crashes do not know of it.
+    /// Makes the page that contains `byte` unreadable until it is overwritten. Forks and crash images do not
+    /// inherit this.
     pub fn spoil(&self, path: &Path, byte: u64) {
         let mut state = self.state.lock();
         if let Some(file) = state.live.names.get(path).copied() {
@@ -262,7 +269,7 @@ impl SimDisk {
         }
     }
 
-    /// Calls that changed or synced something, so far.
+    /// Number of modifying and syncing calls so far.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.state.lock().calls
@@ -294,7 +301,7 @@ fn crash_image(medium: &Medium, crash: &Crash) -> Image {
     }
 }
 
-/// A recorded run, walked one change at a time.
+/// A recorded run that is replayed one change at a time.
 #[derive(Clone, Debug)]
 pub struct History {
     medium: Medium,
@@ -303,13 +310,13 @@ pub struct History {
 }
 
 impl History {
-    /// How many changes are done at the present point.
+    /// Number of changes replayed so far.
     #[must_use]
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// Goes on by one change; false at the end.
+    /// Replays the next change. Returns false at the end.
     pub fn step(&mut self) -> bool {
         let Some(change) = self.changes.get(self.at) else { return false };
         self.medium.step(change);
@@ -317,7 +324,8 @@ impl History {
         true
     }
 
-    /// The crashes worth trying here, with `random` random ones. A direct write that is just being made counts as pending.
+    /// The crash variants to try at this point, including `random` random ones. If the next change is a
+    /// direct write, it counts as in progress.
     #[must_use]
     pub fn crashes(&self, random: u64, seed: u64) -> Vec<Crash> {
         let medium = self.with_next();
@@ -373,7 +381,7 @@ impl State {
         if self.faults.read_only { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(()) }
     }
 
-    fn room(&mut self, bytes: u64) -> io::Result<()> {
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
         self.writable()?;
         if bytes > 0 && self.faults.capacity.is_some_and(|size| self.used() + bytes > size) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -384,8 +392,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether a sync of this file counts for a failure that was announced.
-    fn meant(&self, file: Option<Inode>) -> bool {
+    /// Whether a sync of this file counts towards the scheduled failure.
+    fn counts_for_failure(&self, file: Option<Inode>) -> bool {
         let Some(extension) = self.faults.sync_error_of else { return true };
         let named = |(path, inode): (&PathBuf, &Inode)| {
             Some(*inode) == file && path.extension().is_some_and(|e| e == extension)
@@ -393,16 +401,16 @@ impl State {
         self.live.names.iter().any(named)
     }
 
-    /// Whether this sync takes effect, or its failure.
+    /// Applies the injected faults to a sync. Returns whether the sync takes effect.
     fn sync(&mut self, file: Option<Inode>, dir: Option<&Path>) -> io::Result<bool> {
-        match self.faults.sync_error_in.filter(|_| self.meant(file)) {
+        match self.faults.sync_error_in.filter(|_| self.counts_for_failure(file)) {
             Some(0) => {
                 self.faults.sync_error_in = None;
-                // The pages look clean from now on: no later sync writes them.
+                // The pages are now marked clean, so no later sync writes them.
                 self.dropped.extend(file);
                 self.change(Change::Dropped { file, dir: dir.map(Path::to_owned) });
-                let no_room = self.faults.sync_finds_no_room;
-                return Err(if no_room { io::ErrorKind::StorageFull.into() } else { bad_disk() });
+                let disk_full = self.faults.sync_reports_full;
+                return Err(if disk_full { io::ErrorKind::StorageFull.into() } else { io_error() });
             }
             Some(n) => self.faults.sync_error_in = Some(n - 1),
             None => {}
@@ -411,11 +419,11 @@ impl State {
     }
 }
 
-fn bad_disk() -> io::Error {
+fn io_error() -> io::Error {
     io::Error::from_raw_os_error(5)
 }
 
-/// The pages that so many bytes from `offset` on touch.
+/// The pages that `len` bytes at `offset` overlap.
 fn pages(offset: u64, len: usize) -> std::ops::Range<u64> {
     offset / ALIGN as u64..(offset + len as u64).div_ceil(ALIGN as u64)
 }
@@ -551,11 +559,11 @@ impl DiskFile for SimFile {
         self.check(buf, offset)?;
         let state = self.state.lock();
         let bad = |page| state.faults.bad_pages.contains(&(self.file, page));
-        // A direct read has the dirty pages written first, and does not see those that look clean.
-        let beside_cache = self.mode == OpenMode::ReadDirect && state.dropped.contains(&self.file);
-        let medium = beside_cache.then(|| crash_image(&state.medium, &Crash::Kept));
+        // A direct read flushes dirty pages first, but does not see pages that a failed sync marked clean.
+        let bypasses_cache = self.mode == OpenMode::ReadDirect && state.dropped.contains(&self.file);
+        let medium = bypasses_cache.then(|| crash_image(&state.medium, &Crash::Kept));
         match medium.as_ref().unwrap_or(&state.live).files.get(&self.file) {
-            Some(_) if pages(offset, buf.len()).any(bad) => Err(bad_disk()),
+            Some(_) if pages(offset, buf.len()).any(bad) => Err(io_error()),
             Some(content) => content.read(buf, offset),
             None => Err(io::ErrorKind::UnexpectedEof.into()),
         }
@@ -568,7 +576,7 @@ impl DiskFile for SimFile {
         }
         let mut state = self.state.lock();
         let len = state.live.files.get(&self.file).map_or(0, |f| f.len);
-        state.room((offset + buf.len() as u64).saturating_sub(len))?;
+        state.reserve((offset + buf.len() as u64).saturating_sub(len))?;
         let (file, bytes) = (self.file, Arc::from(buf));
         let written = pages(offset, buf.len());
         state.faults.bad_pages.retain(|(of, page)| *of != file || !written.contains(page));
@@ -600,7 +608,7 @@ impl DiskFile for SimFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let before = state.live.files.get(&self.file).map_or(0, |f| f.len);
-        state.room(len.saturating_sub(before))?;
+        state.reserve(len.saturating_sub(before))?;
         state.change(Change::SetLen { file: self.file, len });
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Crashes, faults and room of the simulated disk.
+//! Tests of the simulated disk's crashes, faults and space accounting.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn disk() -> SimDisk {
 }
 
 #[test]
-fn keeps_the_rules_of_a_disk() {
+fn passes_the_conformance_suite() {
     let disk = disk();
     crate::disk::conformance::run(&disk, Path::new("/d"));
 }
@@ -66,7 +66,7 @@ fn a_full_disk_and_a_lying_sync() {
 }
 
 #[test]
-fn punched_and_removed_bytes_make_room_again_and_a_punch_may_be_lost() {
+fn punching_and_removing_free_space_and_a_punch_may_be_lost() {
     let disk = disk();
     let file = disk.open(&path("a"), OpenMode::CreateNew).unwrap();
     file.write_all_at(&[1; 5 * 4096], 0).unwrap();
@@ -78,7 +78,7 @@ fn punched_and_removed_bytes_make_room_again_and_a_punch_may_be_lost() {
     let full = other.write_all_at(&[2; 2 * 4096], 0).map_err(|e| e.kind());
     assert_eq!(full, Err(io::ErrorKind::StorageFull));
     file.punch(4000, 3 * 4096).unwrap();
-    assert_eq!(disk.used(), 3 * 4096, "only whole pages are given back");
+    assert_eq!(disk.used(), 3 * 4096, "only whole pages are freed");
     let seen = disk.bytes(&path("a")).unwrap();
     assert!(seen[..4000].iter().all(|b| *b == 1) && seen[4000..4000 + 3 * 4096].iter().all(|b| *b == 0));
     assert_eq!(seen[4000 + 3 * 4096], 1);
@@ -93,7 +93,7 @@ fn punched_and_removed_bytes_make_room_again_and_a_punch_may_be_lost() {
 }
 
 #[test]
-fn a_page_that_cannot_be_read_fails_alone_until_it_is_written_again() {
+fn only_the_bad_page_is_unreadable_until_it_is_overwritten() {
     let disk = disk();
     let file = disk.open(&path("a"), OpenMode::CreateNew).unwrap();
     file.write_all_at(&[1; 3 * 4096], 0).unwrap();

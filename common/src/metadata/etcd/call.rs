@@ -4,14 +4,15 @@ use super::super::{MetaError, Revision};
 use super::failover::Members;
 use super::failure::Failure;
 use super::member::read_header;
+use crate::retry::Backoff;
 use etcd_client::{Client, Error};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Attempts at a call that may be repeated.
 const ATTEMPTS: u32 = 3;
-/// Pause before the second attempt; it doubles.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Backoff between attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(100));
 
 /// Makes calls on a healthy member. Cheap to clone.
 #[derive(Clone)]
@@ -30,11 +31,11 @@ impl Calls {
             biased;
             outcome = members.member(route).call(call) => outcome,
             () = members.outdated(route) => {
-                Err(Failure::Doubt("no answer before etcd's member or leader changed".to_owned()))
+                Err(Failure::Indeterminate("no answer before etcd's member or leader changed".to_owned()))
             }
             () = tokio::time::sleep(members.call_timeout) => Err(members.timed_out()),
         };
-        if matches!(outcome, Err(Failure::NotSent(_) | Failure::Doubt(_))) {
+        if matches!(outcome, Err(Failure::NotSent(_) | Failure::Indeterminate(_))) {
             members.suspect(route);
         }
         outcome
@@ -46,13 +47,12 @@ impl Calls {
         call: impl Fn(&Client) -> F,
         again: impl Fn(&Failure) -> bool,
     ) -> Result<T, Failure> {
-        let mut pause = PAUSE;
+        let mut retries = BACKOFF.start();
         for _ in 1..ATTEMPTS {
             match self.once(&call).await {
-                Err(failure) if again(&failure) => tokio::time::sleep(pause).await,
+                Err(failure) if again(&failure) => tokio::time::sleep(retries.next_delay()).await,
                 settled => return settled,
             }
-            pause *= 2;
         }
         self.once(&call).await
     }
@@ -62,7 +62,8 @@ impl Calls {
         &self,
         call: impl Fn(&Client) -> F,
     ) -> Result<T, Failure> {
-        self.attempts(call, |failure| matches!(failure, Failure::NotSent(_) | Failure::Doubt(_))).await
+        self.attempts(call, |failure| matches!(failure, Failure::NotSent(_) | Failure::Indeterminate(_)))
+            .await
     }
 
     /// A call that must not happen twice. It is repeated only if the last attempt never left this process.

@@ -1,7 +1,8 @@
 //! Compacts etcd's history, which otherwise grows until etcd reaches its quota.
 //!
-//! etcd does not record when a revision was written, so every broker samples the newest revision periodically. The leader
-//! compacts to the newest sample that is older than the history to keep. A broker that takes over has samples of its own.
+//! etcd does not record when a revision was written, so every broker samples the newest revision
+//! periodically. The leader compacts to the newest sample that is older than the history to keep. A broker
+//! that takes over has samples of its own.
 //!
 //! Compaction applies to the whole keyspace, and other applications may need their history.
 
@@ -92,7 +93,8 @@ impl Compactor {
         Ok(())
     }
 
-    /// Takes a sample and, on the leader, compacts if a sample is old enough. Returns the revision compacted to.
+    /// Takes a sample and, on the leader, compacts if a sample is old enough. Returns the revision compacted
+    /// to.
     ///
     /// # Errors
     /// The reason why a compaction that was due did not happen.

@@ -1,42 +1,43 @@
-//! Where etcd is and how to log in. Pure data; whoever reads files and flags fills it in.
+//! Connection settings for etcd. The caller fills them in from files and flags.
 
 use super::super::keys::ALL_CLUSTERS;
 use super::ConnectError;
 use etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
 use std::time::Duration;
 
-/// Pause between pings on a connection that is quiet, as with watches alone. etcd closes connections that are pinged more often than
-/// its `--grpc-keepalive-min-time` allows, by default once in 5 s ("too_many_pings").
+/// Keepalive ping interval on a quiet connection, such as one with only watches. etcd closes a connection
+/// with "too_many_pings" if pings are more frequent than `--grpc-keepalive-min-time` (5 s by default).
 const PING_INTERVAL: Duration = Duration::from_secs(6);
 
 /// How to reach etcd.
 #[derive(Clone)]
 pub struct Config {
-    /// Client URLs of members, `http://host:port` or `https://host:port`. List all of them: calls fail over between them.
+    /// Client URLs of members, `http://host:port` or `https://host:port`. List all of them: calls fail over
+    /// between them.
     pub endpoints: Vec<String>,
     /// The key prefix that the user may read and write. Health probes read this key.
     pub prefix: String,
-    /// Name and password, where etcd's authentication is on.
+    /// User name and password, if etcd has authentication enabled.
     pub user: Option<(String, String)>,
     /// Needed for `https`.
     pub tls: Option<Tls>,
-    /// Longest wait for one answer. Default 2 s, 100 ms to a third of the lease's time to live: three attempts at a renewal must
-    /// fit into it.
+    /// Timeout of one call. Default 2 s; from 100 ms to a third of the lease's TTL, so that three renewal
+    /// attempts fit into the TTL.
     pub call_timeout: Duration,
-    /// Longest wait for a first answer. Default 30 s.
+    /// How long to wait for etcd at start-up. Default 30 s.
     pub start_timeout: Duration,
 }
 
-/// Certificates, PEM.
+/// TLS certificates in PEM format.
 #[derive(Clone)]
 pub struct Tls {
-    /// Authority that signed etcd's certificate.
+    /// The CA certificate that signed etcd's certificate.
     pub ca: Vec<u8>,
-    /// Own certificate and key, where etcd wants to know its clients.
+    /// Client certificate and key, if etcd requires mutual TLS.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Shows no password and no key.
+/// Omits the password and the private key.
 impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config")
@@ -72,12 +73,10 @@ impl Config {
                     return refuse(format!("{endpoint} is not https, but certificates are given"));
                 }
                 (_, Some(_)) if self.tls.is_none() => {
-                    return refuse(format!(
-                        "{endpoint} needs the certificate of the authority that signed etcd's"
-                    ));
+                    return refuse(format!("{endpoint} needs a CA certificate; set metadata.ca_file"));
                 }
                 (Some(_), _) | (_, Some(_)) => {}
-                (None, None) => return refuse(format!("`{endpoint}` is no http:// or https:// URL")),
+                (None, None) => return refuse(format!("`{endpoint}` is not an http:// or https:// URL")),
             }
         }
         Ok(())
@@ -85,7 +84,8 @@ impl Config {
 
     /// The options of a connection. They hold no user: each member logs in on first use.
     pub(super) fn options(&self) -> ConnectOptions {
-        // Pings find a peer that is gone without a word; a member without leader says so instead of keeping calls.
+        // Pings detect a silently dead peer. `require_leader` makes a member without a leader fail calls at
+        // once.
         let mut options = ConnectOptions::new()
             .with_keep_alive(PING_INTERVAL, self.call_timeout)
             .with_keep_alive_while_idle(false)
@@ -110,7 +110,7 @@ mod tests {
     fn pings_are_no_more_frequent_than_etcd_allows() {
         let mut config = Config::plain(vec!["http://127.0.0.1:1".to_owned()]);
         config.call_timeout = Duration::from_millis(100);
-        // The crate shows its settings in no other way.
+        // etcd-client exposes its options only through `Debug`.
         let options = format!("{:?}", config.options());
         assert!(options.contains("keep_alive: Some((6s, 100ms))"), "{options}");
     }

@@ -1,5 +1,6 @@
-//! The store in memory, on which simulations rest, held against real etcd: the same random scripts, the same answers, revision for
-//! revision, and the same events, over compactions and restarts of etcd.
+//! Differential tests of the in-memory store, on which the simulations rely, against real etcd. Both run the
+//! same random scripts and must return the same results, revisions and events, across compactions and
+//! restarts of etcd.
 
 use super::local::{LocalEtcd, find};
 use super::*;
@@ -19,7 +20,7 @@ struct Pair {
     memory: MemoryStore,
     etcd: EtcdStore,
     server: LocalEtcd,
-    /// etcd's revision when the store in memory was empty.
+    /// etcd's revision when the in-memory store was empty.
     base: u64,
     leases: Vec<(LeaseId, LeaseId)>,
     watches: (WatchStream, WatchStream),
@@ -36,8 +37,8 @@ impl Pair {
         (0..length).map(|_| b'a' + self.rng.below(3) as u8).collect::<Vec<_>>().into()
     }
 
-    /// What etcd calls this revision.
-    fn there(&self, revision: Revision) -> Revision {
+    /// Translates a revision of the in-memory store to etcd's.
+    fn in_etcd(&self, revision: Revision) -> Revision {
         Revision(if revision.0 == 0 { 0 } else { revision.0 + self.base })
     }
 
@@ -48,10 +49,13 @@ impl Pair {
             0 => same(Compare::Absent(key)),
             1 => same(Compare::Exists(key)),
             2 | 3 => {
-                // Often the newest revisions, sometimes any, 0 included.
+                // One of the last eight revisions, or 0.
                 let back = self.rng.below(8);
                 let revision = Revision(newest.saturating_sub(back));
-                (Compare::ModRevision(key.clone(), revision), Compare::ModRevision(key, self.there(revision)))
+                (
+                    Compare::ModRevision(key.clone(), revision),
+                    Compare::ModRevision(key, self.in_etcd(revision)),
+                )
             }
             4 => same(Compare::ValueIs(key, self.value())),
             _ => same(Compare::ValueBelow(key, self.value())),
@@ -69,7 +73,7 @@ impl Pair {
         }
     }
 
-    fn lease_there(&self, error: MetaError) -> MetaError {
+    fn translate_lease(&self, error: MetaError) -> MetaError {
         match error {
             MetaError::LeaseGone(id) => {
                 MetaError::LeaseGone(self.leases.iter().find(|l| l.0 == id).map_or(id, |l| l.1))
@@ -83,56 +87,56 @@ impl Pair {
             Ok(TxnOutcome::Committed(revision)) => revision.0,
             other => panic!("{other:?}"),
         };
-        let (mut here, mut there) = (Txn::default(), Txn::default());
+        let (mut in_memory, mut in_etcd) = (Txn::default(), Txn::default());
         for _ in 0..self.rng.below(3) {
             let (a, b) = self.compare(newest);
-            here.compares.push(a);
-            there.compares.push(b);
+            in_memory.compares.push(a);
+            in_etcd.compares.push(b);
         }
         let keys: Vec<&str> = KEYS.into_iter().filter(|_| self.rng.below(4) == 0).collect();
         for key in keys {
             let (a, b) = self.op(key);
-            here.ops.push(a);
-            there.ops.push(b);
+            in_memory.ops.push(a);
+            in_etcd.ops.push(b);
         }
-        let expected = self.memory.txn(here.clone()).await;
-        let answer = self.etcd.txn(there).await;
+        let expected = self.memory.txn(in_memory.clone()).await;
+        let answer = self.etcd.txn(in_etcd).await;
         let same = match (&expected, &answer) {
-            (Ok(TxnOutcome::Committed(here)), Ok(TxnOutcome::Committed(there))) => {
-                here.0 + self.base == there.0
+            (Ok(TxnOutcome::Committed(in_memory)), Ok(TxnOutcome::Committed(in_etcd))) => {
+                in_memory.0 + self.base == in_etcd.0
             }
-            // Of several leases etcd does not say which is gone.
+            // With several leases, etcd does not report which one is gone.
             (Err(MetaError::LeaseGone(_)), Err(MetaError::LeaseGone(_))) => true,
-            (here, there) => here == there,
+            (in_memory, in_etcd) => in_memory == in_etcd,
         };
-        assert!(same, "{here:?}: {expected:?} in memory at {}, {answer:?} in etcd", self.base);
+        assert!(same, "{in_memory:?}: {expected:?} in memory at {}, {answer:?} in etcd", self.base);
     }
 
     async fn lease(&mut self) {
         if self.leases.len() < 3 || self.rng.below(2) == 0 {
-            let here = self.memory.lease_grant(TTL).await.unwrap();
-            self.leases.push((here, self.etcd.lease_grant(TTL).await.unwrap()));
+            let in_memory = self.memory.lease_grant(TTL).await.unwrap();
+            self.leases.push((in_memory, self.etcd.lease_grant(TTL).await.unwrap()));
             return;
         }
-        let (here, there) = self.pick(&self.leases.clone());
+        let (in_memory, in_etcd) = self.pick(&self.leases.clone());
         if self.rng.below(2) == 0 {
-            let expected = self.memory.lease_keep_alive(here).await.map_err(|e| self.lease_there(e));
-            assert_eq!(self.etcd.lease_keep_alive(there).await, expected);
+            let expected = self.memory.lease_keep_alive(in_memory).await.map_err(|e| self.translate_lease(e));
+            assert_eq!(self.etcd.lease_keep_alive(in_etcd).await, expected);
         } else {
-            let expected = self.memory.lease_revoke(here).await.map_err(|e| self.lease_there(e));
-            assert_eq!(self.etcd.lease_revoke(there).await, expected);
+            let expected = self.memory.lease_revoke(in_memory).await.map_err(|e| self.translate_lease(e));
+            assert_eq!(self.etcd.lease_revoke(in_etcd).await, expected);
         }
     }
 
     async fn read(&mut self) {
         let key = self.pick(&KEYS);
-        let moved = |record: Record| Record { mod_revision: self.there(record.mod_revision), ..record };
+        let moved = |record: Record| Record { mod_revision: self.in_etcd(record.mod_revision), ..record };
         let expected = self.memory.get(key).await.unwrap().map(moved);
         assert_eq!(self.etcd.get(key).await.unwrap(), expected);
         let (prefix, after) = (self.pick(&["", "a", "a/", "b", "zz"]), self.pick(&KEYS));
         let after = Some(after).filter(|_| self.rng.below(2) == 0);
         let limit = self.rng.below(5) as usize;
-        let moved = |record: Record| Record { mod_revision: self.there(record.mod_revision), ..record };
+        let moved = |record: Record| Record { mod_revision: self.in_etcd(record.mod_revision), ..record };
         let expected: Vec<_> =
             self.memory.list(prefix, after, limit).await.unwrap().into_iter().map(moved).collect();
         assert_eq!(
@@ -142,39 +146,39 @@ impl Pair {
         );
     }
 
-    /// etcd must have told all that memory has; a gap is said.
+    /// Checks that etcd's watch delivers the same events as the in-memory one, or a `Resync`.
     async fn events(&mut self) {
         let mut expected = Vec::new();
         while let Ok(event) = self.watches.0.try_recv() {
             expected.push(match event {
                 WatchEvent::Put(record) => {
-                    WatchEvent::Put(Record { mod_revision: self.there(record.mod_revision), ..record })
+                    WatchEvent::Put(Record { mod_revision: self.in_etcd(record.mod_revision), ..record })
                 }
-                WatchEvent::Deleted(key, revision) => WatchEvent::Deleted(key, self.there(revision)),
+                WatchEvent::Deleted(key, revision) => WatchEvent::Deleted(key, self.in_etcd(revision)),
                 WatchEvent::Resync => WatchEvent::Resync,
             });
         }
-        // The order of keys within one revision is the store's own.
+        // The order of keys within one revision is unspecified.
         let order = |event: &WatchEvent| match event {
             WatchEvent::Put(record) => (record.mod_revision, record.key.clone()),
             WatchEvent::Deleted(key, revision) => (*revision, key.clone()),
             WatchEvent::Resync => panic!("a short script overruns no watch"),
         };
-        let mut told = Vec::new();
-        while told.len() < expected.len() {
+        let mut received = Vec::new();
+        while received.len() < expected.len() {
             let event = tokio::time::timeout(Duration::from_secs(20), self.watches.1.recv()).await;
             match event.expect("an event").expect("the watch goes on") {
                 WatchEvent::Resync => {
-                    // What is told from here on is not comparable one by one; the listings are.
+                    // After a `Resync` the events cannot be compared; the final listings still are.
                     self.watches.1 = self.etcd.watch("a").await.unwrap();
                     return;
                 }
-                event => told.push(event),
+                event => received.push(event),
             }
         }
         expected.sort_by_key(order);
-        told.sort_by_key(order);
-        assert_eq!(told, expected);
+        received.sort_by_key(order);
+        assert_eq!(received, expected);
     }
 
     async fn restart(&mut self) {
@@ -189,7 +193,7 @@ async fn scripts_on(version: &str, first_seed: u64) {
     let Some(binary) = find("the store in memory against etcd", Some(version)) else { return };
     let (mut server, tasks) = (Some(LocalEtcd::start(&binary)), TaskGroup::new());
     for seed in first_seed..first_seed + SCRIPTS {
-        let etcd = server.take().expect("it goes from script to script");
+        let etcd = server.take().expect("the previous script returned the server");
         let store = super::tests::connect(&etcd, &tasks).await;
         let all = etcd_client::DeleteOptions::new().with_from_key();
         store.client().kv_client().delete("\0", Some(all)).await.unwrap();
@@ -209,11 +213,12 @@ async fn scripts_on(version: &str, first_seed: u64) {
             }
         }
         pair.events().await;
-        let here = list_all(&pair.memory, "").await.unwrap();
-        let here: Vec<_> = here.into_iter().map(|r| (r.key, r.value, r.mod_revision.0 + base)).collect();
-        let there = list_all(&pair.etcd, "").await.unwrap();
-        let there: Vec<_> = there.into_iter().map(|r| (r.key, r.value, r.mod_revision.0)).collect();
-        assert_eq!(there, here, "seed {seed}");
+        let in_memory = list_all(&pair.memory, "").await.unwrap();
+        let in_memory: Vec<_> =
+            in_memory.into_iter().map(|r| (r.key, r.value, r.mod_revision.0 + base)).collect();
+        let in_etcd = list_all(&pair.etcd, "").await.unwrap();
+        let in_etcd: Vec<_> = in_etcd.into_iter().map(|r| (r.key, r.value, r.mod_revision.0)).collect();
+        assert_eq!(in_etcd, in_memory, "seed {seed}");
         server = Some(pair.server);
     }
     tasks.stop();

@@ -1,11 +1,12 @@
 //! Chooses the etcd member that receives the calls.
 //!
-//! All calls go to one member for as long as it is healthy. A member is healthy when it serves a linearizable read, which needs
-//! a leader and a quorum. The monitor probes that member periodically, and at once when a call is slow or fails. If the probe
-//! is slow or fails too, new calls wait, all members are probed, and the first to respond receives the calls.
+//! All calls go to one member for as long as it is healthy. A member is healthy when it serves a linearizable
+//! read, which needs a leader and a quorum. The monitor probes that member periodically, and at once when a
+//! call is slow or fails. If the probe is slow or fails too, new calls wait, all members are probed, and the
+//! first to respond receives the calls.
 //!
-//! A follower forwards writes to the leader and does not notice when they are lost there. A slow call is therefore abandoned
-//! when the Raft term changes, as well as when the member changes.
+//! A follower forwards writes to the leader and does not notice when they are lost there. A slow call is
+//! therefore abandoned when the Raft term changes, as well as when the member changes.
 //!
 //! With a single endpoint there is no choice: no monitor runs and calls never wait here.
 
@@ -22,9 +23,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Time between probes while calls succeed. It bounds how long a watch stays on a frozen member.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Least time between two probes of one member.
+/// Minimum time between two probes of one member.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-/// The same after a refusal: each attempt to log in costs etcd a password hash.
+/// Minimum time between probes after a refusal, because each login attempt costs etcd a password hash.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 /// A call or probe is slow after this fraction of the call timeout: 250 ms by default.
 const SLOW_DIVISOR: u32 = 8;
@@ -127,8 +128,8 @@ impl Members {
         &self.members[route.member]
     }
 
-    /// The route for a new call. While the member is suspect this waits for a healthy one, at most for one call timeout. An
-    /// outage that has lasted for two call timeouts is no election, so calls then fail without waiting.
+    /// The route for a new call. While the member is suspect, waits up to one call timeout for a healthy one.
+    /// An outage of two call timeouts is too long for an election, so calls then fail without waiting.
     pub(super) async fn healthy_route(&self) -> Result<Route, Failure> {
         let state = *self.state.borrow();
         let Some(since) = state.suspect_since else { return Ok(state.route) };
@@ -156,7 +157,8 @@ impl Members {
         });
     }
 
-    /// Runs beside a call. Resolves once the call is slow and the member or the leader has changed.
+    /// Polled concurrently with a call. Resolves once the call is slow and the member or the leader has
+    /// changed.
     pub(super) async fn outdated(&self, route: Route) {
         sleep(self.slow()).await;
         loop {
@@ -233,6 +235,6 @@ impl Members {
     }
 
     pub(super) fn timed_out(&self) -> Failure {
-        Failure::Doubt(format!("no answer within {} ms", self.call_timeout.as_millis()))
+        Failure::Indeterminate(format!("no answer within {} ms", self.call_timeout.as_millis()))
     }
 }

@@ -1,8 +1,9 @@
 //! Classifies the errors of etcd calls by what the caller may do next.
 //!
-//! A status code alone does not tell whether a transaction was applied: a leader that steps down and a broken connection both
-//! return `Unavailable`. Only requests that etcd rejects before applying them, and connections that were never made, count as
-//! "not applied". etcd reuses status codes, so two cases are recognised by their message, as etcd's own client does.
+//! A status code alone does not tell whether a transaction was applied: a leader that steps down and a broken
+//! connection both return `Unavailable`. Only requests that etcd rejects before applying them, and
+//! connections that were never made, count as "not applied". etcd reuses status codes, so two cases are
+//! recognised by their message, as etcd's own client does.
 
 use super::super::{LeaseId, MetaError};
 use etcd_client::Error;
@@ -17,8 +18,8 @@ pub(super) const OUT_OF_RANGE: i32 = 11;
 const UNIMPLEMENTED: i32 = 12;
 const UNAUTHENTICATED: i32 = 16;
 
-/// Messages for a token that has expired or is older than a change to users or roles. Some calls of etcd 3.4 return the
-/// internal wording, with status `Unknown`.
+/// Messages for a token that has expired or is older than a change to users or roles. Some calls of etcd 3.4
+/// return the internal wording, with status `Unknown`.
 const STALE_TOKEN: [&str; 3] =
     ["invalid auth token", "revision of auth store is old", "revision in header is old"];
 
@@ -37,24 +38,25 @@ pub(super) enum Failure {
     StaleToken(String),
     /// The user lacks a permission. Nothing was applied.
     Denied(String),
-    /// etcd has reached its quota. It also checks the quota after applying a write, so the write may have been applied.
+    /// etcd has reached its quota. It also checks the quota after applying a write, so the write may have
+    /// been applied.
     NoSpace,
     /// The lease does not exist.
     LeaseGone,
     /// The response is too large, or the requested revision is compacted.
-    TooFar,
+    OutOfRange,
     /// No response, or one that leaves the outcome open.
-    Doubt(String),
+    Indeterminate(String),
 }
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::NotSent(why) | Self::Refused(why) | Self::StaleToken(why) => why,
-            Self::Denied(why) | Self::Doubt(why) => why,
+            Self::Denied(why) | Self::Indeterminate(why) => why,
             Self::NoSpace => NO_SPACE,
             Self::LeaseGone => "etcd does not know the lease",
-            Self::TooFar => "etcd's response is too large",
+            Self::OutOfRange => "etcd's response is too large",
         })
     }
 }
@@ -69,7 +71,7 @@ impl Failure {
     pub(super) fn of_lease(self, lease: LeaseId) -> MetaError {
         match self {
             Failure::LeaseGone => MetaError::LeaseGone(lease),
-            Failure::Doubt(why) => MetaError::Unknown(why),
+            Failure::Indeterminate(why) => MetaError::Unknown(why),
             other => other.of_read(),
         }
     }
@@ -87,12 +89,12 @@ impl From<Error> for Failure {
             // The crate returns this when etcd reports a time to live of 0.
             Error::LeaseKeepAliveError(_) => return Self::LeaseGone,
             Error::InvalidArgs(why) => return Self::Refused(why),
-            other => return Self::Doubt(other.to_string()),
+            other => return Self::Indeterminate(other.to_string()),
         };
         let text = status.message().to_owned();
         match status.code() as i32 {
             NOT_FOUND => Self::LeaseGone,
-            OUT_OF_RANGE => Self::TooFar,
+            OUT_OF_RANGE => Self::OutOfRange,
             PERMISSION_DENIED => Self::Denied(text),
             UNAUTHENTICATED => Self::StaleToken(text),
             _ if STALE_TOKEN.iter().any(|stale| text.ends_with(stale)) => Self::StaleToken(text),
@@ -101,7 +103,7 @@ impl From<Error> for Failure {
                 Self::Refused(text)
             }
             _ if never_connected(&status) => Self::NotSent(text),
-            _ => Self::Doubt(text),
+            _ => Self::Indeterminate(text),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A real etcd for tests: found on this machine, started on the loopback with a data directory of its own, stopped by its id.
-#![allow(clippy::disallowed_methods)] // real files, processes and clocks: this is the other side of the seam
+//! Runs a real etcd for tests, on the loopback interface and with a temporary data directory.
+#![allow(clippy::disallowed_methods)] // needs real files, processes and clocks
 
 mod admin;
 
@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Certificates by their names in its directory; clients need one too.
+/// TLS flags, with paths relative to etcd's directory. Clients must present a certificate too.
 const TLS_FLAGS: &[&str] =
     &["--cert-file=certificate.pem", "--key-file=key.pem", "--trusted-ca-file=ca.pem", "--client-cert-auth"];
-/// Longest wait for a started etcd to listen.
+/// How long to wait for etcd to listen.
 const START: Duration = Duration::from_secs(30);
 
 /// Paths of etcd binaries to try: `GEMINGA_ETCD` (a list as in PATH), what `tests/etcd` installed, and PATH.
@@ -30,21 +30,21 @@ fn candidates() -> Vec<PathBuf> {
     paths.into_iter().filter(|path| path.is_file()).collect()
 }
 
-/// A binary of the given minor version, such as `3.6`, or of any. When there is none it says so on standard error, for
-/// `tests/run` to count, and answers `None`.
+/// Finds an etcd binary of the given minor version, such as `3.6`, or of any version. If there is none,
+/// reports the skipped test `what` on standard error, where `tests/run` counts it, and returns `None`.
 ///
 /// # Panics
-/// When there is none and `CI` is set: nothing may be left out there.
+/// If there is none and `CI` is set, because CI must not skip tests.
 #[must_use]
 pub fn find(what: &str, version: Option<&str>) -> Option<PathBuf> {
     let found = candidates().into_iter().find(|path| version.is_none_or(|wanted| is_version(path, wanted)));
     if found.is_none() {
         let wanted = version.unwrap_or("of any version");
         let mut err = std::io::stderr();
-        let _said = writeln!(err, "left out: {what}: no etcd {wanted}; `tests/etcd` installs one");
+        let _printed = writeln!(err, "left out: {what}: no etcd {wanted}; `tests/etcd` installs one");
         assert!(
             std::env::var_os("CI").is_none(),
-            "{what} needs etcd {wanted}, and with CI set nothing is left out"
+            "{what} needs etcd {wanted}, and tests must not be skipped when CI is set"
         );
     }
     found
@@ -62,7 +62,7 @@ pub struct LocalEtcd {
     dir: PathBuf,
     ports: (u16, u16),
     tls: bool,
-    /// Further flags. They override the defaults.
+    /// Extra flags, which override the defaults.
     flags: Vec<String>,
     child: Option<Child>,
 }
@@ -71,16 +71,16 @@ impl LocalEtcd {
     /// Starts one member and waits until it listens.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If etcd does not start.
     #[must_use]
     pub fn start(binary: &Path) -> Self {
         Self::start_with(binary, &[])
     }
 
-    /// The same with further flags.
+    /// Like [`Self::start`], with extra flags.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If etcd does not start.
     #[must_use]
     pub fn start_with(binary: &Path, flags: &[&str]) -> Self {
         let mut etcd = Self::prepare(binary, crate::ports::free().expect("free ports"));
@@ -92,7 +92,7 @@ impl LocalEtcd {
     /// Starts a cluster of three members and waits until they listen.
     ///
     /// # Panics
-    /// When one does not come up.
+    /// If a member does not start.
     #[must_use]
     pub fn start_three(binary: &Path) -> [Self; 3] {
         let ports: [u16; 6] = crate::ports::free().expect("free ports");
@@ -106,22 +106,22 @@ impl LocalEtcd {
         members
     }
 
-    /// The same with TLS both ways: an authority of its own vouches for the server, and clients need a certificate of it.
-    /// `None`, with a word on standard error, without `openssl` to make certificates with.
+    /// Starts one member with mutual TLS and a freshly generated CA. If `openssl` is missing, reports the
+    /// skipped test on standard error and returns `None`.
     ///
     /// # Panics
-    /// When it does not come up, or nothing may be left out.
+    /// If etcd does not start, or if `openssl` is missing and `CI` is set.
     #[must_use]
     pub fn start_with_tls(binary: &Path) -> Option<Self> {
-        let there = Command::new("openssl").arg("version").stdout(Stdio::null()).status().is_ok();
-        if !there {
-            let _said = writeln!(std::io::stderr(), "left out: TLS to etcd: no openssl");
+        let installed = Command::new("openssl").arg("version").stdout(Stdio::null()).status().is_ok();
+        if !installed {
+            let _printed = writeln!(std::io::stderr(), "left out: TLS to etcd: no openssl");
             assert!(std::env::var_os("CI").is_none(), "TLS to etcd needs openssl");
             return None;
         }
         let mut etcd = Self::prepare(binary, crate::ports::free().expect("free ports"));
         etcd.tls = true;
-        etcd.certify();
+        etcd.generate_certificates();
         etcd.resume();
         Some(etcd)
     }
@@ -150,8 +150,8 @@ impl LocalEtcd {
         format!("{}://127.0.0.1:{}", if self.tls { "https" } else { "http" }, self.ports.0)
     }
 
-    /// An authority, and a certificate of it for the loopback.
-    fn certify(&self) {
+    /// Generates a CA and a certificate for 127.0.0.1 signed by it.
+    fn generate_certificates(&self) {
         let openssl = |line: &str| {
             let made = Command::new("openssl").args(line.split(' ')).current_dir(&self.dir).output();
             let made = made.expect("openssl runs");
@@ -165,24 +165,24 @@ impl LocalEtcd {
         openssl(&format!("x509 -req -in request.pem {sign}"));
     }
 
-    /// A file of its TLS, PEM: `ca`, `certificate` or `key`.
+    /// Reads one of the PEM files `ca`, `certificate` and `key`.
     ///
     /// # Panics
-    /// When there is none.
+    /// If etcd was started without TLS.
     #[must_use]
     pub fn pem(&self, what: &str) -> Vec<u8> {
-        std::fs::read(self.dir.join(format!("{what}.pem"))).expect("it was made at the start")
+        std::fs::read(self.dir.join(format!("{what}.pem"))).expect("generated at start-up")
     }
 
     /// Sends a signal as [`signal`] does.
     ///
     /// # Panics
-    /// When it does not run or the signal cannot be sent.
+    /// If etcd is not running or the signal cannot be sent.
     pub fn signal(&self, name: &str) {
-        signal(self.child.as_ref().expect("it runs").id(), name).expect("it is sent");
+        signal(self.child.as_ref().expect("etcd is running").id(), name).expect("the signal is sent");
     }
 
-    /// SIGKILL. What it has is kept for [`Self::resume`].
+    /// Kills etcd with SIGKILL and keeps its data for [`Self::resume`].
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _gone_already = child.kill();
@@ -190,10 +190,10 @@ impl LocalEtcd {
         }
     }
 
-    /// Starts it again on the same ports and data.
+    /// Restarts etcd with the same ports and data.
     ///
     /// # Panics
-    /// When it does not come up.
+    /// If etcd does not start.
     pub fn resume(&mut self) {
         self.spawn();
         self.wait_until_listening();
@@ -230,26 +230,26 @@ impl LocalEtcd {
     }
 }
 
-/// Sends a process a signal, such as `-KILL`. Behind `-STOP` it returns once no thread of the process runs any more: the
-/// kernel tells only one of them at once, and the others go on until that one had a core.
+/// Sends a signal, such as `-KILL`, to a process. For `-STOP` it waits until all threads have stopped: the
+/// kernel delivers the signal to one thread, and the others keep running until that thread is scheduled.
 ///
 /// # Errors
-/// There is no such process, or it does not stop within 30 s.
+/// If there is no such process, or it does not stop within 30 s.
 pub fn signal(process: u32, name: &str) -> std::io::Result<()> {
     if !Command::new("kill").args([name, &process.to_string()]).status()?.success() {
         return Err(std::io::Error::other(format!("kill {name} {process} failed")));
     }
     let begun = Instant::now();
-    while name == "-STOP" && !stands_still(process)? {
+    while name == "-STOP" && !is_stopped(process)? {
         if begun.elapsed() > START {
-            return Err(std::io::Error::other(format!("{process} runs on")));
+            return Err(std::io::Error::other(format!("process {process} did not stop")));
         }
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(())
 }
 
-fn stands_still(process: u32) -> std::io::Result<bool> {
+fn is_stopped(process: u32) -> std::io::Result<bool> {
     for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
         let stat = std::fs::read_to_string(thread?.path().join("stat"));
         let state = stat.as_deref().ok().and_then(|stat| stat.rsplit_once(") "));
@@ -263,6 +263,6 @@ fn stands_still(process: u32) -> std::io::Result<bool> {
 impl Drop for LocalEtcd {
     fn drop(&mut self) {
         self.kill();
-        let _left_behind = std::fs::remove_dir_all(&self.dir);
+        let _best_effort = std::fs::remove_dir_all(&self.dir);
     }
 }

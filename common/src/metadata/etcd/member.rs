@@ -5,7 +5,8 @@ use super::{Config, ConnectError};
 use etcd_client::{Client, Error, GetOptions, GetResponse};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Logins for one call. Every change to etcd's users or roles invalidates a JWT, and such changes come in bursts.
+/// Logins for one call. Every change to etcd's users or roles invalidates a JWT, and such changes come in
+/// bursts.
 const LOGINS_MAX: usize = 3;
 
 /// One endpoint. It connects and logs in on first use.
@@ -28,7 +29,8 @@ impl Member {
         Ok(Self { url: url.to_owned(), client, user: config.user.clone(), logins, logging_in })
     }
 
-    /// Makes a call, without a timeout. If etcd rejects the token, nothing was applied: logs in and repeats the call.
+    /// Makes a call, without a timeout. If etcd rejects the token, nothing was applied: logs in and repeats
+    /// the call.
     pub(super) async fn call<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: &impl Fn(&Client) -> F,
@@ -60,7 +62,7 @@ impl Member {
                 Ok(())
             }
             // The caller's own request was not sent.
-            Err(Failure::Doubt(why)) => Err(Failure::NotSent(why)),
+            Err(Failure::Indeterminate(why)) => Err(Failure::NotSent(why)),
             Err(failure) => Err(failure),
         }
     }

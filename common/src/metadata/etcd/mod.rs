@@ -1,27 +1,30 @@
-//! The metadata store of a cluster: etcd, 3.4 and above.
+//! The metadata store of a cluster, backed by etcd 3.4 or later.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `config` | where etcd is and how to log in |
+//! | `config` | endpoints, credentials and timeouts |
 //! | `member` | the connection to one member, and its login |
-//! | `failover` | which member receives the calls |
-//! | `call` | one call: its timeout, and when it may be repeated |
-//! | `failure` | what an error of etcd means for the caller |
-//! | `quota` | writes while etcd is full |
+//! | `failover` | choosing the member that receives the calls |
+//! | `call` | the timeout and retries of one call |
+//! | `failure` | classification of etcd's errors |
+//! | `quota` | rejecting writes while etcd is full |
 //! | `compaction` | compacting old history |
-//! | `txn` | transactions in etcd's terms |
-//! | `watch` | a watch that outlives connections and compactions |
-//! | `local` | a real etcd for tests; `differential` holds the store in memory against it |
+//! | `txn` | translation of transactions |
+//! | `watch` | watches that survive reconnects and compactions |
+//! | `local` | a real etcd for tests |
+//! | `differential` | tests that compare the in-memory store with etcd |
 //!
-//! Owner: a thread of its own, on whose runtime connections and watches live, so that an executor busy with messages neither
-//! delays them nor lets a lease run out. Handles are cheap.
+//! Connections and watches run on a dedicated thread, so that a runtime busy with messages cannot delay them
+//! or let a lease expire.
 //!
 //! Invariants:
-//! - Reads are linearizable: they go through the leader, conditions of a transaction that writes nothing included.
-//! - A transaction is sent again only when the first attempt certainly never left this process. Everything else that has no
-//!   answer is [`MetaError::Unknown`]: a second attempt would answer for itself and hide what became of the first.
-//! - A page of a listing holds as many records as asked for unless the prefix ends, and one call shows one revision.
-//! - A watch begins at the revision of a linearizable read; after a gap it says [`super::WatchEvent::Resync`].
+//! - Reads are linearizable, including the conditions of a transaction that writes nothing.
+//! - A transaction is resent only if the first attempt certainly never left this process. Any other missing
+//!   response is [`MetaError::Unknown`], because a retry's result would hide the outcome of the first
+//!   attempt.
+//! - A listing reads one revision, and returns as many records as requested unless the prefix has fewer.
+//! - A watch starts at the revision of a linearizable read, and sends [`super::WatchEvent::Resync`] after a
+//!   gap.
 
 mod call;
 pub mod compaction;
@@ -56,21 +59,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Records asked for at once; halved when they are too large for one answer.
+/// Records per request. Halved when the response exceeds the client's limit of 4 MiB.
 const PAGE: usize = 512;
-/// Attempts at one listing: enough to halve a page down to one record, and to begin again after compactions.
+/// Attempts per listing: enough to halve the page size down to one record and to restart after compactions.
 const LIST_ATTEMPTS: usize = 24;
 
-/// Why there is no store.
+/// Why connecting to etcd failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error("etcd cannot be used as configured: {0}")]
     Config(String),
-    /// Nobody answered in time.
+    /// No member responded in time.
     #[error("etcd at {endpoints} does not answer: {error}")]
     NoAnswer {
-        /// Whom was asked.
+        /// The configured endpoints.
         endpoints: String,
         /// The last failure.
         error: String,
@@ -97,7 +100,7 @@ pub struct EtcdStore {
     tasks: TaskGroup,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
-    /// Keys of `ValueBelow` conditions that had no value when last looked at; only a hint.
+    /// Keys of `ValueBelow` conditions that were absent when last seen. Only a hint.
     absent_bounds: Mutex<HashSet<String>>,
 }
 
@@ -108,15 +111,16 @@ impl std::fmt::Debug for EtcdStore {
 }
 
 impl EtcdStore {
-    /// Connects; waits for an answer for as long as the configuration says. The thread ends when `tasks` is told to stop.
+    /// Connects, waiting up to `start_timeout` for etcd to respond. The client thread stops with `tasks`.
     ///
     /// # Errors
-    /// A configuration that cannot be used, or nobody answers.
+    /// If the configuration is invalid, no member responds, or etcd refuses access.
     pub async fn connect(config: Config, tasks: &TaskGroup) -> Result<Self, ConnectError> {
         let (send, started) = tokio::sync::oneshot::channel();
         let stop = tasks.token();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| ConnectError::Config(format!("no runtime: {error}")))?;
+        let runtime =
+            runtime.map_err(|error| ConnectError::Config(format!("cannot create a runtime: {error}")))?;
         let (handle, until) = (runtime.handle().clone(), stop.clone());
         tasks.thread("etcd-client", OnFailure::StopProcess, move || {
             runtime.block_on(async move {
@@ -140,10 +144,10 @@ impl EtcdStore {
         })
     }
 
-    /// Forgets history below the newest revision, as an operator's auto-compaction does.
+    /// Compacts all history before the newest revision.
     ///
     /// # Errors
-    /// As any call.
+    /// If etcd is unavailable or rejects the call.
     #[cfg(any(test, feature = "test-util"))]
     pub async fn compact(&self) -> Result<(), MetaError> {
         self.compact_to(self.revision().await?).await.map_err(Failure::of_read)
@@ -156,7 +160,7 @@ impl EtcdStore {
         };
         match self.calls.idempotent(call).await {
             // Already compacted that far.
-            Err(Failure::TooFar) => Ok(()),
+            Err(Failure::OutOfRange) => Ok(()),
             outcome => outcome,
         }
     }
@@ -192,13 +196,14 @@ impl EtcdStore {
         self.calls.read(call).await?.kvs().first().map(record).transpose()
     }
 
-    /// A listing at one revision. Pages shrink while they are too large for an answer; a compaction of the revision begins anew.
+    /// Lists at one revision. Restarts with half the page size if a response is too large or the revision was
+    /// compacted.
     async fn list_from(&self, prefix: &str, start: Vec<u8>, limit: usize) -> Result<Vec<Record>, MetaError> {
         let mut page = PAGE;
         for _ in 0..LIST_ATTEMPTS {
             match self.pages(prefix, &start, limit, page).await {
                 Ok(records) => return Ok(records),
-                Err(Failure::TooFar) => page = (page / 2).max(1),
+                Err(Failure::OutOfRange) => page = (page / 2).max(1),
                 Err(failure) => return Err(failure.of_read()),
             }
         }
@@ -224,7 +229,8 @@ impl EtcdStore {
                 async move { kv.get(from, Some(options)).await }
             };
             let mut answer = self.calls.idempotent(call).await?;
-            // A header holds the newest revision, not the one that was read. Only for the first page are they the same.
+            // The header has the newest revision, which equals the revision that was read only for the first
+            // page.
             if revision == 0 {
                 revision = answer.header().map_or(0, |header| header.revision());
             }
@@ -241,16 +247,16 @@ impl EtcdStore {
     }
 }
 
-/// The key right behind `key`.
+/// The smallest key greater than `key`.
 fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// First key beyond a prefix; etcd's sign for all keys when there is none.
+/// The exclusive range end for a prefix. For the empty prefix it is `\0`, which etcd reads as "all keys".
 fn end_of(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     match end.last_mut() {
-        // Text holds no byte 0xff.
+        // UTF-8 never contains 0xff, so this cannot overflow.
         Some(last) => *last += 1,
         None => end.push(0),
     }
@@ -258,7 +264,7 @@ fn end_of(prefix: &str) -> Vec<u8> {
 }
 
 fn record(kv: &KeyValue) -> Result<Record, MetaError> {
-    let key = kv.key_str().map_err(|_| MetaError::Invalid("etcd holds a key that is not text"))?;
+    let key = kv.key_str().map_err(|_| MetaError::Invalid("etcd holds a key that is not UTF-8"))?;
     Ok(Record {
         key: key.to_owned(),
         value: kv.value().to_vec().into(),
@@ -305,9 +311,9 @@ impl MetadataStore for EtcdStore {
         async move {
             self.check()?;
             let from = self.revision().await?;
-            let (told, stream) = super::watches::Watch::new(prefix);
-            let run = watch::run(self.calls.clone(), told, from, self.stop.clone());
-            // On the store's own thread, whatever thread asks.
+            let (sender, stream) = super::watches::Watch::new(prefix);
+            let run = watch::run(self.calls.clone(), sender, from, self.stop.clone());
+            // Spawn the watch on the store's thread, not on the caller's.
             let _here = self.runtime.enter();
             self.tasks.spawn(format!("watch {prefix}"), OnFailure::StopProcess, run);
             Ok(stream)
@@ -318,13 +324,13 @@ impl MetadataStore for EtcdStore {
     fn lease_grant(&self, ttl: Duration) -> BoxFuture<'_, Result<LeaseId, MetaError>> {
         async move {
             self.check()?;
-            // Whole seconds, never less than asked for.
+            // etcd takes whole seconds, so round up.
             let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
             let call = |client: &Client| {
                 let mut lease = client.lease_client();
                 async move { lease.grant(seconds as i64, None).await }
             };
-            // A lease that was granted unheard runs out by itself.
+            // Retrying is safe: a lease whose response was lost simply expires.
             Ok(LeaseId(self.calls.read(call).await?.id() as u64))
         }
         .boxed()

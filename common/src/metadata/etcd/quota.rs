@@ -1,7 +1,8 @@
 //! Holds writes back briefly after etcd has reported that its quota is reached (NOSPACE).
 //!
-//! The outcome of the write that got NOSPACE is unknown, and callers respond to that by reading back and trying again. Their
-//! next attempt fails here without being sent, so they get a definite error that names the cause.
+//! The outcome of the write that got NOSPACE is unknown, and callers respond to that by reading back and
+//! trying again. Their next attempt fails here without being sent, so they get a definite error that names
+//! the cause.
 
 use super::super::{MetaError, Op, Txn};
 use super::failure::NO_SPACE;

@@ -1,4 +1,5 @@
-//! The etcd store against real etcd: the common suite, and what only a server can do: restart, compact, be away, ask for a login.
+//! Tests of the etcd store against real etcd: the conformance suite, restarts, compaction, outages, login and
+//! TLS.
 
 mod access;
 mod failover;
@@ -17,7 +18,7 @@ fn wait(by: Duration) -> BoxFuture<'static, ()> {
     tokio::time::sleep(by).boxed()
 }
 
-/// An empty store behind the same server: cases run one after the other.
+/// Deletes all keys and returns a new store. The cases share one server and run sequentially.
 fn emptied(etcd: &LocalEtcd, tasks: &TaskGroup) -> EtcdStore {
     let empty = async || {
         let store = connect(etcd, tasks).await;
@@ -25,7 +26,7 @@ fn emptied(etcd: &LocalEtcd, tasks: &TaskGroup) -> EtcdStore {
         store.client().kv_client().delete("\0", Some(all)).await.unwrap();
         store
     };
-    // The suite makes its stores outside of async code.
+    // The suite creates stores synchronously, so connect on another thread.
     std::thread::scope(|scope| {
         let run = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -51,12 +52,12 @@ async fn conformance_on(version: &str) {
 }
 
 #[tokio::test]
-async fn keeps_the_rules_of_a_store_on_etcd_3_4() {
+async fn passes_the_conformance_suite_on_etcd_3_4() {
     conformance_on("3.4").await;
 }
 
 #[tokio::test]
-async fn keeps_the_rules_of_a_store_on_etcd_3_6() {
+async fn passes_the_conformance_suite_on_etcd_3_6() {
     conformance_on("3.6").await;
 }
 
@@ -80,12 +81,15 @@ impl World {
 }
 
 async fn next(stream: &mut WatchStream) -> WatchEvent {
-    tokio::time::timeout(Duration::from_secs(20), stream.recv()).await.expect("an event").expect("it goes on")
+    tokio::time::timeout(Duration::from_secs(20), stream.recv())
+        .await
+        .expect("an event")
+        .expect("an open watch")
 }
 
 #[tokio::test]
-async fn a_listing_larger_than_one_answer_comes_whole() {
-    let Some(w) = world("a listing larger than one answer").await else { return };
+async fn a_listing_larger_than_one_response_is_complete() {
+    let Some(w) = world("a listing larger than one response").await else { return };
     for i in 0..12 {
         w.put(&format!("big/{i:02}"), vec![b'x'; 1_000_000]).await.unwrap();
     }
@@ -98,12 +102,12 @@ async fn a_listing_larger_than_one_answer_comes_whole() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_after_a_restart_and_says_when_history_is_gone() {
+async fn a_watch_resumes_after_a_restart_and_resyncs_after_compaction() {
     let Some(mut w) = world("a watch over restart and compaction").await else { return };
     let mut watch = w.store.watch("w/").await.unwrap();
     w.put("w/1", "a").await.unwrap();
     assert!(matches!(next(&mut watch).await, WatchEvent::Put(r) if r.key == "w/1"));
-    // While the watch is away the server changes, without and then with a loss of history.
+    // Write while the watch is disconnected: first without and then with a compaction.
     for (key, compact) in [("w/2", false), ("w/3", true)] {
         w.etcd.kill();
         w.etcd.resume();
@@ -115,18 +119,24 @@ async fn a_watch_goes_on_after_a_restart_and_says_when_history_is_gone() {
         if compact {
             other.compact().await.unwrap();
         }
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         loop {
             let event = next(&mut watch).await;
             let end = matches!(&event, WatchEvent::Put(r) if r.value == "2") || event == WatchEvent::Resync;
-            told.push(event);
+            received.push(event);
             if end {
                 break;
             }
         }
-        let revisions: Vec<_> = told.iter().filter_map(WatchEvent::revision).collect();
-        assert!(revisions.windows(2).all(|pair| pair[0] < pair[1]), "told twice or back in time: {told:?}");
-        assert!(told.len() == 3 || told.contains(&WatchEvent::Resync), "left out without a word: {told:?}");
+        let revisions: Vec<_> = received.iter().filter_map(WatchEvent::revision).collect();
+        assert!(
+            revisions.windows(2).all(|pair| pair[0] < pair[1]),
+            "duplicate or out of order: {received:?}"
+        );
+        assert!(
+            received.len() == 3 || received.contains(&WatchEvent::Resync),
+            "events lost without Resync: {received:?}"
+        );
     }
     while watch.try_recv().is_ok() {}
     w.put("w/4", "live").await.unwrap();
@@ -141,8 +151,8 @@ async fn a_lost_watch_revision_is_a_resync() {
         w.put("w/1", "b").await.unwrap();
     }
     w.store.compact().await.unwrap();
-    let (told, mut stream) = crate::metadata::watches::Watch::new("w/");
-    let run = watch::run(w.store.calls.clone(), told, old, w.store.stop.clone());
+    let (received, mut stream) = crate::metadata::watches::Watch::new("w/");
+    let run = watch::run(w.store.calls.clone(), received, old, w.store.stop.clone());
     w.tasks.spawn("old watch", OnFailure::Log, run);
     assert_eq!(next(&mut stream).await, WatchEvent::Resync);
     w.put("w/2", "after").await.unwrap();
@@ -150,12 +160,15 @@ async fn a_lost_watch_revision_is_a_resync() {
 }
 
 #[tokio::test]
-async fn while_etcd_is_away_reads_are_unavailable_and_writes_are_not_claimed() {
-    let Some(mut w) = world("etcd that is away").await else { return };
+async fn reads_and_writes_fail_while_etcd_is_down() {
+    let Some(mut w) = world("an etcd outage").await else { return };
     w.put("k", "1").await.unwrap();
     w.etcd.kill();
     let read = w.store.get("k").await;
-    assert!(matches!(read, Err(MetaError::Unavailable(_))), "an error is no absence: {read:?}");
+    assert!(
+        matches!(read, Err(MetaError::Unavailable(_))),
+        "an outage must not look like a missing key: {read:?}"
+    );
     let written = w.put("k", "2").await;
     assert!(matches!(written, Err(MetaError::Unavailable(_) | MetaError::Unknown(_))), "{written:?}");
     w.etcd.resume();
@@ -171,7 +184,7 @@ async fn while_etcd_is_away_reads_are_unavailable_and_writes_are_not_claimed() {
 
 #[tokio::test]
 async fn a_stopped_server_makes_a_write_unknown() {
-    let Some(w) = world("etcd that answers nothing").await else { return };
+    let Some(w) = world("a frozen etcd").await else { return };
     w.put("k", "1").await.unwrap();
     w.etcd.signal("-STOP");
     let begun = tokio::time::Instant::now();
@@ -179,7 +192,7 @@ async fn a_stopped_server_makes_a_write_unknown() {
     assert!(matches!(written, Err(MetaError::Unknown(_))), "{written:?}");
     assert!(
         begun.elapsed() < Duration::from_secs(4),
-        "a call takes less than a lease lives: {:?}",
+        "a call must time out before a lease expires: {:?}",
         begun.elapsed()
     );
     w.etcd.signal("-CONT");
@@ -195,7 +208,7 @@ async fn a_stopped_server_makes_a_write_unknown() {
 }
 
 #[tokio::test]
-async fn a_bound_that_appears_and_vanishes_is_compared_right() {
+async fn value_below_is_correct_when_its_key_is_created_and_deleted() {
     let Some(w) = world("ValueBelow").await else { return };
     let below = |bound: &'static str| Txn {
         compares: vec![Compare::ValueBelow("wm".into(), bound.into()), Compare::Exists("other".into())],
@@ -213,7 +226,7 @@ async fn a_bound_that_appears_and_vanishes_is_compared_right() {
 }
 
 #[tokio::test]
-async fn a_login_is_needed_where_etcd_wants_one() {
+async fn the_store_logs_in_when_authentication_is_enabled() {
     let Some(w) = world("login to etcd").await else { return };
     let mut auth = w.store.client().auth_client();
     auth.user_add("root", "secret", None).await.unwrap();
@@ -238,7 +251,7 @@ async fn a_login_is_needed_where_etcd_wants_one() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_with_the_address() {
+async fn a_connection_error_names_the_address() {
     // Bound but not listening: connections are refused, and no other process can take the port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -255,7 +268,7 @@ async fn nobody_there_is_said_with_the_address() {
 }
 
 #[tokio::test]
-async fn tls_is_spoken_with_whom_the_authority_vouches_for_and_nobody_else() {
+async fn tls_needs_the_right_ca_and_a_client_certificate() {
     let Some(binary) = find("TLS to etcd", None) else { return };
     let Some(etcd) = LocalEtcd::start_with_tls(&binary) else { return };
     let Some(other) = LocalEtcd::start_with_tls(&binary) else { return };
@@ -271,7 +284,9 @@ async fn tls_is_spoken_with_whom_the_authority_vouches_for_and_nobody_else() {
     let store = EtcdStore::connect(config(&etcd, true, 30), &tasks).await.unwrap();
     store.txn(Txn { compares: vec![], ops: vec![Op::put("k", "over TLS")] }).await.unwrap();
     assert_eq!(store.get("k").await.unwrap().unwrap().value, "over TLS");
-    for (what, wrong) in [("authority", config(&other, true, 3)), ("stranger", config(&etcd, false, 3))] {
+    for (what, wrong) in
+        [("wrong CA", config(&other, true, 3)), ("no client certificate", config(&etcd, false, 3))]
+    {
         let refused = EtcdStore::connect(wrong, &tasks).await;
         assert!(matches!(refused, Err(ConnectError::NoAnswer { .. })), "{what}: {refused:?}");
     }

@@ -1,9 +1,10 @@
-//! Transactions in etcd's terms.
+//! Translates transactions to etcd's API.
 //!
-//! Two conditions have no counterpart there. "At revision 0" never holds and becomes "version below 0". "Below this value, or
-//! absent" is an *or*, and etcd joins conditions with *and* only: each such key is compared in one of the two ways, and the
-//! branch that runs when conditions fail reads it at the same revision. If that shows that a key was compared in the wrong way,
-//! the transaction is sent again with the other one; nothing has happened until then. The way that was right is remembered.
+//! Two conditions have no etcd equivalent. `ModRevision(0)` never holds and becomes "version < 0".
+//! `ValueBelow` means "less than this value, or absent", but etcd can only combine conditions with AND. The
+//! store therefore guesses one of the two checks and reads the key in the transaction's failure branch. If
+//! the guess was wrong, nothing was written, and the transaction is resent with the other check. The correct
+//! guess is remembered for next time.
 
 use super::super::{Compare, LeaseId, MetaError, Op, Revision, Txn, TxnOutcome};
 use super::EtcdStore;
@@ -12,29 +13,30 @@ use etcd_client as etcd;
 use etcd_client::{CompareOp, GetOptions, PutOptions, TxnOp, TxnOpResponse};
 use std::collections::BTreeMap;
 
-/// Changes of mind about one transaction's `ValueBelow` keys. Each needs somebody to create or remove such a key meanwhile.
-const TURNS: usize = 16;
+/// Attempts per transaction. A retry is needed when a guess was stale or a `ValueBelow` key was created or
+/// deleted concurrently.
+const ATTEMPTS: usize = 16;
 
-/// How a `ValueBelow` key is compared.
+/// The etcd comparison used for a `ValueBelow` key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Guess {
     Absent,
     Below,
 }
 
-type Ways = BTreeMap<String, Way>;
+type Guesses = BTreeMap<String, Guess>;
 
-fn compare(compare: &Compare, ways: &Ways) -> etcd::Compare {
+fn compare(compare: &Compare, guesses: &Guesses) -> etcd::Compare {
     match compare {
         Compare::Absent(key) => etcd::Compare::version(key.as_str(), CompareOp::Equal, 0),
         Compare::Exists(key) => etcd::Compare::version(key.as_str(), CompareOp::Greater, 0),
-        // An absent key has revision 0 in etcd's eyes; here none does.
+        // In etcd an absent key has revision 0, but our `ModRevision(0)` must never hold.
         Compare::ModRevision(key, Revision(0)) => etcd::Compare::version(key.as_str(), CompareOp::Less, 0),
         Compare::ModRevision(key, revision) => {
             etcd::Compare::mod_revision(key.as_str(), CompareOp::Equal, revision.0 as i64)
         }
         Compare::ValueIs(key, value) => etcd::Compare::value(key.as_str(), CompareOp::Equal, value.to_vec()),
-        Compare::ValueBelow(key, _) if ways.get(key) == Some(&Way::Absent) => {
+        Compare::ValueBelow(key, _) if guesses.get(key) == Some(&Guess::Absent) => {
             etcd::Compare::version(key.as_str(), CompareOp::Equal, 0)
         }
         Compare::ValueBelow(key, bound) => {
@@ -54,58 +56,60 @@ fn op(op: &Op) -> TxnOp {
 }
 
 /// `readable` is any key that the user may read.
-fn request(txn: &Txn, ways: &Ways, readable: &str) -> etcd::Txn {
-    let look = |key: &str| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
+fn request(txn: &Txn, guesses: &Guesses, readable: &str) -> etcd::Txn {
+    let read = |key: &str| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
     let mut ops: Vec<TxnOp> = txn.ops.iter().map(op).collect();
-    let mut otherwise: Vec<TxnOp> = ways.keys().map(|key| look(key)).collect();
+    let mut otherwise: Vec<TxnOp> = guesses.keys().map(|key| read(key)).collect();
     if ops.is_empty() {
-        // etcd takes a transaction without any read or write for one that may be answered from old data.
-        ops.push(look(readable));
-        otherwise.push(look(readable));
+        // etcd may serve a transaction without operations from stale data, so add a read.
+        ops.push(read(readable));
+        otherwise.push(read(readable));
     }
-    let compares: Vec<_> = txn.compares.iter().map(|c| compare(c, ways)).collect();
+    let compares: Vec<_> = txn.compares.iter().map(|c| compare(c, guesses)).collect();
     etcd::Txn::new().when(compares).and_then(ops).or_else(otherwise)
 }
 
-/// Which keys, as the failed transaction saw them, were compared in the wrong way.
-fn turn(ways: &mut Ways, seen: &[TxnOpResponse]) -> bool {
-    let mut turned = false;
-    for (way, answer) in ways.values_mut().zip(seen) {
+/// Corrects the guesses from the reads of a failed transaction. Returns whether any guess was wrong.
+fn correct_guesses(guesses: &mut Guesses, seen: &[TxnOpResponse]) -> bool {
+    let mut corrected = false;
+    for (guess, answer) in guesses.values_mut().zip(seen) {
         let TxnOpResponse::Get(answer) = answer else { continue };
-        let right = if answer.kvs().is_empty() { Way::Absent } else { Way::Below };
-        turned |= *way != right;
-        *way = right;
+        let right = if answer.kvs().is_empty() { Guess::Absent } else { Guess::Below };
+        corrected |= *guess != right;
+        *guess = right;
     }
-    turned
+    corrected
 }
 
 impl EtcdStore {
-    fn first_ways(&self, txn: &Txn) -> Ways {
+    fn first_guesses(&self, txn: &Txn) -> Guesses {
         let absent = self.absent_bounds.lock();
         let below = txn.compares.iter().filter_map(|compare| match compare {
             Compare::ValueBelow(key, _) => Some(key),
             _ => None,
         });
-        below.map(|key| (key.clone(), if absent.contains(key) { Way::Absent } else { Way::Below })).collect()
+        below
+            .map(|key| (key.clone(), if absent.contains(key) { Guess::Absent } else { Guess::Below }))
+            .collect()
     }
 
-    fn remember(&self, ways: &Ways) {
+    fn remember(&self, guesses: &Guesses) {
         let mut absent = self.absent_bounds.lock();
-        for (key, way) in ways {
-            match way {
-                Way::Absent => absent.insert(key.clone()),
-                Way::Below => absent.remove(key),
+        for (key, guess) in guesses {
+            match guess {
+                Guess::Absent => absent.insert(key.clone()),
+                Guess::Below => absent.remove(key),
             };
         }
     }
 
     pub(super) async fn run(&self, txn: Txn) -> Result<TxnOutcome, MetaError> {
         self.quota.admit(&txn)?;
-        let mut ways = self.first_ways(&txn);
-        for _ in 0..TURNS {
+        let mut guesses = self.first_guesses(&txn);
+        for _ in 0..ATTEMPTS {
             let call = |client: &etcd::Client| {
                 let (mut kv, request) =
-                    (client.kv_client(), request(&txn, &ways, &self.calls.members.prefix));
+                    (client.kv_client(), request(&txn, &guesses, &self.calls.members.prefix));
                 async move { kv.txn(request).await }
             };
             let answer = self.calls.at_most_once(call).await.map_err(|f| self.error_of(f, &txn))?;
@@ -113,20 +117,20 @@ impl EtcdStore {
                 let header = answer.header().ok_or_else(no_header)?;
                 return Ok(TxnOutcome::Committed(Revision(header.revision() as u64)));
             }
-            if ways.is_empty() || !turn(&mut ways, &answer.op_responses()) {
+            if guesses.is_empty() || !correct_guesses(&mut guesses, &answer.op_responses()) {
                 return Ok(TxnOutcome::CompareFailed);
             }
-            self.remember(&ways);
+            self.remember(&guesses);
         }
-        Err(MetaError::Unavailable("a bound appears and vanishes all the time".to_owned()))
+        Err(MetaError::Unavailable("a compared key is repeatedly created and deleted".to_owned()))
     }
 
     fn error_of(&self, failure: Failure, txn: &Txn) -> MetaError {
         match failure {
-            Failure::Doubt(why) => MetaError::Unknown(why),
+            Failure::Indeterminate(why) => MetaError::Unknown(why),
             Failure::NoSpace => self.quota.exceeded(),
             Failure::LeaseGone => MetaError::LeaseGone(txn.leases().next().unwrap_or(LeaseId(0))),
-            Failure::TooFar => MetaError::Unknown("the answer to a transaction is too large".to_owned()),
+            Failure::OutOfRange => MetaError::Unknown("the transaction's response is too large".to_owned()),
             Failure::NotSent(why)
             | Failure::Refused(why)
             | Failure::StaleToken(why)
@@ -136,5 +140,5 @@ impl EtcdStore {
 }
 
 fn no_header() -> MetaError {
-    MetaError::Unknown("etcd answered without a header".to_owned())
+    MetaError::Unknown("etcd's response has no header".to_owned())
 }

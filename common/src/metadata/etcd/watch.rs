@@ -1,97 +1,99 @@
-//! A watch that outlives connections, leaders and compactions.
+//! An etcd watch that survives reconnects, leader changes and compactions.
 //!
-//! It resumes at the revision after the last one it has told, so that nothing is told twice or left out while etcd still has
-//! that history. When history is compacted, or an answer cannot be taken, it reads the newest revision, tells
-//! [`WatchEvent::Resync`], and goes on from there: the listing that the reader then makes is at least that new.
+//! It resumes after the last delivered revision, so no event is repeated or skipped while etcd still has the
+//! history. If the history was compacted or a response is unusable, it reads the newest revision, sends
+//! [`WatchEvent::Resync`] and continues from there. The receiver's next listing is then at least that new.
 //!
-//! Revisions of events decide where to resume, never the header's: a header may run ahead of the events still to come.
+//! The resume point comes from the events and never from a response header, which may be ahead of undelivered
+//! events.
 
 use super::super::watches::Watch;
 use super::super::{Revision, WatchEvent};
 use super::call::Calls;
 use super::failure::OUT_OF_RANGE;
 use super::record;
+use crate::retry::Backoff;
 use etcd_client::{Client, EventType, WatchOptions, WatchResponse};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// First and longest pause before a broken watch is opened again.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
-/// Largest answer that is taken: a watch that catches up gets many events at once.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Backoff before a broken watch is reopened.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// Maximum response size. A watch that catches up receives many events at once.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Why one stream of events ended.
 enum End {
-    /// Nobody reads any more.
-    Left,
-    /// It broke: go on where it was.
+    /// The receiver was dropped.
+    Closed,
+    /// The stream failed; resume after the last event.
     Broken,
-    /// History is gone: say so, and go on from now.
+    /// Events were lost; send `Resync` and resume at the newest revision.
     Gap,
 }
 
-/// Tells the changes below the watch's prefix after revision `from`, until its reader leaves or `stop`.
-pub(super) async fn run(calls: Calls, told: Watch, from: Revision, stop: CancellationToken) {
+/// Delivers the changes under the watch's prefix after revision `from`, until the receiver is dropped or
+/// `stop` is cancelled.
+pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: CancellationToken) {
     let mut last = from;
-    let mut pause = PAUSE.0;
+    let mut retries = BACKOFF.start();
     loop {
         let (before, route) = (last, calls.members.route());
         let end = tokio::select! {
             () = stop.cancelled() => return,
-            () = told.left() => return,
+            () = sender.closed() => return,
             // A frozen member keeps the stream open and sends nothing.
             () = calls.members.moved_from(route) => continue,
-            end = follow(&calls.members.member(route).client, &told, &mut last) => end,
+            end = follow(&calls.members.member(route).client, &sender, &mut last) => end,
         };
         match end {
-            End::Left => return,
+            End::Closed => return,
             End::Broken => {
                 // The read replaces a stale token and finds a healthy member; opening a watch does neither.
                 let read = stop.run_until_cancelled(calls.revision()).await;
-                tracing::debug!(prefix = told.prefix(), %last, ?read, "watch broke, resuming");
+                tracing::debug!(prefix = sender.prefix(), %last, ?read, "watch broke, resuming");
             }
             End::Gap => match calls.revision().await {
                 Ok(now) => {
                     last = now;
-                    if !told.tell(&[WatchEvent::Resync]) {
+                    if !sender.notify(&[WatchEvent::Resync]) {
                         return;
                     }
                 }
-                Err(error) => tracing::debug!(prefix = told.prefix(), %error, "watch cannot resync yet"),
+                Err(error) => tracing::debug!(prefix = sender.prefix(), %error, "watch cannot resync yet"),
             },
         }
         if last > before {
-            pause = PAUSE.0;
+            retries.reset();
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = told.left() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = sender.closed() => return,
+            () = tokio::time::sleep(retries.next_delay()) => {}
         }
-        pause = (pause * 2).min(PAUSE.1);
     }
 }
 
-async fn follow(client: &Client, told: &Watch, last: &mut Revision) -> End {
+async fn follow(client: &Client, sender: &Watch, last: &mut Revision) -> End {
     let options = WatchOptions::new().with_start_revision(last.0 as i64 + 1);
-    let (key, options) = match told.prefix() {
+    let (key, options) = match sender.prefix() {
         "" => ("\0", options.with_from_key()),
         prefix => (prefix, options.with_prefix()),
     };
-    let mut watcher = client.watch_client().max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut watcher = client.watch_client().max_decoding_message_size(RESPONSE_BYTES_MAX);
     let mut stream = match watcher.watch(key, Some(options)).await {
         Ok(stream) => stream,
         Err(error) => return broken(&error),
     };
     loop {
         match stream.message().await {
-            Ok(Some(answer)) if answer.compact_revision() > 0 => return End::Gap,
-            // etcd ends a watch for reasons of its own, such as a token that is no longer good.
-            Ok(Some(answer)) if answer.canceled() => return End::Broken,
-            Ok(Some(answer)) => {
-                let Some(events) = events(&answer) else { return End::Gap };
-                if !told.tell(&events) {
-                    return End::Left;
+            Ok(Some(response)) if response.compact_revision() > 0 => return End::Gap,
+            // etcd may cancel a watch, for example because its token has expired.
+            Ok(Some(response)) if response.canceled() => return End::Broken,
+            Ok(Some(response)) => {
+                let Some(events) = events(&response) else { return End::Gap };
+                if !sender.notify(&events) {
+                    return End::Closed;
                 }
                 *last = events.iter().filter_map(WatchEvent::revision).fold(*last, Revision::max);
             }
@@ -103,20 +105,20 @@ async fn follow(client: &Client, told: &Watch, last: &mut Revision) -> End {
 
 fn broken(error: &etcd_client::Error) -> End {
     match error {
-        // An answer that is too large would be so again.
+        // A response that is too large would be too large again after resuming.
         etcd_client::Error::GRpcStatus(status) if status.code() as i32 == OUT_OF_RANGE => End::Gap,
         _ => End::Broken,
     }
 }
 
-/// The events of an answer; `None` when one of them cannot be told.
-fn events(answer: &WatchResponse) -> Option<Vec<WatchEvent>> {
-    let tell = |event: &etcd_client::Event| {
+/// Converts the events of a response. Returns `None` if any of them is malformed.
+fn events(response: &WatchResponse) -> Option<Vec<WatchEvent>> {
+    let convert = |event: &etcd_client::Event| {
         let record = record(event.kv()?).ok()?;
         Some(match event.event_type() {
             EventType::Put => WatchEvent::Put(record),
             EventType::Delete => WatchEvent::Deleted(record.key, record.mod_revision),
         })
     };
-    answer.events().iter().map(tell).collect()
+    response.events().iter().map(convert).collect()
 }

@@ -1,7 +1,7 @@
-//! A disk that fails at each of its calls in turn: what the store answers then, holds afterwards, and tells its watches.
+//! Fails each disk call in turn and checks the store's responses, contents and watch events.
 //!
-//! The disk is the simulated one, on which a failed sync loses what it should have made durable while reads still show it; the test
-//! ends with a loss of power, so that a store which went on over such pages is found out.
+//! On the simulated disk, a failed sync loses its data although reads still return it. Each test ends with a
+//! power loss, which exposes a store that relied on such pages.
 
 use super::tests::{DEADLINE, Running};
 use super::*;
@@ -20,14 +20,14 @@ use std::collections::{BTreeMap, BTreeSet};
 enum Call {
     Read,
     Write,
-    /// A write that runs out of room half-way.
+    /// A write that fills the disk halfway through.
     Full,
     Sync,
     SetLen,
     Open,
 }
 
-/// A plan of failures: the next `good` calls of a kind go well, then `bad` ones fail.
+/// A fault plan: the next `good` calls of one kind succeed, and then `bad` calls fail.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     call: Call,
@@ -45,7 +45,7 @@ impl Plan {
 #[derive(Clone)]
 struct Failing {
     sim: SimDisk,
-    /// One after the other: the next begins when the one before it has run out.
+    /// Plans run in sequence: each starts when the previous one is exhausted.
     plans: Arc<Mutex<Vec<Plan>>>,
 }
 
@@ -58,7 +58,7 @@ impl Failing {
         Self { sim, plans: Arc::default() }
     }
 
-    fn strikes(&self, calls: &[Call]) -> Option<Call> {
+    fn next_fault(&self, calls: &[Call]) -> Option<Call> {
         let mut plans = self.plans.lock();
         let plan = plans.first_mut().filter(|plan| calls.contains(&plan.call))?;
         if plan.good > 0 {
@@ -74,7 +74,7 @@ impl Failing {
         Some(call)
     }
 
-    /// Ends all failures; whether all that were planned have begun.
+    /// Cancels all remaining failures. Returns whether every plan had started to fail calls.
     fn heal(&self) -> bool {
         let left = std::mem::take(&mut *self.plans.lock());
         left.iter().all(|plan| plan.begun)
@@ -93,7 +93,7 @@ impl Disk for Failing {
         self.sim.list(dir)
     }
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        match self.strikes(&[Call::Open]) {
+        match self.next_fault(&[Call::Open]) {
             Some(_) => Err(io_error()),
             None => Ok(Arc::new(FailingFile(self.clone(), self.sim.open(path, mode)?))),
         }
@@ -119,13 +119,13 @@ impl Disk for Failing {
 
 impl DiskFile for FailingFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        match self.0.strikes(&[Call::Read]) {
+        match self.0.next_fault(&[Call::Read]) {
             Some(_) => Err(io_error()),
             None => self.1.read_exact_at(buf, offset),
         }
     }
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        match self.0.strikes(&[Call::Write, Call::Full]) {
+        match self.0.next_fault(&[Call::Write, Call::Full]) {
             Some(Call::Full) => {
                 self.1.write_all_at(&buf[..buf.len() / 2], offset)?;
                 Err(io::ErrorKind::StorageFull.into())
@@ -135,7 +135,7 @@ impl DiskFile for FailingFile {
         }
     }
     fn sync_data(&self) -> io::Result<()> {
-        if self.0.strikes(&[Call::Sync]).is_some() {
+        if self.0.next_fault(&[Call::Sync]).is_some() {
             self.0.sim.fail_sync_in(0);
         }
         self.1.sync_data()
@@ -144,7 +144,7 @@ impl DiskFile for FailingFile {
         self.1.len()
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        match self.0.strikes(&[Call::SetLen]) {
+        match self.0.next_fault(&[Call::SetLen]) {
             Some(_) => Err(io_error()),
             None => self.1.set_len(len),
         }
@@ -153,7 +153,7 @@ impl DiskFile for FailingFile {
 
 type Content = BTreeMap<String, Bytes>;
 
-/// What the store may hold: one content more for every transaction whose outcome is not known.
+/// The possible contents of the store. Each transaction with an unknown outcome adds alternatives.
 struct Model(BTreeSet<Content>);
 
 impl Model {
@@ -200,10 +200,10 @@ impl Model {
     }
 }
 
-/// How values of keys on the lease begin.
+/// The first byte of the values of leased keys.
 const LEASED: u8 = b'L';
 
-/// A reader that knows the store from its watch alone, and lists only when it is told to.
+/// Mirrors the store from its watch events, and lists only after a `Resync`.
 struct Reader {
     events: WatchStream,
     known: Content,
@@ -242,17 +242,17 @@ struct World {
     counts: Counts,
 }
 
-/// What came of transactions while the disk failed.
+/// The outcomes of transactions during disk failures.
 #[derive(Clone, Copy, Default, Debug)]
 struct Counts {
-    /// Answered `Unknown`.
+    /// Transactions that returned `Unknown`.
     unknown: usize,
-    /// Runs in which some of those had happened.
+    /// Runs in which such a transaction was in fact committed.
     happened: usize,
-    /// Answered `Unavailable`.
+    /// Transactions that returned `Unavailable`.
     refused: usize,
-    /// Places at which a call failed.
-    places: u64,
+    /// Number of failure points that were tested.
+    points: u64,
 }
 
 impl World {
@@ -276,7 +276,8 @@ impl World {
         world
     }
 
-    /// A transaction on few keys, so that conditions fail and keys come and go; some values need pages of their own.
+    /// A random transaction on a few keys, so that conditions fail and keys are created and deleted. Some
+    /// values span several pages.
     fn txn(&mut self) -> Txn {
         let mut keys = vec![format!("k{}", self.rng.below(5)), format!("k{}", 5 + self.rng.below(5))];
         keys.truncate(1 + self.rng.below(2) as usize);
@@ -299,7 +300,7 @@ impl World {
         Txn { compares, ops }
     }
 
-    /// Asks for all of them at once: they share a commit.
+    /// Submits the transactions concurrently, so that they share a commit.
     async fn run(&mut self, txns: Vec<Txn>) {
         let answers = futures::future::join_all(txns.iter().cloned().map(|txn| self.running.store.txn(txn)));
         for (txn, answer) in txns.iter().zip(answers.await) {
@@ -317,10 +318,11 @@ impl World {
         }
     }
 
-    /// After the disk is well: everything works without anybody doing anything, and is what it should be.
+    /// Checks that the store recovers on its own once the disk works again, and that its contents are
+    /// correct.
     async fn converges(mut self, what: &str) -> Counts {
         self.clock.advance(Duration::from_secs(5));
-        self.running.store.watch("nothing").await.unwrap(); // wakes the thread, whose timer is a real one
+        self.running.store.watch("nothing").await.unwrap(); // wakes the thread, which sleeps in real time
         let held = content(&self.running.store).await;
         assert!(self.model.0.contains(&held), "{what}: {held:?} of {:?}", self.model.0);
         self.model.0 = BTreeSet::from([held.clone()]);
@@ -334,7 +336,7 @@ impl World {
         self.reader.catch_up(&self.running.store).await;
         assert_eq!(self.reader.known, held, "{what}: the watch afterwards");
         self.running.store.lease_revoke(self.lease).await.unwrap();
-        assert!(held.contains_key("leased"), "{what}: no reopening ends a lease");
+        assert!(held.contains_key("leased"), "{what}: reopening must keep leases");
         held.retain(|_, value| value[0] != LEASED);
         assert_eq!(
             content(&self.running.store).await,
@@ -359,7 +361,7 @@ fn start(disk: &Failing, clock: &Arc<ManualClock>) -> Running {
     Running { store, tasks }
 }
 
-/// Fails `call` number 0, 1, 2… until the script has no more of them.
+/// Runs the script repeatedly, failing call number 0, 1, 2 and so on of this kind until there are no more.
 async fn fails_at_every(call: Call, bad: u64) -> Counts {
     let mut sum = Counts::default();
     for good in 0.. {
@@ -375,10 +377,10 @@ async fn fails_at_every(call: Call, bad: u64) -> Counts {
         sum.unknown += counts.unknown;
         sum.happened += counts.happened;
         sum.refused += counts.refused;
-        sum.places += 1;
+        sum.points += 1;
     }
     println!("{call:?} ×{bad}: {sum:?}");
-    assert!(sum.places > 0, "the script makes such calls");
+    assert!(sum.points > 0, "the script makes such calls");
     sum
 }
 
@@ -405,7 +407,7 @@ async fn a_disk_that_is_full_for_a_moment_or_for_long() {
 async fn a_sync_that_fails_once_or_for_long() {
     for bad in [ONCE, LONG] {
         let counts = fails_at_every(Call::Sync, bad).await;
-        assert!(counts.happened > 0, "what failed to sync is there to be read: {counts:?}");
+        assert!(counts.happened > 0, "a commit whose sync failed can survive: {counts:?}");
     }
 }
 
@@ -416,11 +418,11 @@ async fn a_file_that_cannot_grow() {
     }
 }
 
-/// The way back is interrupted at each of its calls as well.
+/// Fails each call of the recovery as well.
 #[tokio::test]
 async fn a_reopening_that_fails() {
     for again in [Call::Open, Call::Read, Call::Write, Call::Sync, Call::SetLen] {
-        let mut places = 0;
+        let mut points = 0;
         for first in 0..4 {
             for good in 0.. {
                 let mut world = World::new(first).await;
@@ -431,32 +433,32 @@ async fn a_reopening_that_fails() {
                 if !world.disk.heal() {
                     break;
                 }
-                places += 1;
+                points += 1;
                 world.converges(&format!("sync {first}, then {again:?} number {good}")).await;
             }
         }
-        println!("{again:?}: {places} places");
-        assert!(places > 0 || again == Call::SetLen, "{again:?} is on the way back");
+        println!("{again:?}: {points} places");
+        assert!(points > 0 || again == Call::SetLen, "{again:?} must occur during recovery");
     }
 }
 
 #[tokio::test]
-async fn a_full_disk_is_read_all_the_same_and_says_what_to_do() {
+async fn a_full_disk_allows_reads_and_the_error_says_what_to_do() {
     let mut world = World::new(1).await;
-    // What is written in place finds its room, as on a real disk.
+    // Overwriting in place needs no space, as on a real disk.
     world.disk.sim.capacity(Some(world.disk.sim.used() + 50_000));
     while world.counts.refused == 0 {
         world.script(1).await;
     }
     assert!(world.running.store.get("leased").await.unwrap().is_some());
     assert!(matches!(world.running.store.lease_grant(DEADLINE).await, Err(MetaError::Unavailable(_))));
-    // Nobody's write is the one that tries the disk, and while there is no room nothing does.
+    // A caller's write is never used as the trial, and no trial runs while the disk is full.
     let calls = world.disk.sim.calls();
     for _ in 0..100 {
         world.clock.advance(Duration::from_secs(1));
         let refused = world.running.put("refused", None).await;
         let Err(MetaError::Unavailable(why)) = refused else { panic!("{refused:?}") };
-        assert!(why.contains("no storage space") && why.contains("make room"), "{why}");
+        assert!(why.contains("no storage space") && why.contains("free space"), "{why}");
     }
     assert_eq!(world.disk.sim.calls(), calls);
     world.disk.sim.capacity(None);
@@ -464,7 +466,7 @@ async fn a_full_disk_is_read_all_the_same_and_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_lease_that_runs_out_meanwhile_is_gone_before_anything_is_served() {
+async fn a_lease_due_during_an_outage_expires_before_the_next_request() {
     let mut world = World::new(1).await;
     let store = &world.running.store;
     let short = store.lease_grant(Duration::from_secs(2)).await.unwrap();
@@ -480,7 +482,7 @@ async fn a_lease_that_runs_out_meanwhile_is_gone_before_anything_is_served() {
     assert_eq!(world.running.store.lease_keep_alive(world.lease).await, Ok(()));
 }
 
-/// Puts `bytes` in the place of the store's file, or nothing.
+/// Replaces the store's file with `bytes`, or deletes it.
 fn replace(world: &World, bytes: Option<&[u8]>) {
     let path = Path::new("/d/meta.redb");
     world.disk.sim.remove(path).unwrap();
@@ -491,9 +493,9 @@ fn replace(world: &World, bytes: Option<&[u8]>) {
 }
 
 #[tokio::test]
-async fn another_file_in_its_place_is_never_taken_for_it() {
+async fn a_replaced_missing_or_truncated_file_is_rejected() {
     let path = Path::new("/d/meta.redb");
-    for (what, names) in [("older", "another file"), ("gone", "not found"), ("cut", "damaged")] {
+    for (what, names) in [("older", "was replaced"), ("gone", "not found"), ("cut", "corrupt")] {
         let mut world = World::new(1).await;
         let older = world.disk.sim.bytes(path).unwrap();
         world.script(3).await;
@@ -516,6 +518,6 @@ async fn another_file_in_its_place_is_never_taken_for_it() {
             assert!(why.contains(names), "{what}: {why}");
             assert_eq!(world.running.put("k", None).await, Err(MetaError::Unavailable(why)));
         }
-        assert_eq!(world.disk.sim.bytes(path).is_err(), what == "gone", "{what}: none is made");
+        assert_eq!(world.disk.sim.bytes(path).is_err(), what == "gone", "{what}: no new file is created");
     }
 }

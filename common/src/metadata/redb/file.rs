@@ -1,10 +1,10 @@
-//! The database's file: where it is, and how its database is opened the first time and again.
+//! Opens and reopens the database file, and classifies its errors.
 //!
-//! Owner: the worker. The caller of the store holds the data directory's lock for as long as the store lives, shut or open: another
-//! process is kept out meanwhile. A file that is gone, or is another than the one that was open, is never taken for it, and none is
-//! made in its place.
+//! The store's caller holds the data directory lock for the store's whole lifetime, so no other process can
+//! use the file during an outage. Reopening fails if the file is missing or was replaced; it never creates a
+//! new one.
 
-use super::outage::{Cure, Reason};
+use super::outage::{Reason, Remedy};
 use super::tables::{self, OpenFailure};
 use super::{CACHE_BYTES, OpenError, refused};
 use crate::disk::{Disk, Doubts, RedbFile};
@@ -14,9 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Room for the largest transaction, in bytes, before a full disk is tried again: redb keeps a value in pages of a power of two, and
-/// the tables around it change as well.
-const ROOM_BYTES: u64 = 4 << 20;
+/// Free bytes required before writing to a full disk is retried. This covers the largest transaction: redb
+/// rounds a value up to a power of two of pages and also rewrites the surrounding tree.
+const FREE_BYTES_MIN: u64 = 4 << 20;
 
 pub(super) struct File {
     disk: Arc<dyn Disk>,
@@ -25,7 +25,7 @@ pub(super) struct File {
 }
 
 impl File {
-    /// Opens the database, making an empty one if there is none, and ends what leases of an earlier process left.
+    /// Opens or creates the database, and deletes the leased keys of the previous process.
     pub(super) fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<(Self, Database, Revision), OpenError> {
         let backend = RedbFile::open(&*disk, path)?;
         let file = Self { disk, path: path.to_owned(), doubts: backend.doubts() };
@@ -34,7 +34,7 @@ impl File {
         Ok((file, database, revision))
     }
 
-    /// Opens it again, if it is at one of the revisions at which it may be.
+    /// Reopens the database and checks that it is at one of the `expected` revisions.
     pub(super) fn reopen(
         &self,
         expected: impl Iterator<Item = Revision>,
@@ -52,52 +52,52 @@ impl File {
             return Ok((database, found));
         }
         let what = format!(
-            "{} is another file than the one that was open: it is at revision {found}, not at {}",
+            "{} was replaced or lost data: it is at revision {found}, expected {}",
             self.path.display(),
             expected.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or "),
         );
-        Err(Reason { what, cure: Cure::Person })
+        Err(Reason { what, remedy: Remedy::Operator })
     }
 
     fn not_opened(&self, error: &OpenError) -> Reason {
-        let (cure, error) = match error {
-            OpenError::Disk(error) => (cure(error), error.to_string()),
-            damaged => (Cure::Person, damaged.to_string()),
+        let (remedy, error) = match error {
+            OpenError::Disk(error) => (remedy(error), error.to_string()),
+            damaged => (Remedy::Operator, damaged.to_string()),
         };
-        Reason { what: format!("opening {} failed: {error}", self.path.display()), cure }
+        Reason { what: format!("opening {} failed: {error}", self.path.display()), remedy }
     }
 
-    /// Why the database failed while `doing` something.
+    /// Describes and classifies an error that occurred while `doing` something.
     pub(super) fn reason(&self, doing: &str, error: redb::Error) -> Reason {
-        // After the first failed call redb says no more than that there was one.
+        // After the first I/O error redb reports only that there was one, so prefer the recorded error.
         let error = match (self.doubts.take_failure(), error) {
             (Some(first), _) | (None, redb::Error::Io(first)) => Ok(first),
             (None, other) => Err(other),
         };
-        let (cure, error) = match &error {
-            Ok(io) => (cure(io), io.to_string()),
-            Err(other) => (Cure::Disk, other.to_string()),
+        let (remedy, error) = match &error {
+            Ok(io) => (remedy(io), io.to_string()),
+            Err(other) => (Remedy::Disk, other.to_string()),
         };
-        Reason { what: format!("{doing} {} failed: {error}", self.path.display()), cure }
+        Reason { what: format!("{doing} {} failed: {error}", self.path.display()), remedy }
     }
 
-    /// Whether it is worth trying to write after a failure for this reason.
-    pub(super) fn has_room(&self, reason: Option<&Reason>) -> bool {
-        let full = reason.is_some_and(|reason| reason.cure == Cure::Room);
+    /// Returns false if the failure was a full disk and there is still too little free space.
+    pub(super) fn has_space(&self, reason: Option<&Reason>) -> bool {
+        let full = reason.is_some_and(|reason| reason.remedy == Remedy::FreeSpace);
         let dir = self.path.parent().unwrap_or(Path::new("."));
-        !full || self.disk.space(dir).is_ok_and(|space| space.available >= ROOM_BYTES)
+        !full || self.disk.space(dir).is_ok_and(|space| space.available >= FREE_BYTES_MIN)
     }
 }
 
-fn cure(error: &io::Error) -> Cure {
+fn remedy(error: &io::Error) -> Remedy {
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Cure::Room,
-        _ => Cure::Disk,
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Remedy::FreeSpace,
+        _ => Remedy::Disk,
     }
 }
 
 fn open(backend: RedbFile) -> Result<Database, OpenError> {
-    // Reads it all once, against its checksums: without that redb panics on a page that is not what it seems, perhaps days later.
+    // Verify all checksums now. Otherwise redb would panic on a corrupt page, perhaps days later.
     Database::builder()
         .set_cache_size(CACHE_BYTES)
         .set_check_integrity_on_open(true)

@@ -1,107 +1,109 @@
-//! What a failing disk does to the store, as a pure machine: time comes in as an argument, and it says what may be done when.
+//! The state machine for recovering from disk errors. It does no I/O: it takes the time and returns what is
+//! due.
 //!
 //! ```text
 //!            a read, draft or commit failed            reopened
 //!  Serving ────────────────────────────────▶ Closed ────────────▶ Reading
 //!     ▲                                       ▲  │ cannot be opened  │ │
-//!     │                                       ├──┘                   │ │ no room yet: later
+//!     │                                       ├──┘                   │ │ still full: wait
 //!     │                                       └── read or trial failed ┘
 //!     └───────────────── a trial commit became durable ──────────────┘
 //! ```
 //!
-//! - *Serving*: everything. *Reading*: reads are answered, writes are refused. *Closed*: both are refused. No write of a caller is
-//!   ever the trial: who asks while the disk is bad is told so, and nothing of his is in doubt.
-//! - The first reopening and the first trial follow at once, later ones after pauses that double up to [`PAUSE_MAX`]. A failure
-//!   soon after a recovery goes on where the pauses were, so that a disk that works now and then makes no flood of log lines.
-//! - Each outage is spoken of twice, at its begin and at its end; and once more when only a person can end it.
+//! - `Serving` accepts everything, `Reading` only reads, and `Closed` neither reads nor writes. The trial
+//!   commit is never a caller's write, so writes during an outage get a definite error.
+//! - The first reopen and the first trial are immediate; later ones follow [`BACKOFF`]. A failure soon after
+//!   a recovery continues the backoff, so that a flapping disk does not flood the log.
+//! - An outage is logged when it starts and when it ends, and once more if it needs an operator.
 
 use crate::clock::Mono;
+use crate::retry::Backoff;
 use std::time::Duration;
 
-/// Pause after the second failure; the first is tried again at once.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-/// Longest pause: how long after the disk works again it may go unnoticed.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// After this long without a failure the pauses begin anew.
+/// Backoff from the second failure on. Its maximum bounds how long a repaired disk goes unnoticed.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+
+/// The backoff resets after this long without a failure.
 const STEADY: Duration = Duration::from_secs(60);
 
-/// What the store does for its callers.
+/// Which requests the store accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// Everything.
+    /// Reads and writes.
     Serving,
-    /// It reads; writes are refused.
+    /// Reads only.
     Reading,
-    /// Nothing: the database is shut.
+    /// None: the database is closed.
     Closed,
 }
 
-/// What can be done about a failure.
+/// The remedy for an outage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Cure {
-    /// Room on the disk.
-    Room,
-    /// A disk that works.
+pub(super) enum Remedy {
+    /// Free disk space.
+    FreeSpace,
+    /// A working disk.
     Disk,
-    /// A person: the file is damaged, or not the one that was open.
-    Person,
+    /// An operator, because the file is corrupt or was replaced.
+    Operator,
 }
 
-/// Why the store does not serve.
+/// The cause of an outage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reason {
-    /// What failed, on which file, in the system's words.
+    /// The operation, the file and the system's error message.
     pub(super) what: String,
-    /// What ends it.
-    pub(super) cure: Cure,
+    /// How the outage can be ended.
+    pub(super) remedy: Remedy,
 }
 
 impl std::fmt::Display for Reason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let next = match self.cure {
-            Cure::Room => "make room on its file system; it then goes on by itself",
-            Cure::Disk => "it is tried again until the disk works; see the system's log",
-            Cure::Person => {
-                "stop, put the file back from a copy made together with the store, and start again"
+        let next = match self.remedy {
+            Remedy::FreeSpace => "free space on its file system; the store then resumes automatically",
+            Remedy::Disk => "retrying until the disk works; check the system log",
+            Remedy::Operator => {
+                "stop the server, restore the file from a backup taken together with the message store, \
+                 and restart"
             }
         };
         write!(f, "{}; {next}", self.what)
     }
 }
 
-/// The machine.
+/// The outage state of the store.
 #[derive(Debug)]
 pub(super) struct Outage {
     phase: Phase,
     reason: Option<Reason>,
-    /// When the present outage began.
+    /// When the current outage began.
     began: Mono,
-    /// When the last one ended.
+    /// When the previous outage ended.
     ended: Option<Mono>,
     failures: u32,
     reopen_at: Mono,
     trial_at: Mono,
-    called_person: bool,
+    operator_alerted: bool,
 }
 
-/// What is due.
+/// The next recovery action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Due {
-    /// Open the database again.
+    /// Reopen the database.
     Reopen,
-    /// Try whether a commit becomes durable.
+    /// Test the disk with a trial commit.
     Trial,
 }
 
-/// What an event is worth in the log.
+/// What to log for an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Say {
-    /// Nothing: it was said already.
+pub(super) enum LogAction {
+    /// Nothing: it was already logged.
     Nothing,
-    /// The outage begins.
+    /// The start of an outage.
     Failed,
-    /// It takes a person.
-    CallPerson,
+    /// That an operator is needed.
+    AlertOperator,
 }
 
 impl Default for Outage {
@@ -114,7 +116,7 @@ impl Default for Outage {
             failures: 0,
             reopen_at: Mono::ZERO,
             trial_at: Mono::ZERO,
-            called_person: false,
+            operator_alerted: false,
         }
     }
 }
@@ -129,7 +131,7 @@ impl Outage {
         self.reason.as_ref().filter(|_| self.phase != Phase::Serving)
     }
 
-    /// When something is to be done; `None` while all is well.
+    /// When the next action is due, or `None` if there is no outage.
     pub(super) fn next(&self) -> Option<Mono> {
         match self.phase {
             Phase::Serving => None,
@@ -138,47 +140,47 @@ impl Outage {
         }
     }
 
-    /// What is to be done at `now`.
+    /// The action that is due at `now`.
     pub(super) fn due(&self, now: Mono) -> Option<Due> {
         let due = if self.phase == Phase::Closed { Due::Reopen } else { Due::Trial };
         self.next().filter(|at| *at <= now).map(|_| due)
     }
 
-    /// The open database failed: it is shut.
-    pub(super) fn failed(&mut self, reason: Reason, now: Mono) -> Say {
+    /// Records that the open database failed and was closed.
+    pub(super) fn failed(&mut self, reason: Reason, now: Mono) -> LogAction {
         let begins = self.phase == Phase::Serving;
         if begins {
             if self.ended.is_none_or(|ended| now.saturating_sub(ended) >= STEADY) {
                 self.failures = 0;
             }
-            (self.began, self.called_person) = (now, false);
+            (self.began, self.operator_alerted) = (now, false);
         }
         (self.phase, self.reopen_at) = (Phase::Closed, now);
         self.count(reason, now);
-        if begins { Say::Failed } else { Say::Nothing }
+        if begins { LogAction::Failed } else { LogAction::Nothing }
     }
 
-    /// It cannot be opened again.
-    pub(super) fn not_reopened(&mut self, reason: Reason, now: Mono) -> Say {
-        let call = reason.cure == Cure::Person && !self.called_person;
-        self.called_person |= call;
+    /// Records that reopening failed.
+    pub(super) fn not_reopened(&mut self, reason: Reason, now: Mono) -> LogAction {
+        let alert = reason.remedy == Remedy::Operator && !self.operator_alerted;
+        self.operator_alerted |= alert;
         self.count(reason, now);
         self.reopen_at = self.trial_at;
-        if call { Say::CallPerson } else { Say::Nothing }
+        if alert { LogAction::AlertOperator } else { LogAction::Nothing }
     }
 
-    /// It is open again.
+    /// Records that the database was reopened.
     pub(super) fn reopened(&mut self) {
         self.phase = Phase::Reading;
     }
 
-    /// There is no room yet, so nothing was tried.
-    pub(super) fn no_room(&mut self, now: Mono) {
+    /// Records that the trial was skipped because the disk is still full.
+    pub(super) fn still_full(&mut self, now: Mono) {
         self.failures = self.failures.saturating_add(1);
         self.trial_at = now + pause(self.failures);
     }
 
-    /// A trial commit is durable; how long the outage was.
+    /// Records a successful trial commit. Returns the duration of the outage.
     pub(super) fn recovered(&mut self, now: Mono) -> Duration {
         self.phase = Phase::Serving;
         self.ended = Some(now);
@@ -192,10 +194,9 @@ impl Outage {
     }
 }
 
-/// The pause before what follows failure number `failures`, counted from 0.
+/// The wait after failure number `failures`, counted from 0. The first failure is retried at once.
 fn pause(failures: u32) -> Duration {
-    let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
-    PAUSE_FIRST.saturating_mul(2_u32.checked_pow(doublings).unwrap_or(u32::MAX)).min(PAUSE_MAX)
+    failures.checked_sub(1).map_or(Duration::ZERO, |failure| BACKOFF.bound(failure))
 }
 
 #[cfg(test)]
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     fn full() -> Reason {
-        Reason { what: "committing to m failed: full".into(), cure: Cure::Room }
+        Reason { what: "committing to m failed: full".into(), remedy: Remedy::FreeSpace }
     }
 
     fn ms(millis: u64) -> Mono {
@@ -211,27 +212,27 @@ mod tests {
     }
 
     #[test]
-    fn a_passing_failure_is_over_at_once_and_is_spoken_of_once() {
+    fn a_transient_failure_is_retried_at_once_and_logged_once() {
         let mut outage = Outage::default();
         assert_eq!((outage.next(), outage.reason()), (None, None));
-        assert_eq!(outage.failed(full(), ms(1000)), Say::Failed);
+        assert_eq!(outage.failed(full(), ms(1000)), LogAction::Failed);
         assert_eq!((outage.phase(), outage.due(ms(1000))), (Phase::Closed, Some(Due::Reopen)));
         outage.reopened();
         assert_eq!((outage.phase(), outage.due(ms(1000))), (Phase::Reading, Some(Due::Trial)));
-        assert!(outage.reason().unwrap().to_string().contains("make room"));
+        assert!(outage.reason().unwrap().to_string().contains("free space"));
         assert_eq!(outage.recovered(ms(1001)), ms(1));
         assert_eq!((outage.phase(), outage.next(), outage.reason()), (Phase::Serving, None, None));
     }
 
     #[test]
-    fn pauses_grow_up_to_their_limit_and_reading_goes_on_meanwhile() {
+    fn the_backoff_grows_to_its_maximum_while_reads_continue() {
         let mut outage = Outage::default();
         outage.failed(full(), ms(0));
         outage.reopened();
         let (mut now, mut pauses) = (ms(0), Vec::new());
         for _ in 0..9 {
             assert_eq!(outage.due(now), Some(Due::Trial));
-            assert_eq!(outage.failed(full(), now), Say::Nothing, "one outage, one word");
+            assert_eq!(outage.failed(full(), now), LogAction::Nothing, "an outage is logged once");
             assert_eq!(outage.due(now), Some(Due::Reopen), "reads need not wait for the pause");
             outage.reopened();
             let next = outage.next().unwrap();
@@ -240,24 +241,24 @@ mod tests {
             now = next;
         }
         assert_eq!(pauses, [100, 200, 400, 800, 1600, 3200, 5000, 5000, 5000]);
-        outage.no_room(now);
-        assert_eq!((outage.phase(), outage.next().unwrap() - now), (Phase::Reading, PAUSE_MAX));
+        outage.still_full(now);
+        assert_eq!((outage.phase(), outage.next().unwrap() - now), (Phase::Reading, BACKOFF.max));
     }
 
     #[test]
-    fn a_file_that_cannot_be_opened_is_left_in_peace_between_attempts_and_calls_a_person_once() {
+    fn failed_reopens_back_off_and_alert_the_operator_once() {
         let mut outage = Outage::default();
         outage.failed(full(), ms(0));
-        let damaged = Reason { what: "opening m failed: damaged".into(), cure: Cure::Person };
-        assert_eq!(outage.not_reopened(damaged.clone(), ms(0)), Say::CallPerson);
+        let damaged = Reason { what: "opening m failed: damaged".into(), remedy: Remedy::Operator };
+        assert_eq!(outage.not_reopened(damaged.clone(), ms(0)), LogAction::AlertOperator);
         assert_eq!((outage.phase(), outage.due(ms(99))), (Phase::Closed, None));
         assert_eq!(outage.due(ms(100)), Some(Due::Reopen));
-        assert_eq!(outage.not_reopened(damaged, ms(100)), Say::Nothing);
+        assert_eq!(outage.not_reopened(damaged, ms(100)), LogAction::Nothing);
         assert_eq!(outage.next(), Some(ms(300)));
     }
 
     #[test]
-    fn a_disk_that_works_now_and_then_earns_no_fresh_start() {
+    fn a_flapping_disk_does_not_reset_the_backoff() {
         let mut outage = Outage::default();
         for _ in 0..4 {
             outage.failed(full(), ms(0));
@@ -270,6 +271,6 @@ mod tests {
         outage.recovered(ms(802));
         outage.failed(full(), ms(802) + STEADY);
         outage.reopened();
-        assert_eq!(outage.next(), Some(ms(802) + STEADY), "long well, tried at once");
+        assert_eq!(outage.next(), Some(ms(802) + STEADY), "the backoff resets after a healthy period");
     }
 }

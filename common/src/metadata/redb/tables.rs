@@ -1,9 +1,10 @@
-//! What is in the database: its tables, the bytes of a value, and transactions drafted on them.
+//! The database's tables, the encoding of values, and the evaluation of transactions.
 //!
-//! Owner: the worker. A [`Draft`] holds everything that a commit will change outside of the database too, so that a commit whose
-//! outcome is not known changes nothing until the database itself has told which of the two it is.
+//! A [`Draft`] holds the in-memory effects of a commit (revision, watch events, leases), so that they are
+//! applied only once the commit is known to have happened.
 //!
-//! A stored value is `mod_revision: u64 big-endian | version: u8 = 1 | value`. Table `leased` lists the keys that hang on a lease.
+//! A stored value is `mod_revision: u64 big-endian | version: u8 = 1 | value`. The table `leased` lists the
+//! keys that are attached to a lease.
 
 use super::super::lease::Leases;
 use super::super::{LeaseId, MetaError, Op, Record, Revision, Txn, TxnOutcome, WatchEvent};
@@ -19,7 +20,7 @@ pub(super) const STORE: TableDefinition<'_, &str, u64> = TableDefinition::new("s
 const REVISION: &str = "revision";
 pub(super) const FORMAT: &str = "format";
 const VALUE_VERSION: u8 = 1;
-const VALUE_HEAD: usize = 9;
+const VALUE_HEADER_BYTES: usize = 9;
 
 pub(super) enum OpenFailure {
     Database(redb::Error),
@@ -41,8 +42,9 @@ impl<E: Into<redb::Error>> From<E> for OpenFailure {
     }
 }
 
-/// Begins a change. Its commit syncs twice, first what it writes and then that it counts: else a start after a crash could not tell a commit
-/// that was cut short from one that a damaged page spoils later, and would take that one back without a word.
+/// Begins a write transaction with two-phase commit, which syncs the data first and the commit marker second.
+/// Otherwise recovery could not distinguish an interrupted commit from a completed one that was corrupted
+/// later, and would silently roll the latter back.
 pub(super) fn begin(database: &Database) -> Result<WriteTransaction, redb::Error> {
     let mut txn = database.begin_write()?;
     txn.set_durability(redb::Durability::Immediate)?;
@@ -50,7 +52,7 @@ pub(super) fn begin(database: &Database) -> Result<WriteTransaction, redb::Error
     Ok(txn)
 }
 
-/// Makes the tables if they are not there, and removes what leases of an earlier process left. One commit, or none.
+/// Creates missing tables and deletes the leased keys of the previous process, in at most one commit.
 pub(super) fn prepare(database: &Database) -> Result<Revision, OpenFailure> {
     let txn = begin(database)?;
     let mut changed = false;
@@ -91,7 +93,8 @@ pub(super) fn prepare(database: &Database) -> Result<Revision, OpenFailure> {
     Ok(Revision(revision))
 }
 
-/// The revision of a database that was prepared before. Writes nothing: leases live as long as the process does.
+/// Reads the revision of a prepared database. Unlike [`prepare`] it keeps leased keys, because their leases
+/// are still alive.
 pub(super) fn revision(database: &Database) -> Result<Revision, OpenFailure> {
     let store = database.begin_read()?.open_table(STORE)?;
     match store.get(FORMAT)?.map(|v| v.value()) {
@@ -100,7 +103,7 @@ pub(super) fn revision(database: &Database) -> Result<Revision, OpenFailure> {
     }
 }
 
-/// Commits the revision that is there already, to learn whether the disk takes a commit.
+/// Rewrites the current revision, to test whether the disk accepts a commit.
 pub(super) fn try_commit(database: &Database, revision: Revision) -> Result<(), redb::Error> {
     let txn = begin(database)?;
     txn.open_table(STORE)?.insert(REVISION, revision.0)?;
@@ -108,7 +111,7 @@ pub(super) fn try_commit(database: &Database, revision: Revision) -> Result<(), 
 }
 
 fn encode(revision: Revision, value: &[u8]) -> Vec<u8> {
-    let mut stored = Vec::with_capacity(VALUE_HEAD + value.len());
+    let mut stored = Vec::with_capacity(VALUE_HEADER_BYTES + value.len());
     stored.extend_from_slice(&revision.0.to_be_bytes());
     stored.push(VALUE_VERSION);
     stored.extend_from_slice(value);
@@ -118,17 +121,17 @@ fn encode(revision: Revision, value: &[u8]) -> Vec<u8> {
 fn decode(stored: &[u8]) -> Result<(Revision, &[u8]), redb::Error> {
     match stored.split_first_chunk::<8>() {
         Some((revision, [VALUE_VERSION, value @ ..])) => Ok((Revision(u64::from_be_bytes(*revision)), value)),
-        _ => Err(redb::Error::Corrupted("a metadata value without its head".to_owned())),
+        _ => Err(redb::Error::Corrupted("metadata value has an invalid header".to_owned())),
     }
 }
 
-/// What a batch has written so far, not yet durable.
+/// The effects of a batch that is not yet committed.
 pub(super) struct Draft {
-    /// The store's revision after it.
+    /// The store's revision after the batch.
     pub(super) revision: Revision,
     /// One list per transaction that changed something.
     pub(super) changes: Vec<Vec<WatchEvent>>,
-    /// The book of leases after it.
+    /// The lease table after the batch.
     pub(super) leases: Arc<Leases>,
 }
 
@@ -143,7 +146,8 @@ impl<'t> Tables<'t> {
         Ok(Self { records: txn.open_table(RECORDS)?, leased: txn.open_table(LEASED)? })
     }
 
-    /// Runs one transaction on top of the draft. The outer error is the store's, the inner one the caller's.
+    /// Runs one transaction on top of the draft. The outer error is a database failure; the inner one is
+    /// returned to the caller.
     pub(super) fn run(
         &mut self,
         txn: Txn,
@@ -166,7 +170,7 @@ impl<'t> Tables<'t> {
         for op in txn.ops {
             match op {
                 Op::Put { key, value, lease } => {
-                    draft.tie(&key, lease);
+                    draft.attach(&key, lease);
                     match lease {
                         Some(_) => drop(self.leased.insert(key.as_str(), ())?),
                         None => drop(self.leased.remove(key.as_str())?),
@@ -175,7 +179,7 @@ impl<'t> Tables<'t> {
                     changes.push(WatchEvent::Put(Record { key, value, mod_revision: revision }));
                 }
                 Op::Delete { key } => {
-                    draft.tie(&key, None);
+                    draft.attach(&key, None);
                     self.leased.remove(key.as_str())?;
                     if self.records.remove(key.as_str())?.is_some() {
                         changes.push(WatchEvent::Deleted(key, revision));
@@ -187,7 +191,7 @@ impl<'t> Tables<'t> {
         Ok(Ok(TxnOutcome::Committed(draft.revision)))
     }
 
-    /// Ends a lease and removes its keys; the errors as in [`Tables::run`].
+    /// Revokes a lease and deletes its keys. Errors are as in [`Tables::run`].
     pub(super) fn revoke(
         &mut self,
         lease: LeaseId,
@@ -196,7 +200,7 @@ impl<'t> Tables<'t> {
         if let Err(gone) = draft.leases.check(lease) {
             return Ok(Err(gone));
         }
-        let keys = Arc::make_mut(&mut draft.leases).revoke(lease).expect("it was just seen in the book");
+        let keys = Arc::make_mut(&mut draft.leases).revoke(lease).expect("checked above");
         let revision = Revision(draft.revision.0 + 1);
         let mut changes = Vec::with_capacity(keys.len());
         for key in keys {
@@ -211,14 +215,14 @@ impl<'t> Tables<'t> {
 }
 
 impl Draft {
-    /// Copies the book only for what changes it, which is seldom.
-    fn tie(&mut self, key: &str, lease: Option<LeaseId>) {
-        if lease.is_some() || self.leases.is_tied(key) {
-            Arc::make_mut(&mut self.leases).tie(key, lease);
+    /// Updates the key's lease. The lease table is copied only if it changes, which is rare.
+    fn attach(&mut self, key: &str, lease: Option<LeaseId>) {
+        if lease.is_some() || self.leases.is_attached(key) {
+            Arc::make_mut(&mut self.leases).attach(key, lease);
         }
     }
 
-    /// Writes the revision, if the draft took one.
+    /// Stores the new revision if the draft changed anything.
     pub(super) fn seal(&self, txn: &WriteTransaction) -> Result<(), redb::Error> {
         if !self.changes.is_empty() {
             txn.open_table(STORE)?.insert(REVISION, self.revision.0)?;

@@ -1,4 +1,4 @@
-//! The redb store: the common suite, what survives a restart, and what a failing disk does to it.
+//! Tests of the redb store: the conformance suite, restarts, corruption and group commit.
 
 use super::tables::{FORMAT, STORE};
 use super::*;
@@ -37,7 +37,7 @@ impl Running {
 }
 
 #[tokio::test]
-async fn keeps_the_rules_of_a_store() {
+async fn passes_the_conformance_suite() {
     let dir = tempfile::tempdir().unwrap();
     let next = AtomicU64::new(0);
     let tasks = TaskGroup::new();
@@ -112,7 +112,7 @@ async fn a_newer_format_is_refused_and_left_alone() {
 }
 
 #[tokio::test]
-async fn damage_behind_a_crash_takes_no_change_back() {
+async fn corruption_after_a_crash_never_rolls_back_a_commit() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("meta.redb");
     let bytes = || {
@@ -133,7 +133,8 @@ async fn damage_behind_a_crash_takes_no_change_back() {
     let (mut refused, mut whole) = (0, 0);
     for (page, (now, then)) in written {
         let mut damaged = killed.clone();
-        // The file's first bytes name the commit that counts. They have no checksum: there a flipped bit names the one before.
+        // The first bytes select the current commit and have no checksum, so a bit flip there would select
+        // the previous one.
         let from = if page == 0 { 64 } else { 0 };
         let Some(byte) = (from..now.len()).find(|byte| now[*byte] != then[*byte]) else { continue };
         damaged[page * 4096 + byte] ^= 1;
@@ -144,20 +145,17 @@ async fn damage_behind_a_crash_takes_no_change_back() {
             Err(OpenError::Database(_)) => refused += 1,
             Err(other) => panic!("{other:?}"),
             Ok(store) => {
-                assert!(
-                    store.get("b").await.unwrap().is_some(),
-                    "page {page}: a change is gone without a word"
-                );
+                assert!(store.get("b").await.unwrap().is_some(), "page {page}: a commit was silently lost");
                 whole += 1;
             }
         }
         tasks.stop();
     }
-    assert!(refused > 0, "{whole} damaged copies were whole, none was refused");
+    assert!(refused > 0, "{whole} corrupted copies opened and none was rejected");
 }
 
 #[tokio::test]
-async fn an_unfinished_creation_is_begun_again() {
+async fn an_interrupted_creation_is_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("meta.redb");
     let unfinished = RealDisk.open(&dir.path().join("meta.redb.new"), OpenMode::CreateNew).unwrap();
@@ -252,7 +250,7 @@ async fn queued_transactions_share_a_commit_and_see_each_other() {
 }
 
 #[tokio::test]
-async fn what_changes_nothing_writes_nothing() {
+async fn no_op_requests_do_not_touch_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Watched::default();
     let running = open(disk.clone(), &dir.path().join("meta.redb"));
@@ -272,14 +270,15 @@ async fn what_changes_nothing_writes_nothing() {
 }
 
 #[tokio::test]
-async fn leases_run_out_by_themselves() {
+async fn leases_expire_without_further_requests() {
     let dir = tempfile::tempdir().unwrap();
     let running = open(RealDisk, &dir.path().join("meta.redb"));
     let mut watch = running.store.watch("").await.unwrap();
     let lease = running.store.lease_grant(Duration::from_millis(30)).await.unwrap();
     running.put("a", Some(lease)).await.unwrap();
     assert!(matches!(watch.recv().await, Some(WatchEvent::Put(_))));
-    let gone = tokio::time::timeout(DEADLINE, watch.recv()).await.expect("a timer of its own");
+    let gone =
+        tokio::time::timeout(DEADLINE, watch.recv()).await.expect("the store's timer expires the lease");
     assert!(matches!(gone, Some(WatchEvent::Deleted(key, _)) if key == "a"));
     running.close().await;
 }

@@ -1,10 +1,11 @@
-//! The thread that holds the database: batches, commits, and the way back after a failed one. The rules are in the module's doc.
+//! The thread that owns the database: it batches requests, commits them and recovers from disk errors. The
+//! parent module states the invariants.
 
 use super::super::lease::Leases;
 use super::super::watches::Watches;
 use super::super::{LeaseId, MetaError, Revision, Txn, TxnOutcome, WatchEvent};
 use super::file::File;
-use super::outage::{Due, Outage, Phase, Reason, Say};
+use super::outage::{Due, LogAction, Outage, Phase, Reason};
 use super::tables::{self, Draft, RECORDS, Tables};
 use super::{Answer, BATCH, Request};
 use crate::clock::Clock;
@@ -14,15 +15,15 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// An answer that waits for the commit.
+/// A response that is held back until the commit.
 enum Held {
     Txn(Answer<TxnOutcome>, Result<TxnOutcome, MetaError>),
     Revoke(Answer<()>, Result<(), MetaError>),
 }
 
 impl Held {
-    /// Answers; the asker may be gone, which is fine.
-    fn give(self) {
+    /// Sends the response. The caller may have stopped waiting.
+    fn send(self) {
         match self {
             Held::Txn(answer, outcome) => drop(answer.send(outcome)),
             Held::Revoke(answer, outcome) => drop(answer.send(outcome)),
@@ -38,26 +39,26 @@ impl Held {
 }
 
 /// A commit whose outcome is not known.
-struct Attempt {
-    /// The database's revision if it did happen.
+struct UncertainCommit {
+    /// The database's revision if the commit happened.
     revision: Revision,
-    /// The book of leases in that case.
+    /// The lease table if the commit happened.
     leases: Arc<Leases>,
 }
 
-/// The owner of everything.
+/// Owns the database and all in-memory state of the store.
 pub(super) struct Worker {
     file: File,
-    /// None while it is shut.
+    /// `None` while the database is closed.
     database: Option<Database>,
     clock: Arc<dyn Clock>,
     /// Revision of the last commit that is known to have happened.
     revision: Revision,
-    /// The book as of that commit.
+    /// The lease table as of that commit.
     leases: Arc<Leases>,
     watches: Watches,
     outage: Outage,
-    attempt: Option<Attempt>,
+    attempt: Option<UncertainCommit>,
 }
 
 impl Worker {
@@ -77,7 +78,7 @@ impl Worker {
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Request>, stop: CancellationToken) {
         let mut batch = Vec::with_capacity(BATCH);
         loop {
-            // Leases that run out meanwhile end first thing after an outage.
+            // Leases do not expire during an outage; overdue ones expire right after it.
             let next = match self.outage.phase() {
                 Phase::Serving => self.leases.next_deadline(),
                 Phase::Reading | Phase::Closed => self.outage.next(),
@@ -93,26 +94,26 @@ impl Worker {
                 }
                 () = tokio::time::sleep(next.unwrap_or_default()), if next.is_some() => {}
             }
-            self.heal();
-            self.end_leases();
+            self.recover();
+            self.expire_leases();
             self.serve(&mut batch);
-            self.heal();
+            self.recover();
         }
     }
 
-    /// Shuts the database, because it answers nothing any more after a failure.
+    /// Closes the database, which redb makes unusable after an error, and records the outage.
     fn fail(&mut self, doing: &str, error: redb::Error) {
         self.database = None;
         let reason = self.file.reason(doing, error);
         let what = reason.to_string();
-        let say = self.outage.failed(reason, self.clock.mono());
-        if say == Say::Failed {
+        let log = self.outage.failed(reason, self.clock.mono());
+        if log == LogAction::Failed {
             let code = Code::METADATA_UNAVAILABLE;
             tracing::warn!(%code, "the metadata store is out of service: {what}");
         }
     }
 
-    /// Why a request is refused that needs as much as `phase`.
+    /// Fails if the store cannot serve a request that needs the phase `needs`.
     fn check(&self, needs: Phase) -> Result<(), MetaError> {
         let phase = self.outage.phase();
         match self.outage.reason() {
@@ -127,8 +128,8 @@ impl Worker {
         self.outage.reason().map(Reason::to_string).unwrap_or_default()
     }
 
-    /// Does what is due to get back into service.
-    fn heal(&mut self) {
+    /// Runs the recovery actions that are due.
+    fn recover(&mut self) {
         while let Some(due) = self.outage.due(self.clock.mono()) {
             match due {
                 Due::Reopen => self.reopen(),
@@ -143,32 +144,32 @@ impl Worker {
             Ok((database, revision)) => {
                 self.database = Some(database);
                 self.outage.reopened();
-                self.settle(revision);
+                self.resolve_commit(revision);
             }
             Err(reason) => {
                 let what = reason.to_string();
-                if self.outage.not_reopened(reason, self.clock.mono()) == Say::CallPerson {
+                if self.outage.not_reopened(reason, self.clock.mono()) == LogAction::AlertOperator {
                     let code = Code::DATA_LOSS;
-                    tracing::error!(%code, "the metadata store cannot be opened again: {what}");
+                    tracing::error!(%code, "the metadata store cannot be reopened: {what}");
                 }
             }
         }
     }
 
-    /// The database is at `revision`, durably: now it is known whether the last commit happened.
-    fn settle(&mut self, revision: Revision) {
+    /// Resolves the uncertain commit, given the durable `revision` of the reopened database.
+    fn resolve_commit(&mut self, revision: Revision) {
         if let Some(attempt) = self.attempt.take().filter(|attempt| attempt.revision == revision) {
             self.revision = attempt.revision;
             self.leases = attempt.leases;
-            self.watches.tell(&[WatchEvent::Resync]);
+            self.watches.notify(&[WatchEvent::Resync]);
         }
-        debug_assert_eq!(self.revision, revision, "only these were let in");
+        debug_assert_eq!(self.revision, revision, "reopen accepts only these two revisions");
     }
 
     fn trial(&mut self) {
         let Some(database) = &self.database else { return };
-        if !self.file.has_room(self.outage.reason()) {
-            return self.outage.no_room(self.clock.mono());
+        if !self.file.has_space(self.outage.reason()) {
+            return self.outage.still_full(self.clock.mono());
         }
         match tables::try_commit(database, self.revision) {
             Ok(()) => {
@@ -179,7 +180,7 @@ impl Worker {
         }
     }
 
-    fn end_leases(&mut self) {
+    fn expire_leases(&mut self) {
         if self.outage.phase() != Phase::Serving {
             return;
         }
@@ -189,7 +190,7 @@ impl Worker {
         }
     }
 
-    /// A lease lives in memory, so renewing it needs no disk. Where its end is in doubt it is not renewed.
+    /// Renews a lease, which needs no disk. Fails if the uncertain commit may have revoked the lease.
     fn keep_alive(&mut self, lease: LeaseId) -> Result<(), MetaError> {
         let now = self.clock.mono();
         let kept = Arc::make_mut(&mut self.leases).keep_alive(lease, now);
@@ -229,7 +230,7 @@ impl Worker {
         read: impl FnOnce(&redb::ReadOnlyTable<&'static str, &'static [u8]>) -> Result<T, redb::Error>,
     ) -> Result<T, MetaError> {
         self.check(Phase::Reading)?;
-        let database = self.database.as_ref().expect("only a closed store has none");
+        let database = self.database.as_ref().expect("the store is not closed");
         let look = || -> Result<T, redb::Error> { read(&database.begin_read()?.open_table(RECORDS)?) };
         look().map_err(|error| {
             self.fail("reading", error);
@@ -237,21 +238,21 @@ impl Worker {
         })
     }
 
-    /// Ends leases and runs transactions in one durable commit, then answers and tells the watches.
+    /// Expires leases and runs the writes in one durable commit, then notifies the watches and responds.
     fn commit(&mut self, expired: Vec<LeaseId>, writes: Vec<Request>) {
         if let Err(error) = self.check(Phase::Serving) {
             return refuse(writes, &error);
         }
         let mut held = Vec::with_capacity(writes.len());
         let mut draft = Draft { revision: self.revision, changes: Vec::new(), leases: self.leases.clone() };
-        let database = self.database.as_ref().expect("a store that serves has one");
+        let database = self.database.as_ref().expect("the store is serving");
         let drafted = draft_on(database, expired, writes, &mut draft, &mut held);
         let ended = match drafted {
             Ok(txn) if draft.changes.is_empty() => txn.abort().map_err(redb::Error::from),
             Ok(txn) => match txn.commit() {
                 Ok(()) => Ok(()),
                 Err(error) => {
-                    self.attempt = Some(Attempt { revision: draft.revision, leases: draft.leases });
+                    self.attempt = Some(UncertainCommit { revision: draft.revision, leases: draft.leases });
                     self.fail("committing", error.into());
                     let why = self.why();
                     return held.into_iter().for_each(|held| held.fail(MetaError::Unknown(why.clone())));
@@ -260,20 +261,20 @@ impl Worker {
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
-            // Without its commit a draft is nothing, whatever of it has reached the disk.
+            // The draft was not committed, so it has no effect even if parts of it reached the disk.
             self.fail("preparing a commit", error);
             let why = self.why();
             return held.into_iter().for_each(|held| held.fail(MetaError::Unavailable(why.clone())));
         }
         (self.revision, self.leases) = (draft.revision, draft.leases);
         for changes in &draft.changes {
-            self.watches.tell(changes);
+            self.watches.notify(changes);
         }
-        held.into_iter().for_each(Held::give);
+        held.into_iter().for_each(Held::send);
     }
 }
 
-/// Writes everything into one transaction, not yet committed. On a failure every request is in `held` all the same.
+/// Applies the batch to one uncommitted transaction. Every request ends up in `held`, even on failure.
 fn draft_on(
     database: &Database,
     expired: Vec<LeaseId>,
@@ -299,7 +300,7 @@ fn draft_on(
     let txn = tables::begin(database)?;
     let mut tables = Tables::open(&txn)?;
     for lease in expired {
-        tables.revoke(lease, draft)?.expect("an expired lease is in the book");
+        tables.revoke(lease, draft)?.expect("an expired lease is in the table");
     }
     for (work, held) in work.into_iter().zip(held) {
         match (work, held) {

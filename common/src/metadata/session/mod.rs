@@ -1,8 +1,9 @@
-//! A process's session: its one lease, kept alive, and the keys that show it is there.
+//! A process's metadata session: one lease that is kept alive, and the keys that announce the process.
 //!
-//! Owner: a thread with a runtime of its own, so that no busy executor lets the lease run out. Whoever asks for the standing
-//! computes it from the clock, so that a stalled keeper is seen as well. When the lease is lost a new one is granted and the keys
-//! are put again, under the next generation: everything that hung on the lease before is void, and its users are told.
+//! A dedicated thread renews the lease, so that a busy runtime cannot let it expire. The lease status is
+//! computed from the clock on every query, so a stalled renewal thread is detected too. When the lease is
+//! lost, the session gets a new one, writes its keys again and increments its generation. Users watch the
+//! generation to learn that everything tied to the old lease is gone.
 
 mod state;
 #[cfg(test)]
@@ -21,12 +22,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What a session is to be.
+/// Session settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Time to live of the lease. 10 s in a cluster; at least three times the longest call to the store.
+    /// The lease's TTL: 10 s in a cluster, and at least three times the store's call timeout.
     pub ttl: Duration,
-    /// Keys that live as long as the process does, with their values.
+    /// Keys and values that exist as long as the session does.
     pub keys: Vec<(String, Bytes)>,
 }
 
@@ -52,10 +53,10 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
-    /// Gets a lease, puts the keys, and keeps both until `tasks` stop.
+    /// Gets a lease, writes the keys, and maintains both until `tasks` stops.
     ///
     /// # Errors
-    /// The store's, when the first lease or its keys cannot be had.
+    /// If the store fails to grant the first lease or to write the keys.
     pub async fn start(
         store: Arc<dyn MetadataStore>,
         clock: Arc<dyn Clock>,
@@ -68,19 +69,20 @@ impl Session {
             Arc::new(Shared { store, clock, settings, state, generation, ended: CancellationToken::new() });
         shared.begin().await?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let runtime = runtime.map_err(|error| MetaError::Unavailable(format!("no runtime: {error}")))?;
+        let runtime =
+            runtime.map_err(|error| MetaError::Unavailable(format!("cannot create a runtime: {error}")))?;
         let (keeper, stop) = (shared.clone(), tasks.token());
         tasks.thread("session", OnFailure::StopProcess, move || runtime.block_on(keeper.keep(stop)));
         Ok(Self { shared })
     }
 
-    /// How sure the process may be of its lease now.
+    /// The current status of the lease.
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.shared.state.lock().standing(self.shared.clock.mono())
     }
 
-    /// The lease and its generation, while it is surely held.
+    /// The lease and its generation, if the lease is certainly held.
     #[must_use]
     pub fn held(&self) -> Option<(LeaseId, u64)> {
         let state = self.shared.state.lock();
@@ -90,27 +92,29 @@ impl Session {
         }
     }
 
-    /// The generation; when it rises, or is 0, the lease before is gone.
+    /// Watches the generation. It is 0 while there is no lease, and any change means that the previous lease
+    /// is gone.
     #[must_use]
     pub fn generations(&self) -> watch::Receiver<u64> {
         self.shared.generation.subscribe()
     }
 
-    /// Ends the lease, so that others need not wait for it to run out. Best effort; call it when nothing is owned any more.
+    /// Revokes the lease so that other nodes need not wait for it to expire. Best effort; call it after
+    /// releasing everything that the process owns.
     pub async fn end(&self) {
         self.shared.ended.cancel();
         let lease = self.shared.state.lock().lease();
         if let Some(lease) = lease {
             self.shared.lost(lease);
             if let Err(error) = self.shared.store.lease_revoke(lease).await {
-                tracing::debug!(%error, "lease is left to run out");
+                tracing::debug!(%error, "cannot revoke the lease; it will expire");
             }
         }
     }
 }
 
 impl Shared {
-    /// A lease with its keys.
+    /// Gets a new lease and writes the session's keys.
     async fn begin(&self) -> Result<(), MetaError> {
         let asked = self.clock.mono();
         let lease = self.store.lease_grant(self.settings.ttl).await?;
@@ -121,7 +125,7 @@ impl Shared {
         };
         let ops: Vec<Op> = self.settings.keys.iter().map(put).collect();
         if !ops.is_empty() {
-            // Putting them twice does no harm, so an unknown outcome is simply tried again by the caller.
+            // The puts are idempotent, so the caller simply retries after an unknown outcome.
             self.store.txn(Txn { compares: Vec::new(), ops }).await?;
         }
         let generation = {
@@ -170,17 +174,17 @@ impl Shared {
         }
     }
 
-    /// Renews the lease, or begins anew without one.
+    /// Renews the lease, or gets a new one if there is none.
     async fn renew(&self, lease: Option<LeaseId>, asked: Mono) -> Result<(), MetaError> {
         let Some(lease) = lease else {
             self.begin().await?;
-            tracing::warn!("a new lease after the last one was lost");
+            tracing::warn!("acquired a new lease after losing the previous one");
             return Ok(());
         };
         match self.store.lease_keep_alive(lease).await {
             Ok(()) => self.state.lock().renewed(lease, asked),
             Err(MetaError::LeaseGone(_)) => {
-                tracing::warn!("the lease is gone: what this process owned may be another's now");
+                tracing::warn!("the lease is gone: other nodes may have taken over what this process owned");
                 self.lost(lease);
             }
             Err(error) => return Err(error),

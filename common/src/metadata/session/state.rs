@@ -1,24 +1,24 @@
-//! The pure part of a session: what a process knows about its lease, by its own clock.
+//! The state of a session's lease, judged by the local clock. Does no I/O.
 //!
-//! Invariants: a renewal counts from when it was *asked for*, never from its answer, so that the store's clock always gives the
-//! lease at least as long as this one does. A session's generation never repeats: what hung on an earlier lease is gone.
+//! A renewal counts from when it was requested, not from its response, so the store never expires the lease
+//! earlier than this process expects. A generation is never reused.
 
 use super::super::LeaseId;
 use crate::clock::Mono;
 use std::time::Duration;
 
-/// How sure a process may be of its lease.
+/// The status of a process's lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It lives.
+    /// The lease is alive.
     Held,
-    /// Not renewed for two thirds of its time: nothing may be begun that assumes it.
+    /// Not renewed for two thirds of its TTL. Start nothing that depends on the lease.
     Doubtful,
-    /// It is gone, with every key that hung on it.
+    /// The lease and all its keys are gone.
     Lost,
 }
 
-/// What is known.
+/// What the process knows about its lease.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     ttl: Duration,
@@ -34,40 +34,40 @@ impl State {
         Self { ttl, lease: None, renewed: Mono::ZERO, generation: 0 }
     }
 
-    /// A lease was granted; it was asked for at `asked`.
+    /// Records a new lease that was requested at `asked`.
     pub fn granted(&mut self, lease: LeaseId, asked: Mono) {
         self.lease = Some(lease);
         self.renewed = asked;
         self.generation += 1;
     }
 
-    /// The lease was renewed; that was asked for at `asked`.
+    /// Records a renewal that was requested at `asked`.
     pub fn renewed(&mut self, lease: LeaseId, asked: Mono) {
         if self.lease == Some(lease) {
             self.renewed = self.renewed.max(asked);
         }
     }
 
-    /// The store says that the lease is gone.
+    /// Records that the store reported the lease as gone.
     pub fn gone(&mut self, lease: LeaseId) {
         if self.lease == Some(lease) {
             self.lease = None;
         }
     }
 
-    /// The lease, whatever its standing.
+    /// The lease, even if it is doubtful.
     #[must_use]
     pub fn lease(&self) -> Option<LeaseId> {
         self.lease
     }
 
-    /// Counts leases; a higher one makes all that hung on the one before void.
+    /// Number of leases granted so far. A new generation invalidates everything tied to the previous lease.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// How sure the process may be at `now`.
+    /// The status of the lease at `now`.
     #[must_use]
     pub fn standing(&self, now: Mono) -> Standing {
         match self.lease {
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// When to renew next: three attempts fit before the standing falls.
+    /// When to renew next: early enough to retry before the lease becomes doubtful.
     #[must_use]
     pub fn renew_at(&self) -> Mono {
         self.renewed + self.ttl / 4
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn standing_falls_at_two_thirds_counted_from_the_asking() {
+    fn a_lease_is_doubtful_two_thirds_of_its_ttl_after_the_request() {
         let mut state = State::new(TTL);
         assert_eq!(state.standing(at(0)), Standing::Lost);
         state.granted(LEASE, at(10));
@@ -105,11 +105,11 @@ mod tests {
         state.renewed(LEASE, at(14));
         assert_eq!((state.standing(at(21)), state.standing(at(22))), (Standing::Held, Standing::Doubtful));
         state.renewed(LEASE, at(12));
-        assert_eq!(state.standing(at(21)), Standing::Held, "an answer that comes late takes nothing back");
+        assert_eq!(state.standing(at(21)), Standing::Held, "a late response does not shorten the lease");
     }
 
     #[test]
-    fn what_is_said_of_an_old_lease_does_not_touch_the_new_one() {
+    fn events_for_an_old_lease_do_not_affect_the_new_one() {
         let mut state = State::new(TTL);
         state.granted(LEASE, at(0));
         state.gone(LEASE);

@@ -1,4 +1,4 @@
-//! A session over the store in memory: kept, lost, begun again.
+//! Tests of a session on the in-memory store: renewal, loss and recovery of its lease.
 
 use super::*;
 use crate::clock::{ManualClock, SystemClock};
@@ -11,7 +11,7 @@ fn settings(ttl: Duration) -> Settings {
 }
 
 #[tokio::test]
-async fn a_lease_outlives_its_time_while_it_is_kept() {
+async fn a_renewed_lease_outlives_its_ttl() {
     let clock = SystemClock::shared();
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let tasks = TaskGroup::new();
@@ -21,14 +21,14 @@ async fn a_lease_outlives_its_time_while_it_is_kept() {
     assert_eq!(session.standing(), Standing::Held);
     assert!(store.get("live/r/me").await.unwrap().is_some());
     session.end().await;
-    assert_eq!(store.get("live/r/me").await.unwrap(), None, "an ended session leaves nothing to run out");
+    assert_eq!(store.get("live/r/me").await.unwrap(), None, "ending a session deletes its keys");
     assert_eq!((session.standing(), session.held()), (Standing::Lost, None));
     tasks.stop();
 }
 
 #[tokio::test]
-async fn a_lost_lease_is_told_and_a_new_generation_begins() {
-    // The keeper's timers are real, the lease's clock is not: it cannot be renewed in time.
+async fn a_lost_lease_is_reported_and_a_new_generation_begins() {
+    // Renewal uses real timers but expiry uses the manual clock, so advancing it expires the lease.
     let clock = Arc::new(ManualClock::default());
     let store = Arc::new(MemoryStore::new(clock.clone()));
     let tasks = TaskGroup::new();

@@ -1,4 +1,4 @@
-//! What an operator does with `etcdctl`, for tests. Every method panics when etcd refuses.
+//! The `etcdctl` operations that tests need. Every method panics if etcd rejects the call.
 
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, ConnectOptions, GetOptions, Permission};
 use std::time::Duration;

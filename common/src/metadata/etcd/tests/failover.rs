@@ -36,7 +36,8 @@ impl Three {
     }
 }
 
-/// Makes calls of every kind. None may wait for our timeout or etcd's. A write may be abandoned, with an unknown outcome.
+/// Makes calls of every kind. None may wait for our timeout or etcd's. A write may be abandoned, with an
+/// unknown outcome.
 async fn keeps_working(store: &EtcdStore, lease: LeaseId, watch: &mut WatchStream) {
     let put = |n: usize| store.txn(Txn { compares: vec![], ops: vec![Op::put(format!("w/{n}"), "x")] });
     let timed_out = |why: &str| why.contains("no answer within") || why.contains("request timed out");
