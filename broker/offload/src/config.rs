@@ -1,4 +1,4 @@
-//! Settings of offloading. Pure data: the doc comments are the manual, [`Config::validate`] says what breaks.
+//! Offload settings and their validation. The field comments are the reference for the configuration keys.
 
 use crate::disk_cache::Settings;
 use crate::format::block::Compression;
@@ -7,107 +7,121 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
-/// Where closed ledgers go and how. Off unless `url` is set.
+/// Tiered storage settings. Offloading is disabled unless `url` is set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The object store: `s3://bucket/prefix`, `gs://bucket/prefix` (Google), `az://container/prefix` (Azure) or `file:///directory`.
-    /// Default empty: nothing is offloaded. All brokers of a cluster must name the same store; another one than the one in use is
-    /// refused at the start (`GM-6010`, `GM-6011`), by what lies in it and not by its name. Taken away while topics have offloaded
-    /// ledgers it costs what bookies do not have. A URL that holds credentials or a query is refused: they come from the server's
-    /// environment.
+    /// The object store: `s3://bucket/prefix`, `gs://bucket/prefix` (Google), `az://container/prefix` (Azure)
+    /// or `file:///directory`. Default empty: offloading is disabled. All brokers of a cluster must use the
+    /// same store. A broker recognises the store by an identity object in it, not by the URL, and refuses to
+    /// start with a different one (`GM-6010`, `GM-6011`). If you remove the URL, ledgers that are only in the
+    /// store become unreadable. The URL must not contain credentials or a query; credentials come from the
+    /// server's environment.
     ///
-    /// S3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`; or a web identity, or a container's role; else the
-    /// profile `AWS_PROFILE` or `default` of the files that AWS's tools share; else the machine's role. Which it is is settled at the
-    /// start. Keys in the environment stay as they are until a restart; all others are renewed by themselves, those of a profile
-    /// within seconds of a change of its files. `AWS_SERVER_SIDE_ENCRYPTION` (`AES256`, `aws:kms`) and `AWS_SSE_KMS_KEY_ID` go with
-    /// every object. Other settings of a client of S3 (`AWS_…`) are refused at the start where they would be ignored; `AWS_CA_BUNDLE` is
-    /// not looked at, see `endpoint`. `AWS_CONTAINER_CREDENTIALS_FULL_URI` needs `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE`. A profile
-    /// with `role_arn`, SSO or `credential_process` is refused, and so is `AWS_EC2_METADATA_DISABLED=true` without other credentials.
+    /// S3 credentials, in order of precedence: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+    /// `AWS_SESSION_TOKEN`; a web identity; a container role; the profile `AWS_PROFILE` (or `default`) in the
+    /// shared AWS files; the machine's role. The source is chosen at startup. Keys in the environment stay
+    /// fixed until a restart. All other credentials are refreshed automatically; a changed profile takes
+    /// effect within seconds. `AWS_SERVER_SIDE_ENCRYPTION` (`AES256`, `aws:kms`) and `AWS_SSE_KMS_KEY_ID`
+    /// apply to every object. S3 client variables (`AWS_…`) that cannot be honoured are rejected at startup.
+    /// `AWS_CA_BUNDLE` is ignored; see `endpoint`. `AWS_CONTAINER_CREDENTIALS_FULL_URI` needs
+    /// `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE`. A profile with `role_arn`, SSO or `credential_process` is
+    /// rejected, and so is `AWS_EC2_METADATA_DISABLED=true` without other credentials.
     ///
-    /// Google: `GOOGLE_APPLICATION_CREDENTIALS`, a service account's file; else the account
-    /// of the machine or of the workload in GKE, which needs the role Service Account Token Creator on itself,
-    /// because every write is signed. User credentials from `gcloud` cannot sign and are refused.
+    /// Google credentials: the service account key file in `GOOGLE_APPLICATION_CREDENTIALS`, or else the
+    /// account of the machine or GKE workload. That account needs the role Service Account Token Creator on
+    /// itself, because every write is signed. `gcloud` user credentials cannot sign and are rejected.
     ///
-    /// Azure: `AZURE_STORAGE_ACCOUNT_NAME`, and `AZURE_STORAGE_ACCOUNT_KEY`; or `AZURE_TENANT_ID` and `AZURE_CLIENT_ID` with
-    /// `AZURE_CLIENT_SECRET` or `AZURE_FEDERATED_TOKEN_FILE` (a workload identity); else the machine's managed identity. The last
-    /// three need the role Storage Blob Data Contributor on the account, not on the container alone. A shared access signature is
-    /// refused.
+    /// Azure credentials: `AZURE_STORAGE_ACCOUNT_NAME`, plus one of: `AZURE_STORAGE_ACCOUNT_KEY`;
+    /// `AZURE_TENANT_ID` and `AZURE_CLIENT_ID` with `AZURE_CLIENT_SECRET` or `AZURE_FEDERATED_TOKEN_FILE`
+    /// (workload identity); the machine's managed identity. All but the account key need the role Storage
+    /// Blob Data Contributor on the account, not just on the container. A shared access signature is
+    /// rejected.
     pub url: String,
-    /// Where the store is, if not at Amazon's, Google's or Azure's own address: `http://host:port` or `https://…`; of Azure with the
-    /// account's name in the host, or as the path (`http://host:port/account`). Default empty: their own. With `http://` data and
-    /// signatures travel unencrypted. `https://` with a CA of your own: `SSL_CERT_FILE` in the server's environment names a file with
-    /// its certificates (PEM), which are trusted instead of the system's.
+    /// A custom endpoint, `http://host:port` or `https://…`. Default empty: the provider's public endpoint.
+    /// For Azure, put the account name in the host or the path (`http://host:port/account`). With `http://`,
+    /// data and signatures are sent unencrypted. For a private CA, set `SSL_CERT_FILE` in the server's
+    /// environment to a PEM file; it replaces the system's certificates.
     pub endpoint: String,
     /// Region of an S3 bucket. Default empty: `AWS_REGION`, else `us-east-1`.
     pub region: String,
-    /// Address an S3 bucket in the path instead of the host name. Default true; Amazon wants false for new regions.
+    /// Put the S3 bucket name in the URL path instead of the host name. Default true. Newer AWS regions need
+    /// false.
     pub path_style: bool,
-    /// Bytes of a block before compression, the unit of reading back. Default 512 KiB, 4 KiB to 16 MiB. Smaller makes single reads
-    /// cheaper and the index larger (40 bytes a block).
+    /// Block size before compression. A block is the smallest unit that is read. Default 512 KiB, 4 KiB to 16
+    /// MiB. Smaller blocks make single-entry reads cheaper and the index larger (40 bytes per block).
     pub block_size: ByteSize,
-    /// Bytes of a part of an upload. Default 8 MiB, 5 MiB to 512 MiB. An upload keeps two of them in memory; an object has at most
-    /// 10 000. What fits in one part is uploaded by one request.
+    /// Part size for multipart uploads. Default 8 MiB, 5 MiB to 512 MiB. Each upload holds two parts in
+    /// memory. The size grows automatically to keep an object below 10 000 parts. An object that fits in one
+    /// part is uploaded with one request.
     pub part_size: ByteSize,
-    /// How blocks are compressed: `none` or `zstd`. Default `none`, because producers mostly compress already.
+    /// Block compression: `none` or `zstd`. Default `none`, because most producers already compress.
     pub compression: Compression,
-    /// Leave the names of topics out of objects. Default false. Keys never hold names, whatever this says; without names in the
-    /// objects a topic cannot be attached again by name from the bucket alone.
+    /// Omit topic names from objects. Default false. Object keys never contain names. With this set, `geminga
+    /// admin storage rebuild` cannot recover topic names from the bucket.
     pub hide_names: bool,
-    /// Bytes of blocks kept for readers of offloaded ledgers. Default 192 MiB, at least 16 MiB. Readers of different topics share it:
-    /// with the default up to 11 at a time read by requests of 16 MiB and more; with less, or more topics, requests are smaller, and
-    /// cost more for the same bytes. It is taken while readers of the past are there, beside `read_in_flight_max`: 280 MiB in all.
+    /// Size of the in-memory block cache, shared by all topics. Default 192 MiB, at least 16 MiB. The default
+    /// lets up to 11 topics read at once with requests of 16 MiB or more. With less memory or more topics,
+    /// requests get smaller and the same bytes cost more. The memory is used once offloaded ledgers are read,
+    /// in addition to `read_in_flight_max`: 280 MiB in total by default.
     pub cache: ByteSize,
-    /// Directory of a cache on disk, behind the one in memory: what was fetched for readers once is read there the next time, also by the
-    /// next process. Default empty: none, and nothing is written. The directory is the cache's alone, and one process's: where
-    /// it cannot be used, the broker says so (`GM-4029`) and does without. Messages lie there as they were sent, those of topics that were
-    /// deleted as well until their place is needed. Needs `url` and `disk_cache_size`.
+    /// Directory for a disk cache behind the memory cache. Its contents survive restarts. Default empty: no
+    /// disk cache. Use a dedicated directory per process. If the directory is unusable, the broker logs
+    /// `GM-4029` and runs without the cache. Messages are stored as they were sent, and those of deleted
+    /// topics remain until they are evicted. Needs `url` and `disk_cache_size`.
     pub disk_cache_dir: String,
-    /// Bytes that the files of that cache may take. Default 0, with a directory 512 MiB to 1 PiB. Memory goes with it: some
-    /// 150 bytes for each block that it keeps, 30 MiB for 100 GiB in blocks of 512 KiB, and up to 32 MiB of what is to be written. Less
-    /// than what readers of the past go through in turn saves few requests. Needs `disk_cache_dir`.
+    /// Maximum total size of the disk cache's files. Default 0; 512 MiB to 1 PiB if `disk_cache_dir` is set.
+    /// The cache also uses about 150 bytes of memory per block (30 MiB for 100 GiB of 512 KiB blocks) and up
+    /// to 32 MiB for pending writes. A cache that is smaller than the data that is read repeatedly saves few
+    /// requests. Needs `disk_cache_dir`.
     pub disk_cache_size: ByteSize,
-    /// Percent of its file system that the cache leaves free; when others fill it, the cache gives up its oldest files. Default 25, 1 to
-    /// 99. With 15 or less bookies on the same file system may make no new ledgers because of a cache.
+    /// Percentage of the file system that the disk cache leaves free. If other files use up that space, the
+    /// cache deletes its oldest files. Default 25, 1 to 99. With 15 or less, the cache can stop bookies on
+    /// the same file system from accepting new ledgers.
     pub disk_cache_free_percent: u64,
-    /// Bytes that all readers of offloaded ledgers together may have asked the store for at once. Default 88 MiB, 16 MiB to 1 TiB.
-    /// It is memory beside the cache, so much at most; a request takes up to 7/32 of it. With less, many readers at a time, or a store
-    /// that is far away, read slower (`offloadWaitReason` says `GM-4026`); with more, a broker with many readers needs more memory and
-    /// connections.
+    /// Maximum bytes in flight for all reads of offloaded ledgers on this broker. Default 88 MiB, 16 MiB to 1
+    /// TiB. This memory is in addition to `cache`; one request uses up to 7/32 of it. A lower limit slows
+    /// down many concurrent readers or a high-latency store (`offloadWaitReason` shows `GM-4026`). A higher
+    /// limit uses more memory and connections.
     pub read_in_flight_max: ByteSize,
-    /// Threads for what goes to the object store and comes back; their priority is lower than that of those who serve publishers.
-    /// Default 0: a quarter of the cores, at least 1; up to 64. A thread checks and copies some hundred MB a second. With as many as
-    /// cores, reading back may take what consumers of new messages need.
+    /// Threads for object store work. They have a lower priority than the threads that serve publishers.
+    /// Default 0: a quarter of the cores, at least 1. At most 64. One thread checks and copies a few hundred
+    /// MB per second. With one thread per core, offloaded reads can take CPU time from consumers of new
+    /// messages.
     pub threads: usize,
-    /// Ledgers of a topic that are smaller than this many bytes go together, several as one object. Default 0: each ledger is an object
-    /// of its own; up to 64 MiB. It saves requests and objects where ledgers are many and small: fewer bytes than `block_size`, say.
-    /// Once such an object is in use, brokers of builds that do not know of them refuse to serve its topic (`offload state 5 is not
-    /// known`): leave it at 0 until every broker of the cluster runs a build that does, and nobody will go back to one before. Set
-    /// back to 0 later, what is there stays as it is.
+    /// Ledgers of a topic that are smaller than this are combined into compound objects. Default 0: one
+    /// object per ledger. At most 64 MiB. This saves requests and objects when there are many small ledgers,
+    /// for example below `block_size`. A build without compound objects refuses to serve a topic that has one
+    /// (`offload state 5 is not known`), so leave this at 0 until all brokers support them and you no longer
+    /// need to roll back. Setting it back to 0 does not change existing objects.
     pub compound_below: ByteSize,
-    /// Bytes of such ledgers that are enough for an object, also if more will follow. Default 64 MiB, 1 MiB to 1 GiB. Larger saves
-    /// requests; the whole object stays until the last of its ledgers has left the topic, and an upload that fails is done again
-    /// as a whole. Never more than 1000 ledgers are in one.
+    /// Target size of a compound object. Default 64 MiB, 1 MiB to 1 GiB. A larger size saves requests, but
+    /// the object is kept until its last ledger leaves the topic, and a failed upload is repeated in full. An
+    /// object never holds more than 1000 ledgers.
     pub compound_size: ByteSize,
-    /// Seconds behind the close of the oldest of them after which they go however few they are. Default 3 600, 0 to 31 536 000. So
-    /// much later than thresholds say may a small ledger be offloaded, and stays on bookies so much longer. With 0 none waits for
-    /// others: only what is due at the same time goes together.
+    /// Maximum seconds that a small ledger waits for others after it is closed. Default 3 600, 0 to 31 536
+    /// 000. A small ledger can therefore stay on bookies this much longer than the offload thresholds say.
+    /// With 0, only ledgers that are due at the same time are combined.
     pub compound_age_s: u64,
-    /// Uploads at a time. Default 2, 1 to 64. A topic whose upload waits for others says so (`offloadWaitReason`).
+    /// Maximum concurrent uploads. Default 2, 1 to 64. A topic that waits for a slot shows this in
+    /// `offloadWaitReason`.
     pub uploads_max: usize,
-    /// Seconds an offloaded ledger also stays on bookies, unless a policy says otherwise. Default 600, 0 to 31 536 000. It covers
-    /// reads that began before.
+    /// Seconds that bookies keep a ledger after it is offloaded, unless a policy overrides it. Default 600, 0
+    /// to 31 536 000. The lag lets reads in progress finish.
     pub deletion_lag_s: u64,
-    /// Seconds an upload may take. Default 3 600, 10 to 86 400. What a broker that crashed had uploaded is removed only after that.
+    /// Timeout of one upload attempt, in seconds. Default 3 600, 10 to 86 400. A crashed broker's partial
+    /// upload is deleted only after this time plus `settle_s`.
     pub attempt_timeout_s: u64,
-    /// Seconds behind an upload's end in which something of it may still reach the store. Default 1 020, 1 to 86 400. It covers two
-    /// minutes that a request may be on its way, and clocks that differ by 15 minutes, beyond which S3 refuses everything. What
-    /// failed uploads left is removed after that; where clocks or requests are further off it may be left for good.
+    /// Seconds after an attempt's timeout during which its requests may still reach the store. Default 1 020,
+    /// 1 to 86 400. The default allows 2 minutes for a request in flight and 15 minutes of clock skew, the
+    /// most that S3 accepts. Failed uploads are deleted after this time. If skew or delay is larger, they may
+    /// be left behind permanently.
     pub settle_s: u64,
-    /// Seconds between the removal of a ledger from its topic and that of its object. Default 600, 0 to 31 536 000; `settle_s` where
-    /// that is longer. It covers reads under way, and a person who notices.
+    /// Seconds between removing a ledger from its topic and deleting its object. Default 600, 0 to 31 536
+    /// 000; `settle_s` applies if it is larger. The delay lets reads finish and gives an operator time to
+    /// notice a mistake.
     pub removal_grace_s: u64,
-    /// Seconds between two looks at what is to be removed from the store. Default 60, 1 to 86 400.
+    /// Seconds between sweeps, which delete unreferenced objects. Default 60, 1 to 86 400.
     pub sweep_interval_s: u64,
 }
 
@@ -141,46 +155,49 @@ impl Default for Config {
     }
 }
 
-/// Longest that a reader waits for the disk cache: a disk that hangs costs as much, and a request, once a minute.
+/// Timeout of a disk cache read. A hung disk delays readers by this much once a minute; they then use the
+/// store.
 const DISK_PATIENCE: Duration = Duration::from_secs(5);
-/// Most ledgers of one object: so many are changed by one transaction, and looked at one by one before their bookie copies go.
+/// Maximum ledgers in a compound object. One transaction changes all of them, and each is checked separately
+/// before its bookie copies are released.
 pub const TOGETHER_MAX: usize = 1000;
 
-/// Which ledgers of a topic go together, several as one object.
+/// Rules for combining small ledgers into compound objects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Together {
-    /// Those of fewer bytes; 0 is none.
+    /// Ledgers smaller than this many bytes are combined; 0 disables it.
     pub below: u64,
-    /// Bytes that are enough for an object.
+    /// Target object size in bytes.
     pub size: u64,
-    /// How long behind its close the oldest waits for others, ms.
+    /// How long the oldest ledger waits for others after it is closed, in ms.
     pub age_ms: u64,
 }
 
-/// A setting that cannot be.
+/// An invalid setting.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Invalid {
-    /// It is too small or too large.
+    /// The value is outside its range.
     #[error("offload.{key} is {value}, it must lie in {range}")]
     OutOfRange {
         /// The setting.
         key: &'static str,
-        /// What it is.
+        /// The configured value.
         value: String,
-        /// What it may be.
+        /// The allowed range.
         range: &'static str,
     },
-    /// One of two that need each other.
+    /// The first setting needs the second. The third field is advice.
     #[error("offload.{0} is set and offload.{1} is not: {2}")]
     Alone(&'static str, &'static str, &'static str),
-    /// The cache of the store's objects is to lie among them.
+    /// The disk cache directory and a `file://` store overlap.
     #[error(
         "offload.disk_cache_dir {0} and the directory of offload.url lie in each other; the cache needs one of its own"
     )]
     Among(String),
 }
 
-/// A URL without what may be secret in it: who asks, and queries. Names of keys end with a slash or not, which is the same store.
+/// Strips the user info, query and fragment, which may hold secrets. Also strips a trailing slash, which does
+/// not change the store.
 pub(crate) fn shown(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/');
     let plain = |c: &char| !c.is_control();
@@ -192,23 +209,23 @@ pub(crate) fn shown(url: &str) -> String {
 }
 
 impl Config {
-    /// Whether anything is offloaded.
+    /// Returns whether offloading is enabled.
     #[must_use]
     pub fn enabled(&self) -> bool {
         !self.url.is_empty()
     }
 
-    /// What the store is called, without secrets: a URL, and where S3 is if that is said.
+    /// Describes the store for messages: the URL and any custom endpoint, without secrets.
     #[must_use]
     pub fn place(&self) -> String {
         let (url, endpoint) = (shown(&self.url), shown(&self.endpoint));
         if endpoint.is_empty() { url } else { format!("{url} at {endpoint}") }
     }
 
-    /// Checks every range.
+    /// Validates all settings.
     ///
     /// # Errors
-    /// The first setting outside of its range, or at odds with another.
+    /// The first setting that is out of range or conflicts with another.
     pub fn validate(&self) -> Result<(), Invalid> {
         self.disk_cache_is_whole()?;
         let year = 365 * 24 * 3600;
@@ -244,7 +261,7 @@ impl Config {
         if self.disk_cache_dir.is_empty() { 0 } else { 512 << 20 }
     }
 
-    /// Whether what the disk cache needs is there, and apart.
+    /// Checks that the disk cache settings are complete and that its directory does not overlap the store.
     fn disk_cache_is_whole(&self) -> Result<(), Invalid> {
         let (dir, size) = (&self.disk_cache_dir, self.disk_cache_size.0);
         match (dir.is_empty(), size) {
@@ -267,7 +284,7 @@ impl Config {
         }
     }
 
-    /// The cache on disk; `None` where there is none.
+    /// Returns the disk cache settings, or `None` if it is disabled.
     #[must_use]
     pub fn disk_cache(&self) -> Option<Settings> {
         let (dir, bytes) = (&self.disk_cache_dir, self.disk_cache_size.0);
@@ -280,27 +297,28 @@ impl Config {
         (!dir.is_empty()).then(settings)
     }
 
-    /// Which ledgers go together.
+    /// Returns the rules for compound objects.
     #[must_use]
     pub fn together(&self) -> Together {
         let (below, size) = (self.compound_below.0, self.compound_size.0);
         Together { below, size, age_ms: self.compound_age_s * 1000 }
     }
 
-    /// Threads of the lane of this broker.
+    /// Returns the size of the low-priority thread pool.
     #[must_use]
     pub fn threads(&self) -> usize {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         if self.threads == 0 { cores().div_ceil(4) } else { self.threads }
     }
 
-    /// How long the object of a ledger that left its topic stays, ms. A request of its upload that was repeated has settled then.
+    /// Returns how long an object is kept after its ledger leaves the topic, in ms. At least `settle_s`, so
+    /// that a delayed retry of an upload request cannot recreate the object.
     #[must_use]
     pub fn removal_grace_ms(&self) -> u64 {
         self.removal_grace_s.max(self.settle_s) * 1000
     }
 
-    /// Time between two looks at what is to be removed.
+    /// Returns the interval between sweeps.
     #[must_use]
     pub fn sweep_interval(&self) -> Duration {
         Duration::from_secs(self.sweep_interval_s)

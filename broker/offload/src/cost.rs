@@ -1,41 +1,42 @@
-//! What the object store is asked for on behalf of each tenant: requests by kind and bytes both ways, as a store's bill has them.
-//! Counted where a request leaves (`blob/metered.rs`), so that repetitions, which the store charges for as well, are counted too.
+//! Billable object store usage per tenant: requests by kind, and bytes sent and received. `blob/metered.rs`
+//! counts at the HTTP layer, so retries are included, as they are on the provider's bill.
 //!
-//! Which tenant a request is for is told by its topic, which is part of every key. A tenant's counters stay for the life of the
-//! process, so that they never fall; there are at most [`TENANTS_MAX`] of them beside [`UNKNOWN`].
+//! The topic id in the object key identifies the tenant. Counters live as long as the process, so they never
+//! decrease. At most [`TENANTS_MAX`] tenants are tracked, plus [`UNKNOWN`].
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Tenants with counters of their own; those that come later are counted as [`UNKNOWN`].
+/// Maximum number of tenants with their own counters. Further tenants are counted as [`UNKNOWN`].
 pub const TENANTS_MAX: usize = 1000;
-/// Whom requests are charged to that are for no topic which is loaded here: topics that were deleted, and the store's identity.
+/// The tenant label for requests that belong to no loaded topic, such as deleted topics and the store
+/// identity.
 pub const UNKNOWN: &str = "unknown";
 
-/// What stores have prices for.
+/// Request types that object stores bill separately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// A whole object is stored.
+    /// Uploads a whole object.
     Put,
-    /// An object, or a range of one, is read.
+    /// Reads an object or a range of it.
     Get,
-    /// The size of an object is asked for.
+    /// Gets the size of an object.
     Head,
-    /// A page of objects, or of uploads in parts, is listed.
+    /// Lists one page of objects or multipart uploads.
     List,
-    /// An object is removed, or an upload in parts is ended.
+    /// Deletes an object or aborts a multipart upload.
     Delete,
-    /// An upload in parts is begun or completed, or a part is stored.
+    /// Starts or completes a multipart upload, or uploads a part.
     Multipart,
 }
 
 impl Kind {
-    /// All of them, in the order of [`Bill::requests`].
+    /// All kinds, in the order of [`Bill::requests`].
     pub const ALL: [Kind; 6] = [Kind::Put, Kind::Get, Kind::Head, Kind::List, Kind::Delete, Kind::Multipart];
 
-    /// As metrics call it.
+    /// The value of the `kind` metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -49,14 +50,14 @@ impl Kind {
     }
 }
 
-/// What a tenant has had done since the process began.
+/// A tenant's usage since the process started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Bill {
-    /// Requests that were sent, whatever came of them, by [`Kind::ALL`].
+    /// Requests sent, including failed ones, in the order of [`Kind::ALL`].
     pub requests: [u64; 6],
-    /// Bytes of their bodies.
+    /// Request body bytes sent.
     pub sent: u64,
-    /// Bytes of the bodies that were read of their answers.
+    /// Response body bytes read.
     pub received: u64,
 }
 
@@ -69,13 +70,13 @@ pub struct Account {
 }
 
 impl Account {
-    /// A request with a body of so many bytes leaves.
+    /// Counts one request with a body of `sent` bytes.
     pub(crate) fn request(&self, kind: Kind, sent: u64) {
         self.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
         self.sent.fetch_add(sent, Ordering::Relaxed);
     }
 
-    /// So many bytes of an answer have come.
+    /// Counts response body bytes.
     pub(crate) fn received(&self, bytes: u64) {
         self.received.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -99,7 +100,7 @@ pub(crate) struct Accounts {
 
 impl Default for Accounts {
     fn default() -> Self {
-        // Under its name as well: there may be a tenant that is called so, and a name has one line.
+        // Also register it by name: a real tenant may be called "unknown", and a label must be unique.
         let unknown = Arc::<Account>::default();
         let tenants = BTreeMap::from([(UNKNOWN.to_owned(), unknown.clone())]);
         Self { tenants: Mutex::new(tenants), unknown }
@@ -107,7 +108,7 @@ impl Default for Accounts {
 }
 
 impl Accounts {
-    /// The account of a tenant; a new one if it has none and there is room.
+    /// Returns a tenant's account, creating it if the tenant limit allows.
     pub(crate) fn of(&self, tenant: &str) -> Arc<Account> {
         let mut tenants = self.tenants.lock();
         if let Some(account) = tenants.get(tenant) {
@@ -119,7 +120,7 @@ impl Accounts {
         tenants.entry(tenant.to_owned()).or_default().clone()
     }
 
-    /// What was done for each tenant, by name; those for whom nothing was are left out.
+    /// Returns the usage of each tenant, sorted by name. Tenants without usage are omitted.
     pub(crate) fn bills(&self) -> Vec<(String, Bill)> {
         let tenants = self.tenants.lock();
         let bills = tenants.iter().map(|(tenant, account)| (tenant.clone(), account.bill()));

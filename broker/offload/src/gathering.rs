@@ -1,7 +1,8 @@
-//! Ledgers on their way into the parts of one upload: each becomes an object by itself, and where there are several, these lie one
-//! behind the other with a directory at the end. Holds what waits to be sent, one unfinished block and one index.
+//! Builds the parts of one upload from one or more ledgers. Several ledgers are concatenated and followed by
+//! a directory. Memory use is the unsent bytes, one unfinished block and one index.
 //!
-//! Entries are copied, checked and compressed in the lane: 4 MiB of them are milliseconds that publishers would wait.
+//! Entries are copied, checksummed and compressed on the low-priority pool. A batch of 4 MiB takes
+//! milliseconds, which would delay publishers.
 
 use crate::config::Config;
 use crate::format::directory::{Directory, Row};
@@ -16,23 +17,23 @@ use geminga_common::lane::Lane;
 /// Bytes read from a ledger at a time.
 const SOURCE_BYTES: usize = 4 << 20;
 
-/// Where a ledger has come to lie.
+/// The location of an encoded ledger in the object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Placed {
     pub(crate) offset: u64,
     pub(crate) shape: Shape,
 }
 
-/// Ledgers and how far they are written.
+/// Reads and encodes ledgers incrementally.
 pub(crate) struct Gathering<'a, S> {
     ledgers: &'a [(Job, S)],
     config: &'a Config,
     lane: &'a Lane,
     part_bytes: usize,
-    /// Of the ledger that is being written.
+    /// The writer of the current ledger.
     writer: Option<ObjectWriter>,
     next: EntryId,
-    /// Those that are written.
+    /// Locations of the finished ledgers.
     placed: Vec<Placed>,
     parts: Parts,
     /// Bytes written so far.
@@ -66,7 +67,7 @@ impl<'a, S: Source> Gathering<'a, S> {
         self.parts.push(piece);
     }
 
-    /// Reads on until there are so many bytes to be sent, or everything is written.
+    /// Reads and encodes until `bytes` bytes are buffered or all ledgers are done.
     pub(crate) async fn fill(&mut self, bytes: usize) -> Result<(), OffloadError> {
         while self.parts.len() < bytes && !self.is_ended {
             let Some((job, source)) = self.ledgers.get(self.placed.len()) else {
@@ -101,13 +102,13 @@ impl<'a, S: Source> Gathering<'a, S> {
             let (writer, blocks, entries) = written.map_err(|error| OffloadError::Write(ledger, error))?;
             self.writer = Some(writer);
             blocks.into_iter().for_each(|block| self.push(block));
-            // The writer takes them in order only.
+            // The writer has checked that the entries are consecutive.
             self.next = EntryId(self.next.0 + entries);
         }
         Ok(())
     }
 
-    /// The ledger has been read to its end.
+    /// Writes the current ledger's last block, footer and trailer.
     async fn finish(&mut self, ledger: LedgerId) -> Result<(), OffloadError> {
         let writer = self.writer.take().expect("a ledger is finished once");
         let finished = self.lane.run(async move { writer.finish() });
@@ -119,7 +120,7 @@ impl<'a, S: Source> Gathering<'a, S> {
         Ok(())
     }
 
-    /// All ledgers are written.
+    /// Ends the object. A compound object gets its directory.
     fn end(&mut self) {
         self.is_ended = true;
         if self.ledgers.len() > 1 {
@@ -133,12 +134,12 @@ impl<'a, S: Source> Gathering<'a, S> {
         }
     }
 
-    /// Whether all there is has been written and fits one part.
+    /// Returns whether the object is complete and fits in one part.
     pub(crate) fn fits_one_part(&self) -> bool {
         self.is_ended && self.parts.len() <= self.part_bytes
     }
 
-    /// A whole part; at the end what is left.
+    /// Takes the next full part, or the remainder once the object is complete.
     pub(crate) fn next_part(&mut self) -> Option<Vec<Bytes>> {
         if self.parts.len() >= self.part_bytes {
             return Some(self.parts.take(self.part_bytes));
@@ -146,12 +147,12 @@ impl<'a, S: Source> Gathering<'a, S> {
         Some(self.parts.rest()).filter(|rest| self.is_ended && !rest.is_empty())
     }
 
-    /// All that waits.
+    /// Takes all buffered bytes.
     pub(crate) fn rest(&mut self) -> Vec<Bytes> {
         self.parts.rest()
     }
 
-    /// Where the ledgers lie, and how many bytes there are in all.
+    /// Returns the location of each ledger and the total size of the object.
     pub(crate) fn placed(&self) -> (&[Placed], u64) {
         (&self.placed, self.bytes)
     }
@@ -173,7 +174,7 @@ mod tests {
 
     type Threads = Arc<Mutex<HashSet<ThreadId>>>;
 
-    /// A payload that tells who was done with it.
+    /// A payload that records the thread on which it is dropped.
     struct Payload(Threads);
 
     impl AsRef<[u8]> for Payload {

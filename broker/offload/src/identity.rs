@@ -1,19 +1,24 @@
-//! Whose object store this is. A cluster's objects lie in one store; its identity is a random number that an object there and the
-//! metadata both hold, so that another bucket or prefix than the one in use is noticed before anything is read, written or removed
-//! there. The identity decides, not the URL: a store whose content was moved is the same store.
+//! Ties a cluster to one object store.
 //!
-//! Metadata goes first, with what is intended; then the bucket, by a write that never replaces anything; then metadata confirms.
-//! [`decide`] says what comes next of any two observations, so that whatever was interrupted is gone on with:
+//! The store's identity is a random id that is kept both in an object in the bucket and in the metadata.
+//! Comparing the two detects a wrong bucket or prefix before anything is read, written or deleted. The URL
+//! does not matter: content that was moved together with the identity object is the same store.
 //!
-//! | metadata \ bucket | nothing | this id | another id | unreadable |
+//! Claiming a store takes three steps: record a pending id in metadata, write it to the bucket with a
+//! create-only request, and confirm it in metadata. [`decide`] derives the next step from both sides, so an
+//! interrupted claim is resumed:
+//!
+//! | Metadata \ bucket | no identity | same id | other id | unreadable |
 //! |---|---|---|---|---|
-//! | nothing | intend a new id | – | refused | refused |
-//! | intended, here | write it | confirm | refused | refused |
-//! | intended, elsewhere | intend a new id | confirm | refused | refused |
-//! | confirmed | refused | good | refused | refused |
+//! | no record | record a pending id | – | refuse | refuse |
+//! | pending, this location | write the id | confirm | refuse | refuse |
+//! | pending, other location | record a new pending id | confirm | refuse | refuse |
+//! | confirmed | refuse | use the store | refuse | refuse |
 //!
-//! Invariants: an object is written, read or removed in the confirmed store alone ([`guard`]); what is confirmed never changes; an
-//! identity in a bucket is never replaced; of several that claim at the same time, with whatever URLs, one store is confirmed.
+//! Invariants:
+//! - Ledger objects are read, written and deleted only in the confirmed store ([`guard`]).
+//! - A confirmed id never changes, and an identity object is never overwritten.
+//! - If several brokers claim at once, even with different URLs, exactly one store is confirmed.
 
 pub mod guard;
 mod stored;
@@ -26,7 +31,7 @@ use geminga_common::error::{Code, Coded};
 use std::fmt;
 pub use stored::{Recorded, Tag, TagError};
 
-/// A random number that names one object store of one cluster, for ever.
+/// The permanent random id of a cluster's object store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct StoreId(pub u128);
 
@@ -42,36 +47,36 @@ impl fmt::Debug for StoreId {
     }
 }
 
-/// What the bucket says.
+/// The result of reading the bucket's identity object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum InBucket {
     /// No identity.
     Nothing,
-    /// This one.
+    /// A valid identity.
     Is(Tag),
-    /// Something that cannot be read.
+    /// An identity object that cannot be decoded.
     Unreadable(TagError),
 }
 
-/// What comes next.
+/// The next step of the claim protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// It is the cluster's store.
+    /// The store is confirmed; use it.
     Good,
-    /// The metadata is to name a new id for this place.
+    /// Record a new pending id for this location in metadata.
     Intend,
-    /// This id is to be written to the bucket, which has none.
+    /// Write this id to the bucket, which has none.
     Write(StoreId),
-    /// The metadata is to say that the bucket has it.
+    /// Mark the id as confirmed in metadata.
     Confirm,
-    /// It is not the cluster's store.
+    /// The store is not this cluster's.
     Refuse(Refusal),
 }
 
-/// Why an object store is not used.
+/// Why an object store is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// The metadata names a store, and this one has no identity.
+    /// Metadata has a confirmed store, but the configured store has no identity.
     #[error(
         "the object store {here} is not the one in use: it carries no identity, and this cluster's offloaded ledgers lie in {there}; \
          {}set offload.url and offload.endpoint back, or to where all of that was copied to (with {key})",
@@ -80,12 +85,12 @@ pub enum Refusal {
     Empty {
         /// The store that is configured.
         here: String,
-        /// The one in use, as it was called last.
+        /// The last known location of the cluster's store.
         there: String,
-        /// The identity's object.
+        /// Key of the identity object.
         key: String,
     },
-    /// The metadata names a store, and this is another one.
+    /// Metadata has a confirmed store, but the configured store has a different identity.
     #[error(
         "the object store {here} is that of another cluster ({owner}), and this cluster's offloaded ledgers lie in {there}; set \
          offload.url and offload.endpoint back"
@@ -93,12 +98,12 @@ pub enum Refusal {
     Foreign {
         /// The store that is configured.
         here: String,
-        /// The one in use, as it was called last.
+        /// The last known location of the cluster's store.
         there: String,
-        /// Whom it belongs to.
+        /// The cluster that owns the configured store.
         owner: String,
     },
-    /// The metadata names none, and this one belongs to somebody.
+    /// Metadata has no confirmed store, and the configured store belongs to another cluster.
     #[error(
         "the object store {here} is in use by {owner}, of which this cluster's metadata knows nothing; set offload.url to a prefix of \
          its own, or put back the metadata that belongs to it; where that is lost, see `geminga admin storage rebuild`"
@@ -106,17 +111,17 @@ pub enum Refusal {
     Taken {
         /// The store that is configured.
         here: String,
-        /// Whom it belongs to.
+        /// The cluster that owns the configured store.
         owner: String,
     },
-    /// Its identity cannot be read.
+    /// The identity object or its metadata record cannot be decoded.
     #[error("the identity {key} of the object store {here} cannot be read: {why}; {}", why.help())]
     Unreadable {
         /// The store that is configured.
         here: String,
-        /// The identity's object.
+        /// Key of the identity object or metadata record.
         key: String,
-        /// What is wrong.
+        /// The decoding error.
         why: TagError,
     },
 }
@@ -136,7 +141,7 @@ impl Coded for Refusal {
     }
 }
 
-/// What comes next, of what the metadata and the bucket at `here` say.
+/// Returns the next step, given the metadata record and the identity in the bucket at `here`.
 #[must_use]
 pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &InBucket) -> Step {
     let (here_is, key) = (here.to_owned(), key::identity(cluster));
@@ -160,16 +165,16 @@ pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &I
         (Some(recorded), InBucket::Nothing) if recorded.confirmed => {
             refuse(Refusal::Empty { here: here_is, there: recorded.place.clone(), key })
         }
-        // What was intended for another place may still arrive there.
+        // Reuse a pending id only at its own location: a delayed write may still put it there.
         (Some(recorded), InBucket::Nothing) if recorded.place == here => Step::Write(recorded.id),
         (_, InBucket::Nothing) => Step::Intend,
     }
 }
 
-/// Looks at the bucket's identity.
+/// Reads the bucket's identity.
 ///
 /// # Errors
-/// The store does not answer, or refuses.
+/// The store is unreachable or refuses the request.
 pub async fn look(blobs: &dyn Blobs, cluster: &str) -> Result<InBucket, BlobError> {
     let key = key::identity(cluster);
     match blobs.small(&key).await {

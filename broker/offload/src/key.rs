@@ -1,11 +1,13 @@
-//! Names of objects: `{cluster}/{yyyymm}/{hash}/{topic id}/{ledger}-{attempt}`. No name of a tenant or topic is in them. They are
-//! made of what never changes, so that the topic record need not hold them.
+//! Object keys: `{cluster}/{yyyymm}/{hash}/{topic id}/{ledger}-{attempt}`.
+//!
+//! Keys contain no tenant or topic name. They are derived from immutable values, so the topic record does not
+//! have to store them.
 
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::{LedgerId, TopicId};
 use std::fmt;
 
-/// A random number that names one attempt in the cluster, for ever.
+/// Random id of one upload attempt. Never reused within a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttemptId(pub u64);
 
@@ -21,7 +23,7 @@ impl fmt::Debug for AttemptId {
     }
 }
 
-/// The key of the object that an attempt begun at this time makes.
+/// Returns the object key of an attempt that started at `begun_ms`.
 #[must_use]
 pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, attempt: AttemptId) -> String {
     let (year, month) = month_of(begun_ms);
@@ -29,34 +31,34 @@ pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, at
     format!("{below}/{year:04}{month:02}/{hash}/{topic}/{ledger}-{attempt}")
 }
 
-/// The object that says whose store it is.
+/// Returns the key of the store's identity object.
 #[must_use]
 pub fn identity(cluster: &str) -> String {
     format!("{}/geminga.id", below(cluster))
 }
 
-/// What all keys of a cluster begin with, without the slash.
+/// Returns the prefix of all keys of a cluster, without the trailing slash.
 #[must_use]
 pub fn below(cluster: &str) -> String {
-    // A cluster's name is the operator's; what a key cannot hold is spelt out.
+    // The operator chooses the cluster name, so escape characters that are unsafe in a key.
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     cluster.chars().map(|c| if plain(c) { c.to_string() } else { format!("={:x}", c as u32) }).collect()
 }
 
-/// What the name of an object says.
+/// The fields of a parsed object key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Named {
     /// The topic.
     pub topic: TopicId,
     /// The ledger.
     pub ledger: LedgerId,
-    /// The attempt that made it.
+    /// The attempt that wrote the object.
     pub attempt: AttemptId,
-    /// Begin of the month in which that was begun, ms since 1970: as good as the time itself for making the name again.
+    /// Start of the month in which the attempt began, in ms since 1970. This is enough to rebuild the key.
     pub begun_ms: u64,
 }
 
-/// Reads a name that [`object`] made; `None` for any other.
+/// Parses a key that [`object`] produced. Returns `None` for any other key.
 #[must_use]
 pub fn read(cluster: &str, key: &str) -> Option<Named> {
     let rest = key.strip_prefix(&below(cluster))?.strip_prefix('/')?;
@@ -73,7 +75,7 @@ pub fn read(cluster: &str, key: &str) -> Option<Named> {
     })
 }
 
-/// The topic of an object, by the end of a name that [`object`] made, whatever is before it.
+/// Extracts the topic id from a path that ends in an object key. The prefix is ignored.
 #[must_use]
 pub fn topic_of(name: &str) -> Option<TopicId> {
     let mut parts = name.rsplit('/');
@@ -84,12 +86,12 @@ pub fn topic_of(name: &str) -> Option<TopicId> {
     (named && hash == spread(topic)).then_some(topic)
 }
 
-/// Spreads topics over a store's partitions, which go by prefix.
+/// Object stores partition by key prefix; this hash spreads topics over the partitions.
 fn spread(topic: TopicId) -> String {
     format!("{:02x}", crc32c(&topic.0.to_be_bytes()) as u8)
 }
 
-/// When a month begins in UTC, ms since 1970.
+/// Returns the start of a month in UTC, in ms since 1970.
 fn begin_of(year: u64, month: u64) -> Option<u64> {
     if !(1970..=9999).contains(&year) || !(1..=12).contains(&month) {
         return None;
@@ -99,16 +101,16 @@ fn begin_of(year: u64, month: u64) -> Option<u64> {
     Some((years + months) * 86_400_000)
 }
 
-/// Days of the months of a year.
+/// Returns the number of days in each month of a year.
 fn lengths(year: u64) -> [u64; 12] {
     let every = |years: u64| year.is_multiple_of(years);
     let leap = every(4) && (!every(100) || every(400));
     [31, 28 + u64::from(leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
 }
 
-/// Year and month of a time in UTC, ms since 1970.
+/// Converts ms since 1970 to the year and month in UTC.
 fn month_of(ms: u64) -> (u64, u64) {
-    // A time beyond the year 9999 is damage; it has a month all the same.
+    // Clamp to the year 9999. A later time can only come from corrupt data.
     let mut days = (ms / 86_400_000).min(2_932_896);
     let mut year = 1970;
     loop {

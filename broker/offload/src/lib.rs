@@ -1,28 +1,31 @@
-//! Closed ledgers in object storage: one immutable, self-describing object for each ledger, or for several small ones, written once, verified, read back in
-//! blocks. See `README.md` for the protocol, its invariants and the table of bytes.
+//! Tiered storage: uploads closed ledgers to an object store and reads them back.
 //!
-//! | module | what it holds |
+//! Each ledger becomes one immutable, self-describing object. Several small ledgers of a topic may share a
+//! *compound object*. `README.md` lists the invariants; `docs/object-format.md` has the protocol and the byte
+//! layouts.
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | [`format`] | bytes of an object: blocks, footer, trailer |
-//! | [`writer`] | entries → bytes of an object; pure |
-//! | `gathering` | ledgers → parts of one upload |
-//! | [`state`] | where a closed ledger is, and what may happen to it; pure |
-//! | [`stored`] | that state in a topic record, and records of garbage |
-//! | [`key`] | names of objects |
-//! | [`identity`] | whose store it is, and that no other is used |
-//! | [`blob`] | the seam for stores: real and simulated |
-//! | [`offloader`] | the way of a ledger, or of several together: prepare, upload, verify, commit |
-//! | [`disk_cache`] | blocks on a disk of the broker's own |
-//! | [`reader`] | reading entries back: ranged requests, block cache, read-ahead |
-//! | [`unfinished`] | what becomes of an upload whose author is gone |
-//! | [`release`] | the last look before bookie copies go |
-//! | [`verify`], `ranges` | reading an object back whole |
-//! | [`meters`] | what it has done, for each topic |
-//! | [`cost`] | what the store was asked for, for each tenant |
-//! | [`sweep`] | removing what metadata lists as garbage |
-//! | [`tier`] | all of it, as one broker uses it |
+//! | [`tier`] | the entry point for a broker |
 //! | [`config`] | settings |
-//! | [`mutant`] | known bugs that tests bring back |
+//! | [`format`] | byte layout of an object: blocks, footer, trailer |
+//! | [`writer`] | encodes entries as an object; no I/O |
+//! | `multipart_builder`, `part_buffer` | turn ledgers into the parts of one upload |
+//! | [`state`] | offload state machine of a closed ledger; no I/O |
+//! | [`stored`] | protobuf encoding of that state and of garbage records |
+//! | [`key`] | object keys |
+//! | [`identity`], `identity_error` | ensure that only this cluster's store is used |
+//! | [`blob`] | the object store trait, with real and simulated backends |
+//! | [`offloader`], `job` | the upload protocol: prepare, upload, verify, commit |
+//! | [`verify`], `range_source` | read an object back and check it |
+//! | [`unfinished`] | commits or abandons an upload that a previous owner left behind |
+//! | [`release`] | the last check before bookie copies are deleted |
+//! | [`sweep`] | deletes the objects that metadata lists as garbage |
+//! | [`reader`] | reads entries: range requests, block cache, read-ahead |
+//! | [`disk_cache`] | optional block cache on local disk |
+//! | [`meters`] | metrics per topic |
+//! | [`cost`] | request and byte counters per tenant |
+//! | [`injected_bugs`] | bugs that tests switch on to prove that they are detected |
 
 pub mod blob;
 pub mod config;

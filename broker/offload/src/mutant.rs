@@ -1,36 +1,38 @@
-//! The room's list of known bugs that tests bring back, to show that the exploration would catch them.
+//! Bugs that tests switch on (cargo feature `museum`) to prove that the fault simulation detects them.
 
 use geminga_common::museum::Exhibit;
 pub use geminga_common::museum::active;
 
-/// A bug that can be brought back. Numbers are those of the reliability brief.
+/// A bug that a test can inject. Some were reported against other systems.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
-    /// 24: after a commit whose outcome is not known the uploader removes its object, which may be referenced (Pulsar #17512).
+    /// The uploader deletes its object after a commit with an unknown outcome, although the topic record may
+    /// reference it (Pulsar #17512).
     RemoveAfterDoubt,
-    /// 25: a commit that is told twice replaces the object by itself, and what was replaced counts as garbage (Redpanda #9597).
+    /// A repeated commit replaces the object with itself and marks it as garbage (Redpanda #9597).
     CommitTwice,
-    /// 25: bookie copies go as soon as an upload was begun, verified or not (Redpanda #29674).
+    /// Bookie copies are released once an upload has started, without verification (Redpanda #29674).
     ReleaseUnverified,
-    /// An upload in parts is begun before the record names its key: what a crash in between leaves is named by nobody.
+    /// A multipart upload starts before the topic record has its key, so a crash in between leaks it.
     BeginUnnamed,
-    /// Writes do not expire: what a paused broker had on its way lands after the sweep.
+    /// Write requests never expire, so a paused broker's request can arrive after the sweep.
     WriteForever,
-    /// The sweep comes as soon as the author stops, while its requests may be on their way.
+    /// The sweep runs as soon as the attempt times out, while its requests may still be in flight.
     SweepUnsettled,
-    /// An upload whose begin was answered by nobody is not looked for.
+    /// Incomplete multipart uploads are not listed, so one whose start response was lost is leaked.
     ForgetUploads,
-    /// A store that was the cluster's once is taken for it for ever, whatever answers in its place.
+    /// The store's identity is checked only once, so a later swap of the store goes unnoticed.
     TrustFirstLook,
-    /// 25: bookie copies go by what was verified when the ledger was uploaded, whatever has become of the object since.
+    /// Bookie copies are released without checking that the object still exists.
     ReleaseUnseen,
-    /// 32: what metadata, read at an old revision, does not name is taken for garbage (NATS #7556).
+    /// The sweep deletes every object that a stale metadata listing does not reference (NATS #7556).
     RemoveUnlisted,
-    /// An object that is gone is given up although bookies have let go of its ledger.
+    /// The reference to a missing object is dropped although the bookie copies are already deleted.
     ReturnReleased,
-    /// 32: what an older copy of the metadata takes for an upload under way is removed, whatever bookies have by now.
+    /// An unfinished attempt is abandoned without any check. After metadata was restored from a backup, its
+    /// object may be the only copy.
     GiveUpUnseen,
-    /// An object of several ledgers is removed as soon as one of them has left the topic.
+    /// A compound object is deleted as soon as one of its ledgers leaves the topic.
     RemoveNamed,
 }
 

@@ -1,8 +1,10 @@
-//! The way of one ledger, or of several small ones that go as one object, into the store: prepare, upload, verify, commit. Whose store
-//! it is is looked at before and behind the upload. Each step is safe to die after: what is left is named by the topic record, and
-//! whoever owns the topic next gives it up. Of several ledgers each step is taken for all of them in one transaction.
+//! The upload protocol for one ledger or one compound object: prepare, upload, verify, commit.
 //!
-//! Whatever fails, nothing is removed here once a commit was sent: an outcome that is not known may be a commit.
+//! The broker may crash after any step. The topic record has the key before anything is uploaded, so the next
+//! owner can commit or abandon the attempt. For a compound object, each step changes all its ledgers in one
+//! transaction. The store identity is checked before and after the upload.
+//!
+//! Nothing is deleted after a commit has been sent, even on an error: the commit may have succeeded.
 
 use crate::blob::{self, BlobError, Blobs, Part, UploadId};
 use crate::config::Config;
@@ -27,32 +29,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Most parts of an upload that stores take, with room to spare.
+/// Maximum parts per upload. S3 allows 10 000; the margin covers format overhead.
 const PARTS_MAX: u64 = 9_000;
 
-/// Why a change of the topic record was not made.
+/// A change to the topic record failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The record does not allow it; nothing was written.
+    /// The current state does not allow the change. Nothing was written.
     #[error(transparent)]
     Refused(Refused),
     /// Nothing was written.
     #[error("topic record was not written: {0}")]
     NotWritten(String),
-    /// The topic is not ours any more, or the outcome is not known.
+    /// The outcome is unknown, or this broker no longer owns the topic.
     #[error("whether the topic record was written is not known: {0}")]
     Unknown(String),
 }
 
-/// The topic record, as an offload changes it. Implemented by the topic's owner, in one transaction with what becomes garbage.
+/// The offloader's access to the topic record. The topic owner implements it and must write the new states
+/// and the resulting garbage records in one transaction.
 pub trait TopicRecord: Send + Sync {
-    /// Changes the offload states of ledgers, all or none; answered when the outcome is durable.
+    /// Applies all changes atomically. Resolves once the result is durable.
     fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>>;
 }
 
-/// Where the entries of a closed ledger come from, checked against their own checksums.
+/// Reads the entries of a closed ledger. Implementations verify the entry checksums.
 pub trait Source: Send + Sync {
-    /// A run of entries from `first` on, at least one; about so many bytes.
+    /// Returns consecutive entries from `first`: at least one, and about `bytes_max` bytes at most.
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>>;
 }
 
@@ -62,28 +65,29 @@ impl<S: Source + ?Sized> Source for &S {
     }
 }
 
-/// Why a ledger was not offloaded. It is where it was.
+/// An offload failed. The ledger is still on bookies.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OffloadError {
-    /// The topic record.
+    /// The topic record could not be changed.
     #[error(transparent)]
     Record(#[from] ChangeError),
     /// This ledger cannot be read now.
     #[error("ledger {0} cannot be read: {1}")]
     Source(LedgerId, String),
-    /// This ledger is not what its record says.
+    /// This ledger's entries do not match its metadata.
     #[error("ledger {0}: {1}")]
     Write(LedgerId, WriteError),
-    /// The store, or what it gave back.
+    /// A store request or the verification failed.
     #[error(transparent)]
     Object(#[from] ObjectError),
-    /// It took longer than an attempt may.
+    /// The attempt exceeded `attempt_timeout_s`.
     #[error("the attempt took too long")]
     TooLate,
 }
 
 impl OffloadError {
-    /// The ledger that is the reason, whatever the store does: others can go meanwhile.
+    /// Returns the ledger that caused the failure, if it is specific to one. Other ledgers can still be
+    /// offloaded.
     #[must_use]
     pub fn ledger(&self) -> Option<LedgerId> {
         match self {
@@ -99,16 +103,16 @@ impl From<BlobError> for OffloadError {
     }
 }
 
-/// What is to be offloaded.
+/// A ledger to offload.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// What the object tells of the ledger; the attempt is filled in.
+    /// Attributes for the footer. The offloader fills in the attempt id.
     pub attributes: Attributes,
-    /// What the ledger holds.
+    /// Entry count and length from the ledger metadata.
     pub closed: Closed,
 }
 
-/// Offloads ledgers, so many at a time.
+/// Runs up to `uploads_max` uploads at a time.
 pub struct Offloader {
     blobs: Arc<dyn Blobs>,
     clock: Arc<dyn Clock>,
@@ -121,7 +125,7 @@ pub struct Offloader {
     lane: Lane,
 }
 
-/// A topic that waits.
+/// Removes a topic from the waiting set when dropped.
 struct Waiting<'a>(&'a Mutex<HashSet<TopicId>>, TopicId);
 
 impl Drop for Waiting<'_> {
@@ -131,7 +135,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Offloader {
-    /// An offloader that builds and reads back what it sends in `lane`.
+    /// Creates an offloader that encodes and verifies objects on the low-priority pool `lane`.
     #[must_use]
     pub fn new(
         blobs: Arc<dyn Blobs>,
@@ -145,13 +149,14 @@ impl Offloader {
         Self { blobs, clock, rng: Mutex::new(rng), config, permits, waiting: Mutex::default(), meters, lane }
     }
 
-    /// Offloads ledgers of one topic as one object, in the order of their ids; waits for its turn. Answers what each became.
+    /// Offloads ledgers of one topic as one object, after waiting for an upload slot. `ledgers` must be
+    /// sorted by id. Returns one object reference per ledger.
     ///
     /// # Errors
     /// See [`OffloadError`].
     ///
     /// # Panics
-    /// Without a ledger.
+    /// If `ledgers` is empty.
     pub async fn offload<S: Source>(
         &self,
         ledgers: Vec<(Job, S)>,
@@ -162,7 +167,7 @@ impl Offloader {
         let offloaded = self.attempt(ledgers.into_iter().map(measured).collect(), record).await;
         match &offloaded {
             Ok(objects) => self.meters.uploaded(topic, objects[0].whole(), count),
-            // What was to go has left the topic, or is another attempt's.
+            // Not a failure: the ledger has left the topic, or another attempt has taken over.
             Err(OffloadError::Record(ChangeError::Refused(_))) => {}
             Err(error) => {
                 let by_store = matches!(error, OffloadError::Object(_) | OffloadError::TooLate);
@@ -172,7 +177,7 @@ impl Offloader {
         offloaded
     }
 
-    /// Whether an upload of this topic waits because there are as many as may be.
+    /// Returns whether this topic is waiting for an upload slot.
     #[must_use]
     pub fn waits(&self, topic: TopicId) -> bool {
         self.waiting.lock().contains(&topic)
@@ -210,15 +215,15 @@ impl Offloader {
         if active(Mutant::BeginUnnamed) {
             self.blobs.begin(&key, ends.wall_ms).await?;
         }
-        // Nothing is recorded about a store that may be another's.
+        // Do not record an attempt unless the store is this cluster's.
         self.blobs.ready().await?;
         let of_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
-        // The record names the key before anything is sent there.
+        // Record the key before uploading anything, so that a crash cannot leak the object.
         record.change(of_all(Change::Prepare(attempt.clone()))).await?;
         let objects = match self.upload(&ledgers, &key, &attempt, ends).await {
             Ok(objects) => objects,
             Err(error) => {
-                // It fails when the topic has gone to another owner, who then sees to it.
+                // This fails if the topic has a new owner, which then resolves the attempt.
                 if record.change(of_all(Change::Abandon(id))).await.is_ok() {
                     self.discard(&key).await;
                 }
@@ -228,7 +233,8 @@ impl Offloader {
         let at_ms = self.clock.wall_ms();
         let commit = |object: &ObjectRef| Change::Commit(id, object.shape, object.part, at_ms);
         let committed = record.change(ids.iter().copied().zip(objects.iter().map(commit)).collect()).await;
-        // Whatever the answer, the object may be referenced; where it is refused the record has made garbage of it.
+        // Never delete here: after an error the commit may still have succeeded. If it was refused, the
+        // transaction that drops the attempt from the topic record lists the key as garbage.
         if committed.is_err() && active(Mutant::RemoveAfterDoubt) {
             self.discard(&key).await;
         }
@@ -236,7 +242,7 @@ impl Offloader {
         Ok(objects)
     }
 
-    /// Bytes of a part of an upload of so many bytes.
+    /// Returns the part size for an upload of `bytes` bytes.
     fn part_bytes(&self, bytes: u64) -> usize {
         self.config.part_size.0.max(bytes.div_ceil(PARTS_MAX)) as usize
     }
@@ -251,7 +257,7 @@ impl Offloader {
         if self.clock.mono() < ends.mono { Ok(()) } else { Err(OffloadError::TooLate) }
     }
 
-    /// Uploads and reads back; answers where each ledger lies.
+    /// Uploads and verifies the object. Returns the location of each ledger.
     async fn upload<S: Source>(
         &self,
         ledgers: &[(Job, S)],
@@ -278,18 +284,19 @@ impl Offloader {
             part: attempt.together.map(|first| OfObject { first, offset: placed.offset, whole }),
         };
         let objects: Vec<_> = placed.iter().map(object).collect();
-        // An answer that was lost is settled by what is there. A store that never gives it back must not hold up other topics' uploads; a
-        // ledger that took long to send takes as long again.
+        // Verify even if the last request failed: only its response may have been lost. The timeout keeps a
+        // stalled store from holding the upload slot. It starts afresh, because reading a large ledger back
+        // takes about as long as sending it.
         let most = Duration::from_secs(self.config.attempt_timeout_s);
         let verified = tokio::time::timeout(most, self.verified(ledgers, key, &objects)).await;
         let verified = verified.map_err(|_| OffloadError::TooLate)?;
         match (sent, verified) {
             (_, Ok(())) => {
-                // A begin that was repeated may have left another upload beside ours.
+                // A retried start request may have left a second multipart upload.
                 if in_parts {
                     blob::end_uploads(&*self.blobs, key).await?;
                 }
-                // What was read back may have come from what has taken the store's place.
+                // The store may have been swapped, so that the object was verified in the wrong one.
                 self.blobs.ready().await?;
                 Ok(objects)
             }
@@ -317,7 +324,8 @@ impl Offloader {
         verified.await?
     }
 
-    /// Sends part after part, reading the next while one is on its way. The answer's inner part is that of the last request.
+    /// Sends the parts in order, building the next while one is in flight. The inner result is that of the
+    /// final "complete" request.
     async fn send_parts<S: Source>(
         &self,
         key: &str,
@@ -339,7 +347,8 @@ impl Offloader {
         Ok(self.blobs.complete(key, &upload, parts).await)
     }
 
-    /// Sends a part from the lane: the store's client hashes all of it for the signature, and a connection is reached only after that.
+    /// Sends a part from the low-priority pool, because the client hashes the whole part on the calling
+    /// thread.
     async fn send_part(
         &self,
         key: &str,
@@ -353,7 +362,7 @@ impl Offloader {
     }
 }
 
-/// A ledger whose reads are timed.
+/// Records the latency of ledger reads.
 struct Measured<'a, S> {
     source: S,
     meters: &'a Meters,
@@ -372,7 +381,8 @@ impl<S: Source> Source for Measured<'_, S> {
     }
 }
 
-/// When an attempt ends, by both clocks: its author stops by the one, the store refuses by the other.
+/// An attempt's deadline. The uploader stops by the monotonic clock; the store rejects requests by the wall
+/// clock.
 #[derive(Clone, Copy, Debug)]
 struct Ends {
     mono: Mono,
@@ -380,7 +390,7 @@ struct Ends {
 }
 
 impl Ends {
-    /// Until when the store is to take what makes something new, ms since 1970.
+    /// The expiry time for requests that create an object or upload, in ms since 1970.
     fn until_ms(self) -> u64 {
         if active(Mutant::WriteForever) { u64::MAX } else { self.wall_ms }
     }

@@ -1,9 +1,9 @@
-//! Cuts a stream of pieces into parts of one size without copying.
+//! Splits a sequence of buffers into equal-sized upload parts without copying.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Pieces that wait to be sent.
+/// Buffers that have not been sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct Parts {
     pieces: VecDeque<Bytes>,
@@ -16,12 +16,12 @@ impl Parts {
         self.pieces.push_back(piece);
     }
 
-    /// Bytes that wait.
+    /// Number of buffered bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes
     }
 
-    /// The first so many bytes, or all.
+    /// Removes and returns the first `bytes` bytes, or everything if there are fewer.
     pub(crate) fn take(&mut self, bytes: usize) -> Vec<Bytes> {
         let (mut left, mut part) = (bytes.min(self.bytes), Vec::new());
         while left > 0
@@ -38,7 +38,7 @@ impl Parts {
         part
     }
 
-    /// All that is left.
+    /// Removes and returns all buffered bytes.
     pub(crate) fn rest(&mut self) -> Vec<Bytes> {
         self.bytes = 0;
         std::mem::take(&mut self.pieces).into()

@@ -1,5 +1,5 @@
-//! Where bytes of an object come from while it is checked: the store, request by request, or a stretch of it that was fetched at once
-//! because much of it is asked for in small pieces.
+//! Sources of byte ranges for verification: the store itself, or a buffer that serves many small reads from
+//! one large request.
 
 use crate::blob::{Answer, BlobError, Blobs};
 use bytes::Bytes;
@@ -7,9 +7,9 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::ops::Range;
 
-/// Answers ranges of objects.
+/// Reads byte ranges of objects.
 pub(crate) trait Ranges: Sync {
-    /// Bytes from a range that lies within the object.
+    /// Reads a range, which must lie within the object.
     fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
 }
 
@@ -19,7 +19,7 @@ impl Ranges for &dyn Blobs {
     }
 }
 
-/// One object of so many bytes, read in stretches.
+/// Reads one object of `size` bytes through a buffer.
 pub(crate) struct Stretches<'b> {
     blobs: &'b dyn Blobs,
     size: u64,
@@ -39,7 +39,8 @@ impl<'b> Stretches<'b> {
         within.then(|| bytes.slice((range.start - start) as usize..(range.end - start) as usize))
     }
 
-    /// Has a range here, and what lies behind it up to a whole stretch.
+    /// Makes sure that `range` is buffered. On a miss, fetches up to `chunk_bytes` from its start, or the
+    /// whole range if that is larger.
     pub(crate) async fn fetch(&self, key: &str, range: Range<u64>) -> Result<(), BlobError> {
         if self.here(&range).is_none() {
             let end = (range.start + self.stretch).min(self.size).max(range.end);

@@ -1,6 +1,8 @@
-//! The last look before bookie copies go: what was verified when a ledger was uploaded may have gone since, or another store may
-//! answer by now. Size and index are read again, with the store's identity before and behind them, so that what was seen lies in
-//! the cluster's own store. Two requests for the object, two small ones for the identity; no block is read again.
+//! The last check before a ledger's bookie copies are deleted.
+//!
+//! The object was verified at upload, but since then it may have been deleted or the store swapped. The check
+//! reads the object's size and footer again, between two reads of the store identity. That is four small
+//! requests; blocks are not read.
 
 use crate::blob::{BlobError, Blobs};
 use crate::mutant::{Mutant, active};
@@ -10,23 +12,23 @@ use crate::writer::Closed;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, TopicId};
 
-/// An offloaded ledger that bookies hold as well.
+/// An offloaded ledger that is still on bookies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Held {
     /// Its topic.
     pub topic: TopicId,
     /// The ledger.
     pub ledger: LedgerId,
-    /// What it holds, by its record.
+    /// Entry count and length from the ledger metadata.
     pub closed: Closed,
-    /// Its object, by the topic record.
+    /// The object that the topic record references.
     pub object: ObjectRef,
 }
 
-/// Looks at an object in the cluster's store.
+/// Checks that the object exists in the cluster's store and matches the topic record.
 ///
 /// # Errors
-/// It is not there or not what the record says, or it is not known whether this is the cluster's store.
+/// The object is missing or does not match, or the store's identity cannot be confirmed.
 pub async fn look(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Seen, ObjectError> {
     if active(Mutant::ReleaseUnseen) {
         return Ok(Seen::of(&held.object));
@@ -38,10 +40,10 @@ pub async fn look(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Seen,
     Ok(Seen::of(&held.object))
 }
 
-/// Makes sure that the cluster's store has no such object, with the store's identity looked at before and behind.
+/// Confirms that the object is missing, between two checks of the store identity.
 ///
 /// # Errors
-/// It is there after all, or it is not known whether it is.
+/// The object exists, or its absence cannot be confirmed.
 pub async fn gone(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Gone, ObjectError> {
     let key = held.object.key(cluster, held.topic, held.ledger);
     blobs.ready().await?;
@@ -54,19 +56,19 @@ pub async fn gone(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Gone,
     Ok(Gone::of(&held.object))
 }
 
-/// Whether it is the object itself that is missing from a store that answers.
+/// Returns whether the store responded that the object does not exist.
 #[must_use]
 pub fn is_absent(error: &ObjectError) -> bool {
     matches!(error, ObjectError::Blob(BlobError::Absent(_)))
 }
 
-/// Whether other objects would be looked at in vain as well: it is the store.
+/// Returns whether the error concerns the whole store, so that checks of other objects would fail too.
 #[must_use]
 pub fn by_store(error: &ObjectError) -> bool {
     matches!(error, ObjectError::Blob(error) if !matches!(error, BlobError::Absent(_) | BlobError::Short(_)))
 }
 
-/// An error as stats tell it: with its code, once.
+/// Formats an error for topic stats, with its error code exactly once at the start.
 #[must_use]
 pub fn reason(error: &ObjectError) -> String {
     let (code, text) = (error.code().to_string(), error.to_string());

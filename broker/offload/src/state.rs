@@ -1,5 +1,7 @@
-//! The state machine of one closed ledger's offload, as the topic record holds it. Pure: a change is applied to a state and
-//! answers the next state and what becomes garbage; whoever commits the one commits the other in the same transaction.
+//! The offload state machine of one closed ledger. The topic record stores the state.
+//!
+//! The machine does no I/O. Applying a change returns the next state and any garbage that results. The caller
+//! must commit both in the same metadata transaction.
 //!
 //! ```text
 //!            prepare            commit             release
@@ -9,14 +11,15 @@
 //!      └────return (the object is gone)────┘
 //! ```
 //!
-//! Invariants (named functions of this module, used by the record's owner, the tests and the exploration alike):
-//! - An attempt is referenced by at most one state, and garbage never names a referenced attempt: [`Step::is_safe`].
-//! - Bookie copies go by `release` or by removal of the ledger, and `release` needs `Committed`, that is: read back and verified; and
-//!   [`Seen`], that is: its object was looked at once more.
-//! - A state that references an object never loses it but to [`Offload::remove`], with the ledger itself, and to `return`, which needs
-//!   bookies to have the ledger still, and [`Gone`], that is: the cluster's store was asked and has no such object.
+//! Invariants:
+//! - A referenced attempt is never listed as garbage ([`Step::is_safe`]).
+//! - Bookie copies are deleted only by `release` or when the ledger leaves the topic. `release` requires
+//!   `Committed` (the object was read back and verified) and [`Seen`] (the object was just checked again).
+//! - An object reference is dropped only by [`Offload::remove`], together with the ledger, or by `return`.
+//!   `return` requires that bookies still have the ledger, and [`Gone`] (the cluster's store reported the
+//!   object missing).
 //!
-//! Several ledgers of a topic may share one attempt and its object: what holds of them together is in [`chain`].
+//! Several ledgers of a topic may share one attempt and its object. [`chain`] has the rules for that case.
 
 use crate::key::{self, AttemptId};
 use crate::mutant::{Mutant, active};
@@ -25,58 +28,58 @@ use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 
 pub mod chain;
 
-/// One try at an upload. Its key is made for it alone.
+/// One upload attempt. Every attempt has its own object key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Attempt {
-    /// Names it.
+    /// The attempt id.
     pub id: AttemptId,
-    /// When it was begun, ms since 1970; part of the key.
+    /// When the attempt started, in ms since 1970. Part of the key.
     pub begun_ms: u64,
-    /// From when on nothing of its author can reach its key any more, ms since 1970.
+    /// The *settle time*, in ms since 1970. After it, no request of this attempt can still write to the key.
     pub settled_ms: u64,
-    /// Epoch of the owner that began it.
+    /// Epoch of the topic owner that started the attempt.
     pub owner_epoch: OwnerEpoch,
-    /// The first of the ledgers that go together, which names the object; `None` where a ledger goes by itself.
+    /// For a compound object, the first ledger, whose id is in the key. Otherwise `None`.
     pub together: Option<LedgerId>,
 }
 
-/// Where a ledger lies in an object that holds several.
+/// The location of a ledger in a compound object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Part {
-    /// The first of them, which names the object.
+    /// The first ledger of the object, whose id is in the key.
     pub first: LedgerId,
-    /// Where its bytes begin.
+    /// Offset of this ledger's bytes in the object.
     pub offset: u64,
     /// Bytes of the whole object.
     pub whole: u64,
 }
 
-/// Names what an object holds of one ledger.
+/// Identifies one ledger's bytes in the store: the attempt id and the offset in the object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PartId(pub(crate) AttemptId, pub(crate) u64);
 
-/// An object that was read back.
+/// A reference to a verified object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ObjectRef {
-    /// The attempt that made it.
+    /// The attempt that wrote the object.
     pub attempt: AttemptId,
-    /// When that was begun, ms since 1970; part of the key.
+    /// When the attempt started, in ms since 1970. Part of the key.
     pub begun_ms: u64,
-    /// Size and checksum of what it holds of the ledger: all of it, or a part.
+    /// Size and footer location of this ledger's bytes.
     pub shape: Shape,
-    /// Where that lies; `None` where the object is the ledger's alone.
+    /// The ledger's location in a compound object; `None` for a single-ledger object.
     pub part: Option<Part>,
 }
 
 impl ObjectRef {
-    /// Its key in the store.
+    /// Returns the object key.
     #[must_use]
     pub fn key(&self, cluster: &str, topic: TopicId, ledger: LedgerId) -> String {
         let named = self.part.map_or(ledger, |part| part.first);
         key::object(cluster, self.begun_ms, topic, named, self.attempt)
     }
 
-    /// Where the ledger's bytes begin in it: offsets of the index count from there.
+    /// Offset of the ledger's bytes in the object. Offsets in the index are relative to it.
     #[must_use]
     pub fn base(&self) -> u64 {
         self.part.map_or(0, |part| part.offset)
@@ -88,28 +91,29 @@ impl ObjectRef {
         self.part.map_or(self.shape.size, |part| part.whole)
     }
 
-    /// Names the ledger's bytes.
+    /// Identifies the ledger's bytes, for example in caches.
     #[must_use]
     pub fn id(&self) -> PartId {
         PartId(self.attempt, self.base())
     }
 }
 
-/// Where a closed ledger is.
+/// The offload state of a closed ledger.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Offload {
-    /// On bookies alone.
+    /// Only on bookies.
     #[default]
     Bookies,
-    /// On bookies; an upload may be under way.
+    /// On bookies; an upload may be in progress.
     Prepared(Attempt),
-    /// On bookies and in the store.
+    /// On bookies and in the store. The second field is the commit time, in ms since 1970.
     Committed(ObjectRef, u64),
-    /// In the store alone.
+    /// Only in the store.
     Released(ObjectRef),
 }
 
-/// That the object of an attempt was found in the cluster's store, as its record says. Only [`crate::release::look`] tells.
+/// Proof that the object was found in the cluster's store and matches the topic record. Returned by
+/// [`crate::release::look`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Seen(PartId);
 
@@ -119,7 +123,7 @@ impl Seen {
     }
 }
 
-/// That the cluster's store has no object of an attempt that its record names. Only [`crate::release::gone`] tells.
+/// Proof that a referenced object is missing from the cluster's store. Returned by [`crate::release::gone`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Gone(PartId);
 
@@ -129,87 +133,89 @@ impl Gone {
     }
 }
 
-/// What is to happen to it.
+/// A requested state transition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// An attempt begins. One before it, whoever's, is given up.
+    /// Starts an attempt. Abandons the previous attempt, if any, whichever owner started it.
     Prepare(Attempt),
-    /// This attempt is given up.
+    /// Abandons this attempt.
     Abandon(AttemptId),
-    /// This attempt's object was read back whole, at this time (ms since 1970), and holds this of the ledger.
+    /// Records that this attempt's object was verified. The last field is the time, in ms since 1970.
     Commit(AttemptId, Shape, Option<Part>, u64),
-    /// Bookie copies go, if they were to stay until this time (ms since 1970) at most, and the object was seen just now.
+    /// Deletes the bookie copies, provided that the deletion lag has passed and the object was just checked.
     Release {
-        /// What was seen.
+        /// Proof that the object exists.
         seen: Seen,
         /// Now, ms since 1970.
         now_ms: u64,
-        /// How long both copies stay, ms.
+        /// The deletion lag: how long bookie copies are kept after the commit, in ms.
         lag_ms: u64,
     },
-    /// The object is gone from the store while bookies have the ledger: it is theirs alone again, and may go anew.
+    /// Drops the reference to a missing object while bookies still have the ledger, so that it can be
+    /// uploaded again.
     Return {
-        /// What is gone.
+        /// Proof that the object is missing.
         gone: Gone,
         /// Now, ms since 1970.
         now_ms: u64,
-        /// How long its key is left alone, ms: as that of a ledger that left its topic.
+        /// How long to wait before sweeping the key, in ms. The same as for a ledger that leaves its topic.
         grace_ms: u64,
     },
 }
 
-/// A key under which something may lie that nobody will ever read.
+/// An object key that is no longer referenced. The sweep deletes the object and any multipart uploads under
+/// it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Garbage {
-    /// The attempt that wrote there.
+    /// The attempt that owns the key.
     pub attempt: AttemptId,
-    /// When that was begun, ms since 1970; part of the key.
+    /// When the attempt started, in ms since 1970. Part of the key.
     pub begun_ms: u64,
-    /// When it may be removed, ms since 1970.
+    /// Earliest time of deletion, in ms since 1970.
     pub not_before_ms: u64,
 }
 
-/// A change that was applied.
+/// The result of applying a change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// The state after it.
+    /// The new state.
     pub next: Offload,
-    /// What is to be removed from the store.
+    /// The key to delete from the store, if any.
     pub garbage: Option<Garbage>,
-    /// Whether the ledger is to be tombstoned.
+    /// Whether to write a tombstone for the ledger, which deletes the bookie copies.
     pub bury: bool,
 }
 
 impl Step {
-    /// Whether what it throws away is referenced no more.
+    /// Returns whether the garbage is unreferenced in the new state.
     #[must_use]
     pub fn is_safe(&self) -> bool {
         self.garbage.as_ref().is_none_or(|garbage| self.next.attempt() != Some(garbage.attempt))
     }
 }
 
-/// A change that the state does not allow: nothing is written.
+/// The current state does not allow the change. Nothing is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
     /// The ledger has an object already.
     #[error("the ledger is offloaded already")]
     Offloaded,
-    /// Another attempt is under way, or none.
+    /// A different attempt is in progress, or none.
     #[error("the attempt is not the one the topic record names")]
     OtherAttempt,
-    /// Some of the ledgers that share an attempt were left out.
+    /// The change omits some of the ledgers that share the attempt.
     #[error("the attempt has other ledgers as well")]
     OtherLedgers,
-    /// No verified object, not for long enough, or another one was seen.
+    /// There is no verified object, the deletion lag has not passed, or a different object was checked.
     #[error("the bookie copies are still needed")]
     StillNeeded,
-    /// There is no object that both could be gone and not be needed.
+    /// `Return` needs a ledger that is committed to the missing object and still on bookies.
     #[error("the object is not one whose ledger bookies have as well")]
     NotOnBookies,
 }
 
 impl Offload {
-    /// The attempt the record names.
+    /// Returns the attempt that this state references.
     #[must_use]
     pub fn attempt(&self) -> Option<AttemptId> {
         match self {
@@ -219,7 +225,7 @@ impl Offload {
         }
     }
 
-    /// The ledger that names what the record's attempt makes of this one, `ledger`.
+    /// Returns the ledger id in the object key: the first ledger of a compound object, otherwise `ledger`.
     #[must_use]
     pub fn named_by(&self, ledger: LedgerId) -> LedgerId {
         let first = match self {
@@ -239,7 +245,7 @@ impl Offload {
         }
     }
 
-    /// Whether bookies hold it.
+    /// Returns whether bookies still hold the ledger.
     #[must_use]
     pub fn on_bookies(&self) -> bool {
         !matches!(self, Offload::Released(_))
@@ -294,8 +300,8 @@ impl Offload {
         }
     }
 
-    /// What goes with the ledger when it leaves its topic: garbage in the store, and whether a tombstone is needed. Objects of
-    /// readers under way stay for `grace_ms`.
+    /// Returns the cleanup needed when the ledger leaves its topic: garbage in the store, and whether to
+    /// write a tombstone. The object is kept for `grace_ms`, for reads in progress.
     #[must_use]
     pub fn remove(&self, now_ms: u64, grace_ms: u64) -> (Option<Garbage>, bool) {
         let garbage = match self {
@@ -309,7 +315,7 @@ impl Offload {
     }
 }
 
-/// What an attempt that is given up leaves: something may still come to lie under its key until it has settled.
+/// Requests of an abandoned attempt may still arrive, so its key is swept only after the settle time.
 fn given_up(attempt: &Attempt) -> Garbage {
     Garbage { attempt: attempt.id, begun_ms: attempt.begun_ms, not_before_ms: attempt.settled_ms }
 }

@@ -1,5 +1,5 @@
-//! Stored forms: the offload state inside a topic record, and a record of garbage. Protobuf; this file owns both. Field numbers
-//! are never reused.
+//! Protobuf encoding of the offload state in a topic record, and of garbage records. Never reuse a field
+//! number.
 
 use crate::key::AttemptId;
 use crate::state::{Attempt, Garbage, ObjectRef, Offload, Part};
@@ -11,10 +11,10 @@ use prost::Message;
 /// Version of a garbage record.
 const VERSION: u32 = 1;
 
-/// A stored form that cannot be taken as it is.
+/// A stored record cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoredError {
-    /// Not protobuf of this shape.
+    /// Invalid protobuf.
     #[error("offload state does not decode: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// Written by a newer version.
@@ -23,14 +23,14 @@ pub enum StoredError {
     /// A state this build does not know.
     #[error("offload state {0} is not known")]
     State(u32),
-    /// A part that its object cannot hold.
+    /// The ledger's byte range exceeds its compound object.
     #[error("a part of an object lies outside of it")]
     Part,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredOffload {
-    /// 1 prepared, 2 committed, 3 released; 4, 5, 6 the same, together with other ledgers.
+    /// 1 prepared, 2 committed, 3 released; 4, 5 and 6 are the same states for a compound object.
     #[prost(uint32, tag = "1")]
     state: u32,
     #[prost(fixed64, tag = "2")]
@@ -41,7 +41,7 @@ struct StoredOffload {
     settled_ms: u64,
     #[prost(uint64, tag = "5")]
     owner_epoch: u64,
-    // 6 was the store's name for an upload in parts, before the first release.
+    // Field 6 is reserved; it held a multipart upload id.
     #[prost(uint64, tag = "7")]
     size: u64,
     #[prost(uint64, tag = "8")]
@@ -50,10 +50,10 @@ struct StoredOffload {
     footer_crc: u32,
     #[prost(uint64, tag = "10")]
     committed_ms: u64,
-    /// From here on for what goes together with other ledgers: the first of them, which names the object.
+    /// The first ledger of a compound object. This field and the following ones are unused for other objects.
     #[prost(uint64, tag = "11")]
     first: u64,
-    /// Where the part begins.
+    /// Offset of the ledger in the compound object.
     #[prost(uint64, tag = "12")]
     offset: u64,
     /// Bytes of the whole object.
@@ -61,7 +61,8 @@ struct StoredOffload {
     whole: u64,
 }
 
-/// What is added to a state's number where ledgers go together.
+/// Added to the state number for a compound object, so that builds without compound objects reject the
+/// record.
 const TOGETHER: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]
@@ -76,13 +77,13 @@ struct StoredGarbage {
     attempt: u64,
     #[prost(uint64, tag = "5")]
     begun_ms: u64,
-    // 6 was an upload in parts, before the first release.
+    // Field 6 is reserved; it held a multipart upload id.
     #[prost(uint64, tag = "7")]
     not_before_ms: u64,
 }
 
 impl Offload {
-    /// The stored form; `None` for a ledger that is on bookies alone, which costs nothing.
+    /// Encodes the state. Returns `None` for a ledger that is only on bookies, which needs no stored state.
     #[must_use]
     pub fn encode(&self) -> Option<Bytes> {
         let object = |state, object: &ObjectRef| StoredOffload {
@@ -116,10 +117,10 @@ impl Offload {
         Some(stored.encode_to_vec().into())
     }
 
-    /// Reads the stored form.
+    /// Decodes the state.
     ///
     /// # Errors
-    /// It is damaged, or of a state this build does not know.
+    /// The bytes are corrupt, or the state number is unknown.
     pub fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
         let stored = StoredOffload::decode(bytes)?;
         let (attempt, begun_ms) = (AttemptId(stored.attempt), stored.begun_ms);
@@ -151,7 +152,7 @@ impl Offload {
 }
 
 impl Garbage {
-    /// The stored form.
+    /// Encodes the garbage record.
     #[must_use]
     pub fn encode(&self, topic: TopicId, ledger: LedgerId) -> Bytes {
         StoredGarbage {
@@ -166,10 +167,10 @@ impl Garbage {
         .into()
     }
 
-    /// Reads the stored form.
+    /// Decodes a garbage record.
     ///
     /// # Errors
-    /// It is damaged or newer than this build.
+    /// The record is corrupt or of an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<(Self, TopicId, LedgerId), StoredError> {
         let stored = StoredGarbage::decode(bytes)?;
         if stored.version != VERSION {

@@ -1,5 +1,5 @@
-//! Removes from the store what the metadata lists as garbage, and nothing else, ever. What a listing of the bucket shows beyond
-//! that is a matter for a report and a person.
+//! Garbage collection of the object store. The sweep deletes only the keys that metadata lists as garbage. It
+//! never deletes an object because a bucket listing shows it; `fsck` reports such objects to the operator.
 
 use crate::blob::{BlobError, Blobs, discard};
 use crate::key;
@@ -9,24 +9,25 @@ use crate::state::Garbage;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, list_all};
 
-/// Records read at a time.
+/// Page size for listing garbage records.
 const PAGE: usize = 256;
 
-/// What one sweep did.
+/// The result of one sweep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Swept {
-    /// Objects and uploads removed.
+    /// Garbage records whose object and uploads were deleted.
     pub removed: usize,
-    /// Garbage whose time has not come.
+    /// Garbage records that are not due yet.
     pub waiting: usize,
-    /// Removals that failed, or records that cannot be read: they are kept.
+    /// Garbage records that are unreadable or whose deletion failed. They are kept.
     pub failed: usize,
 }
 
-/// Removes what is due. Any broker may: a record of garbage stands for itself, and removing twice does no harm.
+/// Deletes all garbage that is due. Any broker may run this: each record is self-contained, and deletion is
+/// idempotent.
 ///
 /// # Errors
-/// The garbage cannot be listed.
+/// The garbage records cannot be listed.
 pub async fn sweep(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -37,7 +38,7 @@ pub async fn sweep(
 ) -> Result<Swept, MetaError> {
     let prefix = keys.object_garbage_prefix();
     let (mut swept, mut after) = (Swept::default(), None::<String>);
-    // Asked once, and only when something is due.
+    // Checked at most once, and only if some garbage is due.
     let mut usable = None;
     if active(Mutant::RemoveUnlisted) {
         remove_unlisted(meta, keys, blobs, cluster).await?;
@@ -65,7 +66,8 @@ pub async fn sweep(
     }
 }
 
-/// Whether this is the store that the garbage lies in: in another one it would be missed, and its records struck off.
+/// Checks the store's identity. In the wrong store a deletion would appear to succeed, and the garbage record
+/// would be dropped while the real object remains.
 async fn usable_once(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
     match known {
         Some(usable) => *usable,
@@ -79,8 +81,8 @@ async fn usable_once(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
     }
 }
 
-/// First the object, then the record of it: what is interrupted is done again. In between the store is looked at: what is missing in
-/// another one was not removed.
+/// Deletes the object and then its garbage record, so that an interrupted deletion is repeated. The store's
+/// identity is checked in between, because a deletion in the wrong store does not count.
 async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, object: &str) -> bool {
     let discarded = async {
         discard(blobs, object).await?;
@@ -105,7 +107,7 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
     }
 }
 
-/// What must never be done, for the museum.
+/// The injected bug [`Mutant::RemoveUnlisted`].
 async fn remove_unlisted(
     meta: &dyn MetadataStore,
     keys: &Keys,

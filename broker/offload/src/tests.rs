@@ -1,4 +1,4 @@
-//! Stories over the simulated store.
+//! Fault simulation of the offload protocol over the simulated store.
 
 mod away;
 mod gone;
@@ -17,8 +17,8 @@ use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
 use world::World;
 
-/// Offloads under one fault after the other at every step there is, then under the same fault at every step of what follows, and
-/// looks at the world after each. Answers how many schedules were run and what the first bad one broke.
+/// Injects each fault at each step of an offload, then at each step of the later lifecycle, and checks the
+/// invariants after each run. Returns the number of schedules run and the first violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
     let calm = World::new(part_bytes, ledgers);
     let steps = calm.owner(None).await;
@@ -37,7 +37,7 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
                 return (schedules, Some(format!("{fault:?} at step {step}: {broken}")));
             }
         }
-        // The second owner, the release, the sweep and the removal of the topic meet faults as well.
+        // Also inject faults into the takeover, the release, the sweep and the topic deletion.
         for step in 0..after + steps {
             let world = World::new(part_bytes, ledgers);
             world.owner(Some((steps - 2, Fault::CrashBefore))).await;
@@ -55,7 +55,7 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
 
 #[tokio::test]
 async fn no_crash_or_doubt_at_any_step_leaks_or_loses_an_object() {
-    // One ledger, and three that go as one object; in one part, and in many.
+    // One ledger and a compound object of three, each as a single put and as a multipart upload.
     for (part_bytes, ledgers) in [(1 << 20, 1), (700, 1), (1 << 20, 3), (3000, 3)] {
         let (schedules, broken) = explore(part_bytes, ledgers).await;
         assert_eq!(broken, None);
@@ -69,7 +69,7 @@ async fn no_crash_or_doubt_at_any_step_leaks_or_loses_an_object() {
 async fn every_bug_of_the_museum_is_caught() {
     use crate::mutant::Mutant;
     use geminga_common::museum::bring_back;
-    // In one part, and in many.
+    // A part size of 700 bytes forces a multipart upload.
     for (mutant, part_bytes, ledgers) in [
         (Mutant::RemoveNamed, 1 << 20, 3),
         (Mutant::RemoveAfterDoubt, 700, 1),
@@ -96,7 +96,7 @@ async fn what_is_uploaded_is_sent_and_read_back_on_no_thread_but_the_lanes() {
     let tasks = TaskGroup::new();
     let lane = Lane::new(&tasks, "lane", 1).unwrap();
     let theirs = lane.run(async { std::thread::current().id() }).await.unwrap();
-    // By itself, and together with others.
+    // A single-ledger object and a compound object.
     for ledgers in [1, 3] {
         let world = World::new(700, ledgers).in_lane(lane.clone());
         world.offload_once().await.unwrap();

@@ -1,4 +1,4 @@
-//! Everything a broker needs of the object store, in one place.
+//! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
 use crate::blob::{BlobError, Blobs, Throttled};
@@ -28,19 +28,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Longest that a start waits for the object store.
+/// Timeout of the store identity check at startup.
 pub const CHECK_MAX: Duration = Duration::from_secs(3);
 
-/// Why there is no tier although one is configured.
+/// The configured object store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The configuration.
+    /// The settings or credentials are invalid.
     #[error(transparent)]
     SetUp(#[from] SetUpError),
-    /// It is not the cluster's store.
+    /// The store is not this cluster's.
     #[error(transparent)]
     Wrong(Refusal),
-    /// Its threads.
+    /// The thread pool cannot be started.
     #[error("the system refuses the threads for the object store: {0}")]
     Threads(#[source] std::io::Error),
 }
@@ -55,21 +55,22 @@ impl Coded for OpenError {
     }
 }
 
-/// Objects that are looked at at a time before bookie copies go.
+/// Maximum concurrent object checks, for releases and unfinished uploads.
 const LOOKS_MAX: usize = 8;
 
-/// A store that answers nothing for so long is why its readers and uploads wait. The part of an upload may take some seconds to be sent.
+/// After this long without any response, topic stats report the store as unavailable. Sending one part can
+/// legitimately take several seconds.
 const SILENT: Duration = Duration::from_secs(10);
 
 /// The object store of a cluster, as one broker uses it.
 pub struct Tier {
-    /// Sends ledgers there.
+    /// Uploads ledgers.
     pub offloader: Offloader,
-    /// Reads them back.
+    /// Reads offloaded ledgers.
     pub reader: Reader,
-    /// What both have done and cost.
+    /// Metrics and cost counters.
     pub meters: Meters,
-    /// Where what is sent to the store, and what comes back, is worked on.
+    /// The low-priority thread pool for all object store work.
     pub lane: Lane,
     /// Settings.
     pub config: Config,
@@ -80,7 +81,7 @@ pub struct Tier {
     looks: Semaphore,
 }
 
-/// The disk cache of a configuration. One that cannot be opened is told of and done without: it is no reason not to serve.
+/// Opens the disk cache, if one is configured. On failure, logs a warning and continues without it.
 async fn disk_cache(
     config: &Config,
     clock: &Arc<dyn Clock>,
@@ -108,11 +109,12 @@ async fn disk_cache(
 }
 
 impl Tier {
-    /// The tier of a configuration; `None` while it is off. The store is held against the metadata, for [`CHECK_MAX`] at most: one
-    /// that does not answer, or refuses its credentials, is looked at again before it is used, and is no reason not to start.
+    /// Opens the configured store, or returns `None` if offloading is disabled. Checks the store identity for
+    /// at most [`CHECK_MAX`]. A store that is unreachable or rejects the credentials does not prevent
+    /// startup; the check is repeated before first use.
     ///
     /// # Errors
-    /// The URL or the settings cannot be used, or it is not the cluster's store.
+    /// The settings are invalid, or the store is not this cluster's.
     pub async fn open(
         config: &Config,
         cluster: &str,
@@ -145,7 +147,8 @@ impl Tier {
         Ok(Some(Self::counted(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
     }
 
-    /// A tier over a given store, all of it on the caller's runtime: what a simulator has is in one order.
+    /// Creates a tier over `blobs` that runs entirely on the caller's runtime, which keeps simulations
+    /// deterministic.
     #[must_use]
     pub fn over(
         blobs: Arc<dyn Blobs>,
@@ -190,7 +193,7 @@ impl Tier {
         })
     }
 
-    /// The kind of store, as Pulsar's policies call it.
+    /// Returns the Pulsar offload driver name for this kind of store.
     #[must_use]
     pub fn driver(&self) -> &'static str {
         match self.config.url.split(':').next() {
@@ -201,7 +204,8 @@ impl Tier {
         }
     }
 
-    /// The bucket or container, and the endpoint that was set; both empty for a directory.
+    /// Returns the bucket or container, and the configured endpoint. The bucket is empty for a `file://`
+    /// store.
     #[must_use]
     pub fn bucket(&self) -> (&str, &str) {
         let place = self.config.url.split_once("://").filter(|(scheme, _)| *scheme != "file");
@@ -209,13 +213,13 @@ impl Tier {
         (bucket, self.config.endpoint.trim_end_matches('/'))
     }
 
-    /// Whether and how the store is asked less because it said that it was too much.
+    /// Returns the throttling statistics of the store.
     #[must_use]
     pub fn throttled(&self) -> Throttled {
         self.blobs.throttled()
     }
 
-    /// What holds back everything that goes to the store, in words with its code; `None` while nothing does.
+    /// Returns a wait reason, with its error code, if the store is unresponsive or throttling requests.
     #[must_use]
     pub fn throttled_reason(&self) -> Option<String> {
         let Throttled { rate, silent, .. } = self.throttled();
@@ -228,7 +232,7 @@ impl Tier {
         Some(format!("{code}: the object store asks for fewer requests; {rate:.0} a second are sent at most"))
     }
 
-    /// Why a topic waits for its turn at the object store, in words; `None` while it is the store itself that takes its time.
+    /// Returns a wait reason if a topic is blocked by this broker's own read or upload limit.
     #[must_use]
     pub fn waiting_reason(&self, topic: TopicId) -> Option<String> {
         let upload = || {
@@ -249,19 +253,19 @@ impl Tier {
         ))
     }
 
-    /// Looks at an object whose ledger's bookie copies are to go; waits for its turn.
+    /// Checks an object before its bookie copies are released. Waits for a free slot.
     ///
     /// # Errors
-    /// The copies are still needed: see [`release::look`].
+    /// The bookie copies must be kept; see [`release::look`].
     pub async fn look(&self, held: &Held) -> Result<Seen, ObjectError> {
         let _permit = self.looks.acquire().await;
         release::look(&*self.blobs, &self.cluster, held).await
     }
 
-    /// What becomes of an upload that was left under way; waits for its turn.
+    /// Decides whether to commit or abandon an unfinished upload. Waits for a free slot.
     ///
     /// # Errors
-    /// It stays as it is for now: see [`Unfinished::end`].
+    /// The attempt must stay `Prepared` for now; see [`Unfinished::end`].
     pub async fn end(
         &self,
         unfinished: Unfinished,
@@ -271,7 +275,7 @@ impl Tier {
         unfinished.end((&self.blobs, &self.lane), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
-    /// Makes sure that an object is gone; waits for its turn.
+    /// Confirms that an object is missing. Waits for a free slot.
     ///
     /// # Errors
     /// See [`release::gone`].
@@ -280,10 +284,10 @@ impl Tier {
         release::gone(&*self.blobs, &self.cluster, held).await
     }
 
-    /// Removes what is due from the store.
+    /// Deletes all garbage that is due.
     ///
     /// # Errors
-    /// What is due cannot be listed.
+    /// The garbage records cannot be listed.
     pub async fn sweep(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<Swept, MetaError> {
         sweep(meta, keys, &*self.blobs, &self.cluster, &self.meters, self.clock.wall_ms()).await
     }

@@ -1,8 +1,9 @@
-//! What becomes of an upload that its author left under way: a broker that died, or lost the topic.
+//! Resolves an upload attempt that a previous topic owner left in the `Prepared` state.
 //!
-//! A whole object is taken over, as its author would have committed it, once nothing of the author's can reach the key any more. Before that the
-//! attempt is given up and another begins, if bookies have its ledgers. They have not where metadata were put back from an older copy, which
-//! tells of attempts whose objects have long been the only copies.
+//! If the attempt has settled and its object is complete, the new owner verifies and commits it. If there is
+//! no object, the attempt is abandoned. An unsettled or corrupt object is abandoned only if bookies still
+//! have its ledgers. They may not: metadata restored from a backup can show an attempt as `Prepared` although
+//! its object has since become the only copy.
 
 use crate::blob::{self, BlobError, Blobs};
 use crate::key::{self, Named};
@@ -15,42 +16,42 @@ use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::lane::Lane;
 use std::sync::Arc;
 
-/// An attempt that a topic record names and nobody works at.
+/// An attempt that the topic record references but that no broker is running.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unfinished {
     /// The topic.
     pub topic: TopicId,
     /// The attempt.
     pub attempt: Attempt,
-    /// Its ledgers that the topic still has, with what they hold by their records; at least one.
+    /// The attempt's ledgers that are still in the topic, with their entry counts and lengths. At least one.
     pub ledgers: Vec<(LedgerId, Closed)>,
 }
 
-/// Why an attempt stays as it is for now.
+/// Why an attempt can be neither committed nor abandoned yet.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Stays {
-    /// It is not known what lies under its key.
+    /// The object could not be checked.
     #[error(transparent)]
     Store(#[from] ObjectError),
-    /// What lies there may be the only copy.
+    /// The object may be the only copy, and the attempt has not settled.
     #[error(
         "bookies do not have all of ledger {ledger} ({copies}), an object of it lies in the store, and its upload may still be under way; \
          looked at again after that"
     )]
     Early {
-        /// The first of its ledgers.
+        /// The attempt's first ledger.
         ledger: LedgerId,
-        /// What bookies said.
+        /// The error from reading the bookie copies.
         copies: String,
     },
-    /// What lies there is the only copy, and not whole.
+    /// The object is corrupt, and the bookie copies are incomplete.
     #[error("bookies do not have all of ledger {ledger} ({copies}), and {object}; nothing is removed")]
     Neither {
-        /// The first of its ledgers.
+        /// The attempt's first ledger.
         ledger: LedgerId,
-        /// What bookies said.
+        /// The error from reading the bookie copies.
         copies: String,
-        /// What is wrong with the object.
+        /// The error from verifying the object.
         object: ObjectError,
     },
 }
@@ -73,11 +74,11 @@ impl Unfinished {
         self.attempt.together.unwrap_or(self.ledgers[0].0)
     }
 
-    /// What the topic record is to say of its ledgers: that it is given up, or that it is committed. `copies` reads all of them from bookies, and
-    /// is asked only where that decides.
+    /// Returns the changes that commit or abandon the attempt. `copies` reads all its ledgers from bookies;
+    /// it is awaited only if the decision depends on it.
     ///
     /// # Errors
-    /// The attempt is to stay as it is for now; see [`Stays`].
+    /// The attempt must stay `Prepared` for now; see [`Stays`].
     pub async fn end(
         self,
         (blobs, lane): (&Arc<dyn Blobs>, &Lane),
@@ -110,7 +111,7 @@ impl Unfinished {
         })
     }
 
-    /// Reads the object back whole and says how it is committed.
+    /// Verifies the object in full and returns the changes that commit it.
     async fn take_over(
         &self,
         blobs: &dyn Blobs,
@@ -135,7 +136,7 @@ impl Unfinished {
     }
 }
 
-/// Bytes of an object of the cluster's own store, if it is there.
+/// Returns the object's size, or `None` if it is missing. Checks the store identity before and after.
 async fn size(blobs: &dyn Blobs, key: &str) -> Result<Option<u64>, ObjectError> {
     blobs.ready().await?;
     let size = match blobs.size(key).await {

@@ -1,4 +1,5 @@
-//! Reading an object back: whole, before bookie copies may go for it.
+//! Reads objects back and checks them against the ledger metadata. A ledger is verified in full before its
+//! commit.
 
 use crate::blob::{BlobError, Blobs};
 use crate::format::directory::{self, Directory, End};
@@ -13,32 +14,32 @@ use geminga_common::ids::{EntryId, LedgerId, TopicId};
 use geminga_common::lane::Stopped;
 use std::ops::Range;
 
-/// Bytes of one request while an object is read whole.
+/// Request size for reading a whole object.
 pub(crate) const RUN_BYTES: u64 = 8 << 20;
 
-/// Why an object is not what it should be.
+/// An object cannot be read, or is not the expected one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ObjectError {
-    /// The store.
+    /// The store request failed.
     #[error(transparent)]
     Blob(#[from] BlobError),
-    /// Its bytes.
+    /// The object is corrupt.
     #[error("object {key} is damaged: {error}")]
     Format {
-        /// The object.
+        /// The object key.
         key: String,
-        /// What is wrong.
+        /// The decoding error.
         error: FormatError,
     },
-    /// It is a whole object, but not the one that belongs here.
+    /// The object differs from what the metadata describes.
     #[error("object {key} holds something else: {what}")]
     Other {
-        /// The object.
+        /// The object key.
         key: String,
-        /// What differs.
+        /// The property that differs.
         what: &'static str,
     },
-    /// It was not read: the process stops.
+    /// The process is shutting down.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
@@ -54,10 +55,10 @@ impl Coded for ObjectError {
     }
 }
 
-/// Reads the index of what an object holds of a ledger: one request.
+/// Reads a ledger's footer with one request.
 ///
 /// # Errors
-/// The store does not answer, or the object is damaged or another one.
+/// The request fails, or the object is corrupt or does not match.
 pub async fn footer(
     blobs: &dyn Blobs,
     key: &str,
@@ -78,7 +79,7 @@ async fn footer_from(
     footer_of(key, ledger, shape, &tail)
 }
 
-/// The index at the end of an object, or of its part, whose bytes from there on are at hand.
+/// Decodes and checks a footer. `tail` holds the ledger's footer and trailer.
 pub(crate) fn footer_of(
     key: &str,
     ledger: LedgerId,
@@ -100,11 +101,11 @@ pub(crate) fn footer_of(
     Footer::open(&tail[..tail.len() - TRAILER_LEN], &trailer).map_err(damaged)
 }
 
-/// What an object holds of which only name and size are known: its ledgers, each where it lies. One request, two where there are
-/// several ledgers. Their indexes are not looked at.
+/// Lists the ledgers in an object, given only its key and size. Takes one request, or two for a compound
+/// object. Does not read the footers.
 ///
 /// # Errors
-/// The store does not answer, or the object is damaged.
+/// A request fails, or the object is corrupt.
 pub async fn discover(
     blobs: &dyn Blobs,
     key: &str,
@@ -138,10 +139,10 @@ pub async fn discover(
     Ok(directory.rows.iter().map(place).collect())
 }
 
-/// Looks at an object's size and the ledger's index, and holds them against what the ledger's record says: two requests.
+/// Checks the object's size and the ledger's footer against the metadata. Takes two requests.
 ///
 /// # Errors
-/// It is not there, or not as it was written.
+/// The object is missing, unreadable or does not match.
 pub async fn ends(
     blobs: &dyn Blobs,
     key: &str,
@@ -172,10 +173,10 @@ async fn index(
     Ok(footer)
 }
 
-/// Reads all that an object holds of a ledger back and holds it against what the ledger's record says.
+/// Reads every byte of a ledger from its object and checks it against the metadata.
 ///
 /// # Errors
-/// Whatever is not as it was written.
+/// The object is missing, unreadable, corrupt or does not match.
 pub async fn whole(
     blobs: &dyn Blobs,
     key: &str,
@@ -187,10 +188,11 @@ pub async fn whole(
     every_byte(&blobs, key, ledger, closed, object).await
 }
 
-/// Reads an object of several ledgers back whole, its directory as well: their bytes come in stretches, because each is small.
+/// Verifies a compound object in full, including its directory. Reads in large chunks, because the ledgers
+/// are small.
 ///
 /// # Errors
-/// Whatever is not as it was written.
+/// The object is missing, unreadable, corrupt or does not match.
 pub async fn together(
     blobs: &dyn Blobs,
     key: &str,
@@ -244,13 +246,13 @@ async fn every_byte(
     if (entries, length) == (closed.entries, closed.length) { Ok(()) } else { Err(other("its entries")) }
 }
 
-/// The bytes that consecutive rows cover.
+/// Returns the byte range that consecutive rows cover.
 pub(crate) fn span(rows: &[Row]) -> Range<u64> {
     let start = rows.first().map_or(0, |row| row.offset);
     start..rows.last().map_or(start, |row| row.range().end)
 }
 
-/// Rows in runs of at most so many bytes, at least one row each.
+/// Groups rows into runs of at most `bytes_max` bytes. Each run has at least one row.
 pub(crate) fn runs(rows: &[Row], bytes_max: u64) -> Vec<Range<usize>> {
     let mut found: Vec<Range<usize>> = Vec::new();
     for (nth, row) in rows.iter().enumerate() {

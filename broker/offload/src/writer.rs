@@ -1,5 +1,5 @@
-//! Turns the entries of a closed ledger into the bytes of an object, piece by piece. Pure; holds one unfinished block and the
-//! index (40 bytes a block), whatever the ledger's size.
+//! Encodes the entries of a closed ledger as an object, incrementally and without I/O. Memory use is one
+//! unfinished block plus the index (40 bytes per block).
 
 use crate::format::attributes::Attributes;
 use crate::format::block::{Body, Compression, Entry};
@@ -8,29 +8,29 @@ use crate::format::{HEADER_LEN, header};
 use bytes::{Bytes, BytesMut};
 use geminga_common::ids::{EntryId, MessageIndex};
 
-/// An entry, with what of its header the index wants.
+/// An entry, with the header fields that the block index needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sourced {
     /// The entry.
     pub entry: Entry,
-    /// When the broker took it, ms since 1970.
+    /// When the broker received the entry, in ms since 1970.
     pub publish_ms: u64,
-    /// Index of its first message along the topic.
+    /// Topic-wide index of the entry's first message.
     pub first_index: MessageIndex,
 }
 
-/// Why a ledger did not become an object.
+/// The entries do not form the expected ledger.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
-    /// An entry is missing or came twice.
+    /// An entry is missing or duplicated.
     #[error("entry {got} came where entry {wanted} belongs")]
     Order {
-        /// What came.
+        /// The entry id received.
         got: EntryId,
-        /// What belongs there.
+        /// The entry id expected.
         wanted: EntryId,
     },
-    /// The ledger ends otherwise than its record says.
+    /// The entry count or total length differs from the ledger metadata.
     #[error(
         "{entries} entries of {length} bytes were read, the record says {entries_closed} of {length_closed}"
     )]
@@ -39,14 +39,14 @@ pub enum WriteError {
         entries: u64,
         /// Bytes read.
         length: u64,
-        /// Entries by the record.
+        /// Entry count in the ledger metadata.
         entries_closed: u64,
-        /// Bytes by the record.
+        /// Length in the ledger metadata.
         length_closed: u64,
     },
 }
 
-/// What a closed ledger holds, by its record.
+/// Entry count and length of a closed ledger, from its metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Closed {
     /// Entries; at least 1.
@@ -55,14 +55,14 @@ pub struct Closed {
     pub length: u64,
 }
 
-/// What identifies the content of a finished object.
+/// Size, footer offset and footer checksum of a finished object. Together they identify its content.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Shape {
     /// Bytes of the object.
     pub size: u64,
-    /// Where its footer begins.
+    /// Offset of the footer.
     pub footer_offset: u64,
-    /// The footer's checksum; the footer holds those of all blocks.
+    /// Checksum of the footer, which in turn contains the checksums of all blocks.
     pub footer_crc: u32,
 }
 
@@ -79,8 +79,7 @@ pub struct ObjectWriter {
 }
 
 impl ObjectWriter {
-    /// A writer that begins blocks anew once they hold `block_bytes` before compression. The first bytes of the object are
-    /// [`header`].
+    /// Creates a writer that ends a block once it holds `block_bytes` before compression.
     #[must_use]
     pub fn new(attributes: Attributes, closed: Closed, block_bytes: usize, compression: Compression) -> Self {
         let footer = Footer { attributes, rows: Vec::new(), entries: 0, length: 0, last_publish_ms: 0 };
@@ -88,16 +87,16 @@ impl ObjectWriter {
         Self { closed, block_bytes, compression, footer, body, first: None, offset: HEADER_LEN as u64 }
     }
 
-    /// The object's first bytes.
+    /// Returns the object header, which must be written first.
     #[must_use]
     pub fn begin(&self) -> Bytes {
         Bytes::copy_from_slice(&header())
     }
 
-    /// Takes the next entry; answers a block when one is full.
+    /// Appends the next entry. Returns a block if the entry filled one.
     ///
     /// # Errors
-    /// It is not the next one.
+    /// The entry is out of order.
     pub fn push(&mut self, sourced: &Sourced) -> Result<Option<Bytes>, WriteError> {
         let (entry, wanted) = (&sourced.entry, EntryId(self.footer.entries));
         if entry.id != wanted {
@@ -120,10 +119,10 @@ impl ObjectWriter {
         Some(block)
     }
 
-    /// The last bytes of the object: what is left of a block, footer, trailer.
+    /// Returns the end of the object: the last partial block, the footer and the trailer.
     ///
     /// # Errors
-    /// The ledger has not been given whole.
+    /// The entries written do not add up to the closed ledger.
     pub fn finish(mut self) -> Result<(Bytes, Shape), WriteError> {
         let (entries, length) = (self.footer.entries, self.footer.length);
         let Closed { entries: entries_closed, length: length_closed } = self.closed;

@@ -1,17 +1,17 @@
 //! Azure Blob Storage: block blobs in a container.
 //!
-//! Azure has no uploads in parts that could be listed or ended; it has blocks that lie under a name for a week. So an upload is begun
-//! with a mark, an empty blob, which is no object to anybody here:
+//! Azure has no multipart uploads that can be listed or aborted; uncommitted blocks just expire after a week.
+//! An upload therefore starts by creating a *marker*: an empty blob, which `size` and `list` treat as absent.
 //!
-//! | step | request | refused |
+//! | Step | Request | Rejected |
 //! |---|---|---|
-//! | begin | an empty blob where there is none (`If-None-Match: *`); its tag names the upload | once the attempt has ended |
-//! | part | a block | once the attempt has ended |
-//! | complete | the list of blocks, in place of the mark (`If-Match`) | without that very mark; once the attempt has ended |
-//! | uploads | blobs that are empty | |
-//! | abort | the mark is deleted (`If-Match`); its blocks never become a blob, and Azure drops them within a week | when it is another's |
+//! | begin | create the marker (`If-None-Match: *`); its ETag is the upload id | after the deadline |
+//! | part | Put Block | after the deadline |
+//! | complete | Put Block List over the marker (`If-Match`) | without that marker; after the deadline |
+//! | uploads | list empty blobs | |
+//! | abort | delete the marker (`If-Match`), so its blocks can never be committed | if the ETag differs |
 //!
-//! A second begin under a key finds the mark and goes on with it: there is one upload under a key at most.
+//! A second `begin` finds the marker and resumes that upload, so a key has at most one.
 
 use super::pace::{Paced, Throttled};
 use super::signed::{Call, Denied, Query, Sender, connecting, repeating};
@@ -29,24 +29,24 @@ use object_store::{ObjectMeta, ObjectStoreExt as _};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What a whole blob is, in the header that says so.
+/// The header that selects the block blob type.
 const BLOCKS: (&str, &str) = ("x-ms-blob-type", "BlockBlob");
 
-/// A container, below a prefix.
+/// The backend for a prefix in an Azure container.
 pub(super) struct Azure {
     store: MicrosoftAzure,
     pub(super) sender: Sender,
     paced: Paced,
-    /// With its slash, or empty.
+    /// Empty, or ends with a slash.
     prefix: String,
 }
 
-/// What a store waits for to which the environment gives no credentials; `None` when something there does.
+/// Returns a hint for error messages if the environment has no credentials.
 pub(super) fn wanting_credentials() -> Option<String> {
     without_credentials(&from_machine())
 }
 
-/// The environment's settings, by the names of `object_store` and of Azure's own tools.
+/// Reads settings from the environment, under the names of both `object_store` and the Azure CLI.
 fn from_machine() -> MicrosoftAzureBuilder {
     as_tools_say(MicrosoftAzureBuilder::from_env(), &|name| std::env::var(name).ok())
 }
@@ -78,7 +78,7 @@ fn without_credentials(builder: &MicrosoftAzureBuilder) -> Option<String> {
     })
 }
 
-/// Why what the environment gives cannot be used.
+/// Returns why the settings from the environment cannot be used, if so.
 fn refused(builder: &MicrosoftAzureBuilder) -> Option<&'static str> {
     let has = |key: AzureConfigKey| builder.get_config_value(&key).is_some();
     if !has(AzureConfigKey::AccountName) {
@@ -110,7 +110,7 @@ impl Azure {
             .with_container_name(container)
             .with_client_options(options.clone())
             .with_retry(repeating())
-            // An emulator is an endpoint as any other.
+            // An emulator is configured like any other endpoint.
             .with_use_emulator(false);
         if !config.endpoint.is_empty() {
             builder = builder.with_endpoint(config.endpoint.trim_end_matches('/').to_owned());
@@ -126,7 +126,7 @@ impl Azure {
         Path::from(format!("{}{key}", self.prefix))
     }
 
-    /// The tag of the mark that is there.
+    /// Returns the ETag of the existing marker.
     async fn mark(&self, key: &str) -> Result<String, BlobError> {
         let found = self.store.head(&self.path(key)).await.map_err(|error| blob_error(key, error))?;
         match found.e_tag {
@@ -135,19 +135,20 @@ impl Azure {
         }
     }
 
-    /// Deletes a blob, or only one of this tag.
+    /// Deletes a blob. With `tag`, deletes it only if its ETag matches.
     async fn delete(&self, key: &str, tag: Option<&str>) -> Result<(), BlobError> {
         let mut call = Call::new(Method::DELETE, key, self.path(key), self.sender.soon_ms());
         call.headers = tag.map(|tag| ("if-match", quoted(tag))).into_iter().collect();
         match self.sender.call(call).await {
-            // It is gone, or has become an object.
+            // The marker is gone, or has been replaced by the object.
             Err(Denied { status: 412, .. }) if tag.is_some() => Ok(()),
             deleted => absent_is_fine(deleted.map(drop).map_err(BlobError::from)),
         }
     }
 }
 
-/// What names an upload to its author: until when it may go on, and its mark's tag. To others it has only the tag.
+/// Builds the uploader's upload id from the deadline and the marker's ETag. Ids from a listing have only the
+/// ETag.
 fn named(until_ms: u64, tag: &str) -> UploadId {
     UploadId(format!("{until_ms}:{}", tag.trim_matches('"')))
 }
@@ -165,7 +166,7 @@ fn quoted(tag: &str) -> String {
     format!("\"{tag}\"")
 }
 
-/// Names of blocks are base64 of the same length, which digits are.
+/// Block ids must be base64 strings of equal length. Eight digits qualify.
 fn block(number: usize) -> String {
     format!("{number:08}")
 }
@@ -203,7 +204,7 @@ impl Blobs for Azure {
                     let tag = granted.headers.get("etag").and_then(|tag| tag.to_str().ok());
                     tag.ok_or_else(|| failed(key, "its mark has no tag"))?.to_owned()
                 }
-                // The answer to an earlier begin was lost.
+                // The response to an earlier begin was lost.
                 Err(Denied { status: 409 | 412, .. }) => self.mark(key).await?,
                 Err(denied) => return Err(denied.into()),
             };
@@ -244,7 +245,7 @@ impl Blobs for Azure {
         .boxed()
     }
 
-    /// A mark has no bytes, and an object always has some.
+    /// An empty blob is a marker, because objects are never empty.
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
         async move {
             match store::size(&self.store, self.path(key), key).await? {
@@ -266,7 +267,7 @@ impl Blobs for Azure {
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
         async move {
             let below = format!("{}{prefix}", self.prefix);
-            // `object_store` leaves out a blob that is called as the prefix is.
+            // `object_store` omits a blob whose name equals the prefix, so list with a shorter one.
             let shorter = below.strip_suffix(|last| last != '/').unwrap_or(&below);
             let (mut found, mut options) = (Vec::new(), PaginatedListOptions::default());
             loop {
@@ -298,7 +299,7 @@ impl Blobs for Azure {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
-        // Azurite does not know from where on to list.
+        // Azurite ignores the start offset, so filter here too.
         let behind = after.map(|after| self.path(after));
         let is_object = move |found: &ObjectMeta| {
             found.size > 0 && behind.as_ref().is_none_or(|behind| found.location > *behind)

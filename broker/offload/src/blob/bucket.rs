@@ -1,9 +1,9 @@
-//! A bucket whose uploads in parts are those of S3: Amazon's, what speaks like it, and Google's. `object_store` does most; what it
-//! leaves out is here:
+//! The backend for stores with S3-style multipart uploads: S3, compatible stores and Google. `object_store`
+//! does most of the work. This module adds:
 //!
-//! - A whole object and the begin of an upload are sent by ourselves, so that they expire (`signed`).
-//! - To S3, every request with a body carries a checksum header (`checksummed`).
-//! - Uploads in parts under a key, which a begin whose answer was lost leaves unnamed.
+//! - Presigned put and multipart start requests, so that they expire (`signed`).
+//! - A checksum header on S3 uploads (`checksummed`).
+//! - Listing of multipart uploads, to find those whose start response was lost.
 
 use super::checksummed;
 use super::pace::{Paced, Throttled};
@@ -19,14 +19,14 @@ use object_store::signer::Method;
 use serde::Deserialize;
 use std::ops::Range;
 
-/// A bucket, below a prefix.
+/// The backend for a prefix in a bucket.
 pub(super) struct Bucket<S> {
     pub(super) store: S,
     pub(super) sender: Sender,
     pub(super) paced: Paced,
-    /// With its slash, or empty.
+    /// Empty, or ends with a slash.
     pub(super) prefix: String,
-    /// Sent with what makes an object, signed.
+    /// Signed headers for requests that create an object, such as server-side encryption.
     pub(super) of_new: Vec<(&'static str, String)>,
     /// Whether uploads carry `Content-MD5`.
     pub(super) checksums: bool,
@@ -69,7 +69,7 @@ impl<S> Bucket<S> {
         Call { body: payload(bytes), ..Call::new(Method::PUT, key, self.path(key), until_ms) }
     }
 
-    /// A page of the uploads in parts under a path, behind a place.
+    /// Lists one page of multipart uploads under `prefix`. `after` is the key and upload id to continue from.
     async fn uploads_page(&self, prefix: &str, after: &(String, String)) -> Result<Uploads, BlobError> {
         let mut call = Call::new(Method::GET, prefix, Path::default(), self.sender.soon_ms());
         call.query = vec![("uploads", String::new()), ("prefix", format!("{}{prefix}", self.prefix))];

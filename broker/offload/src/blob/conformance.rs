@@ -1,5 +1,5 @@
-//! What every store must do, run on each: the simulated one, a directory, a real S3 server where `tests/s3 with` has one, and what
-//! speaks Azure's and Google's languages where `tests/clouds with` has it.
+//! Conformance tests for every backend. The simulated store and a directory always run. An S3 server runs
+//! under `tests/s3 with`, and the Azure and Google emulators under `tests/clouds with`.
 
 use super::azure::Azure;
 use super::metered::Metered;
@@ -18,7 +18,7 @@ use object_store::signer::Method;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Parts of uploads, but the last, have this size: the least that S3 takes.
+/// The minimum part size that S3 accepts.
 const PART: usize = 5 << 20;
 
 fn later() -> u64 {
@@ -56,12 +56,12 @@ async fn objects_are_kept(blobs: &dyn Blobs) {
     assert_eq!(blobs.list("c", None, 10).await, Ok(vec![]));
 }
 
-/// What a second begin under a key makes.
+/// The effect of a second `begin` for the same key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Second {
-    /// An upload of its own, which stays when the first is completed.
+    /// It starts a separate upload, which remains when the first is completed.
     Upload,
-    /// Nothing: it goes on with the first.
+    /// It resumes the first upload.
     Nothing,
 }
 
@@ -75,7 +75,7 @@ async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
     ];
     assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))), "no object before it is completed");
     assert_eq!(blobs.list("c", None, 10).await, Ok(vec![]));
-    // One whose answer was lost lies beside it, and one under another key.
+    // Start a second upload whose response is "lost", and one under another key.
     let _lost = blobs.begin(a, later()).await.unwrap();
     let other = blobs.begin(b, later()).await.unwrap();
     let under_way =
@@ -89,10 +89,10 @@ async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
     assert_eq!(blobs.uploads(a).await, Ok(vec![]));
     assert_eq!(blobs.size(a).await, Ok(PART as u64 + 9), "the object stays");
     assert_eq!(&blobs.range(a, PART as u64 - 1..PART as u64 + 1).await.unwrap()[..], [1, 2]);
-    // An upload that was ended makes no object any more, whatever its author still sends.
+    // An aborted upload can never become an object, whatever its uploader still sends.
     let stored = blobs.part(b, &other, 0, part(3, 9)).await.unwrap();
     discard(blobs, b).await.unwrap();
-    // S3 refuses such a part; S3Proxy takes it, and keeps it for nobody.
+    // S3 rejects such a part; S3Proxy accepts it but never uses it.
     let _either_way = blobs.part(b, &other, 1, part(3, 9)).await;
     assert!(blobs.complete(b, &other, vec![stored]).await.is_err());
     assert_eq!((blobs.uploads("c").await, blobs.size(b).await.is_err()), (Ok(vec![]), true));
@@ -117,7 +117,7 @@ async fn what_is_created_is_never_replaced(blobs: &dyn Blobs) {
         assert_eq!(blobs.small(key).await, Ok(Bytes::from_static(b"first")));
     }
     blobs.remove(key).await.unwrap();
-    // Of many at once one is first, and its bytes are there.
+    // Exactly one of many concurrent creates wins, and its bytes are stored.
     let texts: Vec<String> = (0..16).map(|n| format!("of {n}")).collect();
     let made = texts.iter().map(|text| blobs.create(key, Bytes::from(text.clone())));
     let made: Vec<bool> = futures::future::join_all(made).await.into_iter().map(Result::unwrap).collect();
@@ -138,7 +138,7 @@ async fn conforms(blobs: &dyn Blobs, second: Second) {
 
 #[tokio::test]
 async fn the_simulated_store_conforms() {
-    // It has no clock: that it refuses what has expired is shown by the stories.
+    // It has no clock. The fault simulations in `tests.rs` cover expiry.
     conforms(&SimBlobs::new(Faults::default()), Second::Upload).await;
 }
 
@@ -154,7 +154,7 @@ async fn a_directory_conforms() {
     let blobs = opened(&config);
     conforms(&*blobs, Second::Upload).await;
     what_has_expired_is_not_written(&*blobs).await;
-    // A process that died left an unfinished file; another ends it.
+    // A second process aborts the upload that a crashed one left.
     let key = "c/202611/dd/1/1-000000000000000a";
     let upload = blobs.begin(key, later()).await.unwrap();
     blobs.part(key, &upload, 0, vec![Bytes::from_static(b"x")]).await.unwrap();
@@ -181,7 +181,7 @@ async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
     blobs.put(key, bytes(), later()).await.unwrap();
     let upload = blobs.begin(key, later()).await.unwrap();
     let part = blobs.part(key, &upload, 0, bytes()).await.unwrap();
-    // The file system goes, and leaves an empty directory or none.
+    // Simulate an unmount, which leaves an empty directory or none.
     std::fs::rename(&root, &aside).unwrap();
     for empty in [true, false] {
         if empty {
@@ -204,7 +204,7 @@ async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
     assert_eq!(blobs.size(key).await, Ok(1));
 }
 
-/// A bucket that a script made, if the test runs beside it: `tests/s3 with`, `tests/clouds with`.
+/// Returns the settings of the test server that `tests/s3 with` or `tests/clouds with` started, if any.
 fn real(scheme: &str, variable: &str, prefix: &str) -> Option<Config> {
     let Ok(endpoint) = std::env::var(variable) else {
         println!("no server beside this test: {variable} is not set; see tests/s3 and tests/clouds");
@@ -224,14 +224,14 @@ async fn a_real_store_conforms(scheme: &str, variable: &str, second: Second) {
     other.put("c/x", vec![Bytes::from_static(b"x")], later()).await.unwrap();
     other.begin("c/y", later()).await.unwrap();
     assert_eq!((blobs.list("c", None, 9).await, blobs.uploads("c").await), (Ok(vec![]), Ok(vec![])));
-    // A bucket that does not exist is not one without objects.
+    // A missing bucket must not look like an empty one.
     let nowhere = opened(&Config { url: format!("{scheme}://nobody/x"), ..one });
     let refused = nowhere.small("c/geminga.id").await;
     assert!(matches!(refused, Err(BlobError::Refused { .. })), "{refused:?}");
 }
 
-/// What a broker that is paused between signing and sending does. `Sender::call` itself looks at the time before it signs, so the
-/// requests are held here by hand.
+/// Simulates a broker that pauses between signing and sending. `Sender::call` checks the deadline, so this
+/// signs and sends separately.
 async fn what_was_signed_in_time_is_refused_late(blobs: &dyn Blobs, sender: &Sender, calls: Vec<Call<'_>>) {
     let mut held = Vec::new();
     for mut call in calls {
@@ -248,14 +248,14 @@ async fn what_was_signed_in_time_is_refused_late(blobs: &dyn Blobs, sender: &Sen
     assert_eq!(blobs.uploads("k").await, Ok(vec![]));
 }
 
-/// A client whose requests nobody else counts.
+/// A connector with its own meters.
 fn paced(config: &Config) -> Paced {
     let clock = SystemClock::shared();
     let counted = Metered::new(Meters::new(clock.clone()), "conformance", &config.endpoint, Lane::here());
     Paced::new(clock, Arc::new(counted))
 }
 
-/// A whole object, and the begin of an upload, as S3 and Google take them.
+/// A put and a multipart start request, as S3 and Google expect them.
 fn of_buckets(path: &Path) -> Vec<Call<'static>> {
     let mut begin = Call::new(Method::POST, "k", path.clone(), 0);
     begin.query = vec![("uploads", String::new())];
@@ -302,7 +302,7 @@ async fn real_azure_refuses_what_was_signed_in_time_and_arrives_late() {
     what_was_signed_in_time_is_refused_late(&azure, &azure.sender, vec![whole, block]).await;
 }
 
-/// What came too late for an upload that was ended makes no blob, whoever sends it and whatever is left of its blocks.
+/// Late requests of an aborted upload never create a blob, even if its blocks still exist.
 #[tokio::test]
 async fn real_azure_completes_no_upload_but_that_of_its_mark() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "mark") else { return };
@@ -314,7 +314,7 @@ async fn real_azure_completes_no_upload_but_that_of_its_mark() {
     let again = azure.part("k", &ended, 0, part()).await;
     assert!(azure.complete("k", &ended, parts.clone()).await.is_err(), "{again:?}");
     assert!(matches!(azure.size("k").await, Err(BlobError::Absent(_))));
-    // A begin that arrives once more finds an object, and leaves it; so does the end of its upload.
+    // Neither a repeated begin nor an abort harms a completed object.
     let upload = azure.begin("m", later()).await.unwrap();
     azure.part("m", &upload, 0, part()).await.unwrap();
     assert!(azure.complete("m", &ended, parts.clone()).await.is_err(), "another mark");

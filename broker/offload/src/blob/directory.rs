@@ -1,11 +1,13 @@
-//! A local directory as a store: for one machine, and for tests. Written with fsync of files and directories.
+//! The `file://` backend: a local directory, for single machines and tests. Files and directories are
+//! fsynced.
 //!
-//! A file that is not finished has the key and `#n` for a name; it is what an upload in parts is here. Nobody but us refuses a
-//! write whose time is up, so it is looked at before the file is begun: a process that sleeps right behind that look, for longer
-//! than the sweep waits, may leave a file. Its sweep sleeps with it in a process that does all.
+//! A multipart upload is a temporary file named `{key}#{n}`. No server enforces write deadlines here, so the
+//! deadline is checked just before the file is created. A process that stalls right after that check, until
+//! after the sweep, can leave a file behind. In a standalone the sweep stalls with it.
 //!
-//! The directory may be where a file system is mounted, or lie in one. Only what says whose store it is makes it, and once that was
-//! read objects are written to that very directory alone: what lies there while the file system is away is another one.
+//! The directory may be on a file system that gets unmounted. Only writing the identity object creates the
+//! directory. After the identity is read, objects are written only to the same device and inode, so nothing
+//! lands under an empty mount point.
 
 use super::store::{self, blob_error, expired, failed, payload};
 use super::{Answer, BlobError, Blobs, Listed, Part, UploadId};
@@ -23,24 +25,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Files of a directory's uploads are looked for this deep below it at most.
+/// Maximum directory depth when searching for temporary files.
 const DEPTH_MAX: usize = 16;
 
 type Staged = Arc<tokio::sync::Mutex<Box<dyn MultipartUpload>>>;
 
-/// Tells a directory from any other that is there at the same time: device and inode.
+/// Device and inode of a directory.
 type Which = (u64, u64);
 
-/// A directory.
+/// The backend for a local directory.
 pub(super) struct Directory {
-    /// The files, once the directory was found.
+    /// Set once the directory is known to exist.
     files: Mutex<Option<LocalFileSystem>>,
     root: PathBuf,
-    /// Where a small object (what says whose store it is) was found last.
+    /// The directory in which the identity object was last read.
     found: Mutex<Option<Which>>,
     clock: Arc<dyn Clock>,
     next: AtomicU64,
-    /// Uploads under way live in this process, by key and id: after a crash only their unfinished files are left.
+    /// This process's multipart uploads, by key and id. After a crash only their temporary files remain.
     under_way: Mutex<HashMap<(String, String), Staged>>,
 }
 
@@ -50,7 +52,7 @@ impl Directory {
         Self { files, root: PathBuf::from(path), found, clock, next: AtomicU64::new(0), under_way }
     }
 
-    /// The files of the directory, which has to be there.
+    /// Opens the directory. Fails with `Absent` if it does not exist.
     #[allow(clippy::disallowed_methods)] // this is the seam
     async fn files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
         if let Some(files) = &*self.files.lock() {
@@ -67,7 +69,7 @@ impl Directory {
         Ok(self.files.lock().get_or_insert(files).clone())
     }
 
-    /// Which directory is there now.
+    /// Returns the device and inode of the directory now at the root path, if any.
     #[allow(clippy::disallowed_methods)] // this is the seam
     async fn which(&self, key: &str) -> Result<Option<Which>, BlobError> {
         let root = self.root.clone();
@@ -78,7 +80,7 @@ impl Directory {
         .await
     }
 
-    /// The files, if they are in the directory that was found to be the store.
+    /// Like `files`, but fails if the directory is no longer the one that held the identity object.
     async fn files_of_the_store(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
         let (now, found) = (self.which(key).await?, *self.found.lock());
         if found.is_some() && now != found {
@@ -96,7 +98,7 @@ impl Directory {
         staged.ok_or_else(|| failed(key, "its upload was ended"))
     }
 
-    /// Has file system calls done in the pool that the directory's store uses itself.
+    /// Runs file system calls on tokio's blocking pool, as `LocalFileSystem` does.
     #[allow(clippy::disallowed_methods)] // this is the seam
     async fn blocking<T: Send + 'static>(
         key: &str,
@@ -122,7 +124,7 @@ impl Blobs for Directory {
         async move {
             let before = self.which(key).await?;
             let small = store::small(&self.files(key).await?, Path::from(key), key).await?;
-            // What changes hands meanwhile is looked at again.
+            // Fail if the directory was swapped during the read; the caller retries.
             if before.is_none() || self.which(key).await? != before {
                 return Err(failed(key, "its directory was changed for another while it was read"));
             }
@@ -195,12 +197,12 @@ impl Blobs for Directory {
         async move { store::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
     }
 
-    /// Told by the files: what this process has under way has one as well.
+    /// Scans for temporary files, which also finds this process's uploads.
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
         async move {
             let (root, below) = (self.root.clone(), prefix.to_owned());
             Self::blocking(prefix, move || {
-                // Only the directory that the prefix lies in has to be looked at.
+                // Only the directory that contains the prefix needs scanning.
                 let from =
                     below.rsplit_once('/').map_or(String::new(), |(directory, _)| directory.to_owned());
                 let mut found = Vec::new();
@@ -241,7 +243,7 @@ impl Blobs for Directory {
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
         async move {
-            // A directory is read in no order: all of it, then the first.
+            // Directory listings are unordered, so list everything, sort, and truncate.
             let files = match self.files(prefix).await {
                 Err(BlobError::Absent(_)) => return Ok(Vec::new()),
                 files => files?,
@@ -254,7 +256,7 @@ impl Blobs for Directory {
     }
 }
 
-/// Unfinished files below a directory of the store: their keys, and what is behind them as the upload's name.
+/// Collects the temporary files under `directory`. The `#n` suffix becomes the upload id.
 fn unfinished(
     root: &std::path::Path,
     directory: &str,

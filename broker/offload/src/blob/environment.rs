@@ -1,25 +1,28 @@
-//! What counts of Amazon's variables in the server's environment (`AWS_…`). The store's client takes many, and some of its requests are sent
-//! by ourselves, so each is either obeyed by both or refused at the start by name: none is taken and ignored. Empty ones are not set.
+//! Validates the `AWS_*` environment variables.
+//!
+//! Some requests are sent by the `object_store` client and some by `signed.rs`. A variable that the client
+//! knows is either honoured by both or rejected at startup, so none is silently ignored. Empty variables
+//! count as unset.
 
 use super::store::SetUpError;
 use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
-/// Headers of requests that make an object, for encryption by the store.
+/// Server-side encryption headers for requests that create an object.
 pub(super) type Headers = Vec<(&'static str, String)>;
 
 const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
 const KMS_KEY: &str = "AWS_SSE_KMS_KEY_ID";
 const BUCKET_KEY: &str = "AWS_SSE_BUCKET_KEY_ENABLED";
 
-/// Variables that say nothing without a second one; the last is about credentials.
+/// Pairs in which the first variable needs the second. The last pair does not apply if static keys are set.
 const PAIRS: [(&str, &str); 3] =
     [(KMS_KEY, ENCRYPTION), (BUCKET_KEY, ENCRYPTION), ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN")];
 
-/// The settings that variables make.
+/// Builds client settings from environment variables.
 ///
 /// # Errors
-/// One that would be ignored, and what to do instead.
+/// A variable cannot be honoured. The error says what to do instead.
 pub(super) fn settings(
     variables: impl Iterator<Item = (String, String)>,
 ) -> Result<AmazonS3Builder, SetUpError> {
@@ -42,7 +45,7 @@ pub(super) fn settings(
     }
 }
 
-/// What the client calls a variable; `None` if it does not know it.
+/// Returns the client's configuration key for a variable, if it has one.
 fn key(variable: &str) -> Option<Key> {
     if variable == "AWS_EC2_METADATA_SERVICE_ENDPOINT" {
         // The name that AWS's own tools use.
@@ -55,7 +58,8 @@ fn value(settings: &AmazonS3Builder, variable: &str) -> Option<String> {
     settings.get_config_value(&key(variable)?)
 }
 
-/// Why a variable cannot be obeyed. Of addresses, buckets and `http://` the configuration speaks, and wins.
+/// Returns why a variable cannot be honoured, if so. Endpoint, bucket and `AWS_ALLOW_HTTP` variables are
+/// accepted, because the offload settings override them.
 fn refused(key: Key, value: &str) -> Option<&'static str> {
     let why = match key {
         Key::Encryption(_) if value == "sse-c" || key.as_ref() == "aws_sse_customer_key_base64" => {
@@ -79,12 +83,12 @@ fn refused(key: Key, value: &str) -> Option<&'static str> {
     Some(why)
 }
 
-/// How the client reads a switch.
+/// Parses a boolean; anything that the client does not read as false counts as true.
 fn on(value: &str) -> bool {
     !["0", "false", "off", "no", "n"].contains(&&*value.to_ascii_lowercase())
 }
 
-/// How the store is to encrypt, as the client says it with its own requests.
+/// Returns the server-side encryption headers that the client sends with its own requests.
 pub(super) fn encryption(settings: &AmazonS3Builder) -> Headers {
     let bucket_key = value(settings, BUCKET_KEY).map(|value| on(&value).to_string());
     let headers = [

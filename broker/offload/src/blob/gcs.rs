@@ -1,4 +1,5 @@
-//! Google Cloud Storage, by the XML interface that it shares with S3: where it is and who asks. The rest is `bucket`.
+//! Endpoint and credential setup for Google Cloud Storage, through its S3-compatible XML API. `bucket.rs`
+//! implements the operations.
 //!
 //! Credentials are a service account's key, or the account of the machine or GKE workload. Without a key, Google's IAM makes each
 //! signature. Uploads use signed URLs, which a user account cannot sign, so `gcloud` user credentials are refused.
@@ -13,10 +14,10 @@ use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleCon
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The host that signatures are made for, whatever the endpoint is called.
+/// Signatures always cover this host, even with a custom endpoint.
 const SIGNED_HOST: &str = "storage.googleapis.com";
 
-/// What a store waits for to which the environment gives no credentials; `None` when something there does.
+/// Returns a hint for error messages if the environment has no credentials.
 pub(super) fn wanting_credentials() -> Option<String> {
     without_credentials(
         &GoogleCloudStorageBuilder::from_env(),
@@ -68,10 +69,10 @@ fn without_credentials(builder: &GoogleCloudStorageBuilder, of_gcloud: bool) -> 
     })
 }
 
-/// A bucket, below a prefix.
+/// Opens a prefix in a Google bucket.
 ///
 /// # Errors
-/// The settings or a file of credentials cannot be used.
+/// The settings or credentials are invalid.
 pub(super) fn open(
     config: &Config,
     (bucket, prefix): (&str, &str),

@@ -1,8 +1,8 @@
-//! Counts what is sent to a bucket and what comes back, for the tenant whose topic it is about. It sits below everything that
-//! repeats requests, so that it sees what the store sees. What goes elsewhere by the same client (credentials) is not counted.
+//! Counts requests and bytes per tenant at the HTTP layer. It sits below all retry logic, so it sees what the
+//! store bills. Requests to other hosts, such as credential services, are not counted.
 //!
-//! Each request is begun in the lane, whoever asks: a connection belongs to the runtime on which it was made, and encrypting,
-//! reading and writing it is what the lane is for.
+//! Every request starts on the low-priority pool, whoever calls. A connection stays on the runtime that
+//! created it, so this keeps TLS and socket I/O off the threads that serve publishers.
 
 use crate::cost::{Account, Kind};
 use crate::key;
@@ -22,12 +22,12 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-/// Makes clients whose requests to one bucket are counted.
+/// An HTTP connector whose clients count the requests to one bucket.
 #[derive(Clone)]
 pub(super) struct Metered {
     meters: Meters,
     bucket: String,
-    /// The path of the endpoint, which buckets lie below; mostly empty.
+    /// The endpoint's path, which precedes the bucket name. Usually empty.
     below: String,
     lane: Lane,
 }
@@ -46,7 +46,7 @@ impl Metered {
         Self { meters, bucket: bucket.to_owned(), below, lane }
     }
 
-    /// What a request is and who pays for it; `None` for one that does not go to the bucket.
+    /// Returns a request's kind and the account to charge, or `None` if it does not go to the bucket.
     fn account(&self, request: &HttpRequest) -> Option<(Kind, Arc<Account>)> {
         let uri = request.uri();
         let (path, query) = (plain(uri.path()), uri.query().unwrap_or_default());
@@ -112,7 +112,7 @@ impl fmt::Debug for Client {
     }
 }
 
-/// A path whose letters are themselves: Google's has the slashes of a key escaped.
+/// Percent-decodes a path. Google's client escapes the slashes in a key.
 fn plain(path: &str) -> Cow<'_, str> {
     match Path::from_url_path(path) {
         Ok(plain) if path.contains('%') => Cow::Owned(format!("/{plain}")),
@@ -139,7 +139,7 @@ fn kind(method: &str, query: &str) -> Option<Kind> {
     })
 }
 
-/// The topic whose object a request is about: by its path; a listing by its prefix; a removal of several by the first.
+/// Finds a request's topic from its path, its listing prefix, or the first key of a bulk delete.
 fn topic_of(path: &str, query: &str, body: Option<&[u8]>) -> Option<TopicId> {
     let listed = || {
         let (_, prefix) = names(query).find(|(name, _)| *name == "prefix")?;
@@ -243,7 +243,7 @@ mod tests {
         assert!(!counted("a-b", "", "https://iamcredentials.googleapis.com/v1/projects/-/x"));
     }
 
-    /// Tells on which thread it is called.
+    /// Reports the thread on which it is called.
     #[derive(Debug)]
     struct Probe(std::sync::mpsc::SyncSender<std::thread::ThreadId>);
 

@@ -1,24 +1,28 @@
-//! The seam for object stores. Keys are made for one attempt and written by nobody else, so an object is never overwritten and
-//! no call about them needs a condition: what holds is decided in the topic record alone.
+//! The object store trait [`Blobs`] and its backends.
 //!
-//! What makes something new under a key (`put`, `begin`) ends by itself: past its time the *store* refuses it, however long its
-//! author or the network slept. So a key that was swept after that time stays swept.
+//! Each key belongs to one upload attempt, so ledger objects are never overwritten and need no conditional
+//! requests. Only the topic record decides which objects are valid.
 //!
-//! | file | thought |
+//! Requests that create something (`put`, `begin`) carry an expiry time that the *store* enforces, however
+//! long the sender or the network stalls. A key that is swept after that time therefore stays empty.
+//!
+//! | Module | Contents |
 //! |---|---|
-//! | [`store`] | real stores by URL, and what they have in common |
-//! | `signed` | requests that the store refuses once their time is up |
-//! | `bucket` | buckets with S3's uploads in parts |
-//! | `s3`, `gcs` | where they are and who asks |
-//! | `azure` | Azure's blobs, and what an upload in parts is there |
-//! | `metered` | what a bucket is asked for, counted |
-//! | `environment` | what counts of Amazon's variables |
-//! | `profile` | credentials from the files that AWS's tools share |
-//! | `renewed` | those, looked at again while they are used |
-//! | `directory` | a local directory |
-//! | `pace` | how fast a store is asked that answers that it is too much |
-//! | [`sim`] | a store in memory with faults, for tests |
-//! | `conformance` | what every store must do, run on each |
+//! | [`store`] | opens a backend by URL |
+//! | `setup` | configuration errors and address parsing |
+//! | `requests` | operations and error mapping that the backends share |
+//! | `signed` | presigned requests that expire |
+//! | `bucket` | the backend for S3-style multipart uploads |
+//! | `checksummed` | S3 uploads with `Content-MD5` |
+//! | `s3`, `gcs` | endpoints and credentials for S3 and Google |
+//! | `azure` | the backend for Azure block blobs |
+//! | `directory` | the backend for a local directory |
+//! | `environment` | validation of `AWS_*` variables |
+//! | `profile`, `profile_refresh` | credentials from the shared AWS files, and reloading them |
+//! | `metered` | request and byte counting |
+//! | `throttle` | rate limiting after 429 and 503 responses |
+//! | `sim` | an in-memory store with fault injection, for tests |
+//! | `conformance` | tests that every backend must pass |
 
 mod azure;
 mod bucket;
@@ -48,32 +52,32 @@ use geminga_common::error::{Code, Coded};
 pub use pace::Throttled;
 use std::ops::Range;
 
-/// Why a call to the store did not give its answer.
+/// An object store call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BlobError {
-    /// The store says that there is no such object.
+    /// The store reports that the object does not exist.
     #[error("no object {0} in the store")]
     Absent(String),
-    /// The object ends before the bytes that were asked for.
+    /// The object ends before the requested range.
     #[error("object {0} is shorter than it was when it was written: it was cut off or replaced")]
     Short(String),
-    /// Credentials, bucket or permissions: a person has to act.
+    /// The credentials, bucket or permissions are wrong. An operator must act.
     #[error("the object store refuses {key}: {reason}")]
     Refused {
-        /// The object.
+        /// The object key.
         key: String,
-        /// What it says.
+        /// The store's error.
         reason: String,
     },
-    /// It is not the cluster's store.
+    /// The store is not this cluster's.
     #[error("{}: {_0}", _0.code())]
     Wrong(Box<Refusal>),
-    /// Anything else. A write may have happened or not, or may still happen.
+    /// Any other failure. A write may or may not have happened, and may still take effect later.
     #[error("the object store did not answer for {key}: {reason}")]
     Failed {
-        /// The object.
+        /// The object key.
         key: String,
-        /// What went wrong.
+        /// The cause.
         reason: String,
     },
 }
@@ -90,14 +94,14 @@ impl Coded for BlobError {
     }
 }
 
-/// Most bytes of an object that is read by [`Blobs::small`].
+/// Maximum object size for [`Blobs::small`].
 pub const SMALL_MAX: u64 = 64 << 10;
 
-/// Names an upload in parts, as the store calls it.
+/// The store's id for a multipart upload.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct UploadId(pub String);
 
-/// A part as the store confirmed it.
+/// The store's receipt for an uploaded part, such as its ETag.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part(pub String);
 
@@ -106,39 +110,40 @@ pub struct Part(pub String);
 pub struct Listed {
     /// Its key.
     pub key: String,
-    /// Its bytes.
+    /// Its size in bytes.
     pub size: u64,
 }
 
-/// What every call answers with.
+/// The future that store calls return.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, BlobError>>;
 
-/// A range as it arrives, in pieces of any size.
+/// A byte range as a stream of chunks of any size.
 pub type Arriving<'a> = BoxStream<'a, Result<Bytes, BlobError>>;
 
-/// An object store. Writes are durable when they are answered.
+/// An object store. A write is durable once it returns successfully.
 pub trait Blobs: Send + Sync + 'static {
-    /// Whether it may be used at all, by what it says now; asked before anything about it is recorded, and behind what was verified
-    /// there. A store of its own always may.
+    /// Checks now that this is the cluster's store. Called before an attempt is recorded and after an object
+    /// is verified. Only the identity guard overrides it; plain backends always succeed.
     fn ready(&self) -> Answer<'_, ()> {
         std::future::ready(Ok(())).boxed()
     }
-    /// Whether and how it holds requests back because it answered that there were too many.
+    /// Returns the throttling statistics.
     fn throttled(&self) -> Throttled {
         Throttled::default()
     }
-    /// Stores a whole object where there is none; answers whether this call did. It never replaces one: stores are asked by a
-    /// condition (`If-None-Match`). For the few bytes that say whose store it is; objects of ledgers need no condition.
+    /// Stores an object unless the key exists (`If-None-Match`). Returns whether this call created it. Used
+    /// only for the identity object.
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool>;
-    /// A whole object of at most [`SMALL_MAX`] bytes.
+    /// Reads a whole object of at most [`SMALL_MAX`] bytes.
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes>;
     /// Stores a whole object. The store refuses a request that reaches it after `until_ms` (ms since 1970, by its own clock).
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()>;
-    /// Begins an upload in parts. Nothing is there for readers before it is completed. The store refuses a request that reaches
-    /// it after `until_ms`, as with `put`; an answer that was lost may leave an upload that [`Blobs::uploads`] tells of. Azure has
-    /// one upload under a key at most: a second begin goes on with the first.
+    /// Starts a multipart upload. The object is invisible until it is completed. `until_ms` works as in
+    /// `put`. A lost response may leave an upload behind, which [`Blobs::uploads`] lists. Azure has at most
+    /// one upload per key; there a second call resumes the first.
     fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId>;
-    /// Stores part `number` (from 0). All parts but the last have the same size, at least 5 MiB; they are given in order.
+    /// Uploads part `number`, counted from 0. Parts must be sent in order. All but the last must have the
+    /// same size, at least 5 MiB.
     fn part<'a>(
         &'a self,
         key: &'a str,
@@ -146,31 +151,32 @@ pub trait Blobs: Send + Sync + 'static {
         number: usize,
         bytes: Vec<Bytes>,
     ) -> Answer<'a, Part>;
-    /// Makes the parts an object.
+    /// Completes a multipart upload.
     fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()>;
-    /// Bytes of an object.
+    /// Returns the size of an object.
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64>;
-    /// Bytes from a range that lies within the object; fewer than asked for is an error.
+    /// Reads a range, which must lie within the object. A short read is an error.
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
-    /// The same as it arrives. It ends with an error, or where the range ends; a store that has it at once gives it in one piece.
+    /// Like `range`, but streams the bytes. The stream ends at the end of the range or with an error. The
+    /// default returns one chunk.
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
         self.range(key, range).into_stream().boxed()
     }
-    /// Uploads in parts that were begun and neither completed nor ended, below a prefix or exactly there.
+    /// Lists incomplete multipart uploads whose key starts with, or equals, `prefix`.
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>>;
-    /// Ends an upload in parts and frees what it holds; one that is not there is fine.
+    /// Aborts a multipart upload and frees its parts. Succeeds if the upload does not exist.
     fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()>;
-    /// Removes an object; one that is not there is fine.
+    /// Deletes an object. Succeeds if the object does not exist.
     fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()>;
-    /// Objects below a prefix, for reports only: nothing is ever decided by a listing. At most `limit`, keys rising, above
-    /// `after`.
+    /// Lists at most `limit` objects under `prefix` with keys after `after`, in ascending order. For `fsck`
+    /// and `rebuild` only: a broker never acts on an object listing.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>>;
 }
 
-/// Ends every upload in parts under exactly this key.
+/// Aborts every multipart upload with exactly this key.
 ///
 /// # Errors
-/// The store did not answer: something may be left.
+/// A request failed, so an upload may remain.
 pub async fn end_uploads(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> {
     if active(Mutant::ForgetUploads) {
         return Ok(());
@@ -183,10 +189,11 @@ pub async fn end_uploads(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> 
     Ok(())
 }
 
-/// Removes whatever an attempt has got to under its key: uploads first, because a completed one is an object.
+/// Deletes everything under an attempt's key. Aborts uploads first, because one could otherwise complete
+/// after the object is deleted.
 ///
 /// # Errors
-/// The store did not answer: something may be left.
+/// A request failed, so an upload or the object may remain.
 pub async fn discard(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> {
     end_uploads(blobs, key).await?;
     blobs.remove(key).await

@@ -1,10 +1,12 @@
-//! How fast a store is asked. It is asked as fast as it is needed until it answers that it is too much (429, 503); then at a rate that
-//! falls by a third for each second with such an answer and rises steadily in between, until nothing has been refused for a
-//! minute. One rate for all requests of a process to a store: readers, uploads, removals and their repetitions. When the store
-//! says for how long it wants to be left alone (`Retry-After`), it is for so long, up to [`REST_MAX`].
+//! Adaptive rate limiting of store requests.
 //!
-//! [`Pace`] is pure: time is given. [`Paced`] holds requests back by it, below whatever signs and repeats them; a request whose
-//! signature expires while it waits is refused by the store, as it should be.
+//! There is no limit until the store responds with 429 or 503. The rate then drops by 30 % for each second
+//! with such a response, and rises linearly in between. The limit is lifted after a minute without one. It
+//! covers all requests of the process to the store, including retries. `Retry-After` pauses all requests, for
+//! at most [`RETRY_AFTER_MAX`].
+//!
+//! [`Throttle`] computes the delays without I/O. [`ThrottledConnector`] applies them below the signing and
+//! retry layers. If a signature expires while its request waits, the store rejects the request, as intended.
 
 use geminga_common::clock::{Clock, Mono};
 use object_store::ClientOptions;
@@ -15,35 +17,35 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Requests a second that remain when the store refuses them all.
+/// Minimum rate, in requests per second.
 const RATE_MIN: f64 = 4.0;
-/// Requests a second that are added for each second.
+/// Increase of the rate per second, in requests per second.
 const RAISE: f64 = 2.0;
-/// What remains of the rate when the store refuses.
+/// Factor applied to the rate after a throttling response.
 const CUT: f64 = 0.7;
-/// Answers of so long count as one refusal, and tell the rate that was too much.
+/// The window for measuring the request rate. The rate is reduced at most once per window.
 const SPAN: Duration = Duration::from_secs(1);
-/// The rate has no limit any more when nothing was refused for so long.
+/// The limit is lifted after this long without a throttling response.
 const FORGIVEN: Duration = Duration::from_secs(60);
 
-/// Longest that nothing is sent because the store wants to be left alone. What it asks beyond that is not granted: a store that says an
-/// hour would stop readers for an hour by one header, while what has waited for its turn so long has not expired yet.
+/// Cap on `Retry-After`. Without it, one header could stop all readers for an hour and let queued signatures
+/// expire.
 const REST_MAX: Duration = Duration::from_secs(20);
 
-/// What holding back has come to.
+/// Throttling statistics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Throttled {
-    /// Answers that asked for fewer requests.
+    /// Responses with status 429 or 503.
     pub refused: u64,
-    /// Requests that were held back.
+    /// Requests that were delayed.
     pub held: u64,
-    /// How long they were, in microseconds together.
+    /// Total delay in microseconds.
     pub held_us: u64,
-    /// Answers that said for how long the store wants to be left alone.
+    /// Throttling responses with a non-zero `Retry-After`.
     pub rests: u64,
-    /// Requests a second that are sent at most; `None` while there is no limit.
+    /// The current limit in requests per second; `None` if there is none.
     pub rate: Option<f64>,
-    /// For how long requests have waited and none was answered.
+    /// How long requests have been outstanding without any response.
     pub silent: Duration,
 }
 
@@ -51,25 +53,26 @@ pub struct Throttled {
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     rate: Option<f64>,
-    /// When the next request may go.
+    /// Earliest time for the next request.
     next: Mono,
-    /// Until when the store wants to be left alone.
+    /// End of the pause that `Retry-After` asked for.
     rest: Mono,
-    /// When something was refused last, when the rate was cut last and when it rose last.
+    /// Time of the last throttling response. The next two fields are the last decrease and increase of the
+    /// rate.
     refused: Mono,
     cut: Option<Mono>,
     raised: Mono,
-    /// Requests of this span and of the one before.
+    /// Start of the current window. `sent` counts the requests in this window and the previous one.
     span: Mono,
     sent: (u64, u64),
-    /// Requests that were sent and not answered, and since when there are some without any answer.
+    /// Outstanding requests. `silent_since` is the last response, or the first request after an idle period.
     waiting: u64,
     silent_since: Mono,
     told: Throttled,
 }
 
 impl Pace {
-    /// How long a request waits that wants to go now.
+    /// Reserves a slot for a request and returns how long it must wait.
     pub(super) fn turn(&mut self, now: Mono) -> Duration {
         if now.saturating_sub(self.span) >= SPAN {
             self.sent = (0, if now.saturating_sub(self.span) < SPAN * 2 { self.sent.0 } else { 0 });
@@ -88,7 +91,7 @@ impl Pace {
         wait
     }
 
-    /// The store has answered that it is too much, and perhaps for how long.
+    /// Records a throttling response and its `Retry-After`, if any.
     pub(super) fn refused(&mut self, now: Mono, after: Option<Duration>) {
         self.told.refused += 1;
         if let Some(after) = after.filter(|after| !after.is_zero()) {
@@ -113,7 +116,7 @@ impl Pace {
         }
     }
 
-    /// A request goes to the store.
+    /// Records that a request was sent.
     fn sent(&mut self, now: Mono) {
         if self.waiting == 0 {
             self.silent_since = now;
@@ -121,7 +124,7 @@ impl Pace {
         self.waiting += 1;
     }
 
-    /// One was answered, or has failed or was given up.
+    /// Records that a request got a response, failed or was cancelled.
     fn over(&mut self, now: Mono, answered: bool) {
         self.waiting -= 1;
         if answered {
@@ -129,7 +132,7 @@ impl Pace {
         }
     }
 
-    /// What it has come to by now.
+    /// Returns current statistics.
     pub(super) fn told(&mut self, now: Mono) -> Throttled {
         self.rise(now);
         let silent = if self.waiting > 0 { now.saturating_sub(self.silent_since) } else { Duration::ZERO };
@@ -137,7 +140,7 @@ impl Pace {
     }
 }
 
-/// Makes clients that keep one pace together.
+/// An HTTP connector whose clients share one [`Throttle`].
 #[derive(Clone)]
 pub(super) struct Paced {
     to: Arc<dyn HttpConnector>,
@@ -151,7 +154,7 @@ struct Service {
 }
 
 impl Paced {
-    /// Paces what goes through clients of another connector.
+    /// Wraps the connector `to`.
     pub(super) fn new(clock: Arc<dyn Clock>, to: Arc<dyn HttpConnector>) -> Self {
         Self { to, pace: Arc::default(), clock }
     }
@@ -161,7 +164,7 @@ impl Paced {
     }
 }
 
-/// A request that is on its way; dropped when whoever asked gives up.
+/// Counts a request as outstanding until dropped, which also covers cancellation.
 struct Sent<'a> {
     paced: &'a Paced,
     answered: bool,
@@ -231,7 +234,7 @@ impl HttpService for Service {
     }
 }
 
-/// What `Retry-After` says, in seconds or as a date; nothing where it is neither.
+/// Parses `Retry-After`, which is either seconds or an HTTP date.
 fn retry_after(says: &[u8], now_ms: u64) -> Option<Duration> {
     let text = std::str::from_utf8(says).ok()?.trim();
     if let Ok(seconds) = text.parse() {
@@ -332,7 +335,7 @@ mod tests {
         assert_eq!((said("soon"), said("-1"), said("")), (None, None, None));
     }
 
-    /// Refuses everything, and says for how long.
+    /// Responds to every request with 503 and `Retry-After`.
     #[derive(Debug)]
     struct Refuses;
 

@@ -1,9 +1,10 @@
-//! Credentials from the files that AWS's tools share, `~/.aws/credentials` and `~/.aws/config`, or where `AWS_SHARED_CREDENTIALS_FILE` and
-//! `AWS_CONFIG_FILE` say. The profile is that of `AWS_PROFILE` or `AWS_DEFAULT_PROFILE`, else `default`.
+//! Credentials from the shared AWS files, `~/.aws/credentials` and `~/.aws/config`.
+//! `AWS_SHARED_CREDENTIALS_FILE` and `AWS_CONFIG_FILE` override the paths. `AWS_PROFILE` or
+//! `AWS_DEFAULT_PROFILE` selects the profile; otherwise it is `default`.
 //!
-//! Only static keys and the region are supported. A profile that gets its credentials another way is refused, because the server
-//! would otherwise run under a different identity than AWS's tools on the same machine.
-//! Source of names and places: the AWS SDKs and Tools reference guide, "Shared config and credentials files".
+//! Only static keys and the region are supported. A profile that gets its credentials another way is refused,
+//! because the server would otherwise run under a different identity than AWS's tools on the same machine.
+//! Names and paths follow the AWS SDKs and Tools reference guide, "Shared config and credentials files".
 
 use configparser::ini::{Ini, IniDefault};
 use object_store::aws::AwsCredential;
@@ -23,7 +24,7 @@ const CREDENTIAL_KEYS: [&str; 9] = [
     "aws_secret_access_key",
 ];
 
-/// What an environment variable says.
+/// Looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A profile's keys and region.
@@ -34,7 +35,8 @@ pub(super) struct Profile {
     pub(super) region: Option<String>,
 }
 
-/// The profile that the environment means; `None`: it names none and the default profile says nothing about credentials.
+/// Reads the selected profile. Returns `None` if no profile is named and the default profile has no
+/// credential settings.
 ///
 /// # Errors
 /// A file that cannot be read, a named profile without keys, or a profile with unsupported credentials.
@@ -73,7 +75,7 @@ pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, Stri
     ))
 }
 
-/// A file's sections, and where it lies; one that is absent has none.
+/// Parses one of the files and returns it with its path. A missing file counts as empty.
 #[allow(clippy::disallowed_methods)] // a tool's file of the machine, of a few lines
 fn file(environment: Environment<'_>, variable: &str, name: &str) -> Result<(Ini, String), String> {
     let mut sections = Ini::new_from_defaults(of_aws());
@@ -84,7 +86,7 @@ fn file(environment: Environment<'_>, variable: &str, name: &str) -> Result<(Ini
     };
     let shown = path.display().to_string();
     match std::fs::read_to_string(&path) {
-        // The parser's words hold the line, which may be a secret.
+        // Drop the parser's message: it quotes the line, which may hold a secret.
         Ok(text) => sections.read(text).map_err(|_| format!("{shown} is no file of profiles; correct it"))?,
         Err(error) if error.kind() == ErrorKind::NotFound => Default::default(),
         Err(error) => {
@@ -94,14 +96,14 @@ fn file(environment: Environment<'_>, variable: &str, name: &str) -> Result<(Ini
     Ok((sections, shown))
 }
 
-/// How AWS's tools read: names as they are written, comments on lines of their own.
+/// The INI dialect of AWS's tools: case-sensitive names, and no inline comments.
 fn of_aws() -> IniDefault {
     let mut rules = IniDefault::default();
     rules.case_sensitive = true;
     rules.delimiters = vec!['='];
     rules.comment_symbols = vec!['#', ';'];
     rules.inline_comment_symbols = Some(Vec::new());
-    // No section stands for all others.
+    // `[default]` is an ordinary section, not a fallback for the others.
     rules.default_section = String::new();
     rules
 }

@@ -1,5 +1,5 @@
-//! Keys that lie in files of AWS's tools, looked at again while they are used: who renews them there (`aws sso login`, a timer) need not
-//! start the server anew. The store's client and what we sign ourselves both have them from here.
+//! Reloads keys from the shared AWS files while they are in use, so that rotating them needs no restart. Both
+//! the `object_store` client and presigned requests get their keys here.
 
 use super::profile::Profile;
 use futures::FutureExt as _;
@@ -13,15 +13,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time between two looks, while keys are asked for.
+/// Minimum time between reloads. A reload happens only when a request needs keys.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
-/// Longest that a request waits for a look; it goes on with the keys there were.
+/// How long a request waits for a reload before it uses the previous keys.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// Reads the profile anew.
+/// Reads the profile from disk.
 type Look = dyn Fn() -> Result<Option<Profile>, String> + Send + Sync;
 
-/// The keys of a profile as they are now.
+/// A credential provider that follows changes to a profile.
 pub(super) struct Renewed {
     look: Arc<Look>,
     known: Arc<Mutex<Known>>,
@@ -31,20 +31,20 @@ pub(super) struct Renewed {
 
 struct Known {
     keys: Arc<AwsCredential>,
-    /// When to look again; never while somebody does.
+    /// Time of the next reload; `Mono::MAX` while one is running.
     next: Mono,
-    /// Why the last look brought nothing.
+    /// The error of the last reload, so that it is logged only once.
     trouble: Option<String>,
 }
 
 impl Renewed {
-    /// Begins with keys that were just read.
+    /// Starts with keys that were just read.
     pub(super) fn new(keys: AwsCredential, look: Arc<Look>, clock: Arc<dyn Clock>, lane: Lane) -> Self {
         let known = Known { keys: Arc::new(keys), next: clock.mono() + LOOK_AGAIN, trouble: None };
         Self { look, known: Arc::new(Mutex::new(known)), clock, lane }
     }
 
-    /// Whether the caller is the one to look.
+    /// Returns whether a reload is due. Only one concurrent caller gets `true`.
     fn is_due(&self) -> bool {
         let mut known = self.known.lock();
         let due = self.clock.mono() >= known.next;
@@ -60,7 +60,7 @@ impl Renewed {
             let found = look();
             known.lock().take(found, clock.mono());
         });
-        // A file system that hangs holds up the look, not the request.
+        // A hung file system blocks the reload but not the request.
         let _ = tokio::time::timeout(PATIENCE, looked).await;
     }
 }

@@ -1,7 +1,7 @@
-//! Amazon's S3, and what speaks like it: where it is and who asks. The rest is `bucket`.
+//! Endpoint and credential setup for Amazon S3 and compatible stores. `bucket.rs` implements the operations.
 //!
-//! Credentials come the way the ecosystem gives them: environment, web identity, container or instance role; they are never
-//! configuration of ours and never logged.
+//! Credentials come from the standard AWS sources: environment, web identity, container role, profile or
+//! instance role. They are never part of Geminga's configuration and never logged.
 
 use super::bucket::Bucket;
 use super::environment::{self, encryption};
@@ -17,7 +17,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::signer::Url;
 use std::sync::Arc;
 
-/// What a store waits for to which the environment gives no credentials; `None` when something there does.
+/// Returns a hint for error messages if neither the environment nor a profile has credentials.
 pub(super) fn wanting_credentials() -> Option<String> {
     let (settings, profile) = from_machine().ok()?;
     without_credentials(&settings).filter(|_| profile.is_none())
@@ -27,7 +27,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// The environment's settings, and the profile that counts where the environment has no credentials.
+/// Reads settings from the environment, and the AWS profile if the environment has no credentials.
 ///
 /// # Errors
 /// See [`environment::settings`] and [`profile::read`].
@@ -100,10 +100,10 @@ fn without_credentials(builder: &AmazonS3Builder) -> Option<String> {
     })
 }
 
-/// A bucket, below a prefix.
+/// Opens a prefix in an S3 bucket.
 ///
 /// # Errors
-/// The settings name no bucket, or cannot be used.
+/// The settings or credentials are invalid.
 pub(super) fn open(
     config: &Config,
     (bucket, prefix): (&str, &str),
@@ -113,7 +113,7 @@ pub(super) fn open(
 ) -> Result<Bucket<AmazonS3>, SetUpError> {
     let (builder, profile) = from_machine()?;
     let of_new = encryption(&builder);
-    // The machine's environment may name one too, for S3 alone or for all of Amazon's services.
+    // The environment may also set an endpoint, for S3 or for all AWS services.
     let named = |key| builder.get_config_value(&key);
     let configured = Some(config.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
     let place = configured
@@ -129,7 +129,7 @@ pub(super) fn open(
     if let Some(place) = place {
         let url = endpoint(&place)?;
         let place = if config.path_style { place } else { with_bucket(url, bucket)? };
-        // By the key that wins in the client.
+        // This key takes precedence over the generic endpoint in the client.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, place);
     }
     if !config.region.is_empty() {
@@ -146,7 +146,8 @@ pub(super) fn open(
     Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new, checksums: true })
 }
 
-/// An endpoint with the bucket in its host's name. The client takes one as it is then, and would use the first name of the path as the bucket.
+/// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the client uses a custom
+/// endpoint unchanged, and the store would take the first path segment as the bucket.
 fn with_bucket(mut endpoint: Url, bucket: &str) -> Result<String, SetUpError> {
     let why = "; the name of the bucket goes before the host's where offload.path_style is false, which an address in numbers does not allow: set it to true";
     let refused = |at: &Url| SetUpError::Endpoint(shown(at.as_str()), why);

@@ -1,7 +1,9 @@
-//! Requests that make something new under a key: signed in their URL with the time at which they expire, so that the *store* refuses
-//! one that was signed in time and arrives late. The signature is looked at once more after it was made: a process that slept while
-//! it signed signs again, one that sleeps later sends what has expired. Where signing is a request by itself (Google without a key) it may
-//! take long because the store is asked less: the next signature then ends as much earlier.
+//! Presigned requests. The signature in the URL has an expiry time, so the *store* rejects a request that was
+//! signed in time but arrives late.
+//!
+//! The clock is read again after signing. If the process stalled while signing, it signs again; if it stalls
+//! later, the request simply expires. Signing can itself be a slow request (Google without a key, while
+//! throttled). The next signature's validity is then shortened to allow for that delay.
 //!
 //! URLs that carry a signature are not logged.
 
@@ -18,21 +20,22 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Longest one request may take; a slower one is tried again.
+/// Timeout of one request. A request that times out is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest a connection may take to be made.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Attempts for one call, and how long they may take together: answers 429, 5xx and broken connections are tried again with
-/// growing pauses.
+/// Maximum retries of one call, and their total time. 429, 5xx and broken connections are retried with
+/// backoff.
 pub(super) const RETRIES: (usize, Duration) = (6, Duration::from_secs(60));
-/// First pause before a request is tried again; doubled from one to the next.
+/// Delay before the first retry. Doubles with each retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Longest a signature may take to be made that ends with its call: it counts from its own moment, its time from the moment before.
+/// Tolerated signing delay. The validity is computed before signing but counts from the moment of signing, so
+/// a signature outlives the deadline by this delay.
 const SIGNING_MS: u64 = 1_000;
-/// Longest a signature is good for, by the rules of all three stores.
+/// Maximum validity of a signature on all three providers.
 const SIGNED_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How a store's clients connect. What is not encrypted is asked for by its own scheme, in the endpoint.
+/// Returns the connection options. Plain HTTP is allowed only if the endpoint starts with `http://`.
 pub(super) fn connecting(endpoint: &str) -> ClientOptions {
     ClientOptions::new()
         .with_timeout(REQUEST_TIMEOUT)
@@ -40,21 +43,21 @@ pub(super) fn connecting(endpoint: &str) -> ClientOptions {
         .with_allow_http(endpoint.starts_with("http://"))
 }
 
-/// How a store's client repeats its own requests.
+/// Returns the retry policy for requests that the `object_store` client sends.
 pub(super) fn repeating() -> RetryConfig {
     RetryConfig { max_retries: RETRIES.0, retry_timeout: RETRIES.1, ..RetryConfig::default() }
 }
 
-/// Where a request's query and headers belong.
+/// Whether the signature covers a request's query and headers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Query {
-    /// They are signed with the rest.
+    /// They are signed (S3, Google).
     Signed,
-    /// Signed is who may do what to which object until when; the query is added behind.
+    /// Only the permission, object and expiry are signed; the query is appended afterwards (Azure).
     Added,
 }
 
-/// Sends such requests to one store.
+/// Signs and sends requests to one store.
 pub(super) struct Sender {
     signer: Arc<dyn Signer>,
     http: HttpClient,
@@ -75,26 +78,26 @@ pub(super) struct Call<'a> {
     pub(super) until_ms: u64,
 }
 
-/// A URL that the store takes from one time until another.
+/// A presigned URL and the time at which it became valid.
 pub(super) struct Signed {
     url: Url,
     from_ms: u64,
 }
 
-/// An answer that grants what was asked for.
+/// A successful response.
 #[derive(Debug)]
 pub(super) struct Granted {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-/// Why a request brought nothing.
+/// A failed request.
 #[derive(Debug)]
 pub(super) struct Denied {
     pub(super) error: BlobError,
-    /// What the store answered; 0 without an answer.
+    /// The HTTP status; 0 if there was no response.
     pub(super) status: u16,
-    /// When, by the store's clock: ms since 1970, in whole seconds.
+    /// The response's `Date` header, in ms since 1970, with a resolution of one second.
     at_ms: Option<u64>,
 }
 
@@ -109,7 +112,7 @@ impl Denied {
         Self { error, status: 0, at_ms: None }
     }
 
-    /// Whether the same may be granted a moment later.
+    /// Returns whether a retry may succeed.
     fn may_pass(&self) -> bool {
         matches!(self.status, 0 | 408 | 429 | 500..)
     }
@@ -124,7 +127,7 @@ impl<'a> Call<'a> {
 }
 
 impl Sender {
-    /// Connects as the store's own client does, at the same rate.
+    /// Creates a sender that shares the connection options and the throttle of the `object_store` client.
     pub(super) fn new(
         signer: Arc<dyn Signer>,
         connect: (&Paced, &ClientOptions),
@@ -135,13 +138,13 @@ impl Sender {
         Ok(Self { signer, http: paced.connect(options)?, clock, query, headers: HeaderMap::new() })
     }
 
-    /// With a header that goes with every request.
+    /// Adds a header to every request.
     pub(super) fn with_header(mut self, name: &'static str, value: &'static str) -> Self {
         self.headers.insert(name, HeaderValue::from_static(value));
         self
     }
 
-    /// Until when a request is good that makes nothing new, ms since 1970.
+    /// Returns a deadline for a request that creates nothing, in ms since 1970.
     pub(super) fn soon_ms(&self) -> u64 {
         self.clock.wall_ms() + RETRIES.1.as_millis() as u64
     }
@@ -151,7 +154,7 @@ impl Sender {
         self.clock.wall_ms()
     }
 
-    /// A signature that ends with the call's time, or before.
+    /// Signs a request so that it expires at or before its deadline.
     pub(super) async fn signed(&self, call: &Call<'_>) -> Result<Signed, BlobError> {
         let (of_query, added) = match self.query {
             Query::Signed => (call.query.clone(), &[][..]),
@@ -167,7 +170,7 @@ impl Sender {
         let mut slack_ms = 0;
         loop {
             let now_ms = self.clock.wall_ms();
-            // Whole seconds, rounded down: one that is not left is not signed for.
+            // Round down to whole seconds, so that the validity does not pass the deadline.
             let left_ms = call.until_ms.saturating_sub(now_ms + slack_ms);
             let left = Duration::from_secs(left_ms / 1000).min(SIGNED_MAX);
             if left.is_zero() {
@@ -175,7 +178,7 @@ impl Sender {
             }
             let signed = self.signer.signed_url_opts(call.method.clone(), &call.path, left, &options).await;
             let mut url = signed.map_err(|error| blob_error(call.key, error))?;
-            // Fetching credentials takes its time once; a process that slept looks at what is left again.
+            // If signing was slow (fetching credentials, or a paused process), sign again with a fresh time.
             let from_ms = self.clock.wall_ms();
             if from_ms <= now_ms + slack_ms.max(SIGNING_MS) {
                 if !added.is_empty() {
@@ -183,13 +186,13 @@ impl Sender {
                 }
                 return Ok(Signed { url, from_ms });
             }
-            // The next may take twice as long, but no more than half of the time that is left.
+            // Allow twice that delay next time, but at most half of the remaining time.
             let took_ms = from_ms - now_ms;
             slack_ms = (took_ms * 2).min(call.until_ms.saturating_sub(from_ms) / 2);
         }
     }
 
-    /// Sends a request once, whatever the time is.
+    /// Sends a request once, without checking the deadline.
     pub(super) async fn send(&self, call: &Call<'_>, signed: &Signed) -> Result<Granted, Denied> {
         let unanswered =
             |error: &dyn std::fmt::Display| Denied::unanswered(failed(call.key, error.to_string()));
@@ -219,8 +222,8 @@ impl Sender {
         Err(Denied { error, status, at_ms: head.headers.get("date").and_then(wall_ms) })
     }
 
-    /// Sends a request when the store's clock has come to the signature's first second. Azure refuses it before; where its clock is
-    /// behind ours a new signature would be early as well.
+    /// Sends a request. If the store rejects it because the signature is not valid yet, waits and resends the
+    /// same URL. Azure does this when its clock is behind ours; a fresh signature would be early again.
     async fn send_in_time(&self, call: &Call<'_>, signed: &Signed, end: Mono) -> Result<Granted, Denied> {
         let denied = match self.send(call, signed).await {
             Err(denied) if denied.status == 403 => denied,
@@ -235,7 +238,7 @@ impl Sender {
         self.send(call, signed).await
     }
 
-    /// Sends a request until it is answered, with growing pauses.
+    /// Signs and sends a request, retrying transient failures with backoff.
     pub(super) async fn call(&self, call: Call<'_>) -> Result<Granted, Denied> {
         let end = self.clock.mono() + RETRIES.1;
         let (mut again, mut pause) = (RETRIES.0, FIRST_PAUSE);
@@ -259,15 +262,15 @@ fn wall_ms(date: &HeaderValue) -> Option<u64> {
     Some(at.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis() as u64)
 }
 
-/// Reads what a store wrote.
+/// Parses an XML response body.
 pub(super) fn opened<'a, T: Deserialize<'a>>(key: &str, answer: &'a [u8]) -> Result<T, BlobError> {
     let text = std::str::from_utf8(answer).map_err(|error| failed(key, error.to_string()))?;
-    // Azure begins with a byte order mark.
+    // Azure's responses start with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
     quick_xml::de::from_str(text).map_err(|error| failed(key, format!("an answer that is none: {error}")))
 }
 
-/// What the store calls an error.
+/// Extracts the error code from an XML error response.
 fn code(body: &[u8]) -> String {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -287,7 +290,7 @@ mod tests {
     use std::pin::Pin;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// Keeps the rule for signatures that are not in force yet, by a clock that is behind, and counts what it was sent.
+    /// A store whose clock is behind. It rejects signatures that are not valid yet, and counts requests.
     #[derive(Debug)]
     struct Behind(Duration, Arc<AtomicU64>);
 
@@ -305,7 +308,7 @@ mod tests {
             let date = httpdate::fmt_http_date(now);
             let (_, from) = request.uri().query().unwrap().split_once("st=").unwrap();
             let from = from.split('&').next().unwrap().replace("%3A", ":");
-            // Both tell the day's time in the same letters; a day may end in between.
+            // Compare times of day, modulo one day in case midnight lies between them.
             let seconds =
                 |time: &str| time.split(':').fold(0, |sum, part| sum * 60 + part.parse::<i32>().unwrap());
             let ahead = seconds(&from[11..19]) - seconds(&date[17..25]);
@@ -318,7 +321,7 @@ mod tests {
         }
     }
 
-    /// Signs by a request that takes its time, and notes until when each signature holds at the latest.
+    /// A slow signer. It takes the given delays and records when each signature expires.
     #[derive(Debug)]
     struct Slow(Arc<ManualClock>, Mutex<(Vec<u64>, Vec<u64>)>);
 
@@ -343,7 +346,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_takes_long_to_sign_is_signed_to_end_earlier_not_for_ever() {
-        // A store that is asked less; a process that slept for an hour while it signed.
+        // A throttled signing service, and a process that is paused for an hour while signing.
         for mut takes in [vec![3_000, 4_000], vec![3_600_000, 500]] {
             takes.reverse();
             let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));

@@ -1,6 +1,5 @@
-//! An object store in memory that fails at a chosen step: an error before or after the deed, a deed that happens long after its
-//! error, a crash before or after. Steps are counted by [`Faults`], which the test's metadata shares, so that a schedule names
-//! one step of a whole protocol.
+//! An in-memory object store that injects a [`Fault`] at a chosen step. The test's metadata store shares the
+//! step counter, [`Faults`], so a schedule can target any step of a whole protocol.
 
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, SMALL_MAX, UploadId};
 use bytes::{Bytes, BytesMut};
@@ -13,21 +12,21 @@ use std::thread::ThreadId;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// What happens to one step.
+/// The fault to inject into one operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// An error; nothing was done.
+    /// Returns an error without applying the operation.
     FailBefore,
-    /// An error, though it was done.
+    /// Applies the operation, then returns an error.
     FailAfter,
-    /// An error, and it is done when [`SimBlobs::land`] is called.
+    /// Returns an error, and applies the operation when [`SimBlobs::land`] is called.
     Late,
-    /// The caller dies; nothing was done.
+    /// The caller crashes before the operation is applied.
     CrashBefore,
-    /// The caller dies, though it was done.
+    /// The caller crashes after the operation is applied.
     CrashAfter,
-    /// The caller falls asleep with the request on its way: it is seen no more, and the request arrives when
-    /// [`SimBlobs::wake`] is called, unless its time is up.
+    /// The caller stalls forever with the request in flight. The request arrives when [`SimBlobs::wake`] is
+    /// called, unless it has expired.
     Asleep,
 }
 
@@ -42,12 +41,13 @@ struct Plan {
     crash: CancellationToken,
 }
 
-/// Counts the steps of a protocol and says which of them fails.
+/// Counts the steps of a protocol and selects the one that fails.
 #[derive(Clone, Debug, Default)]
 pub struct Faults(Arc<Mutex<Plan>>);
 
 impl Faults {
-    /// Step `at` from now on (from 0) meets this fault. The answer is cancelled when the caller is to die: drop its future then.
+    /// Resets the counter and schedules a fault at the given step, counted from 0. The returned token is
+    /// cancelled when the caller crashes; drop the caller's future then.
     pub fn plan(&self, at: Option<(usize, Fault)>) -> CancellationToken {
         let mut plan = self.0.lock();
         *plan = Plan { step: 0, at, crash: CancellationToken::new() };
@@ -60,14 +60,14 @@ impl Faults {
         self.0.lock().step
     }
 
-    /// The fault of the next step; counts it.
+    /// Counts a step and returns its fault, if any.
     pub fn next(&self) -> Option<Fault> {
         let mut plan = self.0.lock();
         plan.step += 1;
         plan.at.filter(|(at, _)| at + 1 == plan.step).map(|(_, fault)| fault)
     }
 
-    /// The caller dies here.
+    /// Simulates a crash: cancels the token and never returns.
     pub async fn die(&self) -> ! {
         self.0.lock().crash.cancel();
         std::future::pending().await
@@ -82,11 +82,11 @@ struct Inner {
     deleted: Vec<String>,
     reads: Vec<(String, Range<u64>)>,
     far: bool,
-    /// How many requests there are for each slow one, and how many arrived in pieces.
+    /// Every how many streamed reads one is slow, and the number of streamed reads so far.
     trickle: Option<(usize, usize)>,
-    /// Bytes of ranged reads under way, and the most there ever were.
+    /// Bytes of range reads in flight: current and peak.
     under_way: (u64, u64),
-    /// On what ranged reads were asked for, and parts were sent.
+    /// Threads that have read ranges or sent parts.
     threads: HashSet<ThreadId>,
 }
 
@@ -108,19 +108,20 @@ impl SimBlobs {
         Self { faults, ..Self::default() }
     }
 
-    /// The same objects, seen without being counted or failed.
+    /// Returns a view of the same objects that bypasses step counting and faults.
     #[must_use]
     pub fn observer(&self) -> Self {
         Self { inner: self.inner.clone(), ..Self::default() }
     }
 
-    /// Does what was late.
+    /// Applies the operations that [`Fault::Late`] delayed.
     pub fn land(&self) {
         let late = std::mem::take(&mut *self.late.lock());
         late.into_iter().for_each(|deed| deed(&mut self.inner.lock()));
     }
 
-    /// Requests that slept arrive, at this time by the store's clock (ms since 1970). What has expired is refused.
+    /// Delivers the requests that [`Fault::Asleep`] stalled, at store time `store_ms`. Expired requests are
+    /// dropped.
     pub fn wake(&self, store_ms: u64) {
         for (until_ms, deed) in std::mem::take(&mut *self.asleep.lock()) {
             if store_ms <= until_ms {
@@ -135,7 +136,7 @@ impl SimBlobs {
         self.inner.lock().objects.keys().cloned().collect()
     }
 
-    /// Uploads that hold parts or wait for them.
+    /// Number of incomplete multipart uploads.
     #[must_use]
     pub fn uploads_open(&self) -> usize {
         self.inner.lock().uploads.len()
@@ -147,35 +148,36 @@ impl SimBlobs {
         self.inner.lock().deleted.clone()
     }
 
-    /// Ranges read since last asked.
+    /// Returns the ranges read since the last call.
     #[must_use]
     pub fn reads(&self) -> Vec<(String, Range<u64>)> {
         std::mem::take(&mut self.inner.lock().reads)
     }
 
-    /// From now on a ranged read takes 3 ms and one for each MiB, as from a store that is far away.
+    /// Adds latency to range reads: 3 ms, plus 1 ms per MiB.
     pub fn go_far(&self) {
         self.inner.lock().far = true;
     }
 
-    /// From now on ranges arrive in pieces of a quarter of a MiB, one each millisecond, but for the last of so many requests: there one each second.
+    /// Streams ranges in chunks of 256 KiB, one per millisecond. One in every `requests` gets one chunk per
+    /// second.
     pub fn trickle(&self, requests: usize) {
         self.inner.lock().trickle = Some((requests, 0));
     }
 
-    /// Most bytes that ranged reads asked for at the same time.
+    /// Peak bytes of concurrent range reads.
     #[must_use]
     pub fn most_under_way(&self) -> u64 {
         self.inner.lock().under_way.1
     }
 
-    /// Threads on which ranged reads were asked for, and parts of uploads were sent.
+    /// Threads that have read ranges or sent parts.
     #[must_use]
     pub fn threads(&self) -> HashSet<ThreadId> {
         self.inner.lock().threads.clone()
     }
 
-    /// Changes an object behind everybody's back.
+    /// Modifies an object directly, to simulate corruption.
     pub fn tamper(&self, key: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut inner = self.inner.lock();
         let mut bytes = inner.objects.get(key).map(|bytes| bytes.to_vec()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Real stores, chosen by URL: `s3://`, `gs://` and `az://bucket/prefix`, and `file:///directory`; and what they have in common.
+//! Opens the backend for a store URL: `s3://`, `gs://`, `az://` or `file://`.
 
 use super::azure::{self, Azure};
 use super::directory::Directory;
@@ -17,15 +17,15 @@ use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Why no store could be made of a configuration.
+/// The object store settings or credentials are invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SetUpError {
-    /// The URL is none, or of a kind that is not supported.
+    /// The URL is malformed or has an unsupported scheme.
     #[error(
         "offload url '{0}' is not supported; it is s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///directory"
     )]
     Url(String),
-    /// An address holds more than where the store is: who asks, or a query. Nothing of it would be used.
+    /// The URL or endpoint contains user info, a query or a fragment, which would be ignored.
     #[error(
         "offload.{key} holds more than an address; write it as '{plain}', and give credentials by the environment ({by}), a web \
          identity or a role, the region by offload.region"
@@ -33,35 +33,35 @@ pub enum SetUpError {
     More {
         /// The setting.
         key: &'static str,
-        /// What it is without the rest.
+        /// The address without those parts.
         plain: String,
         /// Variables that hold credentials of this kind of store.
         by: &'static str,
     },
-    /// What stands for the address is none, or has nothing to put the bucket's name before.
+    /// The endpoint is not a valid HTTP URL, or cannot be used with virtual-hosted-style requests.
     #[error("offload.endpoint '{0}' cannot be used; it is http://host:port or https://host:port{1}")]
     Endpoint(String, &'static str),
-    /// The client would write other names than these: what is listed by them would not be found.
+    /// The client would percent-encode or normalise the prefix, so listed keys would not match it.
     #[error(
         "offload.url: the prefix '{0}' cannot be used; it may hold letters and digits of ASCII, spaces and -_.,:;=+@&$!'(), and single slashes between names other than . and .."
     )]
     Prefix(String),
-    /// What the machine has of credentials cannot be used.
+    /// The available credentials cannot be used.
     #[error("credentials of the object store: {0}")]
     Credentials(String),
-    /// A variable of the server's environment that would be ignored: its name, and what to do.
+    /// An environment variable cannot be honoured. Holds its name and advice.
     #[error("{0} in the server's environment cannot be obeyed: {1}")]
     Environment(String, String),
-    /// The store's client refuses the settings.
+    /// The `object_store` client rejects the settings.
     #[error("object store {0} cannot be used: {1}")]
     Client(String, object_store::Error),
 }
 
-/// The store of a configuration whose URL is not empty. What a bucket is asked for is counted in `meters`, and its connections are
-/// served in `lane`; a directory costs nothing and has no connections.
+/// Opens the configured store without contacting it. Requests to a bucket are counted in `meters`, and
+/// connections run on the low-priority pool `lane`. A `file://` store uses neither.
 ///
 /// # Errors
-/// See [`SetUpError`]. Whether the store answers is not tried.
+/// See [`SetUpError`].
 pub fn open(
     config: &Config,
     clock: Arc<dyn Clock>,
@@ -95,7 +95,8 @@ pub fn open(
     Ok(store)
 }
 
-/// Refuses who asks, queries and fragments in what says where the store is. A directory's name may hold any of these letters.
+/// Rejects user info, queries and fragments in the URL and the endpoint. A `file://` path may contain these
+/// characters.
 fn addresses_only(config: &Config) -> Result<(), SetUpError> {
     for (key, url) in [("url", &config.url), ("endpoint", &config.endpoint)] {
         let Some((scheme, rest)) = url.split_once("://") else { continue };
@@ -112,7 +113,7 @@ fn addresses_only(config: &Config) -> Result<(), SetUpError> {
     Ok(())
 }
 
-/// Reads an endpoint; the clients of stores end the process over one that they cannot read.
+/// Parses an endpoint. It must be validated here, because the `object_store` clients panic on an invalid one.
 pub(super) fn endpoint(text: &str) -> Result<Url, SetUpError> {
     let plain = !text.contains(|c: char| c.is_whitespace() || c.is_control());
     let url = Url::parse(text).ok().filter(|url| plain && url.has_host());
@@ -120,7 +121,7 @@ pub(super) fn endpoint(text: &str) -> Result<Url, SetUpError> {
         .ok_or_else(|| SetUpError::Endpoint(shown(text), ""))
 }
 
-/// What to add when a store does not answer, if its credentials may be the reason; goes on after the text.
+/// Returns a hint to append to a connection error if no credentials are configured.
 pub(crate) fn wanting_credentials(config: &Config) -> Option<String> {
     match config.url.split_once("://")?.0 {
         "s3" => s3::wanting_credentials(),
@@ -130,7 +131,7 @@ pub(crate) fn wanting_credentials(config: &Config) -> Option<String> {
     }
 }
 
-/// What keys lie below, for the prefix of a URL.
+/// Returns the URL prefix with a trailing slash, or an empty string.
 pub(super) fn below(prefix: &str) -> String {
     if prefix.is_empty() { String::new() } else { format!("{prefix}/") }
 }
@@ -143,12 +144,12 @@ pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
         return BlobError::Refused { key, reason: format!("{reason}; {remedy}") };
     }
     match error {
-        // Not the object is missing: a person has to act.
+        // The bucket is missing, not just the object. An operator must act.
         E::NotFound { .. } if reason.ends_with("NoSuchBucket") || reason.ends_with("ContainerNotFound") => {
             BlobError::Refused { key, reason }
         }
         E::NotFound { .. } => BlobError::Absent(key),
-        // What a store says of a range that lies behind the object, and what the client says of one that it only begins in.
+        // The store reports a range that starts past the end; the client reports one that ends past it.
         _ if code(&text) == Some("InvalidRange") || text.contains("Requested range was invalid") => {
             BlobError::Short(key)
         }
@@ -159,7 +160,8 @@ pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
     }
 }
 
-/// An error in one line. Of what a server wrote only its code is told: the rest may hold key ids and signatures, or lines of its own.
+/// Reduces an error to one line. Only the error code of a response body is kept, because the rest may contain
+/// key ids, signatures or line breaks.
 fn line(text: &str) -> String {
     let head = text.split(['<', '\n']).next().unwrap_or_default().trim();
     let head: String = head.chars().filter(|c| !c.is_control()).take(240).collect();
@@ -169,13 +171,13 @@ fn line(text: &str) -> String {
     }
 }
 
-/// What a server calls its error.
+/// Extracts the `<Code>` from an XML error response.
 fn code(text: &str) -> Option<&str> {
     let (code, _) = text.split_once("<Code>")?.1.split_once("</Code>")?;
     Some(code).filter(|code| code.len() <= 64 && code.bytes().all(|b| b.is_ascii_alphanumeric()))
 }
 
-/// What a person does about an answer that refuses who asks, though its status is that of a bad request; `None` of any other.
+/// Returns advice for error codes that mean bad credentials or a wrong region although their status is 400.
 pub(super) fn remedy(code: &str) -> Option<&'static str> {
     match code {
         "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken" => Some(
@@ -196,7 +198,7 @@ pub(super) fn failed(key: &str, reason: impl Into<String>) -> BlobError {
     BlobError::Failed { key: key.to_owned(), reason: reason.into() }
 }
 
-/// An answer that a request's time is up, before it is sent.
+/// The error for a request whose deadline passed before it was sent.
 pub(super) fn expired(key: &str) -> BlobError {
     failed(key, "its time was up before it was sent")
 }
@@ -212,7 +214,7 @@ pub(super) fn absent_is_fine<T: Default>(done: Result<T, BlobError>) -> Result<T
     }
 }
 
-/// Bytes of an object.
+/// Returns the size of an object.
 pub(super) fn size<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, u64> {
     async move {
         let head = objects.head(&path).await;
@@ -221,7 +223,7 @@ pub(super) fn size<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -
     .boxed()
 }
 
-/// Bytes of a range, all of them.
+/// Reads a range. A short read is an error.
 pub(super) fn range<'a>(
     objects: &'a dyn ObjectStore,
     path: Path,
@@ -239,7 +241,7 @@ pub(super) fn range<'a>(
     .boxed()
 }
 
-/// Bytes of a range as they arrive. A connection that breaks is gone on with from there, by `object_store`.
+/// Streams a range. `object_store` resumes after a broken connection.
 pub(super) fn arriving<'a>(
     objects: &'a dyn ObjectStore,
     path: Path,
@@ -255,7 +257,7 @@ pub(super) fn arriving<'a>(
     .boxed()
 }
 
-/// Stores an object where there is none.
+/// Stores an object unless the key exists.
 pub(super) fn create<'a>(
     objects: &'a dyn ObjectStore,
     path: Path,
@@ -274,7 +276,8 @@ pub(super) fn create<'a>(
     .boxed()
 }
 
-/// A whole small object. Asked by GET: of a bucket that does not exist, S3 says so in an answer's body alone.
+/// Reads a whole small object. Uses GET because S3 reports a missing bucket only in a response body, which
+/// HEAD lacks.
 pub(super) fn small<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, Bytes> {
     async move {
         let found = objects.get(&path).await.map_err(|error| blob_error(key, error))?;
@@ -291,7 +294,8 @@ pub(super) fn remove<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str)
     async move { absent_is_fine(objects.delete(&path).await.map_err(|error| blob_error(key, error))) }.boxed()
 }
 
-/// Objects below a root and a prefix that `counts` grants, as [`Blobs::list`] tells of them: keys are told without the root.
+/// Implements [`super::Blobs::list`] for the objects that `include` accepts. Keys are returned without
+/// `root`.
 pub(super) fn list<'a>(
     objects: &'a dyn ObjectStore,
     (root, prefix): (&'a str, &'a str),

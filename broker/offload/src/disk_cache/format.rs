@@ -1,9 +1,9 @@
-//! The bytes of a file of the disk cache: a page that says what it is, then extents, each a page-aligned run of blocks of one
-//! ledger that came together. Blocks are kept as they lie in the object, so that the object's own checksums hold for them: what is
-//! here only tells where they lie. The table of bytes is in the crate's `README.md`.
+//! The file format of the disk cache: a header page, then extents. An extent is a page-aligned group of
+//! blocks of one ledger that were fetched together. Blocks are stored unchanged, so the object's checksums
+//! cover them; the extent header only locates them. The byte table is in `docs/object-format.md`.
 //!
-//! Nothing is ever changed in place and nothing is synced: what a crash left half is either no extent, or one whose blocks do not
-//! check, and costs a request.
+//! Files are append-only and never synced. After a crash, a torn extent fails its header or block checksums
+//! and the data is fetched from the store again.
 
 use crate::format::{u32_at, u64_at};
 use crate::key::AttemptId;
@@ -12,28 +12,28 @@ use bytes::Bytes;
 use geminga_common::checksum::{Crc32c, crc32c};
 use geminga_common::disk::{ALIGN, AlignedBuf};
 
-/// Version of the format that is written.
+/// The format version that this build writes.
 const VERSION: u16 = 1;
-/// Bytes before the first extent, and those by which an extent's place is found again.
+/// Size of the file header, and the alignment of extents.
 pub(super) const PAGE: usize = ALIGN;
-/// Bytes of an extent beyond which it takes no further block.
+/// Maximum block bytes in an extent, unless a single block is larger.
 const EXTENT_BYTES: usize = 4 << 20;
-/// Number of the index of an object among its blocks.
+/// The block number under which a ledger's footer and trailer are cached.
 pub(crate) const INDEX: u32 = u32::MAX;
 
 const FILE_MAGIC: [u8; 8] = *b"GMBLOCKS";
 const EXTENT_MAGIC: [u8; 4] = *b"GMEX";
 const FIXED: usize = 32;
 const ROW: usize = 8;
-/// Most blocks of an extent: its head fits into a page.
+/// Maximum blocks in an extent, so that its header fits in one page.
 const ROWS_MAX: usize = (PAGE - FIXED) / ROW;
 
-/// What an extent holds, as its head tells.
+/// A decoded extent header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Extent {
-    /// Of which ledger in which object.
+    /// The ledger's bytes that the blocks belong to.
     pub(super) part: PartId,
-    /// Block, where in the extent it begins, its bytes.
+    /// For each block: its number, its offset in the extent and its length.
     pub(super) blocks: Vec<(u32, u32, u32)>,
     /// Bytes of the extent, a multiple of [`PAGE`].
     pub(super) bytes: u32,
@@ -50,12 +50,12 @@ pub(super) fn head() -> AlignedBuf {
     page
 }
 
-/// Whether a file that begins so can be read here.
+/// Returns whether `page` starts with a valid file header of this version.
 pub(super) fn is_known(page: &[u8]) -> bool {
     page.get(..16) == head().as_slice().get(..16)
 }
 
-/// So many of these blocks, from the first on, make the next extent.
+/// Returns how many of the leading blocks fit in one extent.
 pub(super) fn taken(blocks: &[(u32, Bytes)]) -> usize {
     let mut bytes = 0;
     let fits = |(nth, (_, block)): &(usize, &(u32, Bytes))| {
@@ -65,7 +65,7 @@ pub(super) fn taken(blocks: &[(u32, Bytes)]) -> usize {
     blocks.iter().enumerate().take_while(fits).count()
 }
 
-/// An extent of these blocks, which [`taken`] has counted, and what its head tells.
+/// Encodes `blocks` as one extent. Use [`blocks_in_next_extent`] to choose how many.
 pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent) {
     let begin = FIXED + ROW * blocks.len();
     let bytes = begin + blocks.iter().map(|(_, block)| block.len()).sum::<usize>();
@@ -90,14 +90,14 @@ pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent
     (buffer, Extent { part, blocks: told, bytes: whole })
 }
 
-/// The extent whose first page this is; `None` where none begins, or none that was written whole.
+/// Decodes the extent header in `page`. Returns `None` if there is none or it is corrupt.
 pub(super) fn open(page: &[u8]) -> Option<Extent> {
     if page.len() < FIXED || page[..4] != EXTENT_MAGIC {
         return None;
     }
     let (count, whole) = (u32_at(page, 4) as usize, u32_at(page, 24));
     let begin = FIXED + ROW * count;
-    // A damaged count is found by the checksum; it must not be followed before.
+    // Bounds-check the count before using it to compute the checksum.
     let told = count <= ROWS_MAX && begin <= page.len() && u32_at(page, 28) == checksum(&page[..begin]);
     if !told || count == 0 || !whole.is_multiple_of(PAGE as u32) {
         return None;
@@ -111,7 +111,7 @@ pub(super) fn open(page: &[u8]) -> Option<Extent> {
     Some(Extent { part: PartId(AttemptId(u64_at(page, 8)), u64_at(page, 16)), blocks, bytes: whole })
 }
 
-/// Of a head without the four bytes that hold it.
+/// Checksum of an extent header, excluding the checksum field.
 fn checksum(head: &[u8]) -> u32 {
     Crc32c::new().update(&head[..28]).update(&head[FIXED..]).value()
 }

@@ -1,18 +1,18 @@
-//! Blocks of offloaded ledgers on a disk of the broker's own, so that what was read once need not be asked for again: not by
-//! the next reader, not by the next process. Off unless a directory is configured; then there is no thread, no file and no lock of it.
+//! An optional cache of offloaded blocks on the broker's local disk. It survives restarts. Without a
+//! configured directory it uses no threads, files or locks.
 //!
-//! It is a cache and nothing else. Whatever happens to it, a reader gets the object's own bytes: blocks are named by the attempt that
-//! made their object, which is never made twice, and each is held against the checksum that the object's index has of it, as is
-//! what comes from the store. A file that is damaged, cut short or gone, a disk that is full or broken costs requests, a figure with its
-//! reason, and one line in the log; a crash at any time costs what was not written yet.
+//! The cache is never trusted. Blocks are keyed by the attempt id, which is never reused, and each is
+//! verified against the checksum in the object's index. A corrupt, truncated or missing file, or a full or
+//! failing disk, never fails a read: the error is counted and logged, and the reader uses the store. A crash
+//! loses only the blocks that were not written yet.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `format.rs` | bytes of a file; pure |
-//! | `shelf.rs` | what lies where, which file goes; pure |
-//! | `writer.rs` | what is written, and when not |
+//! | `format.rs` | the file format; no I/O |
+//! | `index.rs` | block locations and the eviction order; no I/O |
+//! | `writer.rs` | the background writer and disk space limits |
 //!
-//! All of it runs in the [`Lane`]: files are read and written by threads of low priority, which are gone while nothing is read.
+//! All file I/O runs on blocking threads of the low-priority pool, which exit when idle.
 
 mod format;
 mod shelf;
@@ -40,50 +40,50 @@ use tokio::sync::Semaphore;
 pub(crate) use writer::QUEUE_MAX;
 use writer::{Out, Queue};
 
-/// Name of the file whose lock says that a directory is in use.
+/// The lock file that reserves the directory for one process.
 const LOCK: &str = "LOCK";
-/// What the names of its files begin with.
+/// Name prefix of cache files.
 const PREFIX: &str = "blocks-";
-/// Files it has at most, about: so much of it goes at a time.
+/// Target number of files. Eviction deletes one whole file, so a file is at most this fraction of the cache.
 const FILES: u64 = 16;
-/// Longest that a start waits for what lies in the files.
+/// How long startup waits for the scan of existing files.
 const LOOK_MAX: Duration = Duration::from_millis(500);
-/// Reads of files at a time. More would not make a disk faster, and each holds a thread.
+/// Maximum concurrent file reads. Each holds a thread, and more would not make the disk faster.
 const READS_MAX: usize = 4;
-/// How long it is left alone after an error: a disk that is full or broken is not asked all the time.
+/// How long reads or writes pause after an error, so that a full or failing disk is not retried constantly.
 pub(crate) const REST: Duration = Duration::from_secs(60);
 
-/// Where it is and how large it may be.
+/// Disk cache settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Its directory, which nobody else uses.
+    /// A directory that nothing else uses.
     pub dir: PathBuf,
-    /// Bytes of all its files.
+    /// Maximum total size of the cache files.
     pub bytes: u64,
-    /// Percent of the file system that it leaves free.
+    /// Percentage of the file system to leave free.
     pub free_percent: u64,
-    /// Longest that a reader waits for it: one that hangs must not hold what the store has.
+    /// How long a reader waits for the disk before it falls back to the store.
     pub patience: Duration,
 }
 
-/// Why something of it was of no use.
+/// The kind of a disk cache error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// What was read is not what was written.
+    /// Cached data is corrupt.
     Damaged,
     /// A file cannot be read.
     Read,
-    /// A file cannot be written, made or removed.
+    /// A file cannot be written, created or deleted.
     Write,
-    /// The file system has no room to spare.
+    /// The file system is full, or below the free-space limit.
     Room,
 }
 
 impl Reason {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Reason; 4] = [Reason::Damaged, Reason::Read, Reason::Write, Reason::Room];
 
-    /// As the metric names it.
+    /// The value of the `reason` metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -95,20 +95,20 @@ impl Reason {
     }
 }
 
-/// What it has done so far.
+/// Disk cache statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// Blocks and indexes that were read here instead of from the store.
     pub hits: u64,
-    /// Those that were not here, or of no use.
+    /// Blocks and indexes that were missing or unusable.
     pub misses: u64,
-    /// Bytes of what was.
+    /// Bytes served from the cache.
     pub read_bytes: u64,
     /// Bytes written.
     pub written_bytes: u64,
-    /// Blocks and indexes that were not written, because writing was behind or rests after an error.
+    /// Blocks and indexes that were not written because the write queue was full or writes were paused.
     pub left_out: u64,
-    /// Bytes of its files.
+    /// Current total size of the cache files.
     pub bytes: u64,
     /// Errors, in the order of [`Reason::ALL`].
     pub errors: [u64; Reason::ALL.len()],
@@ -131,12 +131,12 @@ struct Shared {
     clock: Arc<dyn Clock>,
     tasks: TaskGroup,
     lane: Lane,
-    /// Kept for as long as the directory is used.
+    /// The directory lock, held for the life of the cache.
     _lock: Box<dyn Any + Send + Sync>,
     shelf: Mutex<Shelf>,
     queue: Mutex<Queue>,
     reads: Arc<Semaphore>,
-    /// Until then nothing is read, because a read took too long.
+    /// Reads are paused until this time, after a read timed out.
     reads_rest_until: Mutex<Mono>,
     counts: Counts,
 }
@@ -146,11 +146,11 @@ struct Shared {
 pub struct DiskCache(Arc<Shared>);
 
 impl DiskCache {
-    /// Opens the directory, which is made if it is not there. What lies in its files is looked up, behind the caller's back where it
-    /// takes longer than [`LOOK_MAX`]: until then it counts as missing.
+    /// Opens the cache, creating the directory if needed, and scans existing files. A scan that takes more
+    /// than half a second continues in the background; blocks that it has not reached yet count as misses.
     ///
     /// # Errors
-    /// The directory cannot be made, read or locked.
+    /// The directory cannot be created, listed or locked.
     pub async fn open(
         settings: Settings,
         disk: Arc<dyn Disk>,
@@ -163,7 +163,7 @@ impl DiskCache {
         let (cache, numbers) = opened.map_err(io::Error::other)??;
         let looking = cache.clone();
         let mut looking = Box::pin(async move { looking.look_through(numbers).await });
-        // The first readers are those that come right behind the start.
+        // Wait briefly, because many readers arrive right after startup.
         if tokio::time::timeout(LOOK_MAX, &mut looking).await.is_err() {
             tasks.spawn("disk cache", OnFailure::Log, looking);
         }
@@ -203,7 +203,7 @@ impl DiskCache {
         Ok((Self(Arc::new(shared)), numbers))
     }
 
-    /// Finds what lies in files of an earlier process, the newest first.
+    /// Indexes the files of an earlier process, newest first.
     async fn look_through(&self, numbers: Vec<u64>) {
         for number in numbers.into_iter().rev() {
             let shared = self.0.clone();
@@ -213,7 +213,7 @@ impl DiskCache {
         }
     }
 
-    /// What it has done so far.
+    /// Returns current statistics.
     #[must_use]
     pub fn figures(&self) -> Figures {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -229,14 +229,15 @@ impl DiskCache {
         }
     }
 
-    /// Whether all that was offered is written or left out.
+    /// Returns whether the write queue is drained.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         self.0.queue.lock().is_idle()
     }
 
-    /// Reads blocks, or the index, of a ledger in an object, each with the bytes it must have: what `open` makes of those that are here,
-    /// by their place among those wanted. What `open` refuses is damage and forgotten.
+    /// Reads cached blocks of one ledger. `wanted` lists block numbers (or [`INDEX`]) with their expected
+    /// lengths. `open` gets the position in `wanted` and the bytes, and decodes them; if it returns `None`,
+    /// the block is treated as corrupt and dropped. Returns one result per wanted block.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         part: PartId,
@@ -263,7 +264,7 @@ impl DiskCache {
         read
     }
 
-    /// The same of blocks whose places were found; `None` when it takes too long, or the process stops.
+    /// Reads the blocks that the index has located. Returns `None` on timeout or shutdown.
     async fn read_of<T: Send + 'static>(
         &self,
         part: PartId,
@@ -284,7 +285,7 @@ impl DiskCache {
             .collect::<Vec<_>>()
         };
         let reading = async {
-            // It is never closed; if it were, more would be read at a time. A read that hangs keeps its turn, and its thread.
+            // The semaphore is never closed. The permit moves into the closure, so a hung read keeps it.
             let turn = self.0.reads.clone().acquire_owned().await;
             let work = move || {
                 let _turn = turn;
@@ -317,10 +318,10 @@ fn fetched(file: &dyn DiskFile, place: Place, length: u32) -> Result<Bytes, (Rea
     }
 }
 
-/// The number of a file of the cache; `None` for what is none, which is never touched.
+/// Parses the number from a cache file name. Returns `None` for other files, which are left alone.
 fn number_of(name: &str) -> Option<u64> {
     let number = name.strip_prefix(PREFIX).filter(|number| number.len() == 16)?;
-    // Numbers that were never given would leave none for the next.
+    // Ignore `u64::MAX`, because the next file number would overflow.
     u64::from_str_radix(number, 16).ok().filter(|number| name_of(*number) == name && *number < u64::MAX)
 }
 
@@ -337,7 +338,7 @@ impl Shared {
         self.counts.errors[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts and tells what cost a file, or a rest of writing.
+    /// Counts and logs an error and its consequence.
     fn tell(&self, reason: Reason, what: &dyn Display, so: &str) {
         self.count(reason);
         tracing::warn!(
@@ -348,7 +349,7 @@ impl Shared {
         );
     }
 
-    /// A block cannot be taken from its place: the store has it. Each file is told of once.
+    /// Drops an unusable block from the index. Logs only the first error of each file.
     fn useless(&self, key: Key, place: Place, reason: Reason, what: &str) {
         if self.shelf.lock().forget(key, place) {
             let what = format_args!("{} at {}: {what}", name_of(place.file), place.at).to_string();
@@ -358,7 +359,7 @@ impl Shared {
         }
     }
 
-    /// Takes a file of an earlier process in; one that cannot be opened is removed.
+    /// Registers a file of an earlier process, or deletes it if it cannot be opened.
     fn adopt(&self, number: u64) {
         let opened = self.disk.open(&self.path(number), OpenMode::Read);
         match opened.and_then(|file| file.len().map(|bytes| (file, bytes))) {
@@ -370,7 +371,7 @@ impl Shared {
         }
     }
 
-    /// Finds what lies in a file.
+    /// Adds the extents of a file to the index.
     fn look_at(&self, number: u64) {
         let Some((file, bytes)) = self.shelf.lock().file(number) else { return };
         let mut page = vec![0; format::PAGE];
@@ -386,7 +387,7 @@ impl Shared {
                 at = format::PAGE as u64;
                 continue;
             }
-            // What a crash left half, at the end of a file.
+            // An invalid header is a torn write at the end of the file.
             let Some(extent) = format::open(&page) else { return };
             if at + u64::from(extent.bytes) > bytes {
                 return;
@@ -405,7 +406,7 @@ impl Shared {
         }
     }
 
-    /// Removes files until the rest fits.
+    /// Evicts files until the cache is within its size limit.
     fn shrink(&self) {
         while self.shelf.lock().bytes() > self.settings.bytes {
             let Some(number) = self.shelf.lock().evict() else { return };
@@ -413,7 +414,7 @@ impl Shared {
         }
     }
 
-    /// Removes a file that is on the shelf no more.
+    /// Deletes a file that is no longer in the index.
     fn remove(&self, number: u64) {
         match self.disk.remove(&self.path(number)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -1,8 +1,8 @@
-//! What lies where in the disk cache, and which file goes when there is no room. Pure but for the handles it keeps; nothing is read
-//! or written under its lock.
+//! The in-memory index of the disk cache: block locations and the eviction order. It holds file handles but
+//! does no I/O, so its lock is never held across a disk access.
 //!
-//! Files go whole, the oldest first, but for those of which something was read since they were written or had their last turn:
-//! what one reader reads once goes through without driving out what is read again and again.
+//! Whole files are evicted, oldest first. A file with a cache hit gets a second chance, so a one-off scan
+//! does not push out data that is read repeatedly.
 
 use super::format::Extent;
 use crate::state::PartId;
@@ -13,14 +13,14 @@ use std::sync::Arc;
 /// A block of a ledger in an object, or its index.
 pub(super) type Key = (PartId, u32);
 
-/// Where a block lies.
+/// The location of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Place {
     /// Number of the file.
     pub(super) file: u64,
-    /// Where in it.
+    /// Offset in the file.
     pub(super) at: u64,
-    /// Its bytes.
+    /// Length in bytes.
     pub(super) length: u32,
 }
 
@@ -28,9 +28,9 @@ struct File {
     handle: Arc<dyn DiskFile>,
     bytes: u64,
     keys: Vec<Key>,
-    /// Something of it was read again.
+    /// Set on a cache hit; cleared when the file uses its second chance.
     again: bool,
-    /// Damage in it was told.
+    /// An error in this file has been logged.
     told: bool,
 }
 
@@ -38,7 +38,7 @@ struct File {
 #[derive(Default)]
 pub(super) struct Shelf {
     files: BTreeMap<u64, File>,
-    /// Files in the order of their turns.
+    /// File numbers in eviction order.
     order: Vec<u64>,
     places: HashMap<Key, Place>,
     bytes: u64,
@@ -50,7 +50,8 @@ impl Shelf {
         self.bytes
     }
 
-    /// Where a block lies, and the file, which stays readable as long as the answer is kept.
+    /// Looks up a block and marks its file as used. The returned handle stays readable even if the file is
+    /// evicted.
     pub(super) fn find(&mut self, key: Key) -> Option<(Place, Arc<dyn DiskFile>)> {
         let place = *self.places.get(&key)?;
         let file = self.files.get_mut(&place.file)?;
@@ -58,24 +59,24 @@ impl Shelf {
         Some((place, file.handle.clone()))
     }
 
-    /// Whether a block lies somewhere.
+    /// Returns whether a block is cached.
     pub(super) fn knows(&self, key: Key) -> bool {
         self.places.contains_key(&key)
     }
 
-    /// A file of so many bytes, of which nothing is known yet.
+    /// Registers a file of `bytes` bytes, with no blocks indexed yet.
     pub(super) fn add(&mut self, number: u64, handle: Arc<dyn DiskFile>, bytes: u64) {
         self.bytes += bytes;
         self.files.insert(number, File { handle, bytes, keys: Vec::new(), again: false, told: false });
         self.order.push(number);
     }
 
-    /// A file and its bytes.
+    /// Returns a file's handle and size.
     pub(super) fn file(&self, number: u64) -> Option<(Arc<dyn DiskFile>, u64)> {
         self.files.get(&number).map(|file| (file.handle.clone(), file.bytes))
     }
 
-    /// A file has grown to so many bytes.
+    /// Updates the size of a file.
     pub(super) fn grown(&mut self, number: u64, bytes: u64) {
         if let Some(file) = self.files.get_mut(&number) {
             self.bytes = self.bytes - file.bytes + bytes;
@@ -83,7 +84,7 @@ impl Shelf {
         }
     }
 
-    /// An extent lies at this place of a file. What is known already stays where it is.
+    /// Indexes the extent at offset `at` of a file. Blocks that are already indexed keep their location.
     pub(super) fn holds(&mut self, number: u64, at: u64, extent: &Extent) {
         let Some(file) = self.files.get_mut(&number) else { return };
         for (nth, begin, length) in &extent.blocks {
@@ -96,7 +97,7 @@ impl Shelf {
         }
     }
 
-    /// A block is not at this place; whether its file has not been told of yet.
+    /// Drops a block's location. Returns `true` for the first error in its file, which should be logged.
     pub(super) fn forget(&mut self, key: Key, place: Place) -> bool {
         if self.places.get(&key) == Some(&place) {
             self.places.remove(&key);
@@ -104,9 +105,9 @@ impl Shelf {
         self.files.get_mut(&place.file).is_some_and(|file| !std::mem::replace(&mut file.told, true))
     }
 
-    /// Takes the file whose turn it is to go, and all it holds.
+    /// Removes the next file to evict from the index and returns its number.
     pub(super) fn evict(&mut self) -> Option<u64> {
-        // Each gets one more turn at most before the first of them goes.
+        // Each file gets at most one second chance.
         for _ in 0..self.order.len() {
             let file = self.files.get_mut(self.order.first()?)?;
             if !std::mem::take(&mut file.again) {
@@ -119,7 +120,7 @@ impl Shelf {
         Some(number)
     }
 
-    /// Takes a file and all it holds.
+    /// Removes a file and its blocks from the index.
     pub(super) fn remove(&mut self, number: u64) {
         self.order.retain(|other| *other != number);
         let Some(file) = self.files.remove(&number) else { return };
@@ -144,7 +145,7 @@ mod tests {
         PartId(AttemptId(attempt), 0)
     }
 
-    /// Files of one block each, which is numbered as they are.
+    /// An index in which file `n` holds block `n`.
     fn shelf(files: u64) -> Shelf {
         let (mut shelf, disk) = (Shelf::default(), SimDisk::new());
         for number in 0..files {

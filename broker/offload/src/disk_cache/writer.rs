@@ -1,8 +1,11 @@
-//! What is written to the disk cache. Whatever is fetched is offered once and written behind everybody's back, by one task that ends
-//! when there is nothing left, in direct writes: no sync, and no burst of write-back beside the journal. The size of a block does
-//! not matter: small ones share the pages of their extent, and a small ledger that is not kept costs as many requests as a large block.
+//! The background writer of the disk cache.
 //!
-//! Nobody waits for it. What comes while it is behind by [`QUEUE_MAX`], or while it rests after an error, is left out: the store has it.
+//! Every fetched block is offered once. One task writes the queue and exits when it is empty. It uses direct
+//! I/O without sync, so that page cache write-back does not compete with a bookie's journal. Small blocks are
+//! cached too: they share the pages of their extent, and a miss costs a request whatever the size.
+//!
+//! Readers never wait for the writer. Blocks are dropped if the queue exceeds [`QUEUE_MAX`] or writes are
+//! paused after an error.
 
 use super::format;
 use super::{DiskCache, REST, Reason, Shared};
@@ -16,26 +19,26 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Bytes of answers that may wait in memory to be written: two of the largest.
+/// Maximum bytes of memory that queued writes may hold: about two of the largest responses.
 pub(crate) const QUEUE_MAX: usize = 32 << 20;
-/// Blocks of an answer of the store.
+/// Blocks from one store response.
 pub(super) struct Offer {
     part: PartId,
     blocks: Vec<(u32, Bytes)>,
-    /// Bytes that this keeps in memory: the whole answer.
+    /// Memory held by this offer. The blocks pin the whole response buffer.
     held: usize,
 }
 
-/// What waits to be written.
+/// The write queue.
 pub(super) struct Queue {
     offers: VecDeque<Offer>,
     held: usize,
-    /// Where the next goes; while it is written, the task that does so has it.
+    /// The output state. `None` while the writer task is running and owns it.
     out: Option<Out>,
     rests_until: Mono,
 }
 
-/// The file that grows.
+/// The file being appended to, and the number of the next file.
 pub(super) struct Out {
     next: u64,
     file: Option<Growing>,
@@ -57,7 +60,7 @@ impl Queue {
         self.out.is_some()
     }
 
-    /// Nothing is written until then, what waits included; the blocks of that.
+    /// Pauses writes until `until` and drops the queue. Returns the number of blocks dropped.
     fn rest(&mut self, until: Mono) -> usize {
         self.rests_until = until;
         self.held -= self.offers.iter().map(|offer| offer.held).sum::<usize>();
@@ -66,14 +69,14 @@ impl Queue {
 }
 
 impl Out {
-    /// Files are never gone on with: what lies at the end of one may be half.
+    /// Always starts a new file, because an existing one may end in a torn write.
     pub(super) fn new(next: u64) -> Self {
         Self { next, file: None }
     }
 }
 
 impl DiskCache {
-    /// Offers blocks, which lie in an answer of so many bytes.
+    /// Queues blocks for writing. `held` is the size of the buffers that they keep alive.
     pub(crate) fn offer(&self, part: PartId, blocks: Vec<(u32, Bytes)>, held: usize) {
         if blocks.is_empty() {
             return;
@@ -111,7 +114,7 @@ impl DiskCache {
             self.0.queue.lock().held -= held;
             match written {
                 Ok(back) => out = back,
-                // The process stops.
+                // The process is shutting down.
                 Err(_) => return,
             }
         }
@@ -130,7 +133,7 @@ impl Shared {
             let (now, later) = left.split_at(format::taken(left));
             let (buffer, extent) = format::seal(offer.part, now);
             if let Err((reason, error)) = self.append(out, buffer.as_slice(), &extent) {
-                // What was written of this file stays; the next is another.
+                // Keep what the file already holds, and continue in a new file.
                 out.file = None;
                 let waiting = self.queue.lock().rest(self.clock.mono() + REST);
                 self.counts.left_out.fetch_add((left.len() + waiting) as u64, Ordering::Relaxed);
@@ -156,7 +159,7 @@ impl Shared {
             None => self.begin(out)?,
         };
         if let Err(error) = file.handle.write_all_at(bytes, file.end) {
-            // What was written of it is of no use; if it stays, it ends what is found in the file.
+            // Truncate the partial write. If that fails too, readers detect the torn extent.
             let _stays = file.handle.set_len(file.end);
             return Err(fault(error));
         }
@@ -189,8 +192,8 @@ impl Shared {
         Ok(Growing { number, handle, end })
     }
 
-    /// Removes files until so much more fits the cache's size and what the file system has to spare. A disk that fills up with other
-    /// things gets back all of it.
+    /// Evicts files until `length` more bytes fit within both the size limit and the free-space limit. If
+    /// other data fills the disk, this evicts the whole cache.
     fn make_room(&self, out: &mut Out, length: u64) -> Result<(), (Reason, io::Error)> {
         loop {
             let length = length + if out.file.is_none() { format::PAGE as u64 } else { 0 };
@@ -208,7 +211,7 @@ impl Shared {
         }
     }
 
-    /// Whether the file system has so many bytes to spare. One that does not tell has them until a write fails.
+    /// Returns whether writing `length` bytes leaves enough free space. Assumes so if free space is unknown.
     fn is_spare(&self, length: u64) -> bool {
         let Ok(space) = self.disk.space(&self.settings.dir) else { return true };
         space.available >= length.saturating_add(space.total / 100 * self.settings.free_percent)

@@ -1,31 +1,31 @@
-//! What an object tells about its ledger: enough to attach it to its topic again when all metadata is gone. Protobuf, so that
-//! fields can be added; checksummed with the footer that holds it.
+//! Ledger attributes stored in the footer. They are enough to reattach the ledger to its topic after all
+//! metadata is lost. Encoded as protobuf so that fields can be added; covered by the footer checksum.
 
 use super::FormatError;
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use prost::Message;
 
-/// Who the ledger of an object belongs to.
+/// Describes the ledger in an object and the topic that it belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attributes {
     /// Name of the cluster.
     pub cluster: String,
-    /// Name of the topic; `None` where names must not be in the bucket in clear.
+    /// Name of the topic; `None` if `hide_names` is set.
     pub topic: Option<String>,
     /// The topic's id.
     pub topic_id: TopicId,
     /// The ledger.
     pub ledger: LedgerId,
-    /// Index of its first message along the topic.
+    /// Topic-wide index of the ledger's first message.
     pub first_index: MessageIndex,
-    /// When it was closed, ms since 1970.
+    /// When the ledger was closed, in ms since 1970.
     pub closed_ms: u64,
-    /// Epoch of the owner that uploaded it.
+    /// Epoch of the topic owner that uploaded the ledger.
     pub owner_epoch: OwnerEpoch,
-    /// The attempt that uploaded it, as in its key.
+    /// Id of the upload attempt, as in the object key.
     pub attempt: u64,
-    /// The closed ledger's record in the ledger protocol's own stored form: quorum, fragments, term.
+    /// The encoded metadata of the closed ledger: quorum sizes, fragments and term.
     pub record: Bytes,
 }
 

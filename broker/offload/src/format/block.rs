@@ -6,11 +6,11 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use geminga_common::checksum::Crc32c;
 use geminga_common::ids::EntryId;
 
-/// Bytes of a block before its body.
+/// Size of the block header.
 pub const BLOCK_HEADER_LEN: usize = 32;
-/// Bytes of an entry in a body before its payload: length, the entry's own checksum, its header.
+/// Bytes before each entry's payload in a block body: length, entry checksum and entry header.
 pub const ENTRY_OVERHEAD: usize = 8 + ENTRY_HEADER_LEN;
-/// Largest body a block may claim to have, so that a damaged length allocates nothing.
+/// Maximum uncompressed body size. Bounds the allocation that a corrupt length can cause.
 pub const BODY_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"GMBK";
@@ -19,29 +19,29 @@ const MAGIC: [u8; 4] = *b"GMBK";
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
-    /// Not at all: producers mostly compress their batches already.
+    /// No compression. Most producers already compress their batches.
     #[default]
     None,
-    /// zstd, level 1. A block that it makes no smaller is stored as it is.
+    /// zstd, level 1. A block that does not shrink is stored uncompressed.
     Zstd,
 }
 
-/// An entry as its ledger holds it. The payload shares the block's memory.
+/// A ledger entry. The payload shares the block's memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its id in the ledger.
+    /// The entry id.
     pub id: EntryId,
-    /// The ledger protocol's own checksum over ledger, id, header and payload: kept as it is, so that an entry can be verified
-    /// from the producer's bookie to the reader's broker.
+    /// The ledger protocol's checksum over ledger id, entry id, header and payload. It is stored unchanged,
+    /// so the reading broker can verify the entry end to end.
     pub crc: u32,
-    /// The ledger protocol's fixed header, as it is stored there.
+    /// The ledger protocol's fixed entry header, unchanged.
     pub header: [u8; ENTRY_HEADER_LEN],
     /// The payload.
     pub payload: Bytes,
 }
 
 impl Entry {
-    /// Bytes that count against budgets and ledger lengths: header and payload.
+    /// Size of header plus payload, as counted in ledger lengths and read budgets.
     #[must_use]
     pub fn size(&self) -> usize {
         ENTRY_HEADER_LEN + self.payload.len()
@@ -56,7 +56,7 @@ pub struct Body {
 }
 
 impl Body {
-    /// Takes an entry in.
+    /// Appends an entry.
     pub fn push(&mut self, entry: &Entry) {
         self.bytes.reserve(ENTRY_OVERHEAD + entry.payload.len());
         self.bytes.put_u32_le(entry.payload.len() as u32);
@@ -66,7 +66,7 @@ impl Body {
         self.entries += 1;
     }
 
-    /// Bytes so far.
+    /// Current size of the body in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -78,10 +78,11 @@ impl Body {
         self.entries == 0
     }
 
-    /// The block, beginning with entry `first`; the body is empty again. Also its checksum, as the index keeps it.
+    /// Encodes the body as a block whose first entry is `first`, and empties the body. Returns the block and
+    /// its checksum.
     ///
     /// # Panics
-    /// When zstd cannot get memory.
+    /// If zstd runs out of memory.
     pub fn seal(&mut self, first: EntryId, compression: Compression) -> (BytesMut, u32) {
         let plain = self.bytes.split();
         let packed = match compression {
@@ -109,10 +110,10 @@ impl Body {
     }
 }
 
-/// The entries of the block that an index row tells of: besides damage, blocks that were mixed up show.
+/// Decodes a block and checks that it is the one that the index row describes.
 ///
 /// # Errors
-/// It is no block, another one, or damaged.
+/// The block is corrupt, or does not match the row.
 pub fn open_at(block: Bytes, row: &Row) -> Result<Vec<Entry>, FormatError> {
     let told = block.len() >= BLOCK_HEADER_LEN && u32_at(&block, 28) == row.crc;
     let entries = open(block)?;
@@ -122,10 +123,10 @@ pub fn open_at(block: Bytes, row: &Row) -> Result<Vec<Entry>, FormatError> {
     Ok(entries)
 }
 
-/// The entries of a block.
+/// Decodes a block into its entries.
 ///
 /// # Errors
-/// It is no block, or damaged.
+/// The block is truncated or corrupt.
 pub fn open(mut block: Bytes) -> Result<Vec<Entry>, FormatError> {
     if block.len() < BLOCK_HEADER_LEN {
         return Err(FormatError::Length("a block"));
@@ -154,7 +155,7 @@ pub fn open(mut block: Bytes) -> Result<Vec<Entry>, FormatError> {
 
 fn split(mut body: Bytes, first: u64, count: u32) -> Result<Vec<Entry>, FormatError> {
     const RAGGED: FormatError = FormatError::Inconsistent("a block's entries do not fill it");
-    // Each entry takes so much at least: a damaged count allocates nothing.
+    // Bound the count by the body size, so that a corrupt count cannot cause a large allocation.
     if count as usize > body.len() / ENTRY_OVERHEAD || first.checked_add(u64::from(count)).is_none() {
         return Err(RAGGED);
     }

@@ -1,6 +1,9 @@
-//! What an object holds that is made of several ledgers: their objects one behind the other, each as it would be by itself, so that
-//! every offset in one counts from its own begin; behind them the directory, and a trailer as long as that of a single ledger and
-//! with a magic of its own. The topic record has all that readers need: the directory is for whoever has the bucket alone.
+//! The directory of a compound object, which holds several ledgers.
+//!
+//! A compound object is a concatenation of complete single-ledger objects, each with offsets relative to its
+//! own start. The directory and a trailer follow. The trailer has the same length as a single-ledger trailer
+//! but a different magic number. Normal reads do not use the directory, because the topic record has the
+//! offsets. Recovery from the bucket needs it.
 
 use super::{FormatError, HEADER_LEN, TRAILER_LEN, VERSION, u32_at, u64_at};
 use crate::writer::Shape;
@@ -13,44 +16,44 @@ const END_MAGIC: [u8; 8] = *b"GMPARTED";
 const FIXED: usize = 16;
 const ROW: usize = 40;
 
-/// One ledger of several.
+/// The directory row of one ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
     /// The ledger.
     pub ledger: LedgerId,
-    /// Where its object begins.
+    /// Offset of the ledger's object within the compound object.
     pub offset: u64,
-    /// What identifies that.
+    /// Size and footer location of the ledger's object.
     pub shape: Shape,
 }
 
 /// The ledgers of an object, in the order of their ids.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Directory {
-    /// At least two.
+    /// One row per ledger; at least two.
     pub rows: Vec<Row>,
 }
 
-/// What the last bytes of such an object tell.
+/// The trailer of a compound object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct End {
-    /// Where the directory begins: all ledgers lie before it.
+    /// Offset of the directory, which follows the last ledger.
     pub offset: u64,
     /// Bytes of the directory.
     pub length: u64,
-    /// The first ledger, which names the object.
+    /// The first ledger, whose id is in the object key.
     pub first: LedgerId,
-    /// How many there are.
+    /// Number of ledgers.
     pub ledgers: u32,
     /// Checksum of the directory.
     pub crc: u32,
 }
 
 impl Directory {
-    /// Directory and trailer.
+    /// Encodes the directory and the trailer.
     ///
     /// # Panics
-    /// Without a row.
+    /// If there are no rows.
     #[must_use]
     pub fn seal(&self) -> Bytes {
         let (first, last) = (self.rows[0], self.rows[self.rows.len() - 1]);
@@ -82,10 +85,10 @@ impl Directory {
         out.freeze()
     }
 
-    /// Reads a directory whose place and checksum its trailer told.
+    /// Decodes the directory and validates it against the trailer.
     ///
     /// # Errors
-    /// It is damaged, newer, or says what cannot be.
+    /// The directory is corrupt, inconsistent or of an unknown version.
     pub fn open(bytes: &[u8], end: &End) -> Result<Self, FormatError> {
         if bytes.len() as u64 != end.length || bytes.len() < FIXED {
             return Err(FormatError::Length("the directory"));
@@ -119,7 +122,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Ledgers rise and fill the space before the directory without a gap.
+    /// Checks that ledger ids ascend and that the ledgers fill the space before the directory without gaps.
     fn check(&self, end: &End) -> Result<(), FormatError> {
         let (mut at, mut last) = (0_u64, None);
         for row in &self.rows {
@@ -141,10 +144,10 @@ impl Directory {
 }
 
 impl End {
-    /// Reads the last bytes of an object; `None` where they are not those of several ledgers.
+    /// Decodes the trailer from the last bytes of an object. Returns `None` if it is not a compound object.
     ///
     /// # Errors
-    /// They are, and damaged or newer.
+    /// The trailer is corrupt or of an unknown version.
     pub fn open(bytes: &[u8]) -> Result<Option<Self>, FormatError> {
         let Some(start) = bytes.len().checked_sub(TRAILER_LEN) else { return Ok(None) };
         let bytes = &bytes[start..];
@@ -214,7 +217,7 @@ mod tests {
         "474d50415254454401000000d868c43bf401000000000000600000000000000007000000000000000200000058e5824c",
     );
 
-    /// The directory with a change, and checksums that hold for it.
+    /// Applies `change`, encodes the directory with valid checksums, and decodes it again.
     fn with(change: impl FnOnce(&mut Directory)) -> Result<Option<Directory>, FormatError> {
         let mut changed = directory();
         change(&mut changed);

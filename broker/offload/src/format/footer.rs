@@ -1,5 +1,5 @@
-//! The footer: one row for each block with its first id, time and message index, what the ledger was, and the trailer that tells
-//! where the footer lies.
+//! The footer and the trailer. The footer holds the ledger's attributes and totals and the block index, with
+//! one row per block. The trailer locates the footer.
 
 use super::attributes::Attributes;
 use super::{FormatError, HEADER_LEN, VERSION, u32_at, u64_at};
@@ -8,32 +8,32 @@ use geminga_common::checksum::crc32c;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 use std::ops::Range;
 
-/// Bytes at the end of an object.
+/// Size of the trailer, which ends every object.
 pub const TRAILER_LEN: usize = 48;
 const FOOTER_MAGIC: [u8; 4] = *b"GMFT";
 const TRAILER_MAGIC: [u8; 8] = *b"GMOBJEND";
 const FIXED: usize = 64;
 const ROW: usize = 40;
 
-/// Where a block is and what it begins with.
+/// The index row of one block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
     /// First entry.
     pub first: EntryId,
-    /// When the broker took that entry, ms since 1970.
+    /// When the broker received the first entry, in ms since 1970.
     pub first_publish_ms: u64,
-    /// Index of that entry's first message along the topic.
+    /// Topic-wide index of the first entry's first message.
     pub first_index: MessageIndex,
     /// Where the block begins.
     pub offset: u64,
     /// Bytes of the block, its header included.
     pub length: u32,
-    /// The block's checksum, as it stands in the block.
+    /// A copy of the checksum in the block header.
     pub crc: u32,
 }
 
 impl Row {
-    /// Where the block's bytes are.
+    /// The block's byte range in the object.
     #[must_use]
     pub fn range(&self) -> Range<u64> {
         self.offset..self.offset + u64::from(self.length)
@@ -43,11 +43,11 @@ impl Row {
 /// The index of an object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Footer {
-    /// Who the ledger belongs to.
+    /// Describes the ledger and its topic.
     pub attributes: Attributes,
     /// Blocks, in order; never empty.
     pub rows: Vec<Row>,
-    /// Entries of the ledger.
+    /// Number of entries in the ledger.
     pub entries: u64,
     /// Bytes of headers and payloads: the ledger's length.
     pub length: u64,
@@ -55,21 +55,21 @@ pub struct Footer {
     pub last_publish_ms: u64,
 }
 
-/// What the trailer tells.
+/// The decoded trailer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trailer {
-    /// Where the footer begins: all blocks lie before it.
+    /// Offset of the footer, which follows the last block.
     pub footer_offset: u64,
     /// Bytes of the footer.
     pub footer_length: u64,
-    /// The ledger, so that objects that were mixed up show.
+    /// The ledger id. Detects an object that is stored under the wrong key.
     pub ledger: LedgerId,
     /// Checksum of the footer.
     pub footer_crc: u32,
 }
 
 impl Footer {
-    /// The block that holds an entry.
+    /// Returns the number of the block that holds an entry.
     #[must_use]
     pub fn block_of(&self, entry: EntryId) -> Option<usize> {
         if entry.0 >= self.entries {
@@ -78,7 +78,8 @@ impl Footer {
         self.rows.partition_point(|row| row.first <= entry).checked_sub(1)
     }
 
-    /// Footer and trailer, for an object whose blocks end at `offset`. Also the footer's checksum.
+    /// Encodes the footer and the trailer for an object whose blocks end at `offset`. Also returns the footer
+    /// checksum.
     #[must_use]
     pub fn seal(&self, offset: u64) -> (Bytes, u32) {
         let attributes = self.attributes.encode();
@@ -114,10 +115,10 @@ impl Footer {
         (out.freeze(), crc)
     }
 
-    /// Reads a footer whose place and checksum the trailer told.
+    /// Decodes the footer and validates it against the trailer.
     ///
     /// # Errors
-    /// It is damaged, newer, or says what cannot be.
+    /// The footer is corrupt, inconsistent or of an unknown version.
     pub fn open(bytes: &[u8], trailer: &Trailer) -> Result<Self, FormatError> {
         if bytes.len() as u64 != trailer.footer_length || bytes.len() < FIXED {
             return Err(FormatError::Length("the footer"));
@@ -159,7 +160,8 @@ impl Footer {
         Ok(footer)
     }
 
-    /// Blocks fill the space between header and footer without a gap, ids rise from 0.
+    /// Checks that blocks fill the space between header and footer without gaps, and that entry ids ascend
+    /// from 0.
     fn check(&self, trailer: &Trailer) -> Result<(), FormatError> {
         let mut at = HEADER_LEN as u64;
         let mut first = 0;
@@ -183,10 +185,10 @@ impl Footer {
 }
 
 impl Trailer {
-    /// Reads the last bytes of an object.
+    /// Decodes the trailer from the last bytes of an object.
     ///
     /// # Errors
-    /// They are no trailer, or damaged.
+    /// The trailer is missing, corrupt or of an unknown version.
     pub fn open(bytes: &[u8]) -> Result<Self, FormatError> {
         let start = bytes.len().checked_sub(TRAILER_LEN).ok_or(FormatError::Length("the trailer"))?;
         let bytes = &bytes[start..];

@@ -1,16 +1,16 @@
-//! The object format: one immutable, self-describing object for each closed ledger. This folder owns it; the table of bytes is
-//! in the crate's README.
+//! The object format: one immutable, self-describing object per closed ledger. The byte tables are in
+//! `docs/object-format.md`.
 //!
-//! An object is `header, block…, footer, trailer`. Nothing before the footer is needed to find the footer: its place is in the
-//! trailer, which is the last [`TRAILER_LEN`] bytes. Every part carries its own checksum over its own place, so that a part that
-//! was cut, moved or mixed up shows. Numbers are little endian. A version this build does not know is refused, never guessed at.
+//! An object is `header, block…, footer, trailer`. The trailer is the last [`TRAILER_LEN`] bytes and locates
+//! the footer. Every section has a checksum, so truncated or misplaced sections are detected. Integers are
+//! little endian. Unknown versions are rejected.
 //!
-//! | file | thought |
+//! | Module | Contents |
 //! |---|---|
-//! | [`block`] | entries in a block, compressed or not |
-//! | [`footer`] | the index of blocks, what the ledger was, the trailer |
-//! | [`attributes`] | who the ledger belongs to |
-//! | [`directory`] | what an object holds that is made of several ledgers |
+//! | [`block`] | a block of entries, optionally compressed |
+//! | [`footer`] | the block index, ledger totals and the trailer |
+//! | [`attributes`] | the ledger's cluster, topic and metadata |
+//! | [`directory`] | the list of ledgers in a compound object |
 
 pub mod attributes;
 pub mod block;
@@ -21,41 +21,41 @@ mod tests;
 
 use geminga_common::checksum::crc32c;
 
-/// Version of the format that is written.
+/// The format version that this build writes.
 pub const VERSION: u16 = 1;
 /// Bytes before the first block.
 pub const HEADER_LEN: usize = 16;
-/// Bytes of the fixed header that each entry has; what they mean is the ledger protocol's business.
+/// Size of each entry's fixed header. The ledger protocol defines its contents.
 pub const ENTRY_HEADER_LEN: usize = 32;
 
 pub use footer::TRAILER_LEN;
 
 const MAGIC: [u8; 8] = *b"GMOBJECT";
 
-/// An object, or a part of one, that cannot be taken as it is.
+/// An object, or a section of one, is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
-    /// It does not begin as this part of an object does.
+    /// The named section has the wrong magic number.
     #[error("not {0} of an offloaded ledger")]
     Magic(&'static str),
     /// Written by a newer version.
     #[error("object format version {0} is not known")]
     Version(u16),
-    /// Its checksum does not hold.
+    /// The named section's checksum does not match.
     #[error("checksum of {0} does not hold")]
     Checksum(&'static str),
-    /// Shorter than it says it is, or longer.
+    /// The named section's length differs from the declared length.
     #[error("length of {0} is not what it says")]
     Length(&'static str),
-    /// Compressed in a way this build does not know, or damaged before it was checksummed.
+    /// The compression type is unknown, or the data was corrupted before it was checksummed.
     #[error("block does not decompress")]
     Compression,
-    /// Parts do not fit together.
+    /// Fields or sections contradict each other.
     #[error("object is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
 
-/// The bytes every object begins with.
+/// Returns the object header.
 #[must_use]
 pub fn header() -> [u8; HEADER_LEN] {
     let mut out = [0; HEADER_LEN];
@@ -66,10 +66,10 @@ pub fn header() -> [u8; HEADER_LEN] {
     out
 }
 
-/// Checks the bytes an object begins with.
+/// Validates the object header.
 ///
 /// # Errors
-/// It is no object, a newer one, or damaged.
+/// The header is truncated, corrupt or of an unknown version.
 pub fn check_header(bytes: &[u8]) -> Result<(), FormatError> {
     let Some(head) = bytes.get(..HEADER_LEN) else { return Err(FormatError::Length("the header")) };
     if head[..8] != MAGIC {

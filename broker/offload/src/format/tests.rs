@@ -1,4 +1,4 @@
-//! The format against its golden bytes, round trips, and damage anywhere.
+//! Tests of the object format: golden bytes, round trips and corruption.
 
 use super::attributes::Attributes;
 use super::block::{self, Compression, Entry};
@@ -47,7 +47,7 @@ fn object(entries: &[Sourced], block_bytes: usize, compression: Compression) -> 
     object
 }
 
-/// Reads an object whole, the way a reader that knows nothing but its bytes does.
+/// Decodes a whole object from its bytes alone.
 fn open(object: &[u8]) -> Result<(Footer, Vec<Entry>), FormatError> {
     check_header(object)?;
     let trailer = Trailer::open(object)?;

@@ -1,8 +1,11 @@
-//! A store that nobody gets at before it was found to be the cluster's: the one way from a broker to its bucket. A store may go away
-//! under a running broker, and something else may answer in its place (a file system that is unmounted leaves an empty directory).
-//! So [`Blobs::ready`] reads the bucket's identity each time: uploads, releases and removals ask it before and behind what they do.
-//! Other calls take what was found last. Once another answer was seen nothing is used: every use asks again, all who wait share
-//! one asking, and each gets the reason; the right store is used as soon as it is back.
+//! A [`Blobs`] wrapper that blocks access until the store is confirmed as this cluster's. Brokers reach the
+//! bucket only through it.
+//!
+//! The store can be swapped under a running broker; for example, an unmounted file system leaves an empty
+//! directory. [`Blobs::ready`] therefore reads the identity on every call, and uploads, releases and
+//! deletions call it before and after their work. Other calls rely on the last result. After a mismatch,
+//! every call checks again and fails with the reason until the right store is back. Concurrent callers share
+//! one check.
 
 use super::{InBucket, Recorded, Refusal, Step, StoreId, Tag, TagError, decide, look};
 use crate::blob::{Answer, Arriving, BlobError, Blobs, Listed, Part, Throttled, UploadId};
@@ -20,36 +23,36 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Steps of one asking: claiming takes four, each of which somebody else may undo once or twice.
+/// Step limit of one check. A claim takes four steps, and competing brokers may force each to be repeated.
 const STEPS_MAX: usize = 16;
 
-/// What an asking has found.
+/// The result of a successful identity check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It is the cluster's store.
+    /// The store belongs to this cluster.
     Confirmed,
-    /// It is nobody's, and the cluster has none: its first use makes it the cluster's.
+    /// The store is not claimed yet, and the cluster has no other. The first use claims it.
     Unclaimed,
 }
 
-/// Where a cluster's store is and what says so.
+/// The cluster name and the configured store.
 pub struct Place {
     /// Name of the cluster.
     pub cluster: String,
-    /// What the store is called, without secrets.
+    /// The store's URL and endpoint, without secrets.
     pub here: String,
 }
 
-/// The guarded store.
+/// An object store whose identity is checked before use.
 pub struct Guarded {
     blobs: Arc<dyn Blobs>,
     meta: Arc<dyn MetadataStore>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
     place: Place,
-    /// The store's id, from when it was found to be the cluster's until something else is seen.
+    /// The confirmed store id. Cleared when a check finds a different identity or none.
     confirmed: Mutex<Option<StoreId>>,
-    /// Askings that have ended; whoever waited for one takes its outcome.
+    /// Number of finished checks. A caller that waited while one finished reuses its result.
     askings: AtomicU64,
     last: tokio::sync::Mutex<Option<BlobError>>,
 }
@@ -68,15 +71,15 @@ impl Guarded {
         Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, askings, last }
     }
 
-    /// Looks at it without writing anything.
+    /// Checks the identity without claiming the store.
     ///
     /// # Errors
-    /// It is another one, or that is not known yet.
+    /// The store is not this cluster's, or the check could not be completed.
     pub async fn check(&self) -> Result<Standing, BlobError> {
         self.ask(false).await
     }
 
-    /// Has it made the cluster's where it is nobody's.
+    /// Returns once the store is confirmed, claiming it if necessary.
     async fn settled(&self) -> Result<(), BlobError> {
         if self.confirmed.lock().is_some() {
             return Ok(());
@@ -108,7 +111,7 @@ impl Guarded {
         }
     }
 
-    /// Has the bucket's identity read now, whatever was found before.
+    /// Reads the bucket's identity again, even if it is already confirmed.
     async fn looked_at(&self) -> Result<(), BlobError> {
         let known = *self.confirmed.lock();
         if let Some(id) = known
@@ -116,14 +119,14 @@ impl Guarded {
         {
             match look(&*self.blobs, &self.place.cluster).await? {
                 InBucket::Is(tag) if tag.id == id => return Ok(()),
-                // Whoever finds out why drops or renews it.
+                // The full check below either confirms the store again or reports the mismatch.
                 _ => *self.confirmed.lock() = None,
             }
         }
         self.settled().await
     }
 
-    /// An object that is not there may be in the right store, while this is another one by now.
+    /// Rechecks the identity on "not found": the object may exist, and the store may have been swapped.
     async fn or_another_store<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
         if matches!(found, Err(BlobError::Absent(_))) {
             self.looked_at().await?;
@@ -131,7 +134,8 @@ impl Guarded {
         found
     }
 
-    /// Goes on from whatever metadata and bucket say until the store is confirmed or refused.
+    /// Runs the claim protocol until the store is confirmed or refused. Without `claim`, stops before the
+    /// first claiming step.
     async fn ask(&self, claim: bool) -> Result<Standing, BlobError> {
         let Place { cluster, here } = &self.place;
         let record = Keys::new(cluster).object_store();
@@ -143,7 +147,8 @@ impl Guarded {
             let step = decide(cluster, here, recorded.as_ref(), &bucket);
             match (step, recorded) {
                 (Step::Refuse(refusal), _) => {
-                    // Somebody may have claimed it between the two looks: what is refused holds of one moment.
+                    // A broker may have claimed it between our two reads. Refuse only if metadata is
+                    // unchanged.
                     let again = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
                     if again == stored {
                         return Err(BlobError::Wrong(Box::new(refusal)));
@@ -159,7 +164,7 @@ impl Guarded {
                 (Step::Write(id), Some(recorded)) => {
                     let made_ms = recorded.made_ms;
                     let tag = Tag { id, cluster: cluster.clone(), made_ms };
-                    // Whoever was first is seen at the next look.
+                    // The next iteration shows whose write came first.
                     self.blobs.create(&key::identity(cluster), tag.encode()).await?;
                 }
                 (Step::Confirm, Some(recorded)) => {
@@ -181,10 +186,10 @@ impl Guarded {
         self.rng.lock().next_u64()
     }
 
-    /// Writes the record if it is what was read. One that was written by somebody else meanwhile is read again.
+    /// Compare-and-swaps the record. On a conflict, the caller's next iteration reads it again.
     async fn record(&self, key: &str, was: Option<Record>, now: Recorded) -> Result<(), BlobError> {
         match self.replace(key, was, now).await {
-            // An outcome that is not known is seen at the next look.
+            // The next iteration resolves an unknown outcome.
             Ok(_) | Err(MetaError::Unknown(_)) => Ok(()),
             Err(error) => Err(self.unknown(&error)),
         }
@@ -198,7 +203,7 @@ impl Guarded {
         self.meta.txn(Txn { compares: vec![unchanged], ops: vec![Op::put(key, now.encode())] }).await
     }
 
-    /// The store may be called otherwise than it was: what refusals call it is kept up to date.
+    /// Records the store's new location if it has moved, so that error messages name the right one.
     async fn remember(&self, key: &str, stored: Option<Record>, recorded: Recorded) {
         if recorded.place == self.place.here {
             return;
@@ -225,7 +230,7 @@ impl Guarded {
     }
 }
 
-/// Each call waits until the store is known to be the cluster's.
+/// Runs a store call once the store is confirmed.
 macro_rules! guarded {
     ($self:ident, $call:expr) => {
         async move {

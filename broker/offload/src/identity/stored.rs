@@ -1,4 +1,5 @@
-//! Bytes of an identity: the object in the bucket (table in the README) and the metadata's record, which is protobuf.
+//! Encodings of the store identity: the fixed-size object in the bucket (see `docs/object-format.md`) and the
+//! protobuf record in metadata.
 
 use super::StoreId;
 use bytes::Bytes;
@@ -6,49 +7,49 @@ use geminga_common::checksum::crc32c;
 use prost::Message;
 use std::fmt;
 
-/// Bytes of the object.
+/// Size of the identity object.
 const LEN: usize = 192;
 const MAGIC: &[u8; 8] = b"GMSTORE1";
 const VERSION: u16 = 1;
-/// Bytes of a cluster's name that are told; the rest is cut off.
+/// Longer cluster names are truncated to this many bytes.
 const NAME_MAX: usize = 128;
 const NAME_AT: usize = 36;
 const CHECKSUM_AT: usize = LEN - 4;
 /// Version of the metadata's record.
 const RECORD_VERSION: u32 = 1;
 
-/// The identity as the bucket holds it.
+/// The identity object in the bucket.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tag {
-    /// Which store.
+    /// The store id.
     pub id: StoreId,
-    /// Name of the cluster that made it, for people.
+    /// Name of the cluster that claimed the store. Only used in messages.
     pub cluster: String,
-    /// When, ms since 1970.
+    /// When the store was claimed, in ms since 1970.
     pub made_ms: u64,
 }
 
 impl fmt::Display for Tag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Somebody else wrote it.
+        // The name comes from the bucket and is untrusted.
         let shown: String = self.cluster.chars().filter(|c| !c.is_control()).collect();
         write!(f, "cluster {shown}, store {}", self.id)
     }
 }
 
-/// An identity that is none.
+/// An identity cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TagError {
-    /// A newer build wrote it.
+    /// Written by a newer version.
     #[error("version {0} is not known")]
     Version(u16),
-    /// Not these bytes.
+    /// Wrong length, magic number or checksum, or invalid protobuf.
     #[error("its bytes are damaged")]
     Damaged,
 }
 
 impl TagError {
-    /// What to do about it.
+    /// Advice for the operator.
     pub(super) fn help(&self) -> &'static str {
         match self {
             TagError::Version(_) => "use a build that is not older than the others of this cluster",
@@ -60,7 +61,7 @@ impl TagError {
 }
 
 impl Tag {
-    /// The object's bytes.
+    /// Encodes the identity object.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let name = &self.cluster[..self.cluster.floor_char_boundary(NAME_MAX)];
@@ -76,7 +77,7 @@ impl Tag {
         bytes.into()
     }
 
-    /// Reads the object's bytes.
+    /// Decodes the identity object.
     ///
     /// # Errors
     /// See [`TagError`].
@@ -105,16 +106,16 @@ impl Tag {
     }
 }
 
-/// The identity as the metadata holds it.
+/// The identity record in metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recorded {
-    /// Which store.
+    /// The store id.
     pub id: StoreId,
-    /// Whether the bucket has it. Before that nothing else is written there.
+    /// Whether the bucket holds the id. Nothing else is written to the bucket until then.
     pub confirmed: bool,
-    /// What it was called when it was used last, without secrets. While it is only intended: where.
+    /// The store's last known location, without secrets. For a pending id, the location being claimed.
     pub place: String,
-    /// When it was intended, ms since 1970.
+    /// When the id was generated, in ms since 1970.
     pub made_ms: u64,
 }
 
@@ -135,7 +136,7 @@ struct StoredIdentity {
 }
 
 impl Recorded {
-    /// The record's bytes.
+    /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         StoredIdentity {
@@ -150,10 +151,10 @@ impl Recorded {
         .into()
     }
 
-    /// Reads the record's bytes.
+    /// Decodes the record.
     ///
     /// # Errors
-    /// Damaged, or of a newer version.
+    /// The record is corrupt or of an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, TagError> {
         let stored = StoredIdentity::decode(bytes).map_err(|_| TagError::Damaged)?;
         match stored.version {

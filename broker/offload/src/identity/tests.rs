@@ -1,4 +1,5 @@
-//! The machine by its table; claims that crash, lose answers and race at every step; other buckets.
+//! Tests of the store identity: the decision table, claims with faults and races at every step, and wrong
+//! buckets.
 
 use super::guard::{Guarded, Place, Standing};
 use super::*;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 const CLUSTER: &str = "c";
 
-/// One cluster's metadata, two buckets, and a process after another.
+/// One cluster's metadata and two buckets, used by successive processes.
 struct World {
     faults: Faults,
     meta: Arc<DoubtfulMeta>,
@@ -63,7 +64,7 @@ impl World {
         self.meta.wake().await;
     }
 
-    /// What is confirmed lies in this bucket, and other buckets have nothing but an identity.
+    /// Asserts that this bucket is the confirmed store, and that the other holds at most an identity object.
     async fn holds(&self, bucket: usize) {
         let recorded = self.recorded().await.expect("something is recorded");
         assert!(recorded.confirmed);
@@ -202,13 +203,13 @@ async fn another_bucket_is_neither_read_nor_written() {
         assert!(matches!(outcome, Err(BlobError::Wrong(_))), "{outcome:?}");
     }
     assert_eq!(world.buckets[1].keys().len(), 0);
-    // Another cluster's: its identity is there.
+    // A bucket with another cluster's identity.
     let mut theirs = World::with_numbers_from(100);
     theirs.process(0).ready().await.unwrap();
     world.buckets[1] = theirs.buckets[0].clone();
     let outcome = world.process(1).check().await;
     assert_eq!(refused(&outcome).map(Coded::code), Some(Code::OBJECT_STORE_FOREIGN));
-    // One without any metadata does not take it either.
+    // A cluster with empty metadata refuses that bucket too.
     let mut fresh = World::new();
     fresh.buckets[0] = theirs.buckets[0].clone();
     let outcome = fresh.process(0).check().await;
@@ -248,7 +249,7 @@ async fn a_claim_survives_every_fault_at_every_step() {
             if outcome == Some(Ok(())) {
                 world.holds(0).await;
             }
-            // What was late or slept arrives before or behind the next process.
+            // Delayed and stalled requests arrive either before or after the next process runs.
             if at % 2 == 0 {
                 world.lands().await;
             }
@@ -296,7 +297,7 @@ async fn a_claim_that_was_interrupted_binds_nobody_to_its_bucket() {
 
 #[tokio::test]
 async fn of_two_that_claim_at_once_one_store_is_confirmed() {
-    // The first sleeps behind each of its steps in turn while the second goes through.
+    // The first claimant pauses after each of its steps in turn, while the second runs to completion.
     for other in [0, 1] {
         for pause in 0..12 {
             let mut world = World::new();

@@ -1,63 +1,65 @@
-//! How much is fetched before readers ask for it. Pure: time is given.
+//! Read-ahead window sizing. No I/O; the caller passes the time.
 //!
-//! A reader is known by the block it is expected at. One that is new somewhere gets what it asked for, in small; one that reads on
-//! has four times as much before it as before, up to [`WINDOW_MAX`] or its share of the cache.
+//! A reader is recognised by the block that it is expected to read next. A reader at an unexpected position
+//! gets no read-ahead. A sequential reader's window grows fourfold with each read, up to [`WINDOW_MAX`] or
+//! its share of the cache.
 //!
-//! Requests are as large as the window allows, because each costs money and, until its first byte, as much as megabytes of a connection:
-//! with 30 ms and 80 MB/s one of 8 MiB uses 78 % of its connection, one of 16 MiB 87 %. Nobody waits for the end of a request, so a
-//! large one makes no reader slower. Where many share the cache, a window is one request, and the next is sent when its reader has
-//! arrived there: connections are then few and full, instead of many that wait for readers.
+//! Requests are as large as the window allows, because each is billed and pays the first-byte latency. At 30
+//! ms and 80 MB/s, an 8 MiB request uses 78 % of its connection's time and a 16 MiB request 87 %. Blocks are
+//! delivered as they arrive, so large requests add no latency. When many readers share the cache, each window
+//! is a single request, and the next is sent when the reader gets there. This keeps a few connections busy
+//! instead of many idle.
 
 use super::cache::BlockKey;
 use geminga_common::clock::Mono;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-/// Most bytes that lie before one reader.
+/// Maximum read-ahead per reader, in bytes.
 pub const WINDOW_MAX: u64 = 64 << 20;
-/// Most bytes that a reader is given at once. The first entry of one who is new somewhere must not wait for many others; and what a
-/// topic has no consumers for yet takes the place of newer messages in its broker's memory.
+/// Maximum bytes returned by one read. This keeps a new reader's first entry fast. It also keeps old entries
+/// that no consumer can take yet from displacing new messages in the broker's memory.
 pub(super) const FIRST_MAX: u64 = 1 << 20;
-/// What a window grows by from one read to the next.
+/// Growth factor of the window per sequential read.
 const GROWTH: u64 = 4;
-/// A reader that asked for nothing for so long has no share.
+/// A reader that is idle this long no longer counts when the cache is divided.
 const IDLE: Duration = Duration::from_secs(2);
-/// Readers whose place is remembered; above it the oldest start small again.
+/// Maximum tracked readers. Beyond it, the oldest are forgotten and restart with no window.
 const READERS_MAX: usize = 1024;
 
 #[derive(Clone, Copy)]
 struct Place {
     window: u64,
     seen: Mono,
-    /// Places are numbered as they are entered.
+    /// Insertion sequence number.
     number: u64,
 }
 
-/// Where readers are expected next, and how much lies before them.
+/// The expected next block and the window of each reader.
 pub(super) struct Ahead {
     places: HashMap<BlockKey, Place>,
-    /// The same by their numbers, the oldest first.
+    /// The keys of `positions` by sequence number, oldest first.
     order: BTreeMap<u64, BlockKey>,
     entered: u64,
-    /// Bytes that all readers may have before them.
+    /// Total read-ahead for all readers, in bytes.
     budget: u64,
-    /// Most bytes of a request.
+    /// Maximum request size in bytes.
     run_max: u64,
 }
 
-/// What a read found.
+/// The read-ahead allowed for one read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Window {
-    /// Bytes that may lie before the reader; 0 for one that is new here.
+    /// Window size in bytes; 0 for a reader at a new position.
     pub(super) bytes: u64,
-    /// Most bytes of a request.
+    /// Maximum request size in bytes.
     pub(super) run: u64,
 }
 
 impl Window {
-    /// Bytes of each request for so many that are left of a ledger in blocks of up to so many: as few requests as it takes, of one size,
-    /// so that none is left over that is small. Requests hold whole blocks: with less than one to spare, what each leaves out would
-    /// be one more at the end.
+    /// Returns the request size that splits the remaining `left` bytes into the fewest equal requests.
+    /// `block` is the largest block size. Requests hold whole blocks, so almost one block is added; otherwise
+    /// the rounding would leave a small extra request at the end.
     pub(super) fn run_of(&self, left: u64, block: u64) -> u64 {
         let requests = left.div_ceil(self.run.max(1)).max(1);
         if requests == 1 { left } else { left.div_ceil(requests) + block.saturating_sub(1) }
@@ -69,11 +71,12 @@ impl Ahead {
         Self { places: HashMap::new(), order: BTreeMap::new(), entered: 0, budget, run_max }
     }
 
-    /// The window of a reader that asks from this block on: it goes on in the block it ended in, or in the next. It is expected
-    /// nowhere until [`Self::expect`] says where.
+    /// Returns the window for a read of `asked` bytes at block `from`, and forgets the reader's position.
+    /// Call [`Self::expect`] afterwards to record the new one.
     pub(super) fn take(&mut self, from: BlockKey, asked: u64, now: Mono) -> Window {
         let mut expected = |nth| self.remove((from.0, nth));
-        // Who is expected behind this block may be another reader, who begins at the same place: that makes none of them one that reads on.
+        // A match on the next block may be a second reader starting at the same place: do not grow the
+        // window.
         let known =
             expected(from.1).map(|place| (place, GROWTH)).or_else(|| Some((expected(from.1 + 1)?, 1)));
         let reading = |place: &&Place| place.window > 0 && now.saturating_sub(place.seen) < IDLE;
@@ -93,14 +96,15 @@ impl Ahead {
         Some(place)
     }
 
-    /// The reader that was expected at one block is so at another, or nowhere. It has one place at any time: each is a share.
+    /// Moves a reader's expected position, or drops it. Each position counts as a share of the cache, so a
+    /// reader must have only one.
     pub(super) fn moved(&mut self, from: BlockKey, to: Option<BlockKey>) {
         if let (Some(place), Some(to)) = (self.remove(from), to) {
             self.expect(to, place.window, place.seen);
         }
     }
 
-    /// The reader is expected at this block, with so much before it.
+    /// Records that a reader with this window is expected at block `at`.
     pub(super) fn expect(&mut self, at: BlockKey, window: u64, now: Mono) {
         self.remove(at);
         self.entered += 1;
@@ -157,7 +161,7 @@ mod tests {
         let sizes = [(1, 1), (10, 10), (11, 6), (20, 10), (21, 7), (1001, 10)];
         assert_eq!(sizes.map(|(left, _)| window.run_of(left, 1)), sizes.map(|(_, run)| run));
         assert_eq!(window.run_of(0, 1), 0);
-        // 7 blocks of 3 by 3 requests, not by 4: none holds two blocks and a third.
+        // 7 blocks of 3 bytes take 3 requests. Without the extra block they would take 4.
         assert_eq!(window.run_of(21, 3) / 3, 3);
     }
 

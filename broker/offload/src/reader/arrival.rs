@@ -1,7 +1,8 @@
-//! A range of an object on its way: one request, and a second one for what is left where the first is late (`hedge.rs`).
+//! Streams one byte range of an object. If the request is slow, a second (hedged) request is sent for the
+//! remainder; `hedge.rs` decides when.
 //!
-//! Both go on until one is ahead of the other at the reader's place: the second has to overtake the first before that is given up, so
-//! that asking twice never makes anything later. Nothing is kept of what comes twice.
+//! Both requests keep running, and the first is dropped only after the second has overtaken it. Hedging
+//! therefore never delays a read. Duplicate bytes are discarded.
 
 use super::Shared;
 use super::hedge::Progress;
@@ -18,28 +19,28 @@ use std::time::Duration;
 /// One request.
 struct Request<'a> {
     pieces: Arriving<'a>,
-    /// Where in the object the next piece begins.
+    /// Object offset of this request's next chunk.
     at: u64,
     from: u64,
     sent: Mono,
     first_byte: Option<Mono>,
 }
 
-/// What happened first.
+/// The next event of a read.
 enum Next {
-    /// A piece, or the end, of the first request or of the second.
+    /// A chunk or the end of a stream. The flag is `true` for the hedged request.
     Piece(bool, Option<Result<Bytes, BlobError>>),
     Late,
 }
 
-/// A range on its way.
+/// A range read in progress.
 pub(super) struct Arrival<'a> {
     shared: &'a Shared,
     topic: TopicId,
     key: &'a str,
     begun: Mono,
     range: Range<u64>,
-    /// Where the next piece begins that nobody has got yet.
+    /// Object offset of the next byte to return to the caller.
     at: u64,
     first: Request<'a>,
     second: Option<Request<'a>>,
@@ -52,10 +53,10 @@ impl<'a> Arrival<'a> {
         Self { shared, topic, key, begun: first.sent, at: range.start, range, first, second: None }
     }
 
-    /// The next piece, in order; `None` at the end of the range.
+    /// Returns the next chunk, or `None` at the end of the range.
     ///
     /// # Errors
-    /// No request brings any more.
+    /// All requests failed or ended early.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BlobError> {
         loop {
             if self.at >= self.range.end {
@@ -92,14 +93,14 @@ impl<'a> Arrival<'a> {
         }
     }
 
-    /// How long the first request may still take, where another could be sent. Before its first byte a store that asks for fewer requests
-    /// holds it back, and would hold the second as well.
+    /// Returns the time until the first request counts as slow, or `None` if hedging is not possible. While
+    /// the store is throttled, a request without a first byte is not hedged: the second would be delayed too.
     fn late_in(&self) -> Option<Duration> {
         if self.second.is_some() || (self.first.first_byte.is_none() && self.shared.is_held_back()) {
             return None;
         }
         let patience = self.shared.hedge.lock().patience(self.first.at - self.first.from)?;
-        // One that is late and was not sent again is looked at a little later.
+        // If the request is already slow but was not hedged, check again after a short delay.
         Some(patience.saturating_sub(self.first.took(self.shared.meters.now())).max(Duration::from_millis(5)))
     }
 
@@ -112,7 +113,7 @@ impl<'a> Arrival<'a> {
         }
     }
 
-    /// What is new of a piece. A second request that gets ahead takes the first one's place.
+    /// Returns the new bytes of a chunk. If the hedged request gets ahead, it replaces the first.
     fn took(&mut self, by_second: bool, mut piece: Bytes) -> Option<Bytes> {
         let now = self.shared.meters.now();
         let request = if by_second { self.second.as_mut()? } else { &mut self.first };
@@ -135,7 +136,7 @@ impl<'a> Arrival<'a> {
         Some(piece)
     }
 
-    /// A request has ended before the range did. What the other one brings is waited for, if there is one.
+    /// Handles a request that ended before the end of the range. Continues with the other request, if any.
     fn failed(&mut self, by_second: bool, error: Option<BlobError>) -> Result<(), BlobError> {
         self.shared.failed.fetch_add(1, Ordering::Relaxed);
         let Some(second) = self.second.take() else {
@@ -160,7 +161,7 @@ impl<'a> Arrival<'a> {
 }
 
 impl Request<'_> {
-    /// Since it was sent, or since its first byte.
+    /// Time since the first byte, or since the request was sent if no byte has arrived.
     fn took(&self, now: Mono) -> Duration {
         now.saturating_sub(self.first_byte.unwrap_or(self.sent))
     }
@@ -183,8 +184,8 @@ impl Shared {
     }
 }
 
-/// Cuts blocks out of pieces. Each has memory of its own, because an entry that is kept somewhere must not keep a whole answer; what came
-/// is copied there, once.
+/// Reassembles blocks from response chunks. Each block is copied once into its own allocation, so that a
+/// retained entry pins one block and not the whole response.
 pub(super) struct Cutter<'a> {
     rows: std::slice::Iter<'a, Row>,
     row: Option<&'a Row>,
@@ -192,13 +193,13 @@ pub(super) struct Cutter<'a> {
 }
 
 impl<'a> Cutter<'a> {
-    /// Of pieces that begin with the first of these blocks.
+    /// The first chunk must start at the first of `rows`.
     pub(super) fn new(rows: &'a [Row]) -> Self {
         let mut rows = rows.iter();
         Self { row: rows.next(), rows, block: BytesMut::new() }
     }
 
-    /// Takes from a piece what the next block lacks; the block, if it is whole.
+    /// Consumes bytes from `piece`. Returns the next block once it is complete.
     pub(super) fn cut(&mut self, piece: &mut Bytes) -> Option<(&'a Row, Bytes)> {
         let row = self.row?;
         let lacks = row.length as usize - self.block.len();

@@ -1,5 +1,5 @@
-//! Blocks in memory under one budget of bytes, and what is on its way into it. Pure but for the futures it keeps; nothing is
-//! awaited under its lock.
+//! The in-memory block cache, bounded in bytes, with second-chance eviction. It also tracks the blocks that
+//! are being fetched. Nothing is awaited under its lock.
 
 use crate::format::block::Entry;
 use crate::state::PartId;
@@ -10,16 +10,16 @@ use geminga_common::ids::EntryId;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Bytes that an entry costs in memory beside its payload.
+/// Memory used by an entry in addition to its payload.
 const ENTRY_BYTES: usize = size_of::<Entry>();
 
-/// A block of what an object holds of a ledger.
+/// A ledger's bytes in the store, and a block number in them.
 pub(super) type BlockKey = (PartId, usize);
 /// Entries of a block.
 pub(super) type Block = Arc<Vec<Entry>>;
-/// Copies what was taken of a block where the ids that were asked for end in it, and are less than a quarter of its bytes. A payload keeps its
-/// whole block in memory until its consumer has taken it, and of single entries each may lie in another one. Who reads on takes all of a
-/// block, and nothing is copied.
+/// Copies the payloads in `taken` out of their block if the requested range ends inside the block and covers
+/// less than a quarter of it. A payload pins its whole block until the consumer has received it, so scattered
+/// redeliveries could otherwise pin one block each. Sequential reads are not copied.
 pub(super) fn let_go(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
     let bytes = |entries: &[Entry]| entries.iter().map(Entry::size).sum::<usize>();
     if block.last().is_some_and(|end| last < end.id) && bytes(taken) < bytes(block) / 4 {
@@ -30,7 +30,7 @@ pub(super) fn let_go(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
     }
 }
 
-/// Something on its way: all who want it wait for the same request.
+/// A pending result that all interested readers can await.
 pub(super) type Flight<T> = Shared<BoxFuture<'static, Result<T, ObjectError>>>;
 
 enum Slot {
@@ -38,19 +38,19 @@ enum Slot {
     Here { block: Block, bytes: usize, turn: Turn },
 }
 
-/// Whether a block gets another turn before it is dropped.
+/// The eviction priority of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
-    /// Fetched and read by nobody yet: somebody is on the way to it. It has so many turns left.
+    /// Fetched but not read yet. Survives this many eviction passes.
     Awaited(u8),
-    /// Read once, as a scan does, or its turn is over: the next to go.
+    /// Read once, as in a scan, or out of chances. Evicted on the next pass.
     Over,
-    /// Read again.
+    /// Read more than once. Survives one eviction pass.
     Wanted,
 }
 
-/// Turns of a block that nobody has read yet: who is on the way to it may be slower than those who fill the cache beside. They end, because
-/// whoever it was fetched for may have gone.
+/// Eviction passes that an unread block survives. Its reader may be slower than others that fill the cache.
+/// The number is finite because that reader may have gone.
 const AWAITED_TURNS: u8 = 8;
 
 impl Turn {
@@ -59,7 +59,7 @@ impl Turn {
     }
 }
 
-/// Where a block is.
+/// The result of a cache lookup.
 pub(super) enum Found {
     Here(Block),
     Coming(Flight<Block>),
@@ -69,7 +69,7 @@ pub(super) enum Found {
 pub(super) struct Cache {
     limit: usize,
     bytes: usize,
-    /// Bytes that are there and were read by nobody yet.
+    /// Bytes of cached blocks that have not been read yet.
     awaited_bytes: usize,
     coming_bytes: usize,
     slots: HashMap<BlockKey, Slot>,
@@ -90,7 +90,7 @@ impl Cache {
         }
     }
 
-    /// The block, if it is there or coming.
+    /// Looks up a cached or pending block. A hit updates its eviction priority.
     pub(super) fn get(&mut self, key: BlockKey) -> Option<Found> {
         match self.slots.get_mut(&key)? {
             Slot::Coming(_, flight) => Some(Found::Coming(flight.clone())),
@@ -109,24 +109,24 @@ impl Cache {
         self.slots.contains_key(&key)
     }
 
-    /// Bytes in memory and on their way.
+    /// Returns the cached bytes and the pending bytes.
     pub(super) fn bytes(&self) -> (usize, usize) {
         (self.bytes, self.coming_bytes)
     }
 
-    /// Whether so many more bytes may be fetched for the future without driving out what others are on the way to. What is wanted now
-    /// always may.
+    /// Returns whether `bytes` more can be read ahead without evicting unread blocks. Blocks that a reader
+    /// needs now are fetched regardless.
     pub(super) fn room_ahead(&self, bytes: usize) -> bool {
         self.awaited_bytes + self.coming_bytes + bytes <= self.limit
     }
 
-    /// Names a request that will be under way.
+    /// Allocates an id for a new fetch.
     pub(super) fn name(&mut self) -> u64 {
         self.next_flight += 1;
         self.next_flight
     }
 
-    /// A block of so many bytes is under way by a request. It may have come by another since it was looked for.
+    /// Marks a block as pending in fetch `id`. Replaces a copy that arrived after the caller's lookup.
     pub(super) fn coming(&mut self, key: BlockKey, bytes: usize, id: u64, flight: Flight<Block>) {
         self.coming_bytes += bytes;
         let replaced = self.slots.insert(key, Slot::Coming(id, flight));
@@ -136,7 +136,7 @@ impl Cache {
         }
     }
 
-    /// A block is no longer there.
+    /// Updates the byte counts for a removed block.
     fn left(&mut self, bytes: usize, turn: Turn) {
         self.bytes -= bytes;
         if turn.is_awaited() {
@@ -144,7 +144,8 @@ impl Cache {
         }
     }
 
-    /// Such a block is there, or nowhere.
+    /// Completes a pending block; `None` means that the fetch failed. Ignores the block if a newer fetch has
+    /// replaced this one.
     pub(super) fn landed(&mut self, key: BlockKey, bytes: usize, id: u64, block: Option<Block>) {
         self.coming_bytes -= bytes;
         if !matches!(self.slots.get(&key), Some(Slot::Coming(other, _)) if *other == id) {
@@ -156,14 +157,14 @@ impl Cache {
         }
     }
 
-    /// A block that came by itself, unless it is there or coming.
+    /// Inserts a block that was not marked as pending, unless it is already cached or pending.
     pub(super) fn add(&mut self, key: BlockKey, block: Block) {
         if !self.knows(key) {
             self.put(key, block);
         }
     }
 
-    /// Drops what is there, as if memory had been needed.
+    /// Evicts all cached blocks.
     #[cfg(test)]
     pub(super) fn clear(&mut self) {
         self.slots.retain(|_, slot| matches!(slot, Slot::Coming(..)));

@@ -1,5 +1,5 @@
-//! Reading back with a disk cache, over a simulated store and a simulated disk: what is right whatever happens to the disk, and how many
-//! requests it costs.
+//! Tests of the reader with a disk cache, over a simulated store and disk: correctness under disk faults, and
+//! request counts.
 
 use super::tests::{Rig, entry, rig, stored};
 use super::*;
@@ -46,7 +46,7 @@ async fn process(blobs: &SimBlobs, disk: impl Drive, bytes: u64) -> Process {
 }
 
 impl Process {
-    /// Waits until nothing is under way.
+    /// Waits until background fetches and writes have finished.
     async fn settle(&self) {
         for _ in 0..200 {
             tokio::task::yield_now().await;
@@ -54,7 +54,7 @@ impl Process {
         assert!(self.cache.is_idle());
     }
 
-    /// Reads everything, and holds it against what was written; the requests it took.
+    /// Reads and verifies all entries. Returns the number of store requests.
     async fn read_all(&self, target: Target, entries: u64, size: usize) -> u64 {
         let before = self.reader.figures().requests;
         let mut at = 0;
@@ -83,7 +83,7 @@ fn files(disk: &SimDisk) -> Vec<PathBuf> {
     names.filter(|path| path.to_string_lossy().contains("blocks-")).collect()
 }
 
-/// A ledger of 10 MiB, and a disk on which all of it lies.
+/// A ledger of 10 MiB, and a disk on which all of it is cached.
 async fn filled() -> (Rig, SimDisk) {
     let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
@@ -122,7 +122,7 @@ async fn a_flipped_bit_costs_a_request_and_is_written_anew() {
     let (rig, disk) = filled().await;
     for path in files(&disk) {
         let length = disk.bytes(&path).unwrap().len() as u64;
-        // Heads of extents stay: what is told to lie there is not what lies there.
+        // Corrupt block data but not the extent headers.
         for byte in (0..length).filter(|byte| byte % (48 << 10) == (20 << 10) + 2000) {
             disk.flip(&path, byte, 3);
         }
@@ -153,7 +153,7 @@ async fn files_that_are_cut_short_emptied_or_none_of_ours_cost_requests() {
     for kept in [0, 1, 4096, 5000, MIB, 3 * MIB + 17] {
         let (rig, disk) = filled().await;
         let cut = |path: &PathBuf| disk.open(path, OpenMode::ReadWrite).unwrap().set_len(kept).unwrap();
-        // Once while it is in use, once before the start.
+        // Truncate once while the cache is in use, and once before it is opened.
         let running = process(&rig.blobs, disk.clone(), 64 * MIB).await;
         files(&disk).iter().for_each(cut);
         assert!(running.read_all(rig.target, ENTRIES, SIZE).await > 0);
@@ -176,7 +176,7 @@ async fn files_that_are_cut_short_emptied_or_none_of_ours_cost_requests() {
     assert!(names.contains(&"notes".to_owned()) && names.contains(&"blocks-1".to_owned()), "{names:?}");
 }
 
-/// What fails, and how.
+/// The disk call that fails, and its error.
 type Broken = Arc<Mutex<Option<(&'static str, ErrorKind)>>>;
 
 /// A disk some of whose calls fail.
@@ -261,13 +261,14 @@ async fn a_disk_that_is_full_or_broken_costs_requests_and_is_written_again_when_
         assert!(told.left_out > 100 && told.written_bytes == 0, "{told:?}");
         *broken.lock() = None;
         process.clock.advance(REST);
-        // Memory is smaller than the ledger: some of it is fetched again.
+        // Clear the memory cache, so that blocks are fetched again and written to disk.
         for _ in 0..4 {
             process.reader.0.cache.lock().clear();
             process.read_all(rig.target, ENTRIES, SIZE).await;
         }
         let next = self::process(&rig.blobs, disk.fork(), 64 * MIB).await;
-        // The index was in memory all the time; what comes beside it is the second.
+        // The index never left memory, so it is not on disk. Fetching it with its first blocks takes two
+        // requests.
         assert!(next.read_all(rig.target, ENTRIES, SIZE).await <= 2);
     }
 }
@@ -294,7 +295,7 @@ async fn a_disk_that_hangs_is_left_alone() {
     let drive = Arc::new(Failing(disk, broken.clone()));
     let cache = DiskCache::open(settings, drive, clock.clone(), tasks.clone(), lane).await.unwrap();
     let part = rig.target.object.id();
-    // Until it is known what lies there nothing is found, and so nothing is wrong with it.
+    // Wait for the startup scan: until then the wrong length is a miss, not corruption.
     while cache.figures().errors[Reason::Damaged as usize] == 0 {
         assert_eq!(cache.read(part, vec![(5, 1)], |_, bytes| Some(bytes.len())).await, [None]);
         tokio::task::yield_now().await;
@@ -319,11 +320,11 @@ async fn it_keeps_its_size_and_leaves_the_file_system_what_it_is_to_leave() {
     small.read_all(rig.target, ENTRIES, SIZE).await;
     assert!(disk.used() <= 8 * MIB && disk.used() > 3 * MIB, "{} bytes", disk.used());
     assert_eq!((small.disk().bytes, small.disk().errors), (disk.used(), [0; 4]));
-    // A smaller size is kept from the start on.
+    // A reduced size limit is enforced at startup.
     let disk = disk.fork();
     let smaller = process(&rig.blobs, disk.clone(), 4 * MIB).await;
     assert!(smaller.disk().bytes == disk.used() && disk.used() <= 4 * MIB, "{} bytes", disk.used());
-    // Others fill the disk: what they need is given back, and then nothing is written.
+    // When other files fill the disk, the cache frees space and then stops writing.
     let (rig, disk) = filled().await;
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     disk.capacity(Some(disk.used() + MIB));
@@ -341,7 +342,7 @@ async fn it_keeps_its_size_and_leaves_the_file_system_what_it_is_to_leave() {
     assert_eq!((process.errors(Reason::Room), process.disk().bytes, files(&disk).len()), (1, 0, 0));
 }
 
-/// The same bytes as the object of another attempt.
+/// Copies the object to the key of another attempt.
 async fn copied(rig: &Rig, target: Target) {
     let keys = [rig.target, target].map(|target| target.object.key("c", target.topic, target.ledger));
     let whole = rig.blobs.range(&keys[0], 0..rig.target.object.shape.size).await.unwrap();
@@ -351,13 +352,13 @@ async fn copied(rig: &Rig, target: Target) {
 #[tokio::test]
 async fn bytes_of_another_object_are_never_served() {
     let (rig, disk) = filled().await;
-    // Another attempt at the same ledger: nothing of the first is looked at.
+    // Another attempt for the same ledger must not hit the first attempt's blocks.
     let other = Target { object: ObjectRef { attempt: AttemptId(4), ..rig.target.object }, ..rig.target };
     copied(&rig, other).await;
     let process = process(&rig.blobs, disk.fork(), 64 * MIB).await;
     assert!(process.read_all(other, ENTRIES, SIZE).await > 0);
     assert_eq!((process.disk().hits, process.disk().errors), (0, [0; 4]));
-    // And if an attempt were ever made twice: same name, same lengths, other bytes.
+    // Even a reused attempt id, with the same lengths but other bytes, is detected.
     let blobs = SimBlobs::new(Faults::default());
     let other = |id| Entry { payload: vec![0xee; SIZE].into(), ..entry(id, 0) };
     let twin = stored(&blobs, ENTRIES, 64 << 10, other).await;

@@ -1,5 +1,5 @@
-//! What is asked of the store when: runs of blocks for a reader who needs the first of them, and what it will need soon, in its ledger and
-//! those behind.
+//! Decides which blocks to request and when: those that a reader needs now, and read-ahead in its current and
+//! following ledgers.
 
 use super::ahead::{FIRST_MAX, Window};
 use super::cache::{Block, Flight};
@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Reader {
-    /// Sends requests for what is wanted and not there, and for what will be wanted soon; answers what is wanted.
+    /// Starts requests for the missing blocks of this read and for read-ahead. Returns the blocks that this
+    /// read covers.
     pub(super) fn prepare(
         &self,
         target: &Target,
@@ -33,7 +34,7 @@ impl Reader {
         self.0.hits.fetch_add((wanted.len() - missing) as u64, Ordering::Relaxed);
         let from = wanted.start;
         if window.bytes == 0 {
-            // One that is new here gets by one request what it waits for, and nothing ahead.
+            // A reader at a new position gets one request for the blocks it needs, and no read-ahead.
             let run = grouped(rows, &self.missing(object, wanted.clone()), u64::MAX).into_iter().next();
             if let Some(run) = run.filter(|run| run.start == from) {
                 let _under_way = self.fetch(target, footer, run, None);
@@ -51,8 +52,8 @@ impl Reader {
         blocks.filter(|nth| !cache.knows((object, *nth))).collect()
     }
 
-    /// Sends requests for what is not there of a window that begins with the first of these blocks: at once where a reader needs their
-    /// first block now, and for the rest if there is room for it.
+    /// Requests the missing blocks in a window that starts at `blocks.start`. The run that starts at `needed`
+    /// is always requested; other runs only if the cache and the in-flight limit have capacity.
     fn fetch_window(
         &self,
         target: &Target,
@@ -67,7 +68,7 @@ impl Reader {
         let left = verify::span(&rows[first..end]);
         let longest = rows[first..end].iter().map(|row| u64::from(row.length)).max().unwrap_or(0);
         let run_bytes = window.run_of(left.end - left.start, longest);
-        // What is needed now comes with all that fits its request.
+        // A request that must be sent anyway is filled to its full size.
         let reach = if Some(first) == needed { window.bytes.max(run_bytes) } else { window.bytes };
         let soon = blocks.start..within(rows, blocks, reach);
         for run in grouped(rows, &self.missing(target.object.id(), soon), run_bytes) {
@@ -77,7 +78,7 @@ impl Reader {
             }
             let span = verify::span(&rows[run.clone()]);
             let bytes = span.end - span.start;
-            // Small requests cost as much as large ones: they wait until there is a whole one, or the ledger ends.
+            // Small requests cost as much as large ones, so defer a run until it is full or ends the ledger.
             let next = rows[run.end..end].first();
             let more = next.is_some_and(|row| row.range().end - span.start <= run_bytes);
             if !more && self.0.cache.lock().room_ahead(bytes as usize) {
@@ -87,8 +88,9 @@ impl Reader {
         }
     }
 
-    /// A reader that has `left` bytes before it in its ledger will go on in these: their indexes and first blocks are fetched, as far as its
-    /// window reaches. Small ledgers come by one request each, so that several have to be under way to fill more than one connection.
+    /// Reads ahead into the ledgers in `next`, as far as the window reaches beyond the `left` bytes of the
+    /// current ledger. A small ledger is one request, so several must be in flight to use more than one
+    /// connection.
     fn go_on(&self, next: &[Target], window: Window, mut left: u64) {
         let mut asked = 0;
         for next in next {
@@ -103,7 +105,7 @@ impl Reader {
                 Some(Some(Ok(footer))) => {
                     self.fetch_window(next, &footer, 0..footer.rows.len(), window, None)
                 }
-                // It is on its way, or its reader will meet what went wrong.
+                // The index is being fetched, or has failed and the reader will see the error.
                 Some(_) => {}
                 None => {
                     asked += if size <= window.run { size } else { FIRST_MAX };
@@ -116,11 +118,11 @@ impl Reader {
         }
     }
 
-    /// Fetches a ledger's index and first blocks, and then what else a window takes of it.
+    /// Fetches a ledger's index and first blocks in the background, then the rest of the window.
     fn begin_ahead(&self, next: Target, window: Window) {
         let reader = self.clone();
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {
-            // What fails here is asked for again, and told, by the reader itself.
+            // Ignore errors: the reader retries and reports them when it gets here.
             let beside = Beside { first: EntryId(0), whole: window.run, is_ahead: true };
             if let Ok(footer) = reader.index(&next, Some(beside)).await {
                 let _deciding = reader.0.deciding.lock();
@@ -129,8 +131,8 @@ impl Reader {
         });
     }
 
-    /// One request for a run of blocks, which waits for its turn unless it has it; it goes on when nobody waits for it any more. Answers
-    /// the first of them.
+    /// Spawns one request for a run of blocks and returns the future of the first block. Without `permit`, it
+    /// waits for the in-flight limit. The request continues even if all readers stop waiting.
     pub(super) fn fetch(
         &self,
         target: &Target,
@@ -144,7 +146,7 @@ impl Reader {
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {
             let rows = &footer.rows[blocks.clone()];
             let span = verify::span(rows);
-            // Kept until the last block was copied out: so long the request is under way.
+            // Held until the last block has been copied out of the response.
             let _turn = match turn {
                 Some(turn) => turn,
                 None => shared.in_flight.turn(target.topic, span.end - span.start).await,
@@ -157,14 +159,14 @@ impl Reader {
     }
 }
 
-/// Where a reader of so many bytes ends that begins with the first of these blocks: at least one.
+/// Returns the end of the leading `blocks` that cover `bytes` bytes: at least one block, unless `bytes` is 0.
 fn within(rows: &[Row], blocks: Range<usize>, bytes: u64) -> usize {
     let Some(first) = rows.get(blocks.start).filter(|_| bytes > 0) else { return blocks.start };
     let inside = |row: &Row| row.offset < first.offset.saturating_add(bytes);
     blocks.start + rows[blocks].iter().take_while(|row| inside(row)).count().max(1)
 }
 
-/// Blocks that follow each other in one request, unless it grows too large.
+/// Groups consecutive block numbers into requests of at most `run_bytes`.
 fn grouped(rows: &[Row], blocks: &[usize], run_bytes: u64) -> Vec<Range<usize>> {
     let mut found = Vec::new();
     for stretch in blocks.chunk_by(|a, b| a + 1 == *b) {

@@ -1,26 +1,26 @@
-//! When the rest of a request is asked for a second time: when it is three times as late as requests mostly are, and for one
-//! request of eight at most. Pure: time is given.
+//! The policy for hedged reads. A request is hedged when it takes three times the median; at most one request
+//! in eight is hedged. No I/O; the caller passes the time.
 //!
-//! A store answers some requests slowly, whatever is asked; a reader that waits for one waits for its whole run. The middle of
-//! what was seen is compared with, not a high percentile: one request of ten may be slow, and is to be noticed. Where all are slow the
-//! middle is, and nothing is asked twice.
+//! Object stores serve some requests slowly at random, and one slow request stalls its reader for a whole run
+//! of blocks. The threshold uses the median because as many as one request in ten may be slow, which a high
+//! percentile would hide. If all requests are slow, the median rises and nothing is hedged.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// So many times what is usual is late.
+/// A request is slow when it takes this multiple of the median.
 const LATE: u32 = 3;
-/// What is less than this is never late.
+/// Lower bound of the threshold.
 const SHORTEST: Duration = Duration::from_millis(50);
-/// Requests that have to be seen before anything is usual, and those that are remembered.
+/// Minimum samples for a median, and maximum samples kept.
 const SEEN: (usize, usize) = (8, 64);
-/// A request earns so many thousandths of a second one; so many may be saved.
+/// Hedge budget that each request earns, in thousandths of a hedged request. Capped at `BUDGET_MAX`.
 const EARNED: u32 = 125;
 const SAVED_MAX: u32 = 4_000;
-/// Bytes that speed is told by, and by which a request is looked at again.
+/// Transfer speed is measured as the time for this many bytes.
 const STEP: u64 = 1 << 20;
 
-/// The last times of one kind, and the middle one of them.
+/// Recent durations and their median.
 #[derive(Debug, Default)]
 struct Usual(VecDeque<Duration>, Option<Duration>);
 
@@ -45,17 +45,17 @@ impl Usual {
 /// How far a request has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Progress {
-    /// Bytes that have come.
+    /// Bytes received.
     pub(super) came: u64,
-    /// Bytes that have not.
+    /// Bytes outstanding.
     pub(super) left: u64,
 }
 
-/// What is usual, and how many second requests may be sent.
+/// Latency medians and the hedge budget.
 #[derive(Debug)]
 pub(super) struct Hedge {
     first_byte: Usual,
-    /// Time of [`STEP`] bytes behind the first.
+    /// Time to transfer [`STEP`] bytes after the first byte.
     step: Usual,
     saved: u32,
 }
@@ -67,25 +67,27 @@ impl Default for Hedge {
 }
 
 impl Hedge {
-    /// A request is sent.
+    /// Records that a request was sent.
     pub(super) fn sent(&mut self) {
         self.saved = (self.saved + EARNED).min(SAVED_MAX);
     }
 
-    /// Its first byte came.
+    /// Records a time to first byte.
     pub(super) fn answered(&mut self, took: Duration) {
         self.first_byte.add(took);
     }
 
-    /// It has ended, or was given up, so long behind its first byte. What is shorter than a step says nothing about speed.
+    /// Records the transfer speed of a finished or dropped request; `took` counts from the first byte.
+    /// Ignores transfers shorter than [`STEP`].
     pub(super) fn ended(&mut self, came: u64, took: Duration) {
         if came >= STEP {
             self.step.add(took.mul_f64(STEP as f64 / came as f64));
         }
     }
 
-    /// How long a request may take until more of it has come, from when it was sent before its first byte, from then on behind it.
-    /// `None` while nobody knows what is usual.
+    /// Returns the elapsed time at which a request that has received `received` bytes counts as slow. Time
+    /// counts from the first byte, or from sending if there is none yet. Returns `None` if there are too few
+    /// samples.
     pub(super) fn patience(&self, came: u64) -> Option<Duration> {
         let usual = match came {
             0 => self.first_byte.get()?,
@@ -94,8 +96,8 @@ impl Hedge {
         Some((usual * LATE).max(SHORTEST))
     }
 
-    /// Whether what is left of a request is asked for once more, `took` being counted as for [`Self::patience`]; counts it. Not for
-    /// what would be there as soon as the second answer.
+    /// Decides whether to hedge a request, and charges the budget if so. `took` counts as for
+    /// [`Self::threshold`]. A request is not hedged if it would finish about as soon as a new one.
     pub(super) fn again(&mut self, progress: Progress, took: Duration) -> bool {
         let Progress { came, left } = progress;
         let is_late = self.patience(came).is_some_and(|patience| took >= patience);
@@ -114,7 +116,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// 30 ms and 80 MB/s, but for one of ten, which has 4 MB/s.
+    /// Samples of 30 ms and 80 MB/s, with one request in ten at 4 MB/s.
     fn seen() -> Hedge {
         let mut hedge = Hedge::default();
         for nth in 0..40 {

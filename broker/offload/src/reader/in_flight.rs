@@ -1,9 +1,9 @@
-//! How much all readers of a broker together have asked the store for and not yet got. Each may ask for as much as its window
-//! allows; without a bound for all of them their number would decide how much memory and how many connections the broker needs.
+//! Bounds the bytes that all readers of a broker have requested from the store and not yet received. Without
+//! it, memory use and connections would grow with the number of readers.
 //!
-//! What a reader asks for now waits for its turn, in the order of asking, and its topic says so. What would only be fetched ahead
-//! is not fetched while there is no room: it is asked for again by the reader's next read. Small requests, which are those of readers
-//! that are new somewhere, have a share of their own: their first message does not stand behind megabytes of others.
+//! A read that is needed now waits in FIFO order, and its topic reports the wait. Read-ahead is skipped when
+//! there is no capacity, and tried again on the reader's next read. Part of the limit is reserved for small
+//! requests, so that a new reader's first message does not queue behind megabytes for other readers.
 
 use geminga_common::ids::TopicId;
 use parking_lot::Mutex;
@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What is counted: a permit for so many bytes.
+/// Bytes per semaphore permit.
 const UNIT: u64 = 1 << 10;
-/// Up to so many bytes a request is small.
+/// Maximum size of a small request.
 const SMALL_MAX: u64 = 2 << 20;
-/// Share of all that is for small requests alone.
+/// `1 / SMALL_SHARE` of the limit is reserved for small requests.
 const SMALL_SHARE: u32 = 8;
-/// Large requests that fit side by side.
+/// Number of maximum-size requests that fit in the limit at once.
 const BESIDE: u32 = 4;
 
-/// Bytes under way, and who waits.
+/// The in-flight limiter.
 pub(super) struct InFlight {
     large: Share,
     small: Share,
@@ -39,7 +39,7 @@ impl Share {
         Self { free: Arc::new(Semaphore::new(units as usize)), units }
     }
 
-    /// A request larger than all that may be under way goes alone.
+    /// Returns the permits for a request. One that exceeds the pool takes all of it and runs alone.
     fn units(&self, bytes: u64) -> u32 {
         u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(self.units)
     }
@@ -54,13 +54,13 @@ impl Share {
     }
 }
 
-/// Bytes that may be asked for as long as this is kept.
+/// Reserved in-flight bytes, released on drop.
 #[derive(Debug)]
 pub(super) struct Turn {
     _units: Option<OwnedSemaphorePermit>,
 }
 
-/// A reader that waits.
+/// Counts a request as waiting until dropped.
 struct Waiting<'a>(&'a InFlight, TopicId);
 
 impl<'a> Waiting<'a> {
@@ -91,17 +91,17 @@ impl InFlight {
         Self { large, small, waiting: Mutex::default(), waited: AtomicU64::new(0) }
     }
 
-    /// Most bytes of a request, so that several readers get on side by side.
+    /// Returns the maximum request size, chosen so that several readers can proceed at once.
     pub(super) fn run_max(&self) -> u64 {
         u64::from(self.large.units / BESIDE) * UNIT
     }
 
-    /// Waits until so many bytes may be asked for.
+    /// Waits until `bytes` can be reserved.
     pub(super) async fn turn(&self, topic: TopicId, bytes: u64) -> Turn {
         self.turn_of(if bytes <= SMALL_MAX { &self.small } else { &self.large }, topic, bytes).await
     }
 
-    /// The same for what a reader will want soon: however small, it takes no place of those who are new somewhere.
+    /// Like [`Self::acquire`], for read-ahead. Never uses the pool for small requests.
     pub(super) async fn turn_ahead(&self, topic: TopicId, bytes: u64) -> Turn {
         self.turn_of(&self.large, topic, bytes).await
     }
@@ -111,36 +111,36 @@ impl InFlight {
             return turn;
         }
         let _waiting = Waiting::begin(self, topic);
-        // It is never closed; if it were, nothing would have to wait.
+        // The semaphore is never closed.
         Turn { _units: share.free.clone().acquire_many_owned(share.units(bytes)).await.ok() }
     }
 
-    /// The same without waiting, for what nobody needs yet. Those who wait come first.
+    /// Reserves `bytes` for read-ahead without waiting. Waiting requests have priority.
     pub(super) fn try_turn(&self, bytes: u64) -> Option<Turn> {
         self.large.try_turn(bytes)
     }
 
-    /// Whether what nobody needs yet would get a turn now.
+    /// Returns whether [`Self::try_acquire`] would succeed now.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.large.free.available_permits() >= self.large.units(bytes) as usize
     }
 
-    /// Bytes under way.
+    /// Returns the bytes in flight.
     pub(super) fn bytes(&self) -> u64 {
         (u64::from(self.large.used()) + u64::from(self.small.used())) * UNIT
     }
 
-    /// Bytes that may be.
+    /// Returns the limit in bytes.
     pub(super) fn limit(&self) -> u64 {
         (u64::from(self.large.units) + u64::from(self.small.units)) * UNIT
     }
 
-    /// Whether a reader of this topic waits for its turn.
+    /// Returns whether a read of this topic is waiting.
     pub(super) fn waits(&self, topic: TopicId) -> bool {
         self.waiting.lock().contains_key(&topic)
     }
 
-    /// Requests that wait, and those that ever did.
+    /// Returns the number of requests waiting now, and the total that have waited.
     pub(super) fn waiting(&self) -> (u64, u64) {
         (self.waiting.lock().values().sum(), self.waited.load(Ordering::Relaxed))
     }

@@ -1,4 +1,4 @@
-//! What the disk cache has of an object, and what is offered to it. Without one nothing is looked for and nothing is kept.
+//! The reader's access to the disk cache. Without a disk cache, lookups miss and writes do nothing.
 
 use super::cache::Block;
 use super::{Shared, Target};
@@ -11,14 +11,14 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// From the first block that is not there up to the last.
+/// Returns the range from the first missing block to the last.
 pub(super) fn lacking(blocks: &[Option<Block>]) -> Range<usize> {
     let first = blocks.iter().position(Option::is_none).unwrap_or(blocks.len());
     first..blocks.iter().rposition(Option::is_none).map_or(first, |last| last + 1)
 }
 
 impl Shared {
-    /// Blocks of an object, from the first on, as far as they are on disk and hold against the object's index.
+    /// Reads blocks, numbered from `first`, from the disk cache and verifies them against their index rows.
     pub(super) async fn blocks_on_disk(
         &self,
         part: PartId,
@@ -31,7 +31,7 @@ impl Shared {
         disk.read(part, wanted, move |at, bytes| block::open_at(bytes, &rows[at]).ok().map(Arc::new)).await
     }
 
-    /// The index of an object, if it is on disk and holds against the ledger's record.
+    /// Reads a ledger's index from the disk cache and verifies it against the topic record.
     pub(super) async fn index_on_disk(&self, target: &Target) -> Option<Footer> {
         let disk = self.disk.as_ref()?;
         let (ledger, shape) = (target.ledger, target.object.shape);
@@ -40,14 +40,14 @@ impl Shared {
         disk.read(target.object.id(), vec![(INDEX, length)], open).await.pop().flatten()
     }
 
-    /// Offers blocks that follow each other, from the first on, all of which have been checked.
+    /// Offers verified consecutive blocks, numbered from `first`, to the disk cache.
     pub(super) fn keep_blocks_on_disk(&self, part: PartId, first: usize, blocks: Vec<Bytes>) {
         let Some(disk) = &self.disk else { return };
         let held = blocks.iter().map(Bytes::len).sum();
         disk.offer(part, (first as u32..).zip(blocks).collect(), held);
     }
 
-    /// Offers an index, and blocks of an answer that begins with the first of them, all of which have been checked.
+    /// Offers a verified index and verified blocks to the disk cache. `bytes` starts at the first of `rows`.
     pub(super) fn keep_on_disk(
         &self,
         part: PartId,

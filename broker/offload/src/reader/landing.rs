@@ -1,5 +1,6 @@
-//! Blocks that a request will bring. Each is given to those who wait for it, and to the cache, as soon as it is there: nobody waits for what
-//! lies behind it in the same request, so that requests may be large. What the request does not bring is nowhere again, however it ends.
+//! Tracks the blocks that one request will deliver. Each block goes to the cache and to waiting readers as
+//! soon as it arrives, so large requests add no latency. However the request ends, undelivered blocks fail
+//! and are no longer marked as pending.
 
 use super::Shared;
 use super::cache::{Block, Flight};
@@ -14,18 +15,19 @@ use tokio::sync::oneshot;
 
 type Promise = oneshot::Sender<Result<Block, ObjectError>>;
 
-/// What is still to come of a request.
+/// The undelivered blocks of one request.
 pub(super) struct Landing {
     shared: Arc<Shared>,
     object: PartId,
     id: u64,
-    /// The next block, and the bytes of each that is to come.
+    /// Number of the next block to deliver.
     next: usize,
     promised: VecDeque<(usize, Promise)>,
 }
 
 impl Landing {
-    /// Enters blocks as coming, from the first on; also the first one's flight.
+    /// Marks blocks as pending in the cache, numbered from `first`. Also returns the future of the first
+    /// block.
     pub(super) fn new(
         shared: &Arc<Shared>,
         object: PartId,
@@ -36,7 +38,7 @@ impl Landing {
         let (id, mut promised, mut flight) = (cache.name(), VecDeque::with_capacity(rows.len()), None);
         for (nth, row) in (first..).zip(rows) {
             let (promise, kept) = oneshot::channel::<Result<Block, ObjectError>>();
-            // Whoever promised it has ended with the process.
+            // The sender is dropped only at shutdown.
             let coming: Flight<Block> =
                 kept.map(|kept| kept.unwrap_or(Err(ObjectError::Stopped(Stopped)))).boxed().shared();
             flight.get_or_insert_with(|| coming.clone());
@@ -49,7 +51,7 @@ impl Landing {
         (landing, flight.unwrap_or_else(gone))
     }
 
-    /// The next block is there, or is not coming.
+    /// Delivers the next block, or its error.
     pub(super) fn land(&mut self, block: Result<Block, ObjectError>) {
         let Some((bytes, promise)) = self.promised.pop_front() else { return };
         let key = (self.object, self.next);
@@ -58,7 +60,7 @@ impl Landing {
         let _nobody_may_wait = promise.send(block);
     }
 
-    /// Nothing more is coming.
+    /// Fails all remaining blocks.
     pub(super) fn fail(&mut self, error: &ObjectError) {
         while !self.promised.is_empty() {
             self.land(Err(error.clone()));

@@ -1,4 +1,4 @@
-//! The requests of a reader: an index, an index with a ledger's first blocks, and runs of blocks.
+//! The reader's store requests: an index, an index together with blocks, or a run of blocks.
 
 use super::arrival::{Arrival, Cutter};
 use super::cache::Block;
@@ -15,12 +15,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Bytes that have a block in them which begins at the first, and one that ends at the last: half a MiB unless configured otherwise, and as much as
-/// a batch may reach beyond it.
+/// Bytes to fetch on each side of an entry's estimated offset: the default block size of 512 KiB, plus an
+/// allowance for the last entry of a block, which may overshoot it.
 const BLOCK: u64 = 704 << 10;
 
-/// Where in an object the block of an entry lies, most likely: entries of a ledger are mostly of like size. Nobody knows before the
-/// index is there.
+/// Estimates the byte range of an entry's block without the index, assuming entries of equal size.
 fn around(target: &Target, entry: EntryId) -> Range<u64> {
     let (begin, end) = (HEADER_LEN as u64, target.object.shape.footer_offset);
     let share = entry.0 as f64 / target.entries.max(1) as f64;
@@ -28,7 +27,7 @@ fn around(target: &Target, entry: EntryId) -> Range<u64> {
     at.saturating_sub(if entry.0 == 0 { 0 } else { BLOCK }).max(begin)..end.min(at + BLOCK)
 }
 
-/// Blocks that lie in a range whole.
+/// Returns the blocks that lie entirely within `range`.
 fn inside(rows: &[Row], range: &Range<u64>) -> Range<usize> {
     let first = rows.partition_point(|row| row.offset < range.start);
     first..first.max(rows.partition_point(|row| row.range().end <= range.end))
@@ -52,8 +51,9 @@ impl Shared {
         Ok(footer)
     }
 
-    /// The index and, by a request beside it, what lies around the entry that a reader begins with: where that is not its block, and
-    /// where the request fails, the reader asks for the block. A ledger of up to `whole` bytes comes by one request.
+    /// Fetches the index and, in parallel, the estimated range of the reader's first entry. If the estimate
+    /// is wrong or that request fails, the reader fetches the block afterwards. A ledger of at most
+    /// `prefetch.whole` bytes is fetched with one request.
     pub(super) async fn load_with_blocks(
         &self,
         target: Target,
@@ -87,7 +87,7 @@ impl Shared {
         }
     }
 
-    /// All of a ledger: index and blocks by one request.
+    /// Fetches a whole ledger, index and blocks, with one request.
     async fn load_small(&self, target: Target, key: &str, beside: Beside) -> Result<Footer, ObjectError> {
         let (shape, base) = (target.object.shape, target.object.base());
         let _turn = self.turn_for(target.topic, shape.size, beside).await;
@@ -105,8 +105,8 @@ impl Shared {
         Ok(footer)
     }
 
-    /// Keeps blocks of a ledger, from the first on, that came with its index. Damage in them is no damage of the index: who needs them meets
-    /// it, and tells it.
+    /// Caches blocks that were fetched with the index, numbered from `first`. Stops silently at a corrupt
+    /// block: the index is still valid, and a reader that needs the block will report the error.
     async fn keep(
         &self,
         target: Target,
@@ -126,8 +126,8 @@ impl Shared {
         self.keep_on_disk(target.object.id(), index, first, bytes, rows);
     }
 
-    /// Blocks that follow each other, from the first on, each of which lands as soon as it is there: by one request at most, for what is
-    /// not on disk and all in between.
+    /// Loads consecutive blocks, numbered from `first`, and delivers each as soon as it is available. Sends
+    /// at most one request, from the first to the last block that the disk cache lacks.
     pub(super) async fn load(
         &self,
         target: &Target,
@@ -149,7 +149,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The same from the store; `came` is what may be kept on disk.
+    /// Fetches blocks from the store. Adds their raw bytes to `received`, for the disk cache.
     async fn fetch(
         &self,
         target: &Target,
@@ -168,7 +168,8 @@ impl Shared {
                 if self.disk.is_some() {
                     came.push(block);
                 }
-                // Megabytes of copying and checking at a stretch would keep other readers, and their connections, from this thread.
+                // Yield after each block, so that a large response does not starve other readers on this
+                // thread.
                 tokio::task::yield_now().await;
             }
         }
@@ -191,7 +192,7 @@ impl Shared {
     }
 }
 
-/// The entries of a block.
+/// Verifies and decodes a block.
 fn opened(key: &str, block: Bytes, row: &Row) -> Result<Block, ObjectError> {
     let entries = block::open_at(block, row);
     entries.map(Arc::new).map_err(|error| ObjectError::Format { key: key.to_owned(), error })

@@ -1,11 +1,11 @@
-//! Reading back many ledgers at a time or in turn: by how many requests.
+//! Tests of request counts and limits when many ledgers are read, concurrently or in sequence.
 
 use super::tests::{Rig, reader, rig};
 use super::*;
 use crate::blob::Blobs as _;
 use crate::key::AttemptId;
 
-/// So many further ledgers like the one there is, in a store that is far away from now on.
+/// Stores `count` copies of the rig's ledger, and adds latency to the store.
 async fn copies(rig: &Rig, count: u64) -> Vec<Target> {
     let key = |target: &Target| target.object.key("c", target.topic, target.ledger);
     let whole = rig.blobs.range(&key(&rig.target), 0..rig.target.object.shape.size).await.unwrap();
@@ -29,7 +29,7 @@ async fn all_readers_together_ask_for_no_more_than_the_bound_and_say_that_they_w
     let room = Room { cache_bytes: 256 << 20, in_flight_bytes: bound };
     let reader = reader(&rig.blobs, room, &TaskGroup::new(), Lane::here());
     let told = std::sync::atomic::AtomicU64::new(0);
-    // Each begins at another MiB and reads on.
+    // Each reader starts at a different MiB and reads sequentially.
     let reads = (0..48).map(|nth| {
         let (reader, target, told) = (&reader, rig.target, &told);
         async move {
@@ -52,7 +52,8 @@ async fn all_readers_together_ask_for_no_more_than_the_bound_and_say_that_they_w
     assert_eq!(reader.waits_for(rig.target.topic), None);
 }
 
-/// An object of so many entries of 16 KiB, and readers of so many copies of it side by side, each as a topic reads; what they asked for.
+/// Reads `topics` copies of a ledger with 16 KiB entries concurrently. Returns the object size and the size
+/// of each request.
 async fn side_by_side(topics: u64, entries: u64, block_bytes: usize, room: Room) -> (u64, Vec<u64>) {
     let rig = rig(entries, 16 << 10, block_bytes, 16 << 20).await;
     let targets = copies(&rig, topics).await;
@@ -93,7 +94,7 @@ async fn ten_topics_are_read_by_five_requests_each_with_the_default_memory() {
     let (size, reads) = side_by_side(10, 3277, config.block_size.0 as usize, room).await;
     let bytes: u64 = reads.iter().sum();
     assert!(bytes <= size * 10 * 102 / 100, "{bytes} bytes of {}", size * 10);
-    // An index, what comes beside it, and three more: each costs its connection as much as 2.4 MB.
+    // Per ledger: the index, its first blocks and three more. Each request's latency costs as much as 2.4 MB.
     assert!(reads.len() <= 50, "{} requests for ten ledgers: {reads:?}", reads.len());
 }
 

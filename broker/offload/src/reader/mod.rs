@@ -1,15 +1,15 @@
-//! Reads entries back from offloaded ledgers: ranged requests of whole blocks, one for a run of blocks however many readers wait
-//! for them, a cache of blocks under one budget, and read-ahead that grows while a reader reads on.
+//! Reads entries from offloaded ledgers, using range requests for runs of whole blocks, a shared block cache
+//! and read-ahead. Concurrent readers of a block share one request.
 //!
-//! A reader that begins anywhere gets its block by one small request, so the first entry is there after one round trip: beside an index
-//! that is not in memory comes what lies where the entry is likely to be. One that reads on has up to [`WINDOW_MAX`] under way before
-//! it, also into the ledgers behind (`ahead.rs`, `fetching.rs`). All readers together have no more under way than a bound
-//! (`in_flight.rs`). Whatever goes wrong is an error of this read: nothing here says that an entry does not exist.
+//! A first read in a ledger usually takes one round trip: the index and the entry's estimated byte range are
+//! fetched in parallel. A sequential reader gets a read-ahead window of up to [`WINDOW_MAX`], which extends
+//! into the following ledgers (`read_ahead.rs`, `scheduler.rs`). The bytes in flight for all readers are
+//! bounded (`in_flight.rs`). A failure is always returned as an error, never as a missing entry.
 //!
-//! What was fetched is also kept on disk, where that is configured (`kept.rs`): a block that is there costs no request.
+//! If a disk cache is configured, it is checked before the store and receives all fetched blocks (`disk.rs`).
 //!
-//! Everything but the waiting runs in a [`Lane`]: fetching, checking and copying of what readers of the past want, and all locks
-//! of this room, are never on a thread that serves publishers.
+//! Fetching, verifying and copying run on the low-priority pool. Threads that serve publishers take the
+//! reader's locks only to collect statistics.
 
 mod ahead;
 mod arrival;
@@ -49,7 +49,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Share of the cache that indexes may take.
+/// Cached indexes may use `1 / FOOTER_SHARE` of the cache size, in addition to the blocks.
 const FOOTER_SHARE: usize = 8;
 
 /// An offloaded ledger.
@@ -59,54 +59,54 @@ pub struct Target {
     pub topic: TopicId,
     /// The ledger.
     pub ledger: LedgerId,
-    /// How many entries it has.
+    /// Number of entries in the ledger.
     pub entries: u64,
-    /// Its object, and where in that it lies.
+    /// The ledger's object and its location in it.
     pub object: ObjectRef,
 }
 
-/// What reading back has cost so far.
+/// Reader statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// Requests to the store.
     pub requests: u64,
-    /// Bytes they brought.
+    /// Bytes received.
     pub bytes: u64,
-    /// Requests that failed, retries included in one.
+    /// Failed requests. A request and its retries count as one.
     pub failed: u64,
-    /// Requests that were sent because another was late.
+    /// Hedged requests, sent because the first one was slow.
     pub asked_again: u64,
-    /// Blocks that were in memory when they were asked for.
+    /// Blocks that were already cached or being fetched when a reader needed them.
     pub hits: u64,
     /// Bytes of blocks in memory.
     pub cached_bytes: u64,
-    /// Bytes that were asked for and are not there yet.
+    /// Bytes requested and not yet received.
     pub in_flight_bytes: u64,
-    /// Requests that wait because too much is under way.
+    /// Requests now waiting for the in-flight limit.
     pub waiting: u64,
-    /// Requests that ever did.
+    /// Total requests that have had to wait for the in-flight limit.
     pub waited: u64,
     /// The disk cache, if there is one.
     pub disk: Option<disk_cache::Figures>,
 }
 
-/// What comes beside an index that is not in memory.
+/// The blocks to fetch together with an index that is not cached.
 #[derive(Clone, Copy)]
 struct Beside {
-    /// The blocks around this entry.
+    /// Fetch the blocks around this entry.
     first: EntryId,
-    /// All of them in a ledger of up to so many bytes.
+    /// Fetch the whole ledger if it has at most this many bytes.
     whole: u64,
-    /// Its reader has not arrived yet.
+    /// Whether this is read-ahead, so that no reader is waiting yet.
     is_ahead: bool,
 }
 
-/// Memory that reading back may take.
+/// Memory limits of the reader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Room {
-    /// Bytes of blocks that are kept.
+    /// Size of the block cache in bytes.
     pub cache_bytes: usize,
-    /// Bytes that all readers together may have asked for.
+    /// Maximum bytes in flight for all readers together.
     pub in_flight_bytes: u64,
 }
 
@@ -128,9 +128,9 @@ struct Shared {
     indexes_limit: usize,
     indexes: Mutex<Indexes>,
     cache: Mutex<Cache>,
-    /// Held while it is decided what is fetched and that is entered, so that nobody else fetches it too.
+    /// Held while choosing blocks to fetch and marking them as pending, so that no block is fetched twice.
     deciding: Mutex<()>,
-    /// Where readers are expected next, and how much lies before them.
+    /// The expected next position and the read-ahead window of each reader.
     ahead: Mutex<Ahead>,
     requests: AtomicU64,
     bytes: AtomicU64,
@@ -145,7 +145,7 @@ struct Shared {
 pub struct Reader(Arc<Shared>);
 
 impl Reader {
-    /// A reader whose requests run in `tasks`, and all of it in `lane`; what it fetches is also kept on `disk`.
+    /// Creates a reader that spawns its requests in `tasks` and runs on the low-priority pool `lane`.
     #[must_use]
     pub fn new(
         blobs: Arc<dyn Blobs>,
@@ -181,7 +181,7 @@ impl Reader {
         Self(Arc::new(shared))
     }
 
-    /// What it has cost so far.
+    /// Returns current statistics.
     #[must_use]
     pub fn figures(&self) -> Figures {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -200,19 +200,21 @@ impl Reader {
         }
     }
 
-    /// Bytes that all readers together may have asked for, where a reader of this topic waits for its turn.
+    /// Returns the in-flight limit in bytes if a read of this topic is waiting for it.
     #[must_use]
     pub fn waits_for(&self, topic: TopicId) -> Option<u64> {
         self.0.in_flight.waits(topic).then(|| self.0.in_flight.limit())
     }
 
-    /// Reads on from the first of `ids` up to the last: at least one entry, and no more than about `bytes_max` beyond it. Entries
-    /// that need a further request are left for the next read, and so is what is beyond a MiB: `bytes_max` then says how fast its
-    /// reader goes on. One that does has `next`, the ledgers where its topic goes on, fetched as well. `open` makes of the entries
-    /// what is wanted, in the lane as well.
+    /// Reads consecutive entries from the start of `ids`. Returns at least one entry, and at most about
+    /// `bytes_max` bytes or 1 MiB, whichever is less. Only the first block is waited for; the read stops at a
+    /// block that has not arrived.
+    ///
+    /// `bytes_max` also seeds the read-ahead window. `next` lists the topic's following ledgers, for
+    /// read-ahead. `open` converts the entries, and runs on the low-priority pool too.
     ///
     /// # Errors
-    /// The store does not answer, the object is damaged, or the process stops.
+    /// A store request fails, the object is corrupt, or the process is shutting down.
     pub async fn read<T: Send + 'static>(
         &self,
         target: Target,
@@ -246,14 +248,14 @@ impl Reader {
         let at_once = bytes_max.min(FIRST_MAX as usize);
         let entries = self.entries(target, &footer, (first, last), (wanted.clone(), at_once)).await?;
         let (object, behind) = (target.object.id(), entries.last().ok_or_else(gone)?.id.next());
-        // It goes on where it ended, which may be before what was wanted: what is on its way is left for the next read.
+        // The read may have stopped short of `wanted`, so expect the reader where it actually ended.
         let ended = footer.block_of(behind).filter(|_| behind.0 < footer.entries).map(|nth| (object, nth));
         let goes_on = ended.or_else(|| next.first().map(|next| (next.object.id(), 0)));
         self.0.ahead.lock().moved((object, wanted.end), goes_on);
         Ok(entries)
     }
 
-    /// Entries of blocks that are there; only the first is waited for.
+    /// Collects entries from cached blocks. Waits only for the first block.
     async fn entries(
         &self,
         target: &Target,
@@ -267,7 +269,7 @@ impl Reader {
             let block = match found {
                 Some(Found::Here(block)) => block,
                 Some(Found::Coming(flight)) if entries.is_empty() => flight.await?,
-                // Evicted between two looks; nothing else can lack the first block.
+                // The first block is missing only if it was evicted after it was scheduled.
                 None if entries.is_empty() => self.fetch(target, footer, nth..nth + 1, None).await?,
                 _ => break,
             };
@@ -287,7 +289,7 @@ impl Reader {
         Ok(entries)
     }
 
-    /// The index of an object: by itself enough for a search by time.
+    /// Returns a ledger's block index, for example to search by publish time.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -296,7 +298,7 @@ impl Reader {
         self.0.lane.run(async move { reader.index(&target, None).await }).await?
     }
 
-    /// The index; if it has to be fetched, with blocks that a reader wants of it.
+    /// Returns the index. On a cache miss, also fetches the blocks that `prefetch` describes.
     async fn index(&self, target: &Target, beside: Option<Beside>) -> Result<Arc<Footer>, ObjectError> {
         let id = target.object.id();
         let flight = {

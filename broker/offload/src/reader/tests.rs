@@ -1,4 +1,4 @@
-//! Reading back over the simulated store: what comes, and by how many requests.
+//! Tests of the reader over the simulated store: returned entries and request counts.
 
 use super::*;
 use crate::blob::sim::{Fault, Faults, SimBlobs};
@@ -35,7 +35,7 @@ pub(super) async fn rig(entries: u64, bytes: usize, block_bytes: usize, cache: u
     Rig { blobs, faults, reader, target }
 }
 
-/// An object of these entries.
+/// Stores an object with these entries.
 pub(super) async fn stored(
     blobs: &SimBlobs,
     entries: u64,
@@ -81,7 +81,7 @@ impl Rig {
 
 #[tokio::test]
 async fn a_whole_ledger_comes_back_in_few_requests() {
-    // 64 MiB in blocks of 64 KiB, read in windows that double as a topic's reader does.
+    // 64 MiB in blocks of 64 KiB. The read size doubles, as it does for a topic's reader.
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
     let (mut next, mut window) = (0, 64 << 10);
     while next < 4096 {
@@ -100,7 +100,7 @@ async fn a_whole_ledger_comes_back_in_few_requests() {
     );
     let size = rig.target.object.shape.size;
     let bytes: u64 = reads.iter().map(|(_, range)| range.end - range.start).sum();
-    // What comes with the index ends somewhere in a block.
+    // The range fetched with the index ends inside a block, which is fetched again.
     assert!(bytes <= size + (64 << 10) + 100, "nothing is fetched twice: {bytes} of {size}");
 }
 
@@ -190,7 +190,7 @@ async fn a_failure_is_an_error_of_its_read_alone() {
             rig.faults.plan(Some((0, fault)));
             let failed = rig.tried(first, 2999, 1).await;
             assert!(matches!(failed, Err(ObjectError::Blob(_))), "{failed:?}");
-            // What failed is not remembered.
+            // Failures are not cached.
             for _ in 0..10 {
                 tokio::task::yield_now().await;
             }
@@ -224,7 +224,7 @@ async fn one_that_begins_anywhere_has_its_entry_after_one_round_trip() {
         let bytes: u64 = reads.iter().map(|(_, range)| range.end - range.start).sum();
         assert!(reads.len() == 2 && bytes < 3 << 19, "entry {first}: {reads:?}");
     }
-    // Both were under way at the same time.
+    // Both requests were in flight at the same time.
     let index = whole.target.object.shape.size - whole.target.object.shape.footer_offset;
     assert!(whole.blobs.most_under_way() > (704 << 11) + index / 2, "{}", whole.blobs.most_under_way());
 }
@@ -248,7 +248,7 @@ fn a_block_that_nobody_has_read_outlasts_readers_that_are_faster_but_not_for_eve
 
 #[tokio::test]
 async fn where_a_topic_goes_on_is_fetched_before_its_reader_arrives() {
-    // The object stands for its own successor under another attempt.
+    // A copy of the object under another attempt serves as the next ledger.
     let rig = rig(1024, 16 << 10, 64 << 10, 256 << 20).await;
     let object = ObjectRef { attempt: AttemptId(4), ..rig.target.object };
     let next = Target { object, ..rig.target };
@@ -274,7 +274,7 @@ async fn where_a_topic_goes_on_is_fetched_before_its_reader_arrives() {
 
 #[tokio::test]
 async fn a_reader_that_is_given_less_than_it_asked_for_still_reads_on() {
-    // It always asks for 8 MiB, as a topic does, and gets what is there: it ends before what it wanted.
+    // The reader always asks for 8 MiB, as a topic does, but each read returns less.
     let rig = rig(4096, 16 << 10, 512 << 10, 128 << 20).await;
     rig.blobs.go_far();
     let mut next = 0;
@@ -348,7 +348,7 @@ async fn a_reader_of_the_past_works_on_no_thread_but_the_lanes() {
 #[tokio::test]
 async fn a_request_that_is_late_is_sent_again_and_no_byte_comes_twice() {
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
-    // A slow one takes 14 s.
+    // A slow request would take 14 s.
     rig.blobs.trickle(12);
     let tasks = TaskGroup::new();
     let room = Room { cache_bytes: 16 << 20, in_flight_bytes: 16 << 20 };

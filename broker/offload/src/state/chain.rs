@@ -1,10 +1,11 @@
-//! Ledgers of one topic that share an attempt, and what holds of a topic's record as a whole. Pure, as the machine of one ledger is;
-//! used by the record's owner and by the exploration alike.
+//! Offload rules that span all closed ledgers of a topic. They matter when ledgers share a compound object.
+//! No I/O.
 //!
-//! - [`plan`]: a change of several ledgers is made as a whole or not at all, and an attempt is prepared, committed or given up for all
-//!   ledgers that share it: two of them never differ in that.
-//! - [`unnamed`]: an attempt becomes garbage in the transaction in which no ledger of the topic names it any more, and only then.
-//!   All names of an attempt are in one record, whose revision every change compares, so that no two can both be the last but one.
+//! - [`plan`]: a change of several ledgers is atomic. An attempt is prepared, committed or abandoned for all
+//!   of its ledgers at once.
+//! - [`unnamed`]: an attempt becomes garbage in exactly the transaction that removes its last reference. All
+//!   references are in one topic record, and every transaction compares that record's revision, so two
+//!   concurrent removals cannot each assume that the other reference remains.
 
 use super::{Change, Garbage, Offload, Refused};
 use crate::key::AttemptId;
@@ -12,15 +13,15 @@ use crate::mutant::{Mutant, active};
 use geminga_common::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a transaction throws away: the ledger that names it, and when.
+/// Garbage from a transaction, with the ledger id that is in its object key.
 pub type Thrown = (LedgerId, Garbage);
 
-/// Changes that can be made together.
+/// The combined result of a set of changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// The states after them.
+    /// The new state of each changed ledger.
     pub next: Vec<(LedgerId, Offload)>,
-    /// What they leave, unless others name it still: see [`unnamed`].
+    /// Candidate garbage. Filter it with [`unnamed`], because other ledgers may still reference it.
     pub garbage: Vec<Thrown>,
     /// Ledgers that are to be tombstoned.
     pub bury: Vec<LedgerId>,
@@ -29,7 +30,7 @@ pub struct Plan {
 /// Applies changes to a topic's closed ledgers.
 ///
 /// # Errors
-/// See [`Refused`]; none of them is made then.
+/// See [`Refused`]. If one change is refused, none is applied.
 pub fn plan<'a>(
     chain: impl Iterator<Item = (LedgerId, &'a Offload)> + Clone,
     changes: &[(LedgerId, Change)],
@@ -58,7 +59,8 @@ pub fn plan<'a>(
     if chain.clone().any(left_out) { Err(Refused::OtherLedgers) } else { Ok(plan) }
 }
 
-/// Of what a transaction throws away that which no ledger of the topic names behind it (`left`, all of them), each once.
+/// Keeps only the garbage that no ledger references, one item per attempt. `left` must yield the state of
+/// every ledger of the topic after the transaction.
 #[must_use]
 pub fn unnamed<'a>(thrown: Vec<Thrown>, left: impl Iterator<Item = &'a Offload>) -> Vec<Thrown> {
     if thrown.is_empty() {

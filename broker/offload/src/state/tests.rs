@@ -1,4 +1,4 @@
-//! Scripts over the machine, and a random walk that holds its invariants.
+//! Scripted and property tests of the offload state machine.
 
 use super::*;
 use proptest::prelude::*;
@@ -99,7 +99,7 @@ proptest! {
     fn no_walk_throws_away_what_is_referenced(changes in proptest::collection::vec(change(), 0..40)) {
         let (mut state, mut buried) = (Offload::Bookies, false);
         for change in changes {
-            // Attempt ids are unique: one that was garbage never comes back.
+            // Attempt ids are unique, so the current attempt is never prepared again.
             if matches!(&change, Change::Prepare(new) if state.attempt() == Some(new.id)) {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! A store that goes away under a running broker, with another, empty one answering in its place, and comes back: at every step.
+//! Swaps the store for an empty one under a running broker, for every range of requests, and then swaps it
+//! back.
 
 use super::world::World;
 use crate::blob::sim::SimBlobs;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The right store, and what answers in its place for some of the requests.
+/// Routes a planned range of requests to an empty store, and the rest to the right one.
 struct Doorway {
     right: SimBlobs,
     other: SimBlobs,
@@ -31,7 +32,8 @@ impl Doorway {
         if plan.away.contains(&(plan.requests - 1)) { &self.other } else { &self.right }
     }
 
-    /// From now on these requests find the other store; counted anew. Answers how many there were.
+    /// Resets the request counter and routes the requests in `away` to the other store. Returns the previous
+    /// count.
     fn away(&self, away: Range<usize>) -> usize {
         std::mem::replace(&mut *self.plan.lock(), Plan { requests: 0, away }).requests
     }
@@ -82,7 +84,7 @@ impl Blobs for Doorway {
     }
 }
 
-/// A world behind a doorway, its store claimed.
+/// A world with a swappable store that is already claimed.
 async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<Doorway>) {
     let mut doorway = None;
     let world = World::over(part_bytes, ledgers, |right, meta| {
@@ -98,8 +100,8 @@ async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<Doorway>) {
     (world, doorway)
 }
 
-/// An offload and a release with the store away for each run of requests. Answers schedules, those that were released at once, and
-/// what the first bad one lost.
+/// Runs an offload and a release with the store swapped for each range of requests. Returns the number of
+/// schedules, how many of them released the ledger on the first try, and the first data loss.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>) {
     let (calm, doorway) = world(part_bytes, ledgers).await;
     calm.offload_and_release().await;
@@ -109,7 +111,7 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>
     for from in 0..requests {
         for until in from + 1..=requests + 1 {
             let (world, doorway) = world(part_bytes, ledgers).await;
-            // The last of them stays away as long as anything is asked.
+            // In the last schedule, the store stays swapped for all remaining requests.
             let until = if until > requests { usize::MAX } else { until };
             doorway.away(from..until);
             world.offload_and_release().await;

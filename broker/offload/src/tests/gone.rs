@@ -1,5 +1,5 @@
-//! Objects that are gone from the store although the record names them: what bookies still have is uploaded anew, and what they have let
-//! go of stays named, in case somebody puts the object back.
+//! Referenced objects that are missing from the store. A ledger that is still on bookies is uploaded again. A
+//! released ledger keeps its reference, so that an operator can restore the object.
 
 use super::world::World;
 use crate::blob::sim::{FAULTS, Fault};
@@ -16,8 +16,8 @@ async fn offloaded(part_bytes: u64, ledgers: u64, released: bool) -> World {
     world
 }
 
-/// Objects are lost, and the owner that mends it meets one fault after the other at every step; another one goes on behind it. Answers
-/// how many schedules were run and what the first bad one broke.
+/// Deletes the objects, injects each fault at each step of the repair, and lets a second owner finish.
+/// Returns the number of schedules run and the first violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
     let calm = offloaded(part_bytes, ledgers, false).await;
     let steps = calm.mend(None).await;
@@ -48,7 +48,7 @@ async fn what_bookies_still_have_is_uploaded_anew_whatever_fails_on_the_way() {
     }
 }
 
-/// What an object's absence breaks once bookies have let go.
+/// Deletes the object of a released ledger. Returns a violation if the reference is dropped.
 async fn released() -> Option<String> {
     let world = offloaded(1 << 20, 1, true).await;
     let object = world.state().object().copied();

@@ -1,9 +1,9 @@
-//! Metadata that were put back from an older copy: what they take for an upload under way is the only copy there is.
+//! Metadata restored from a backup: an attempt appears unfinished, but its object is the only copy.
 
 use super::world::World;
 use crate::blob::sim::FAULTS;
 
-/// A topic whose ledgers are in the store alone, while its record says that they are on their way there.
+/// A topic whose ledgers are only in the store, while its record says `Prepared`.
 async fn put_back(part_bytes: u64, ledgers: u64) -> World {
     let world = World::new(part_bytes, ledgers);
     world.offload_and_release().await;
@@ -12,8 +12,8 @@ async fn put_back(part_bytes: u64, ledgers: u64) -> World {
     world
 }
 
-/// The next owner meets one fault after the other at every step, another one goes on behind it. Answers how many schedules were run and
-/// what the first bad one broke.
+/// Injects each fault at each step of the takeover, and lets a second owner finish. Returns the number of
+/// schedules run and the first violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
     let steps = put_back(part_bytes, ledgers).await.take_over(None).await;
     let mut schedules = 0;

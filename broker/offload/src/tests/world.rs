@@ -1,4 +1,5 @@
-//! One topic with one closed ledger, or several that go as one object, its record, its store, its bookies: small enough to be looked at after every step.
+//! A model of one topic for fault simulations: its closed ledgers, topic record, object store and bookie
+//! copies. It is small enough to check all invariants after every step.
 
 use crate::blob::sim::{Fault, Faults, SimBlobs};
 use crate::blob::{Answer, BlobError, Blobs, Listed, Part, UploadId};
@@ -38,12 +39,13 @@ const LEDGER: LedgerId = LedgerId(7);
 const ENTRIES: u64 = 20;
 const TOPIC: TopicId = TopicId(3);
 const RECORD: &str = "/geminga/c/v1/t/topic";
-/// How far the store's clock is behind ours: as far as a store may be that takes our requests at all.
+/// How far the store's clock is behind ours: the largest skew that S3 accepts.
 const BEHIND_MS: u64 = 900_000;
-/// Time passes in such steps, with a sweep after each, and in so many of them every attempt, grace and lag here has passed.
+/// Size and number of clock steps, each followed by a sweep. Together they exceed every timeout, grace period
+/// and lag.
 const STEPS: (Duration, usize) = (Duration::from_secs(300), 30);
 
-/// Metadata whose transactions fail like the store's requests do, and whose listings are those of an old revision.
+/// A metadata store that injects the same faults as the object store, and returns stale listings.
 pub(crate) struct DoubtfulMeta {
     inner: Arc<MemoryStore>,
     faults: Faults,
@@ -82,7 +84,7 @@ impl MetadataStore for DoubtfulMeta {
     ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
         async move {
             let mut found = self.inner.list(prefix, after, limit).await?;
-            // A listing that lags: the topic's record is not in it yet.
+            // A stale listing, which lacks the topic record.
             found.retain(|record| record.key != RECORD);
             Ok(found)
         }
@@ -117,7 +119,7 @@ impl MetadataStore for DoubtfulMeta {
     }
 }
 
-/// A store whose every object is damaged on its way in, once switched on.
+/// A store that corrupts every uploaded object once switched on.
 struct Tampering {
     inner: SimBlobs,
     on: Arc<AtomicBool>,
@@ -175,7 +177,7 @@ impl Blobs for Tampering {
     }
 }
 
-/// What an owner knows of the record; dies with the first outcome it does not know.
+/// One owner's view of the topic record. Unusable after the first write with an unknown outcome.
 struct Handle {
     meta: Arc<DoubtfulMeta>,
     keys: Keys,
@@ -183,7 +185,7 @@ struct Handle {
 }
 
 impl Handle {
-    /// The record as a new owner reads it.
+    /// Reads the record, as a new owner does.
     async fn open(meta: &Arc<DoubtfulMeta>, keys: &Keys) -> Self {
         let record = meta.inner.get(RECORD).await.unwrap().expect("the topic is there");
         let known = Mutex::new(Some((decoded(&record), record.mod_revision)));
@@ -195,7 +197,7 @@ impl Handle {
     }
 }
 
-/// The closed ledgers of the topic, and where each is.
+/// The offload state of each closed ledger.
 type Ledgers = BTreeMap<LedgerId, Offload>;
 
 fn decoded(record: &Record) -> Ledgers {
@@ -262,7 +264,7 @@ struct Entries(Vec<Sourced>);
 
 impl Source for Entries {
     fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
-        // A few at a time, as a bookie answers.
+        // Return a few entries at a time, as a bookie does.
         let run = self.0.iter().skip(first.0 as usize).take(3).cloned().collect();
         std::future::ready(Ok(run)).boxed()
     }
@@ -281,7 +283,7 @@ pub(super) struct World {
     closed: Closed,
     ledgers: u64,
     epoch: AtomicU64,
-    /// They had let go of the ledgers before the metadata were put back.
+    /// Bookies deleted their copies before the metadata was restored.
     bookies_lack: AtomicBool,
     broken: Mutex<Option<String>>,
 }
@@ -293,14 +295,14 @@ fn offloader(store: &Arc<dyn Blobs>, clock: &Arc<ManualClock>, part_bytes: u64, 
 }
 
 impl World {
-    /// So many ledgers, which go as one object, over uploads in parts of so many bytes.
+    /// Creates a topic with `ledgers` ledgers, which are offloaded as one object in parts of `part_bytes`.
     pub(super) fn new(part_bytes: u64, ledgers: u64) -> Self {
         let tamper = Arc::new(AtomicBool::new(false));
         let on = tamper.clone();
         Self { tamper, ..Self::over(part_bytes, ledgers, |inner, _| Arc::new(Tampering { inner, on })) }
     }
 
-    /// A world whose store is reached in a way of its own.
+    /// Like `new`, with the store wrapped by `wrap`.
     pub(super) fn over(
         part_bytes: u64,
         ledgers: u64,
@@ -336,13 +338,13 @@ impl World {
         }
     }
 
-    /// The same, with threads of their own for what is sent and what comes back.
+    /// Moves the offloader's work to the given thread pool.
     pub(super) fn in_lane(mut self, lane: Lane) -> Self {
         self.offloader = offloader(&self.store, &self.clock, 700, lane);
         self
     }
 
-    /// Threads that sent parts of objects, and read them.
+    /// Threads that have sent parts or read ranges.
     pub(super) fn worked_on(&self) -> HashSet<ThreadId> {
         self.blobs.threads()
     }
@@ -366,7 +368,7 @@ impl World {
         Job { attributes, closed: self.closed }
     }
 
-    /// An owner opens the topic and offloads what ledgers there are, as one object.
+    /// A new owner opens the topic and offloads all ledgers as one object.
     pub(super) async fn offload_once(&self) -> Result<Vec<ObjectRef>, OffloadError> {
         self.epoch.fetch_add(1, Ordering::Relaxed);
         let handle = Handle::open(&self.meta, &self.keys).await;
@@ -374,7 +376,8 @@ impl World {
         self.offloader.offload(ledgers, &handle).await
     }
 
-    /// Runs something until it ends or the fault kills it; answers the steps it took. What was late happens then.
+    /// Runs `operation` until it finishes or the fault crashes it, then applies delayed operations. Returns
+    /// the number of steps.
     async fn under(&self, fault: Option<(usize, Fault)>, deed: impl Future<Output = ()>) -> usize {
         let dead = self.faults.plan(fault);
         tokio::select! {
@@ -389,13 +392,13 @@ impl World {
         steps
     }
 
-    /// One owner's whole offload under a fault.
+    /// Runs one owner's offload with a fault. Returns the number of steps.
     pub(super) async fn owner(&self, fault: Option<(usize, Fault)>) -> usize {
         self.under(fault, async { drop(self.offload_once().await) }).await
     }
 
-    /// A new owner: gives up what it finds under way, and offloads what is not. It also asks for what must be refused: a commit
-    /// told again, another offload of an offloaded ledger, a release that is not due.
+    /// A new owner resolves any unfinished attempt and offloads the remaining ledgers. It also tries changes
+    /// that must be refused: a repeated commit, a second offload and an early release.
     pub(super) async fn settle(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {
@@ -417,7 +420,7 @@ impl World {
             let again = Change::Commit(object.attempt, object.shape, object.part, self.clock.wall_ms());
             let _refused = handle.change_one(ledger, again).await;
         }
-        // What several share is not given up, or committed, for one of them.
+        // A shared attempt cannot be abandoned or committed for only one of its ledgers.
         if let Offload::Prepared(attempt) = state
             && let Some(first) = attempt.together
         {
@@ -431,7 +434,7 @@ impl World {
         }
     }
 
-    /// Ends what is under way, as a new owner does.
+    /// Commits or abandons an unfinished attempt, as a new owner does.
     async fn give_up(&self, handle: &Handle) {
         let mut ledgers = Vec::new();
         let mut under_way = None;
@@ -452,7 +455,8 @@ impl World {
         }
     }
 
-    /// The metadata are put back as they were while the object that the ledgers have now was on its way; bookies have let go since.
+    /// Restores the metadata to its state during the upload, although the bookie copies have since been
+    /// deleted.
     pub(super) async fn put_metadata_back(&self) {
         let mut ledgers = self.states();
         for (ledger, state) in &mut ledgers {
@@ -470,7 +474,7 @@ impl World {
         self.bookies_lack.store(true, Ordering::Relaxed);
     }
 
-    /// An owner that ends what it finds under way, meeting a fault.
+    /// A new owner resolves an unfinished attempt, with a fault.
     pub(super) async fn take_over(&self, fault: Option<(usize, Fault)>) -> usize {
         self.under(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
@@ -479,13 +483,14 @@ impl World {
         .await
     }
 
-    /// Whether every ledger's object is in the store, whole, although what the record says of it may be old.
+    /// Lets all sweeps run, then returns whether the object is still in the store.
     pub(super) async fn has_every_object(&self) -> bool {
         self.pass_time().await;
         self.blobs.keys().len() == 1
     }
 
-    /// What a topic sees later: an offload that works, the release of bookie copies, sweeps, the removal of the topic, sweeps.
+    /// Runs the rest of the topic's life: a successful offload, the release, trimming and deletion, with
+    /// sweeps in between.
     pub(super) async fn afterwards(&self, fault: Option<(usize, Fault)>) -> usize {
         self.under(fault, async {
             if self.there().await {
@@ -493,7 +498,7 @@ impl World {
                 self.look("settled");
                 self.pass_time().await;
             }
-            // A removal that slept may have arrived meanwhile.
+            // A stalled deletion may have arrived in the meantime.
             if self.there().await {
                 self.release().await;
                 self.look("released");
@@ -502,7 +507,7 @@ impl World {
                 if fault.is_none() {
                     self.nothing_but_the_referenced();
                 }
-                // One after the other leaves the topic; the object goes with the last.
+                // Trim the ledgers one by one. The object must survive until the last one goes.
                 for _ in 1..self.ledgers {
                     self.trim().await;
                     self.look("trimmed");
@@ -517,7 +522,7 @@ impl World {
         .await
     }
 
-    /// Lets the bookie copies go of each ledger whose object is as it should be.
+    /// Releases the bookie copies of each ledger whose object passes the check.
     pub(super) async fn release(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {
@@ -529,14 +534,14 @@ impl World {
         }
     }
 
-    /// Somebody removes all objects from the store.
+    /// Deletes all objects from the store, as an operator might by mistake.
     pub(super) async fn lose_objects(&self) {
         for key in self.blobs.keys() {
             self.blobs.observer().remove(&key).await.unwrap();
         }
     }
 
-    /// An owner that finds objects gone: ledgers that bookies have go back to them, and are uploaded anew.
+    /// An owner returns ledgers with missing objects to the `Bookies` state and uploads them again.
     pub(super) async fn mend(&self, fault: Option<(usize, Fault)>) -> usize {
         self.under(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
@@ -555,12 +560,13 @@ impl World {
         .await
     }
 
-    /// Makes sure that the store may be used.
+    /// Checks the store identity, claiming the store if necessary.
     pub(super) async fn use_store(&self) -> Result<(), BlobError> {
         self.store.ready().await
     }
 
-    /// An owner that gives up what it finds under way, offloads the ledger if it is not, waits for the lag, and lets copies go.
+    /// An owner resolves any unfinished attempt, offloads, waits out the deletion lag and releases the bookie
+    /// copies.
     pub(super) async fn offload_and_release(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         self.give_up(&handle).await;
@@ -573,19 +579,19 @@ impl World {
         object.key("c", TOPIC, LEDGER)
     }
 
-    /// Whether the object that the record names is not in the store.
+    /// Returns whether the referenced object is missing from the store.
     pub(super) fn lacks_its_object(&self) -> bool {
         self.state().object().is_some_and(|object| !self.blobs.keys().contains(&self.key_of(object)))
     }
 
-    /// What is lost, if bookies have no copy and the store has none.
+    /// Returns a violation if neither bookies nor the store have the ledger.
     pub(super) fn lost(&self, when: &str) -> Option<String> {
         let gone = !self.state().on_bookies() && self.lacks_its_object();
         gone.then(|| format!("{when}: neither bookies nor the store have the ledger"))
     }
 
-    /// A request takes effect within the time it may be on its way, or never. Once nothing waits to be swept, what slept arrives:
-    /// the worst moment there is.
+    /// Advances the clock and sweeps. Delayed requests apply first. Stalled requests arrive at the worst
+    /// moment: when no garbage is left to sweep.
     async fn pass_time(&self) {
         self.blobs.land();
         self.meta.land().await;
@@ -623,7 +629,7 @@ impl World {
         self.leave(usize::MAX).await;
     }
 
-    /// The first ledgers leave the topic; with the last of them it goes itself.
+    /// Removes the first `count` ledgers, and deletes the topic if none remain.
     async fn leave(&self, count: usize) {
         let Some(record) = self.meta.inner.get(RECORD).await.unwrap() else { return };
         let mut ledgers = decoded(&record);
@@ -658,7 +664,7 @@ impl World {
         self.broken.lock().get_or_insert(what);
     }
 
-    /// Looks at everything at once: the ledger can be read from somewhere, and what is referenced is there, whole.
+    /// Checks the invariants: every ledger is readable from some tier, and every referenced object is intact.
     pub(super) fn look(&self, when: &str) {
         if self.stored(RECORD).is_none() {
             return;
@@ -666,7 +672,7 @@ impl World {
         for (ledger, state) in self.states() {
             self.look_at(when, ledger, &state);
         }
-        // Ledgers that share an attempt have got equally far.
+        // Ledgers that share an attempt are all prepared or all committed.
         let mut stages: BTreeMap<AttemptId, bool> = BTreeMap::new();
         for state in self.states().values() {
             let Some(attempt) = state.attempt() else { continue };
@@ -689,7 +695,7 @@ impl World {
         }
         if let Some(object) = state.object() {
             let key = object.key("c", TOPIC, ledger);
-            // The observer's reads are no steps of the protocol.
+            // The observer's reads do not count as protocol steps.
             let observer = self.blobs.observer();
             let whole = verify::whole(&observer, &key, ledger, self.closed, object);
             let mut whole = Box::pin(whole);
@@ -704,7 +710,8 @@ impl World {
         }
     }
 
-    /// Past every deadline and a sweep: no object and no upload beyond what the record references.
+    /// Checks that the store has no unreferenced object or upload. Valid only after all deadlines and a
+    /// sweep.
     fn nothing_but_the_referenced(&self) {
         let key = |(ledger, state): (LedgerId, Offload)| Some(state.object()?.key("c", TOPIC, ledger));
         let referenced: Vec<_> = self.states().into_iter().filter_map(key).collect();
@@ -715,7 +722,7 @@ impl World {
         }
     }
 
-    /// What was broken on the way, or is left in the end: nothing of the topic is in the store then.
+    /// Returns the first violation. If the topic was deleted, also checks that the store is empty.
     pub(super) fn broken(&self) -> Option<String> {
         if self.stored(RECORD).is_none() {
             self.nothing_but_the_referenced();

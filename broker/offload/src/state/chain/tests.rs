@@ -1,4 +1,4 @@
-//! Scripts over ledgers that go together, and a random walk of a topic that holds what is promised of its record as a whole.
+//! Scripted and property tests of the rules for ledgers that share a compound object.
 
 use super::*;
 use crate::state::{Attempt, Gone, Part, Seen};
@@ -28,7 +28,7 @@ fn of(chain: &Chain) -> impl Iterator<Item = (LedgerId, &Offload)> + Clone {
     chain.iter().map(|(ledger, state)| (*ledger, state))
 }
 
-/// Makes the changes; answers what is thrown away.
+/// Applies the changes and returns the attempts that became garbage.
 fn change(chain: &mut Chain, changes: &[(u64, Change)]) -> Result<Vec<AttemptId>, Refused> {
     let changes: Vec<_> = changes.iter().map(|(id, change)| (LedgerId(*id), change.clone())).collect();
     let plan = plan(of(chain), &changes)?;
@@ -133,7 +133,7 @@ proptest! {
         let (mut chain, mut thrown) = (fresh(5), BTreeSet::new());
         let mut ever: Vec<(AttemptId, LedgerId)> = Vec::new();
         for deed in deeds {
-            // What is asked of an attempt is asked of one that was begun lately.
+            // Commits and abandons target one of the most recent attempts.
             let recent = |nth: u64| ever.iter().rev().nth(nth as usize).copied();
             let changes: Vec<_> = match deed {
                 Deed::Prepare(from, to) => {
@@ -177,7 +177,7 @@ proptest! {
                 },
                 Err(_) => prop_assert_eq!(&chain, &before),
             }
-            // Each attempt that was ever in the record is named by a ledger, or garbage: never both, never neither.
+            // Every attempt that was ever recorded is either referenced or garbage, never both.
             let named: BTreeSet<_> = chain.values().filter_map(Offload::attempt).collect();
             prop_assert!(named.is_disjoint(&thrown));
             let before: BTreeSet<_> = before.values().filter_map(Offload::attempt).collect();
