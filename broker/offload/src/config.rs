@@ -177,7 +177,7 @@ pub struct Together {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Invalid {
     /// The value is outside its range.
-    #[error("offload.{key} is {value}, it must lie in {range}")]
+    #[error("offload.{key} is {value}; the allowed range is {range}")]
     OutOfRange {
         /// The setting.
         key: &'static str,
@@ -187,11 +187,12 @@ pub enum Invalid {
         range: &'static str,
     },
     /// The first setting needs the second. The third field is advice.
-    #[error("offload.{0} is set and offload.{1} is not: {2}")]
+    #[error("offload.{0} is set without offload.{1}; {2}")]
     Alone(&'static str, &'static str, &'static str),
     /// The disk cache directory and a `file://` store overlap.
     #[error(
-        "offload.disk_cache_dir {0} and the directory of offload.url lie in each other; the cache needs one of its own"
+        "offload.disk_cache_dir {0} overlaps the directory in offload.url; give the cache a separate \
+         directory"
     )]
     Among(String),
 }
@@ -267,13 +268,21 @@ impl Config {
         match (dir.is_empty(), size) {
             (true, 0) => return Ok(()),
             (true, _) => {
-                return Err(Invalid::Alone("disk_cache_size", "disk_cache_dir", "there is no disk cache"));
+                return Err(Invalid::Alone(
+                    "disk_cache_size",
+                    "disk_cache_dir",
+                    "set a directory or remove the size",
+                ));
             }
             (false, 0) => {
-                return Err(Invalid::Alone("disk_cache_dir", "disk_cache_size", "say how large it may be"));
+                return Err(Invalid::Alone(
+                    "disk_cache_dir",
+                    "disk_cache_size",
+                    "set the maximum size of the cache",
+                ));
             }
             (false, _) if !self.enabled() => {
-                return Err(Invalid::Alone("disk_cache_dir", "url", "there is nothing to keep"));
+                return Err(Invalid::Alone("disk_cache_dir", "url", "set a store or remove the cache"));
             }
             (false, _) => {}
         }
@@ -333,11 +342,11 @@ mod tests {
     fn what_is_out_of_range_is_told_with_its_key_and_range_as_it_is_written() {
         let refused = |config: Config| config.validate().unwrap_err().to_string();
         let size = Config { part_size: "1 TiB".parse().unwrap(), ..Config::default() };
-        assert_eq!(refused(size), "offload.part_size is 1TiB, it must lie in 5MiB to 512MiB");
+        assert_eq!(refused(size), "offload.part_size is 1TiB; the allowed range is 5MiB to 512MiB");
         let lag = Config { deletion_lag_s: u64::MAX, ..Config::default() };
         assert_eq!(
             refused(lag),
-            "offload.deletion_lag_s is 18446744073709551615, it must lie in 0 to 31536000"
+            "offload.deletion_lag_s is 18446744073709551615; the allowed range is 0 to 31536000"
         );
         assert_eq!(Config::default().validate(), Ok(()));
     }
@@ -349,30 +358,32 @@ mod tests {
             let config = Config { disk_cache_dir, disk_cache_size, url, ..Config::default() };
             config.validate().map(|()| config.disk_cache().is_some()).map_err(|error| error.to_string())
         };
-        let alone =
-            |what, lacks, why| Err(format!("offload.{what} is set and offload.{lacks} is not: {why}"));
+        let alone = |what, lacks, why| Err(format!("offload.{what} is set without offload.{lacks}; {why}"));
         assert_eq!(told("", "0", ""), Ok(false));
         assert_eq!(told("", "0", "s3://b/p"), Ok(false));
         assert_eq!(told("/c", "1 GiB", "s3://b/p"), Ok(true));
         assert_eq!(told("/c", "1 GiB", "file:///cc"), Ok(true));
         assert_eq!(
             told("", "1 GiB", "s3://b/p"),
-            alone("disk_cache_size", "disk_cache_dir", "there is no disk cache")
+            alone("disk_cache_size", "disk_cache_dir", "set a directory or remove the size")
         );
         assert_eq!(
             told("/c", "0", "s3://b/p"),
-            alone("disk_cache_dir", "disk_cache_size", "say how large it may be")
+            alone("disk_cache_dir", "disk_cache_size", "set the maximum size of the cache")
         );
-        assert_eq!(told("/c", "1 GiB", ""), alone("disk_cache_dir", "url", "there is nothing to keep"));
-        let small = "offload.disk_cache_size is 100MiB, it must lie in 512MiB to 1PiB";
+        assert_eq!(
+            told("/c", "1 GiB", ""),
+            alone("disk_cache_dir", "url", "set a store or remove the cache")
+        );
+        let small = "offload.disk_cache_size is 100MiB; the allowed range is 512MiB to 1PiB";
         assert_eq!(told("/c", "100 MiB", "s3://b/p"), Err(small.to_owned()));
         for (dir, url) in [("/c", "file:///c"), ("/c/d", "file:///c/"), ("/c", "file:///c/d")] {
-            assert!(told(dir, "1 GiB", url).unwrap_err().contains("lie in each other"), "{dir} {url}");
+            assert!(told(dir, "1 GiB", url).unwrap_err().contains("overlaps"), "{dir} {url}");
         }
         let share = Config { disk_cache_free_percent: 0, ..Config::default() };
         assert_eq!(
             share.validate().unwrap_err().to_string(),
-            "offload.disk_cache_free_percent is 0, it must lie in 1 to 99"
+            "offload.disk_cache_free_percent is 0; the allowed range is 1 to 99"
         );
     }
 

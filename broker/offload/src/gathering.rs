@@ -88,7 +88,7 @@ impl<'a, S: Source> Gathering<'a, S> {
             let unreadable = |why| OffloadError::Source(ledger, why);
             let run = source.read(self.next, SOURCE_BYTES).await.map_err(unreadable)?;
             if run.is_empty() {
-                return Err(unreadable("nothing came".to_owned()));
+                return Err(unreadable("the read returned no entries".to_owned()));
             }
             let mut writer = self.writer.take().expect("made above");
             let written = self.lane.run(async move {

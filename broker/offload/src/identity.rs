@@ -78,8 +78,9 @@ pub enum Step {
 pub enum Refusal {
     /// Metadata has a confirmed store, but the configured store has no identity.
     #[error(
-        "the object store {here} is not the one in use: it carries no identity, and this cluster's offloaded ledgers lie in {there}; \
-         {}set offload.url and offload.endpoint back, or to where all of that was copied to (with {key})",
+        "object store {here} has no identity object, but this cluster's offloaded ledgers are in {there}; \
+         {}point offload.url and offload.endpoint to that store, or to a complete copy of it that includes \
+         {key}",
         mounted(.here)
     )]
     Empty {
@@ -92,8 +93,8 @@ pub enum Refusal {
     },
     /// Metadata has a confirmed store, but the configured store has a different identity.
     #[error(
-        "the object store {here} is that of another cluster ({owner}), and this cluster's offloaded ledgers lie in {there}; set \
-         offload.url and offload.endpoint back"
+        "object store {here} belongs to another cluster ({owner}), and this cluster's offloaded ledgers are \
+         in {there}; point offload.url and offload.endpoint to that store"
     )]
     Foreign {
         /// The store that is configured.
@@ -105,8 +106,9 @@ pub enum Refusal {
     },
     /// Metadata has no confirmed store, and the configured store belongs to another cluster.
     #[error(
-        "the object store {here} is in use by {owner}, of which this cluster's metadata knows nothing; set offload.url to a prefix of \
-         its own, or put back the metadata that belongs to it; where that is lost, see `geminga admin storage rebuild`"
+        "object store {here} is in use by {owner}, which this cluster's metadata does not record; set \
+         offload.url to an unused prefix, or restore the matching metadata. If the metadata is lost, see \
+         `geminga admin storage rebuild`"
     )]
     Taken {
         /// The store that is configured.
@@ -115,7 +117,7 @@ pub enum Refusal {
         owner: String,
     },
     /// The identity object or its metadata record cannot be decoded.
-    #[error("the identity {key} of the object store {here} cannot be read: {why}; {}", why.help())]
+    #[error("cannot read the identity {key} of object store {here}: {why}; {}", why.help())]
     Unreadable {
         /// The store that is configured.
         here: String,
@@ -127,7 +129,7 @@ pub enum Refusal {
 }
 
 fn mounted(here: &str) -> &'static str {
-    if here.starts_with("file:") { "look whether its file system is mounted there; else " } else { "" }
+    if here.starts_with("file:") { "check that its file system is mounted, or " } else { "" }
 }
 
 impl Coded for Refusal {

@@ -42,7 +42,7 @@ pub enum ChangeError {
     #[error("topic record was not written: {0}")]
     NotWritten(String),
     /// The outcome is unknown, or this broker no longer owns the topic.
-    #[error("whether the topic record was written is not known: {0}")]
+    #[error("topic record write has an unknown outcome: {0}")]
     Unknown(String),
 }
 
@@ -81,7 +81,7 @@ pub enum OffloadError {
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// The attempt exceeded `attempt_timeout_s`.
-    #[error("the attempt took too long")]
+    #[error("upload timed out (offload.attempt_timeout_s)")]
     TooLate,
 }
 
@@ -249,7 +249,7 @@ impl Offloader {
 
     async fn discard(&self, key: &str) {
         if let Err(error) = blob::discard(&*self.blobs, key).await {
-            tracing::debug!(%error, "an attempt's own removal failed; the sweep does it");
+            tracing::debug!(%error, "cannot delete an abandoned upload; leaving it to the sweep");
         }
     }
 

@@ -49,7 +49,7 @@ pub async fn gone(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Gone,
     blobs.ready().await?;
     match blobs.size(&key).await {
         Err(BlobError::Absent(_)) => {}
-        Ok(_) => return Err(ObjectError::Other { key, what: "it is there again" }),
+        Ok(_) => return Err(ObjectError::Other { key, what: "it was missing and has reappeared" }),
         Err(error) => return Err(error.into()),
     }
     blobs.ready().await?;

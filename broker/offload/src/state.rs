@@ -198,19 +198,19 @@ impl Step {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
     /// The ledger has an object already.
-    #[error("the ledger is offloaded already")]
+    #[error("the ledger is already offloaded")]
     Offloaded,
     /// A different attempt is in progress, or none.
-    #[error("the attempt is not the one the topic record names")]
+    #[error("the topic record does not reference this upload attempt")]
     OtherAttempt,
     /// The change omits some of the ledgers that share the attempt.
-    #[error("the attempt has other ledgers as well")]
+    #[error("the change omits ledgers that share the upload attempt")]
     OtherLedgers,
     /// There is no verified object, the deletion lag has not passed, or a different object was checked.
     #[error("the bookie copies are still needed")]
     StillNeeded,
     /// `Return` needs a ledger that is committed to the missing object and still on bookies.
-    #[error("the object is not one whose ledger bookies have as well")]
+    #[error("the ledger is no longer on bookies, or does not reference the missing object")]
     NotOnBookies,
 }
 

@@ -15,16 +15,16 @@ const VERSION: u32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoredError {
     /// Invalid protobuf.
-    #[error("offload state does not decode: {0}")]
+    #[error("offload state cannot be decoded: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// Written by a newer version.
-    #[error("version {0} of an object's removal is not known")]
+    #[error("unknown garbage record version {0}")]
     Version(u32),
     /// A state this build does not know.
     #[error("offload state {0} is not known")]
     State(u32),
     /// The ledger's byte range exceeds its compound object.
-    #[error("a part of an object lies outside of it")]
+    #[error("ledger range exceeds its compound object")]
     Part,
 }
 

@@ -58,7 +58,7 @@ pub async fn sweep(
                     if done { swept.removed += 1 } else { swept.failed += 1 }
                 }
                 Err(error) => {
-                    tracing::error!(key = %stored.key, %error, "a removal cannot be read and is kept");
+                    tracing::error!(key = %stored.key, %error, "cannot decode a garbage record; keeping it");
                     swept.failed += 1;
                 }
             }
@@ -74,7 +74,7 @@ async fn usable_once(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
         None => *known.insert(match blobs.ready().await {
             Ok(()) => true,
             Err(error) => {
-                tracing::debug!(%error, "nothing is removed from the object store now");
+                tracing::debug!(%error, "object store identity not confirmed; skipping deletions");
                 false
             }
         }),
@@ -91,9 +91,9 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
     if let Err(error) = discarded.await {
         match error {
             BlobError::Refused { .. } | BlobError::Wrong(_) => {
-                tracing::warn!(%error, "an object cannot be removed; tried again")
+                tracing::warn!(%error, "cannot delete an unreferenced object; will retry")
             }
-            _ => tracing::debug!(%error, "an object is not removed yet; tried again"),
+            _ => tracing::debug!(%error, "cannot delete an unreferenced object yet; will retry"),
         }
         return false;
     }
@@ -101,7 +101,7 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
     match meta.txn(gone).await {
         Ok(_) => true,
         Err(error) => {
-            tracing::debug!(%object, %error, "a removal stays for the next sweep");
+            tracing::debug!(%object, %error, "cannot delete a garbage record; will retry");
             false
         }
     }

@@ -41,7 +41,7 @@ pub enum OpenError {
     #[error(transparent)]
     Wrong(Refusal),
     /// The thread pool cannot be started.
-    #[error("the system refuses the threads for the object store: {0}")]
+    #[error("cannot start the object store threads: {0}")]
     Threads(#[source] std::io::Error),
 }
 
@@ -101,7 +101,7 @@ async fn disk_cache(
             tracing::warn!(
                 code = %Code::DISK_CACHE_FAILED,
                 dir = %dir.display(),
-                "the disk cache of the object store cannot be opened: {}; this process does without",
+                "cannot open the offload disk cache: {}; continuing without it",
                 why(error)
             );
         })
@@ -130,7 +130,7 @@ impl Tier {
         let store = store::open(config, clock.clone(), &meters, lane.clone())?;
         let place = Place { cluster: cluster.to_owned(), here: config.place() };
         let guarded = Guarded::new(store, meta, clock.clone(), Rng::from_system(), place);
-        let late = BlobError::Failed { key: config.place(), reason: "it takes long to answer".to_owned() };
+        let late = BlobError::Failed { key: config.place(), reason: "timed out".to_owned() };
         match tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)) {
             Ok(_) => {}
             Err(BlobError::Wrong(refusal)) => return Err(OpenError::Wrong(*refusal)),
@@ -138,7 +138,7 @@ impl Tier {
                 code = %error.code(),
                 store = config.place(),
                 %error,
-                "whether the object store is this cluster's cannot be checked now; it is before it is used{}",
+                "cannot check the object store identity now; will check it before first use{}",
                 store::wanting_credentials(config).unwrap_or_default()
             ),
         }
@@ -225,11 +225,11 @@ impl Tier {
         let Throttled { rate, silent, .. } = self.throttled();
         if silent >= SILENT {
             let code = Code::OBJECT_STORE_UNAVAILABLE;
-            return Some(format!("{code}: the object store has not answered for {} s", silent.as_secs()));
+            return Some(format!("{code}: the object store has not responded for {} s", silent.as_secs()));
         }
         let rate = rate?;
         let code = Code::OBJECT_STORE_SLOW_DOWN;
-        Some(format!("{code}: the object store asks for fewer requests; {rate:.0} a second are sent at most"))
+        Some(format!("{code}: the object store is throttling; limited to {rate:.0} requests per second"))
     }
 
     /// Returns a wait reason if a topic is blocked by this broker's own read or upload limit.
@@ -237,9 +237,7 @@ impl Tier {
     pub fn waiting_reason(&self, topic: TopicId) -> Option<String> {
         let upload = || {
             let most = self.config.uploads_max;
-            format!(
-                "as many uploads as may be are under way; this topic's waits for its turn (offload.uploads_max, {most})"
-            )
+            format!("waiting for a free upload slot (offload.uploads_max, {most})")
         };
         self.reads_wait(topic).or_else(|| self.offloader.waits(topic).then(upload))
     }
@@ -248,7 +246,7 @@ impl Tier {
         let limit = ByteSize(self.reader.waits_for(topic)?);
         let code = Code::OBJECT_READS_WAIT;
         Some(format!(
-            "{code}: all readers together have asked the object store for {limit}; this topic's wait for their turn \
+            "{code}: waiting because object store reads are at the in-flight limit of {limit} \
              (offload.read_in_flight_max)"
         ))
     }

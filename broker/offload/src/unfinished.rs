@@ -35,8 +35,8 @@ pub enum Stays {
     Store(#[from] ObjectError),
     /// The object may be the only copy, and the attempt has not settled.
     #[error(
-        "bookies do not have all of ledger {ledger} ({copies}), an object of it lies in the store, and its upload may still be under way; \
-         looked at again after that"
+        "ledger {ledger} is incomplete on bookies ({copies}) and its upload may still be in progress; the \
+         object will be checked again once the attempt has settled"
     )]
     Early {
         /// The attempt's first ledger.
@@ -45,7 +45,7 @@ pub enum Stays {
         copies: String,
     },
     /// The object is corrupt, and the bookie copies are incomplete.
-    #[error("bookies do not have all of ledger {ledger} ({copies}), and {object}; nothing is removed")]
+    #[error("ledger {ledger} is incomplete on bookies ({copies}), and {object}; nothing was deleted")]
     Neither {
         /// The attempt's first ledger.
         ledger: LedgerId,
@@ -125,7 +125,8 @@ impl Unfinished {
         let mut changes = Vec::new();
         for (ledger, closed) in &self.ledgers {
             let object = there.iter().find_map(|(there, object)| (there == ledger).then_some(object));
-            let other = || ObjectError::Other { key: key.to_owned(), what: "its ledgers" };
+            let other =
+                || ObjectError::Other { key: key.to_owned(), what: "a ledger of the attempt is missing" };
             let object = object.ok_or_else(other)?;
             verify::whole(blobs, key, *ledger, *closed, object).await?;
             changes.push((*ledger, Change::Commit(id, object.shape, object.part, now_ms)));

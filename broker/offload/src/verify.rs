@@ -24,7 +24,7 @@ pub enum ObjectError {
     #[error(transparent)]
     Blob(#[from] BlobError),
     /// The object is corrupt.
-    #[error("object {key} is damaged: {error}")]
+    #[error("object {key} is corrupt: {error}")]
     Format {
         /// The object key.
         key: String,
@@ -32,7 +32,7 @@ pub enum ObjectError {
         error: FormatError,
     },
     /// The object differs from what the metadata describes.
-    #[error("object {key} holds something else: {what}")]
+    #[error("object {key} is not the expected object: {what}")]
     Other {
         /// The object key.
         key: String,
@@ -90,13 +90,13 @@ pub(crate) fn footer_of(
     let trailer = Trailer::open(tail).map_err(damaged)?;
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
     if trailer.object_length() != shape.size || trailer.footer_offset != shape.footer_offset {
-        return Err(other("its size"));
+        return Err(other("size mismatch"));
     }
     if trailer.footer_crc != shape.footer_crc {
-        return Err(other("its checksum"));
+        return Err(other("footer checksum mismatch"));
     }
     if trailer.ledger != ledger {
-        return Err(other("its ledger"));
+        return Err(other("ledger id mismatch"));
     }
     Footer::open(&tail[..tail.len() - TRAILER_LEN], &trailer).map_err(damaged)
 }
@@ -114,22 +114,22 @@ pub async fn discover(
 ) -> Result<Vec<(LedgerId, ObjectRef)>, ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("less than a trailer"))?;
+    let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("shorter than a trailer"))?;
     let last = blobs.range(key, from..size).await?;
     let (attempt, begun_ms) = (named.attempt, named.begun_ms);
     let Some(end) = End::open(&last).map_err(damaged)? else {
         let trailer = Trailer::open(&last).map_err(damaged)?;
         if trailer.object_length() != size {
-            return Err(other("its size"));
+            return Err(other("size mismatch"));
         }
         let shape = Shape { size, footer_offset: trailer.footer_offset, footer_crc: trailer.footer_crc };
         return Ok(vec![(trailer.ledger, ObjectRef { attempt, begun_ms, shape, part: None })]);
     };
     if end.object_length() != size {
-        return Err(other("its size"));
+        return Err(other("size mismatch"));
     }
     if end.first != named.ledger {
-        return Err(other("other ledgers than its name says"));
+        return Err(other("first ledger differs from the key"));
     }
     let directory = Directory::open(&blobs.range(key, end.offset..from).await?, &end).map_err(damaged)?;
     let place = |row: &directory::Row| {
@@ -156,7 +156,7 @@ pub async fn ends(
 
 async fn sized(blobs: &dyn Blobs, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
     let good = blobs.size(key).await? == object.whole();
-    if good { Ok(()) } else { Err(ObjectError::Other { key: key.to_owned(), what: "its size" }) }
+    if good { Ok(()) } else { Err(ObjectError::Other { key: key.to_owned(), what: "size mismatch" }) }
 }
 
 async fn index(
@@ -168,7 +168,7 @@ async fn index(
 ) -> Result<Footer, ObjectError> {
     let footer = footer_from(ranges, key, ledger, object).await?;
     if (footer.entries, footer.length) != (closed.entries, closed.length) {
-        return Err(ObjectError::Other { key: key.to_owned(), what: "its entries" });
+        return Err(ObjectError::Other { key: key.to_owned(), what: "entry count or length mismatch" });
     }
     Ok(footer)
 }
@@ -199,13 +199,13 @@ pub async fn together(
     ledgers: &[(LedgerId, Closed, ObjectRef)],
 ) -> Result<(), ObjectError> {
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let Some((first, _, object)) = ledgers.first() else { return Err(other("no ledger")) };
+    let Some((first, _, object)) = ledgers.first() else { return Err(other("no ledgers to verify")) };
     sized(blobs, key, object).await?;
     let named =
         Named { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
     let told = discover(blobs, key, object.whole(), &named).await?;
     if !told.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
-        return Err(other("its directory"));
+        return Err(other("directory mismatch"));
     }
     let stretches = Stretches::new(blobs, object.whole(), RUN_BYTES);
     for (ledger, closed, object) in ledgers {
@@ -236,14 +236,18 @@ async fn every_byte(
             let block = bytes.slice(at..at + row.length as usize);
             for entry in block::open_at(block, row).map_err(damaged)? {
                 if entry.id != EntryId(entries) {
-                    return Err(other("the order of its entries"));
+                    return Err(other("entries out of order"));
                 }
                 entries += 1;
                 length += entry.size() as u64;
             }
         }
     }
-    if (entries, length) == (closed.entries, closed.length) { Ok(()) } else { Err(other("its entries")) }
+    if (entries, length) == (closed.entries, closed.length) {
+        Ok(())
+    } else {
+        Err(other("entry count or length mismatch"))
+    }
 }
 
 /// Returns the byte range that consecutive rows cover.

@@ -23,7 +23,7 @@ pub struct Sourced {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
     /// An entry is missing or duplicated.
-    #[error("entry {got} came where entry {wanted} belongs")]
+    #[error("entry out of order: got {got}, expected {wanted}")]
     Order {
         /// The entry id received.
         got: EntryId,
@@ -32,7 +32,8 @@ pub enum WriteError {
     },
     /// The entry count or total length differs from the ledger metadata.
     #[error(
-        "{entries} entries of {length} bytes were read, the record says {entries_closed} of {length_closed}"
+        "read {entries} entries of {length} bytes, but the ledger metadata has {entries_closed} entries of \
+         {length_closed} bytes"
     )]
     End {
         /// Entries read.

@@ -71,9 +71,9 @@ fn without_credentials(builder: &MicrosoftAzureBuilder) -> Option<String> {
     let by_cli = builder.get_config_value(&Key::UseAzureCli).is_some_and(|by_cli| by_cli == "true");
     let given = by_cli || ways.iter().any(|key| builder.get_config_value(key).is_some());
     (!given).then(|| {
-        ". No credentials are given, so the machine's managed identity is asked for, at 169.254.169.254. On a machine without one set \
-         AZURE_STORAGE_ACCOUNT_KEY, or AZURE_TENANT_ID and AZURE_CLIENT_ID with AZURE_CLIENT_SECRET or AZURE_FEDERATED_TOKEN_FILE, in the \
-         server's environment"
+        ". No credentials are given, so the machine's managed identity is requested from 169.254.169.254. \
+         If it has none, set AZURE_STORAGE_ACCOUNT_KEY in the server's environment, or AZURE_TENANT_ID and \
+         AZURE_CLIENT_ID with AZURE_CLIENT_SECRET or AZURE_FEDERATED_TOKEN_FILE"
             .to_owned()
     })
 }
@@ -82,14 +82,13 @@ fn without_credentials(builder: &MicrosoftAzureBuilder) -> Option<String> {
 fn refused(builder: &MicrosoftAzureBuilder) -> Option<&'static str> {
     let has = |key: AzureConfigKey| builder.get_config_value(&key).is_some();
     if !has(AzureConfigKey::AccountName) {
-        return Some(
-            "AZURE_STORAGE_ACCOUNT_NAME is not set; it names the storage account, in the server's environment",
-        );
+        return Some("AZURE_STORAGE_ACCOUNT_NAME is not set; set it to the name of the storage account");
     }
     let shared = has(AzureConfigKey::SasKey) && without_credentials(builder).is_some();
     shared.then_some(
-        "a shared access signature (AZURE_STORAGE_SAS_TOKEN) is not enough, because each write is signed with a time of its own; give \
-         the account's key, a service principal, a workload identity or a managed identity",
+        "a shared access signature (AZURE_STORAGE_SAS_TOKEN) is not supported, because each write is signed \
+         with its own expiry; use the account key, a service principal, a workload identity or a managed \
+         identity",
     )
 }
 
@@ -131,7 +130,7 @@ impl Azure {
         let found = self.store.head(&self.path(key)).await.map_err(|error| blob_error(key, error))?;
         match found.e_tag {
             Some(tag) if found.size == 0 => Ok(tag),
-            _ => Err(failed(key, "an object is there already")),
+            _ => Err(failed(key, "the object already exists")),
         }
     }
 
@@ -159,7 +158,7 @@ fn tag(upload: &UploadId) -> &str {
 
 fn until_ms(key: &str, upload: &UploadId) -> Result<u64, BlobError> {
     let until_ms = upload.0.split_once(':').and_then(|(until_ms, _)| until_ms.parse().ok());
-    until_ms.ok_or_else(|| failed(key, "its upload is another's"))
+    until_ms.ok_or_else(|| failed(key, "the upload was started by another process"))
 }
 
 fn quoted(tag: &str) -> String {
@@ -202,7 +201,8 @@ impl Blobs for Azure {
             let tag = match self.sender.call(call).await {
                 Ok(granted) => {
                     let tag = granted.headers.get("etag").and_then(|tag| tag.to_str().ok());
-                    tag.ok_or_else(|| failed(key, "its mark has no tag"))?.to_owned()
+                    tag.ok_or_else(|| failed(key, "the response to the upload marker has no ETag"))?
+                        .to_owned()
                 }
                 // The response to an earlier begin was lost.
                 Err(Denied { status: 409 | 412, .. }) => self.mark(key).await?,

@@ -175,7 +175,7 @@ async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
     let bytes = || vec![Bytes::from_static(b"x")];
     assert!(matches!(blobs.small(id).await, Err(BlobError::Absent(_))));
     assert!(blobs.put(key, bytes(), later()).await.is_err());
-    assert!(!root.exists(), "what does not say whose it is makes no directory");
+    assert!(!root.exists(), "only the identity object creates the directory");
     blobs.create(id, Bytes::from_static(b"ours")).await.unwrap();
     blobs.small(id).await.unwrap();
     blobs.put(key, bytes(), later()).await.unwrap();
@@ -207,7 +207,7 @@ async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
 /// Returns the settings of the test server that `tests/s3 with` or `tests/clouds with` started, if any.
 fn real(scheme: &str, variable: &str, prefix: &str) -> Option<Config> {
     let Ok(endpoint) = std::env::var(variable) else {
-        println!("no server beside this test: {variable} is not set; see tests/s3 and tests/clouds");
+        println!("no test server: {variable} is not set; see tests/s3 and tests/clouds");
         return None;
     };
     Some(Config { url: format!("{scheme}://conformance/{prefix}"), endpoint, ..Config::default() })

@@ -87,7 +87,7 @@ impl Directory {
             let root = self.root.display();
             return Err(failed(
                 key,
-                format!("{root} is another directory than before; is its file system mounted?"),
+                format!("{root} was replaced by another directory; is its file system mounted?"),
             ));
         }
         self.files(key).await
@@ -95,7 +95,7 @@ impl Directory {
 
     fn staged(&self, key: &str, upload: &UploadId) -> Result<Staged, BlobError> {
         let staged = self.under_way.lock().get(&(key.to_owned(), upload.0.clone())).cloned();
-        staged.ok_or_else(|| failed(key, "its upload was ended"))
+        staged.ok_or_else(|| failed(key, "the upload was aborted"))
     }
 
     /// Runs file system calls on tokio's blocking pool, as `LocalFileSystem` does.
@@ -126,7 +126,7 @@ impl Blobs for Directory {
             let small = store::small(&self.files(key).await?, Path::from(key), key).await?;
             // Fail if the directory was swapped during the read; the caller retries.
             if before.is_none() || self.which(key).await? != before {
-                return Err(failed(key, "its directory was changed for another while it was read"));
+                return Err(failed(key, "the directory was replaced during the read"));
             }
             *self.found.lock() = before;
             Ok(small)

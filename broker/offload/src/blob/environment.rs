@@ -63,20 +63,20 @@ fn value(settings: &AmazonS3Builder, variable: &str) -> Option<String> {
 fn refused(key: Key, value: &str) -> Option<&'static str> {
     let why = match key {
         Key::Encryption(_) if value == "sse-c" || key.as_ref() == "aws_sse_customer_key_base64" => {
-            "encryption with a customer's key is not supported; unset it and set AWS_SERVER_SIDE_ENCRYPTION to AES256 or aws:kms, or the \
-             bucket's default encryption"
+            "customer-provided encryption keys are not supported; unset it and set \
+             AWS_SERVER_SIDE_ENCRYPTION to AES256 or aws:kms, or use the bucket's default encryption"
         }
         Key::Checksum => "every upload carries Content-MD5, which buckets with Object Lock accept; unset it",
         Key::SkipSignature if on(value) => "every request is signed; unset it and give credentials",
         Key::S3Express if on(value) => "directory buckets are not supported; unset it and use another bucket",
         Key::ConditionalPut if value != "etag" => {
-            "a bucket is claimed by a write that replaces nothing, which the store must know (If-None-Match); unset it"
+            "claiming the bucket requires conditional writes (If-None-Match); unset it"
         }
         Key::VirtualHostedStyleRequest if on(value) => "unset it and set offload.path_style to false",
         Key::Client(ClientConfigKey::AllowHttp) => return None,
         Key::Client(_) => {
-            "connections are not set by it; unset it. A proxy is named by HTTPS_PROXY, a file with the certificates of a private CA by \
-             SSL_CERT_FILE"
+            "connection options are not supported; unset it. Use HTTPS_PROXY for a proxy and SSL_CERT_FILE \
+             for a private CA"
         }
         _ => return None,
     };

@@ -63,8 +63,9 @@ fn without_credentials(builder: &GoogleCloudStorageBuilder, of_gcloud: bool) -> 
     let ways = [Key::ServiceAccount, Key::ServiceAccountKey, Key::ApplicationCredentials, Key::BearerToken];
     let given = of_gcloud || ways.iter().any(|key| builder.get_config_value(key).is_some());
     (!given).then(|| {
-        ". No credentials are given, so the machine's own account is asked for, at metadata.google.internal. On a machine without one \
-         set GOOGLE_APPLICATION_CREDENTIALS to a service account's file, in the server's environment"
+        ". No credentials are given, so the machine's service account is requested from \
+         metadata.google.internal. If it has none, set GOOGLE_APPLICATION_CREDENTIALS in the server's \
+         environment to a service account's key file"
             .to_owned()
     })
 }

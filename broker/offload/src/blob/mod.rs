@@ -59,10 +59,10 @@ pub enum BlobError {
     #[error("no object {0} in the store")]
     Absent(String),
     /// The object ends before the requested range.
-    #[error("object {0} is shorter than it was when it was written: it was cut off or replaced")]
+    #[error("object {0} is shorter than expected: it was truncated or replaced")]
     Short(String),
     /// The credentials, bucket or permissions are wrong. An operator must act.
-    #[error("the object store refuses {key}: {reason}")]
+    #[error("the object store refused access to {key}: {reason}")]
     Refused {
         /// The object key.
         key: String,
@@ -73,7 +73,7 @@ pub enum BlobError {
     #[error("{}: {_0}", _0.code())]
     Wrong(Box<Refusal>),
     /// Any other failure. A write may or may not have happened, and may still take effect later.
-    #[error("the object store did not answer for {key}: {reason}")]
+    #[error("object store request for {key} failed: {reason}")]
     Failed {
         /// The object key.
         key: String,

@@ -299,7 +299,7 @@ mod tests {
             pace.refused(at(0), Some(says));
             let first = pace.turn(at(0));
             assert!((waits..waits + seconds(1)).contains(&first), "{says:?}: {first:?}");
-            assert!(pace.turn(at(0)) > first, "they do not go all at once behind it");
+            assert!(pace.turn(at(0)) > first, "requests are still spaced out after the pause");
             assert_eq!(pace.told(at(0)).rests, u64::from(!says.is_zero()));
         }
         let mut pace = Pace::default();
@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(silent(&mut pace, 15_000), 1_000, "one of two was answered");
         pace.sent(at(16_000));
         pace.over(at(20_000), false);
-        assert_eq!(silent(&mut pace, 20_000), 6_000, "giving up is no answer");
+        assert_eq!(silent(&mut pace, 20_000), 6_000, "a cancelled request is not a response");
         pace.over(at(21_000), false);
         assert_eq!(silent(&mut pace, 30_000), 0);
     }

@@ -87,7 +87,7 @@ fn file(environment: Environment<'_>, variable: &str, name: &str) -> Result<(Ini
     let shown = path.display().to_string();
     match std::fs::read_to_string(&path) {
         // Drop the parser's message: it quotes the line, which may hold a secret.
-        Ok(text) => sections.read(text).map_err(|_| format!("{shown} is no file of profiles; correct it"))?,
+        Ok(text) => sections.read(text).map_err(|_| format!("{shown} is not a valid AWS profile file"))?,
         Err(error) if error.kind() == ErrorKind::NotFound => Default::default(),
         Err(error) => {
             return Err(format!("{shown} cannot be read: {error}; make it readable for the server"));
@@ -184,7 +184,7 @@ mod tests {
     fn a_file_that_is_none_is_refused_without_its_text() {
         let machine = Machine::new("[default\nsecret\n", "");
         let refused = machine.read(None).unwrap_err();
-        assert!(refused.ends_with("credentials is no file of profiles; correct it"), "{refused}");
+        assert!(refused.ends_with("credentials is not a valid AWS profile file"), "{refused}");
         assert!(!refused.contains("secret"), "{refused}");
     }
 }

@@ -71,15 +71,15 @@ impl Known {
         let trouble = match found {
             Ok(Some(profile)) if profile.keys == *self.keys => None,
             Ok(Some(profile)) => {
-                tracing::info!("the object store's keys were renewed from the profile");
+                tracing::info!("reloaded object store keys from the AWS profile");
                 self.keys = Arc::new(profile.keys);
                 None
             }
-            Ok(None) => Some("the profile has no keys any more".to_owned()),
+            Ok(None) => Some("the profile no longer has keys".to_owned()),
             Err(why) => Some(why),
         };
         if let Some(reason) = trouble.as_ref().filter(|_| trouble != self.trouble) {
-            tracing::warn!(%reason, "the object store's keys cannot be read anew; the last ones stay in use");
+            tracing::warn!(%reason, "cannot reload object store keys; keeping the previous ones");
         }
         self.trouble = trouble;
     }

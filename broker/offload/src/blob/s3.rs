@@ -79,8 +79,9 @@ fn check_machine_role(
     }
     if environment("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
     {
-        return Err("none are given, and AWS_EC2_METADATA_DISABLED forbids using the machine's role. Set AWS_ACCESS_KEY_ID and \
-                    AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or unset AWS_EC2_METADATA_DISABLED"
+        return Err("none are given, and AWS_EC2_METADATA_DISABLED forbids using the machine's role. Set \
+             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or unset \
+             AWS_EC2_METADATA_DISABLED"
             .to_owned());
     }
     Ok(())
@@ -94,8 +95,9 @@ fn without_credentials(builder: &AmazonS3Builder) -> Option<String> {
         .any(has)
         || (has(Key::ContainerCredentialsFullUri) && has(Key::ContainerAuthorizationTokenFile));
     (!given).then(|| {
-        ". No credentials are given, so the machine's own role is asked for, at 169.254.169.254. On a machine without one set \
-         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, in the server's environment"
+        ". No credentials are given, so the machine's role is requested from 169.254.169.254. If it has \
+         none, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE, or AWS_WEB_IDENTITY_TOKEN_FILE \
+         and AWS_ROLE_ARN in the server's environment"
             .to_owned()
     })
 }
@@ -149,7 +151,8 @@ pub(super) fn open(
 /// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the client uses a custom
 /// endpoint unchanged, and the store would take the first path segment as the bucket.
 fn with_bucket(mut endpoint: Url, bucket: &str) -> Result<String, SetUpError> {
-    let why = "; the name of the bucket goes before the host's where offload.path_style is false, which an address in numbers does not allow: set it to true";
+    let why = ". With offload.path_style = false the host must be a DNS name, not an IP address; use a name or \
+         set it to true";
     let refused = |at: &Url| SetUpError::Endpoint(shown(at.as_str()), why);
     let host = endpoint.domain().ok_or_else(|| refused(&endpoint))?;
     if !host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.')) {

@@ -163,7 +163,8 @@ impl Sender {
         let mut options = SignedUrlOptions::default().with_query(of_query);
         if self.query == Query::Signed {
             for (name, value) in &call.headers {
-                let value = HeaderValue::from_str(value).map_err(|_| failed(call.key, "not a header"))?;
+                let value =
+                    HeaderValue::from_str(value).map_err(|_| failed(call.key, "invalid header value"))?;
                 options.signed_headers.insert(*name, value);
             }
         }
@@ -198,11 +199,11 @@ impl Sender {
             |error: &dyn std::fmt::Display| Denied::unanswered(failed(call.key, error.to_string()));
         let mut request = HttpRequest::new(HttpRequestBody::from(call.body.clone()));
         *request.method_mut() = call.method.clone();
-        *request.uri_mut() = signed.url.as_str().parse().map_err(|_| unanswered(&"not a URL"))?;
+        *request.uri_mut() = signed.url.as_str().parse().map_err(|_| unanswered(&"invalid URL"))?;
         *request.headers_mut() = self.headers.clone();
         request.headers_mut().insert("content-length", (call.body.content_length() as u64).into());
         for (name, value) in &call.headers {
-            let value = HeaderValue::from_str(value).map_err(|_| unanswered(&"not a header"))?;
+            let value = HeaderValue::from_str(value).map_err(|_| unanswered(&"invalid header value"))?;
             request.headers_mut().insert(*name, value);
         }
         let answer = self.http.execute(request).await.map_err(|error| unanswered(&error))?;
@@ -246,7 +247,7 @@ impl Sender {
             let signed = self.signed(&call).await.map_err(Denied::unanswered)?;
             match self.send_in_time(&call, &signed, end).await {
                 Err(denied) if again > 0 && denied.may_pass() && self.clock.mono() < end => {
-                    tracing::debug!(error = %denied.error, "tried again");
+                    tracing::debug!(error = %denied.error, "retrying an object store request");
                 }
                 answer => return answer,
             }
@@ -267,7 +268,7 @@ pub(super) fn opened<'a, T: Deserialize<'a>>(key: &str, answer: &'a [u8]) -> Res
     let text = std::str::from_utf8(answer).map_err(|error| failed(key, error.to_string()))?;
     // Azure's responses start with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
-    quick_xml::de::from_str(text).map_err(|error| failed(key, format!("an answer that is none: {error}")))
+    quick_xml::de::from_str(text).map_err(|error| failed(key, format!("invalid XML response: {error}")))
 }
 
 /// Extracts the error code from an XML error response.

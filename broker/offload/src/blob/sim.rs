@@ -254,9 +254,10 @@ impl Blobs for SimBlobs {
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
         let owned = key.to_owned();
         self.step(key, move |inner| match inner.objects.get(&owned) {
-            Some(bytes) if bytes.len() as u64 > SMALL_MAX => {
-                Err(BlobError::Failed { key: owned, reason: format!("it has {} bytes", bytes.len()) })
-            }
+            Some(bytes) if bytes.len() as u64 > SMALL_MAX => Err(BlobError::Failed {
+                key: owned,
+                reason: format!("object is too large: {} bytes", bytes.len()),
+            }),
             found => found.cloned().ok_or(BlobError::Absent(owned)),
         })
     }

@@ -22,13 +22,14 @@ use std::sync::Arc;
 pub enum SetUpError {
     /// The URL is malformed or has an unsupported scheme.
     #[error(
-        "offload url '{0}' is not supported; it is s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///directory"
+        "offload.url '{0}' is not supported; use s3://bucket/prefix, gs://bucket/prefix, \
+         az://container/prefix or file:///directory"
     )]
     Url(String),
     /// The URL or endpoint contains user info, a query or a fragment, which would be ignored.
     #[error(
-        "offload.{key} holds more than an address; write it as '{plain}', and give credentials by the environment ({by}), a web \
-         identity or a role, the region by offload.region"
+        "offload.{key} must not contain credentials or a query; write it as '{plain}'. Pass credentials in \
+         the environment ({by}) or use a web identity or a role, and set the region in offload.region"
     )]
     More {
         /// The setting.
@@ -39,18 +40,19 @@ pub enum SetUpError {
         by: &'static str,
     },
     /// The endpoint is not a valid HTTP URL, or cannot be used with virtual-hosted-style requests.
-    #[error("offload.endpoint '{0}' cannot be used; it is http://host:port or https://host:port{1}")]
+    #[error("offload.endpoint '{0}' is invalid; use http://host:port or https://host:port{1}")]
     Endpoint(String, &'static str),
     /// The client would percent-encode or normalise the prefix, so listed keys would not match it.
     #[error(
-        "offload.url: the prefix '{0}' cannot be used; it may hold letters and digits of ASCII, spaces and -_.,:;=+@&$!'(), and single slashes between names other than . and .."
+        "offload.url has an invalid prefix '{0}'; use ASCII letters, digits, spaces and -_.,:;=+@&$!'(), \
+         with single slashes and no . or .. segments"
     )]
     Prefix(String),
     /// The available credentials cannot be used.
-    #[error("credentials of the object store: {0}")]
+    #[error("object store credentials: {0}")]
     Credentials(String),
     /// An environment variable cannot be honoured. Holds its name and advice.
-    #[error("{0} in the server's environment cannot be obeyed: {1}")]
+    #[error("{0} in the server's environment cannot be used: {1}")]
     Environment(String, String),
     /// The `object_store` client rejects the settings.
     #[error("object store {0} cannot be used: {1}")]
@@ -181,14 +183,15 @@ fn code(text: &str) -> Option<&str> {
 pub(super) fn remedy(code: &str) -> Option<&'static str> {
     match code {
         "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken" => Some(
-            "the session token has expired or is not valid: renew it. A profile's file is read again by itself; keys in the environment need a \
-             restart",
+            "the session token has expired or is invalid: renew it. Profiles are reloaded automatically; \
+             keys in the environment need a restart",
         ),
         "ExpiredTokenException" | "InvalidIdentityToken" => Some(
-            "the web identity's token is not taken: look at AWS_WEB_IDENTITY_TOKEN_FILE and who renews it",
+            "the web identity token was rejected: check AWS_WEB_IDENTITY_TOKEN_FILE and the process that \
+             renews it",
         ),
         "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError" => {
-            Some("the region may be another: set offload.region to the bucket's")
+            Some("the region may be wrong: set offload.region to the bucket's region")
         }
         _ => None,
     }
@@ -200,7 +203,7 @@ pub(super) fn failed(key: &str, reason: impl Into<String>) -> BlobError {
 
 /// The error for a request whose deadline passed before it was sent.
 pub(super) fn expired(key: &str) -> BlobError {
-    failed(key, "its time was up before it was sent")
+    failed(key, "the deadline passed before the request was sent")
 }
 
 pub(super) fn payload(bytes: Vec<Bytes>) -> PutPayload {
@@ -236,7 +239,7 @@ pub(super) fn range<'a>(
         if got.len() as u64 == wanted {
             return Ok(got);
         }
-        Err(failed(key, format!("{} of {wanted} bytes came", got.len())))
+        Err(failed(key, format!("received {} of {wanted} bytes", got.len())))
     }
     .boxed()
 }
@@ -282,7 +285,7 @@ pub(super) fn small<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) 
     async move {
         let found = objects.get(&path).await.map_err(|error| blob_error(key, error))?;
         if found.meta.size > SMALL_MAX {
-            return Err(failed(key, format!("it has {} bytes", found.meta.size)));
+            return Err(failed(key, format!("object is too large: {} bytes", found.meta.size)));
         }
         found.bytes().await.map_err(|error| blob_error(key, error))
     }
@@ -354,7 +357,7 @@ mod tests {
             let config = Config { url: url.into(), ..Config::default() };
             let opened = open(&config, clock.clone(), &Meters::new(clock.clone()), Lane::here());
             let told = opened.map(drop).unwrap_err().to_string();
-            assert!(told.contains("is not supported; it is s3://bucket/prefix, gs://"), "{url}: {told}");
+            assert!(told.contains("is not supported; use s3://bucket/prefix, gs://"), "{url}: {told}");
         }
     }
 
@@ -399,7 +402,9 @@ mod tests {
         };
         let refused = with("s3://AKID:secret@bucket/a", "").unwrap_err();
         assert!(
-            refused.starts_with("offload.url holds more than an address; write it as 's3://bucket/a', "),
+            refused.starts_with(
+                "offload.url must not contain credentials or a query; write it as 's3://bucket/a'. "
+            ),
             "{refused}"
         );
         assert!(!refused.contains("secret") && !refused.contains("AKID"), "{refused}");

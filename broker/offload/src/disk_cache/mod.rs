@@ -277,7 +277,7 @@ impl DiskCache {
             let each = found.into_iter().zip(&wanted).enumerate();
             each.map(|(at, (found, (nth, length)))| {
                 let (place, file) = found?;
-                let other = || (Reason::Damaged, "it is not what the object's index tells".to_owned());
+                let other = || (Reason::Damaged, "block does not match the object's index".to_owned());
                 let opened =
                     fetched(&*file, place, *length).and_then(|bytes| open(at, bytes).ok_or_else(other));
                 opened.map_err(|(reason, what)| shared.useless((part, *nth), place, reason, &what)).ok()
@@ -297,7 +297,7 @@ impl DiskCache {
             Ok(read) => read,
             Err(_) => {
                 *self.0.reads_rest_until.lock() = self.0.clock.mono() + REST;
-                self.0.tell(Reason::Read, &"a read takes too long", "nothing is read there for a minute");
+                self.0.tell(Reason::Read, &"read timed out", "pausing reads for a minute");
                 None
             }
         }
@@ -345,7 +345,7 @@ impl Shared {
             code = %Code::DISK_CACHE_FAILED,
             dir = %self.settings.dir.display(),
             reason = reason.name(),
-            "the disk cache of the object store: {what}; {so}"
+            "offload disk cache: {what}; {so}"
         );
     }
 
@@ -353,7 +353,7 @@ impl Shared {
     fn useless(&self, key: Key, place: Place, reason: Reason, what: &str) {
         if self.shelf.lock().forget(key, place) {
             let what = format_args!("{} at {}: {what}", name_of(place.file), place.at).to_string();
-            self.tell(reason, &what, "what cannot be used of this file is asked of the store");
+            self.tell(reason, &what, "fetching the affected blocks from the object store");
         } else {
             self.count(reason);
         }
@@ -365,7 +365,7 @@ impl Shared {
         match opened.and_then(|file| file.len().map(|bytes| (file, bytes))) {
             Ok((file, bytes)) => self.shelf.lock().add(number, file, bytes),
             Err(error) => {
-                self.tell(Reason::Read, &error, "it is removed");
+                self.tell(Reason::Read, &error, "deleting the file");
                 self.remove(number);
             }
         }
@@ -378,7 +378,7 @@ impl Shared {
         let mut at = 0;
         while at + format::PAGE as u64 <= bytes {
             if let Err(error) = file.read_exact_at(&mut page, at) {
-                return self.tell(Reason::Read, &error, "the rest of this file is not used");
+                return self.tell(Reason::Read, &error, "ignoring the rest of the file");
             }
             if at == 0 {
                 if !format::is_known(&page) {
@@ -399,8 +399,8 @@ impl Shared {
             self.shelf.lock().remove(number);
             // A crash may leave a file without its first page.
             if bytes >= format::PAGE as u64 {
-                let what = format!("{} is no file of this version", name_of(number));
-                self.tell(Reason::Damaged, &what, "it is removed");
+                let what = format!("{} has an invalid header or unknown version", name_of(number));
+                self.tell(Reason::Damaged, &what, "deleting the file");
             }
             self.remove(number);
         }
@@ -418,7 +418,7 @@ impl Shared {
     fn remove(&self, number: u64) {
         match self.disk.remove(&self.path(number)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.tell(Reason::Write, &error, "the next start tries again");
+                self.tell(Reason::Write, &error, "will retry at the next start");
             }
             _ => {}
         }

@@ -175,7 +175,7 @@ mod tests {
         assert_eq!((shelf.bytes(), shelf.places.len()), (0, 0));
         let mut all = self::shelf(3);
         (0..3).for_each(|read| drop(all.find((part(1), read))));
-        assert_eq!(all.evict(), Some(0), "where all were read again the oldest goes");
+        assert_eq!(all.evict(), Some(0), "if all files had hits, the oldest is evicted");
     }
 
     #[test]
@@ -186,8 +186,8 @@ mod tests {
         assert_eq!(place, Place { file: 0, at: 4136, length: 5 });
         shelf.remove(1);
         assert!(shelf.knows((part(1), 0)));
-        assert!(shelf.find((part(2), 0)).is_none(), "of another attempt nothing is known");
-        assert!(shelf.forget((part(1), 0), place), "its file is told of");
-        assert!(!shelf.forget((part(1), 0), place) && !shelf.knows((part(1), 0)), "once");
+        assert!(shelf.find((part(2), 0)).is_none(), "another attempt has no cached blocks");
+        assert!(shelf.forget((part(1), 0), place), "the first error in a file is logged");
+        assert!(!shelf.forget((part(1), 0), place) && !shelf.knows((part(1), 0)), "only the first");
     }
 }

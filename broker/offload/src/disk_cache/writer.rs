@@ -137,7 +137,7 @@ impl Shared {
                 out.file = None;
                 let waiting = self.queue.lock().rest(self.clock.mono() + REST);
                 self.counts.left_out.fetch_add((left.len() + waiting) as u64, Ordering::Relaxed);
-                return self.tell(reason, &error, "nothing is written for a minute");
+                return self.tell(reason, &error, "pausing writes for a minute");
             }
             left = later;
         }

@@ -69,7 +69,7 @@ impl Attributes {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let stored =
-            Stored::decode(bytes).map_err(|_| FormatError::Inconsistent("attributes do not decode"))?;
+            Stored::decode(bytes).map_err(|_| FormatError::Inconsistent("attributes cannot be decoded"))?;
         Ok(Self {
             cluster: stored.cluster,
             topic: stored.topic,

@@ -118,7 +118,7 @@ pub fn open_at(block: Bytes, row: &Row) -> Result<Vec<Entry>, FormatError> {
     let told = block.len() >= BLOCK_HEADER_LEN && u32_at(&block, 28) == row.crc;
     let entries = open(block)?;
     if !told || entries.first().is_none_or(|entry| entry.id != row.first) {
-        return Err(FormatError::Inconsistent("a block is not the one its index row tells of"));
+        return Err(FormatError::Inconsistent("block does not match its index row"));
     }
     Ok(entries)
 }
@@ -154,7 +154,7 @@ pub fn open(mut block: Bytes) -> Result<Vec<Entry>, FormatError> {
 }
 
 fn split(mut body: Bytes, first: u64, count: u32) -> Result<Vec<Entry>, FormatError> {
-    const RAGGED: FormatError = FormatError::Inconsistent("a block's entries do not fill it");
+    const RAGGED: FormatError = FormatError::Inconsistent("entry lengths do not add up to the block length");
     // Bound the count by the body size, so that a corrupt count cannot cause a large allocation.
     if count as usize > body.len() / ENTRY_OVERHEAD || first.checked_add(u64::from(count)).is_none() {
         return Err(RAGGED);

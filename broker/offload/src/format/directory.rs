@@ -130,9 +130,9 @@ impl Directory {
             let fits = shape.footer_offset > HEADER_LEN as u64
                 && shape.size.checked_sub(TRAILER_LEN as u64).is_some_and(|ends| shape.footer_offset < ends);
             if row.offset != at || last.is_some_and(|last| row.ledger <= last) || !fits {
-                return Err(FormatError::Inconsistent("rows of the directory do not follow each other"));
+                return Err(FormatError::Inconsistent("directory rows are out of order or out of bounds"));
             }
-            at = at.checked_add(shape.size).ok_or(FormatError::Length("a ledger of the directory"))?;
+            at = at.checked_add(shape.size).ok_or(FormatError::Length("a directory row"))?;
             last = Some(row.ledger);
         }
         let names = (self.rows.first().map(|row| row.ledger), self.rows.len());

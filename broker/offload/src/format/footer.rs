@@ -167,12 +167,11 @@ impl Footer {
         let mut first = 0;
         for (nth, row) in self.rows.iter().enumerate() {
             if row.offset != at || (nth == 0) != (row.first.0 == 0) || row.first.0 < first {
-                return Err(FormatError::Inconsistent("rows of the index do not follow each other"));
+                return Err(FormatError::Inconsistent("index rows are out of order or not contiguous"));
             }
             at = row.range().end;
             let next = row.first.0.checked_add(1);
-            first =
-                next.ok_or(FormatError::Inconsistent("a row of the index begins with an impossible entry"))?;
+            first = next.ok_or(FormatError::Inconsistent("entry id out of range in an index row"))?;
         }
         if at != trailer.footer_offset || self.rows.is_empty() || self.entries < first {
             return Err(FormatError::Inconsistent("blocks do not fill the object"));

@@ -36,19 +36,19 @@ const MAGIC: [u8; 8] = *b"GMOBJECT";
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
     /// The named section has the wrong magic number.
-    #[error("not {0} of an offloaded ledger")]
+    #[error("bad magic number in {0}")]
     Magic(&'static str),
     /// Written by a newer version.
-    #[error("object format version {0} is not known")]
+    #[error("unknown object format version {0}")]
     Version(u16),
     /// The named section's checksum does not match.
-    #[error("checksum of {0} does not hold")]
+    #[error("checksum mismatch in {0}")]
     Checksum(&'static str),
     /// The named section's length differs from the declared length.
-    #[error("length of {0} is not what it says")]
+    #[error("length mismatch in {0}")]
     Length(&'static str),
     /// The compression type is unknown, or the data was corrupted before it was checksummed.
-    #[error("block does not decompress")]
+    #[error("block cannot be decompressed")]
     Compression,
     /// Fields or sections contradict each other.
     #[error("object is inconsistent: {0}")]

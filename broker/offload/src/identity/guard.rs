@@ -97,13 +97,13 @@ impl Guarded {
         match asked {
             Ok(_) => {
                 if last.take().is_some() {
-                    tracing::info!(store = self.place.here, "the object store is this cluster's and is used");
+                    tracing::info!(store = self.place.here, "object store identity confirmed; resuming");
                 }
                 Ok(())
             }
             Err(error) => {
                 if last.as_ref() != Some(&error) {
-                    tracing::warn!(code = %error.code(), %error, "the object store is not used before that is settled");
+                    tracing::warn!(code = %error.code(), %error, "object store identity not confirmed; suspending its use");
                 }
                 *last = Some(error.clone());
                 Err(error)
@@ -179,7 +179,7 @@ impl Guarded {
                 }
             }
         }
-        Err(self.unknown(&"others claim it at the same time"))
+        Err(self.unknown(&"other brokers are claiming it concurrently"))
     }
 
     fn random(&self) -> u64 {
@@ -208,19 +208,15 @@ impl Guarded {
         if recorded.place == self.place.here {
             return;
         }
-        tracing::info!(
-            was = recorded.place,
-            now = self.place.here,
-            "the object store is called otherwise now"
-        );
+        tracing::info!(was = recorded.place, now = self.place.here, "object store location changed");
         let now = Recorded { place: self.place.here.clone(), ..recorded };
         if let Err(error) = self.replace(key, stored, now).await {
-            tracing::debug!(%error, "what the object store is called is not recorded");
+            tracing::debug!(%error, "cannot record the new object store location");
         }
     }
 
     fn unknown(&self, why: &dyn std::fmt::Display) -> BlobError {
-        let reason = format!("whether it is this cluster's is not known: {why}");
+        let reason = format!("cannot check the store identity: {why}");
         BlobError::Failed { key: key::identity(&self.place.cluster), reason }
     }
 

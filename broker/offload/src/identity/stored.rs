@@ -41,10 +41,10 @@ impl fmt::Display for Tag {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TagError {
     /// Written by a newer version.
-    #[error("version {0} is not known")]
+    #[error("unknown format version {0}")]
     Version(u16),
     /// Wrong length, magic number or checksum, or invalid protobuf.
-    #[error("its bytes are damaged")]
+    #[error("the data is corrupt")]
     Damaged,
 }
 
@@ -52,10 +52,8 @@ impl TagError {
     /// Advice for the operator.
     pub(super) fn help(&self) -> &'static str {
         match self {
-            TagError::Version(_) => "use a build that is not older than the others of this cluster",
-            TagError::Damaged => {
-                "put it back from an older version of the object or from a copy of the bucket"
-            }
+            TagError::Version(_) => "use a build at least as new as the rest of the cluster",
+            TagError::Damaged => "restore it from an earlier object version or a backup",
         }
     }
 }

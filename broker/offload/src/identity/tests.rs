@@ -175,7 +175,7 @@ async fn a_look_writes_nothing_and_the_first_use_claims() {
     assert_eq!(world.buckets[0].keys(), ["c/geminga.id", "c/x"]);
     let steps = world.faults.steps();
     process.size("c/x").await.unwrap();
-    assert_eq!(world.faults.steps(), steps + 1, "what is confirmed is not asked for again");
+    assert_eq!(world.faults.steps(), steps + 1, "a confirmed store is not checked again");
     assert_eq!(world.process(0).check().await, Ok(Standing::Confirmed));
 }
 
@@ -228,7 +228,7 @@ async fn a_bucket_that_is_put_right_is_used_without_a_new_start_and_moved_conten
         world.buckets[1].put(&key, vec![bytes], u64::MAX).await.unwrap();
     }
     assert_eq!(process.size("c/x").await, Ok(1));
-    assert_eq!(world.recorded().await.unwrap().place, "s3://b1", "it is called by its new name");
+    assert_eq!(world.recorded().await.unwrap().place, "s3://b1", "the new location is recorded");
 }
 
 #[tokio::test]
@@ -322,6 +322,6 @@ async fn all_who_wait_share_one_asking_and_its_reason() {
     let process = world.process(0);
     let outcomes = futures::future::join_all((0..50).map(|_| process.size("c/x"))).await;
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(BlobError::Failed { .. }))), "{outcomes:?}");
-    assert_eq!(world.faults.steps(), 1, "one asking");
+    assert_eq!(world.faults.steps(), 1, "one shared check");
     assert!(matches!(process.size("c/x").await, Err(BlobError::Absent(_))), "the next use asks again");
 }

@@ -140,7 +140,7 @@ mod tests {
             seen,
             [(0, 0), (400, 1024), (1600, 1600), (6400, 6400), (25_600, 14_336), (65_536, 14_336)]
         );
-        assert_eq!(ahead.take(at(1, 60), 1, Mono::ZERO).bytes, 0, "it is new there");
+        assert_eq!(ahead.take(at(1, 60), 1, Mono::ZERO).bytes, 0, "no read-ahead at a new position");
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
             ahead.expect(at(1, nth + 2), window.bytes, Mono::ZERO);
             ahead.moved(at(1, nth + 2), Some(at(1, nth + 1)));
         }
-        assert!(ahead.take(at(0, 1), 1, Mono::ZERO).bytes > 0, "one reader drove out another");
+        assert!(ahead.take(at(0, 1), 1, Mono::ZERO).bytes > 0, "one reader evicted another");
         for other in 0..2 * READERS_MAX {
             ahead.expect(at(9, other), 1, Mono::ZERO);
         }

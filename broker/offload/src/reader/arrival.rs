@@ -143,7 +143,7 @@ impl<'a> Arrival<'a> {
             self.told(false);
             let short = || BlobError::Failed {
                 key: self.key.to_owned(),
-                reason: format!("{} bytes of a range did not come", self.range.end - self.at),
+                reason: format!("response ended {} bytes early", self.range.end - self.at),
             };
             return Err(error.unwrap_or_else(short));
         };

@@ -61,7 +61,7 @@ impl Process {
         while at < entries {
             let ids = EntryId(at)..=EntryId(entries - 1);
             for read in self.reader.read(target, ids, 1 << 20, Vec::new(), |read| read).await.unwrap() {
-                assert!(read == entry(at, size), "entry {at} is another");
+                assert!(read == entry(at, size), "entry {at} differs");
                 at += 1;
             }
         }
@@ -256,7 +256,7 @@ async fn a_disk_that_is_full_or_broken_costs_requests_and_is_written_again_when_
         assert_eq!(
             (process.errors(reason), told.errors.iter().sum()),
             (1, 1),
-            "{call}: asked once, then it rests"
+            "{call}: one error, then writes pause"
         );
         assert!(told.left_out > 100 && told.written_bytes == 0, "{told:?}");
         *broken.lock() = None;

@@ -131,7 +131,7 @@ mod tests {
         let mut hedge = Hedge::default();
         let all = Progress { came: 0, left: 16 << 20 };
         assert_eq!((hedge.patience(0), hedge.patience(1)), (None, None));
-        assert!(!hedge.again(all, Duration::MAX), "nobody knows what is usual");
+        assert!(!hedge.again(all, Duration::MAX), "too few samples");
         hedge = seen();
         assert_eq!(hedge.patience(0), Some(90 * MS));
         assert_eq!(hedge.patience(1 << 20), Some(75 * MS));
@@ -152,7 +152,7 @@ mod tests {
         assert!(told(&mut hedge, 0, 90), "no first byte");
         assert!(!told(&mut hedge, 300, 40));
         assert!(told(&mut hedge, 300, 75), "4 MB/s");
-        assert!(!told(&mut hedge, 16_300, 4_000), "the last 84 KiB are there before they could come anew");
+        assert!(!told(&mut hedge, 16_300, 4_000), "the last 84 KiB arrive before a hedged request would");
     }
 
     #[test]

@@ -161,7 +161,7 @@ mod tests {
         let mut second = std::pin::pin!(all.turn(TopicId(2), 8 * MIB));
         assert!(second.as_mut().now_or_never().is_none());
         assert_eq!((all.waits(TopicId(2)), all.waits(TopicId(1)), all.waiting()), (true, false, (1, 1)));
-        assert!(all.try_turn(MIB).is_none(), "there is room, and somebody waits for it");
+        assert!(all.try_turn(MIB).is_none(), "waiting requests have priority");
         drop(first);
         let second = second.as_mut().now_or_never().unwrap();
         assert_eq!((all.waits(TopicId(2)), all.waiting()), (false, (0, 1)));
@@ -177,8 +177,8 @@ mod tests {
         let mut next = std::pin::pin!(all.turn(TopicId(2), 14 * MIB));
         assert!(next.as_mut().now_or_never().is_none());
         let new = all.turn(TopicId(3), MIB).now_or_never();
-        assert!(new.is_some(), "it stands behind megabytes of others");
-        assert!(all.try_turn(1).is_none() && !all.has_room(1), "what is ahead never takes its place");
+        assert!(new.is_some(), "a small request queued behind large ones");
+        assert!(all.try_turn(1).is_none() && !all.has_room(1), "read-ahead never uses the small pool");
         assert!(all.turn_ahead(TopicId(3), 1).now_or_never().is_none());
         assert_eq!((all.bytes(), all.limit(), all.run_max()), (15 * MIB, 16 * MIB, 14 * MIB / 4));
     }
@@ -189,6 +189,10 @@ mod tests {
         let huge = all.turn(TopicId(1), 100 * MIB).now_or_never().unwrap();
         assert!(all.turn(TopicId(1), 3 * MIB).now_or_never().is_none());
         drop(huge);
-        assert_eq!((all.bytes(), all.waiting()), (0, (0, 1)), "one that no longer waits is not counted");
+        assert_eq!(
+            (all.bytes(), all.waiting()),
+            (0, (0, 1)),
+            "a cancelled request is not counted as waiting"
+        );
     }
 }

@@ -240,7 +240,7 @@ impl Reader {
         next: &[Target],
     ) -> Result<Vec<Entry>, ObjectError> {
         let footer = self.index(target, Some(Beside { first, whole: FIRST_MAX, is_ahead: false })).await?;
-        let gone = || ObjectError::Other { key: self.key(target), what: "its entries" };
+        let gone = || ObjectError::Other { key: self.key(target), what: "the requested entry is not in it" };
         let from = footer.block_of(first).ok_or_else(gone)?;
         let last = last.min(EntryId(footer.entries - 1));
         let to = footer.block_of(last).ok_or_else(gone)? + 1;

@@ -359,7 +359,7 @@ async fn a_request_that_is_late_is_sent_again_and_no_byte_comes_twice() {
         while at < 4096 {
             let ids = EntryId(at)..=EntryId(4095);
             for read in reader.read(rig.target, ids, 8 << 20, Vec::new(), |read| read).await.unwrap() {
-                assert!(read == entry(at, 16 << 10), "entry {at} is another");
+                assert!(read == entry(at, 16 << 10), "entry {at} differs");
                 at += 1;
             }
         }

@@ -40,7 +40,7 @@ pub fn plan<'a>(
     for (ledger, state) in chain.clone() {
         let Some(change) = asked.get(&ledger) else { continue };
         let step = state.apply(change)?;
-        debug_assert!(step.is_safe() || active(Mutant::CommitTwice), "what is referenced is never garbage");
+        debug_assert!(step.is_safe() || active(Mutant::CommitTwice), "a referenced attempt became garbage");
         if let Offload::Prepared(attempt) = state {
             shared.insert(attempt.id);
         }

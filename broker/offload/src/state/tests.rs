@@ -109,7 +109,7 @@ proptest! {
             let kept = had_object.is_none() || step.next.object() == had_object.as_ref();
             let returned = matches!(&change, Change::Return { .. }) && had_bookies && step.garbage.is_some();
             prop_assert!(kept || returned);
-            prop_assert!(!step.bury || step.next.object().is_some(), "bookie copies go for an object only");
+            prop_assert!(!step.bury || step.next.object().is_some(), "a release requires an object");
             prop_assert!(!(step.bury && buried), "a ledger is tombstoned once");
             buried |= step.bury;
             state = step.next;

@@ -54,7 +54,7 @@ async fn released() -> Option<String> {
     let object = world.state().object().copied();
     world.mend(None).await;
     let kept = world.state().object().copied() == object && !world.state().on_bookies();
-    (!kept).then(|| format!("an object that may be put back is named no more: {:?}", world.state()))
+    (!kept).then(|| format!("the reference to a restorable object was dropped: {:?}", world.state()))
 }
 
 #[tokio::test]

@@ -428,7 +428,7 @@ impl World {
             for change in [Change::Abandon(attempt.id), Change::Commit(attempt.id, nothing, part, 0)] {
                 let done = handle.change_one(ledger, change).await;
                 if self.ledgers > 1 && self.states().len() > 1 && done.is_ok() {
-                    self.breaks(format!("ledger {ledger} alone left what others share: {attempt:?}"));
+                    self.breaks(format!("ledger {ledger} left a shared attempt on its own: {attempt:?}"));
                 }
             }
         }
@@ -445,7 +445,7 @@ impl World {
         }
         let Some(attempt) = under_way else { return };
         let copies = match self.bookies_lack.load(Ordering::Relaxed) {
-            true => Err("they have let go of it".to_owned()),
+            true => Err("the bookie copies were deleted".to_owned()),
             false => Ok(()),
         };
         let (copies, way) = (std::future::ready(copies), (&self.store, &Lane::here()));
@@ -691,7 +691,7 @@ impl World {
         if let Some(attempt) = state.attempt()
             && self.stored(&self.keys.object_garbage(attempt.0)).is_some()
         {
-            self.breaks(format!("{when}: what ledger {ledger} references counts as garbage"));
+            self.breaks(format!("{when}: the object of ledger {ledger} is listed as garbage"));
         }
         if let Some(object) = state.object() {
             let key = object.key("c", TOPIC, ledger);
@@ -705,7 +705,7 @@ impl World {
                 }
             };
             if let Err(error) = read {
-                self.breaks(format!("{when}: what ledger {ledger} references cannot be read: {error}"));
+                self.breaks(format!("{when}: the object of ledger {ledger} is unreadable: {error}"));
             }
         }
     }

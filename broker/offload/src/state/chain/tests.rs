@@ -187,7 +187,7 @@ proptest! {
                 let mut stages: Vec<_> =
                     chain.values().filter(of_it).map(|state| matches!(state, Offload::Prepared(_))).collect();
                 stages.dedup();
-                prop_assert_eq!(stages.len(), 1, "ledgers of one attempt have got equally far");
+                prop_assert_eq!(stages.len(), 1, "ledgers of one attempt are in the same stage");
             }
         }
     }
