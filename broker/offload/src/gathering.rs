@@ -6,7 +6,7 @@
 
 use crate::config::Config;
 use crate::format::directory::{Directory, Row};
-use crate::offloader::{Job, OffloadError, Source};
+use crate::job::{Job, OffloadError, Source};
 use crate::parts::Parts;
 use crate::verify::ObjectError;
 use crate::writer::{ObjectWriter, Shape, WriteError};

@@ -26,10 +26,10 @@ mod stored;
 mod tests;
 
 use crate::blob::{BlobError, Blobs};
+pub use crate::identity_error::{Refusal, TagError};
 use crate::key;
-use geminga_common::error::{Code, Coded};
 use std::fmt;
-pub use stored::{Recorded, Tag, TagError};
+pub use stored::{Recorded, Tag};
 
 /// The permanent random id of a cluster's object store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -71,76 +71,6 @@ pub enum Step {
     Confirm,
     /// The store is not this cluster's.
     Refuse(Refusal),
-}
-
-/// Why an object store is refused.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
-    /// Metadata has a confirmed store, but the configured store has no identity.
-    #[error(
-        "object store {here} has no identity object, but this cluster's offloaded ledgers are in {there}; \
-         {}point offload.url and offload.endpoint to that store, or to a complete copy of it that includes \
-         {key}",
-        mounted(.here)
-    )]
-    Empty {
-        /// The store that is configured.
-        here: String,
-        /// The last known location of the cluster's store.
-        there: String,
-        /// Key of the identity object.
-        key: String,
-    },
-    /// Metadata has a confirmed store, but the configured store has a different identity.
-    #[error(
-        "object store {here} belongs to another cluster ({owner}), and this cluster's offloaded ledgers are \
-         in {there}; point offload.url and offload.endpoint to that store"
-    )]
-    Foreign {
-        /// The store that is configured.
-        here: String,
-        /// The last known location of the cluster's store.
-        there: String,
-        /// The cluster that owns the configured store.
-        owner: String,
-    },
-    /// Metadata has no confirmed store, and the configured store belongs to another cluster.
-    #[error(
-        "object store {here} is in use by {owner}, which this cluster's metadata does not record; set \
-         offload.url to an unused prefix, or restore the matching metadata. If the metadata is lost, see \
-         `geminga admin storage rebuild`"
-    )]
-    Taken {
-        /// The store that is configured.
-        here: String,
-        /// The cluster that owns the configured store.
-        owner: String,
-    },
-    /// The identity object or its metadata record cannot be decoded.
-    #[error("cannot read the identity {key} of object store {here}: {why}; {}", why.help())]
-    Unreadable {
-        /// The store that is configured.
-        here: String,
-        /// Key of the identity object or metadata record.
-        key: String,
-        /// The decoding error.
-        why: TagError,
-    },
-}
-
-fn mounted(here: &str) -> &'static str {
-    if here.starts_with("file:") { "check that its file system is mounted, or " } else { "" }
-}
-
-impl Coded for Refusal {
-    fn code(&self) -> Code {
-        match self {
-            Refusal::Empty { .. } => Code::OBJECT_STORE_EMPTY,
-            Refusal::Foreign { .. } | Refusal::Taken { .. } => Code::OBJECT_STORE_FOREIGN,
-            Refusal::Unreadable { why: TagError::Version(_), .. } => Code::FORMAT_TOO_NEW,
-            Refusal::Unreadable { .. } => Code::DATA_LOSS,
-        }
-    }
 }
 
 /// Returns the next step, given the metadata record and the identity in the bucket at `here`.

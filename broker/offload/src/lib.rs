@@ -34,6 +34,8 @@ pub mod disk_cache;
 pub mod format;
 mod gathering;
 pub mod identity;
+mod identity_error;
+mod job;
 pub mod key;
 pub mod meters;
 pub mod mutant;

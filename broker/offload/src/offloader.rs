@@ -8,19 +8,19 @@
 
 use crate::blob::{self, BlobError, Blobs, Part, UploadId};
 use crate::config::Config;
-use crate::format::attributes::Attributes;
 use crate::gathering::{Gathering, Placed};
+pub use crate::job::{ChangeError, Job, OffloadError, Source, TopicRecord};
 use crate::key::{self, AttemptId};
 use crate::meters::Meters;
 use crate::mutant::{Mutant, active};
-use crate::state::{Attempt, Change, ObjectRef, Part as OfObject, Refused};
+use crate::state::{Attempt, Change, ObjectRef, Part as OfObject};
 use crate::verify::{self, ObjectError};
-use crate::writer::{Closed, Sourced, WriteError};
+use crate::writer::Sourced;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::{Clock, Mono};
-use geminga_common::ids::{EntryId, LedgerId, TopicId};
+use geminga_common::ids::{EntryId, TopicId};
 use geminga_common::lane::Lane;
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
@@ -31,86 +31,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Maximum parts per upload. S3 allows 10 000; the margin covers format overhead.
 const PARTS_MAX: u64 = 9_000;
-
-/// A change to the topic record failed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ChangeError {
-    /// The current state does not allow the change. Nothing was written.
-    #[error(transparent)]
-    Refused(Refused),
-    /// Nothing was written.
-    #[error("topic record was not written: {0}")]
-    NotWritten(String),
-    /// The outcome is unknown, or this broker no longer owns the topic.
-    #[error("topic record write has an unknown outcome: {0}")]
-    Unknown(String),
-}
-
-/// The offloader's access to the topic record. The topic owner implements it and must write the new states
-/// and the resulting garbage records in one transaction.
-pub trait TopicRecord: Send + Sync {
-    /// Applies all changes atomically. Resolves once the result is durable.
-    fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>>;
-}
-
-/// Reads the entries of a closed ledger. Implementations verify the entry checksums.
-pub trait Source: Send + Sync {
-    /// Returns consecutive entries from `first`: at least one, and about `bytes_max` bytes at most.
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>>;
-}
-
-impl<S: Source + ?Sized> Source for &S {
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
-        (**self).read(first, bytes_max)
-    }
-}
-
-/// An offload failed. The ledger is still on bookies.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum OffloadError {
-    /// The topic record could not be changed.
-    #[error(transparent)]
-    Record(#[from] ChangeError),
-    /// This ledger cannot be read now.
-    #[error("ledger {0} cannot be read: {1}")]
-    Source(LedgerId, String),
-    /// This ledger's entries do not match its metadata.
-    #[error("ledger {0}: {1}")]
-    Write(LedgerId, WriteError),
-    /// A store request or the verification failed.
-    #[error(transparent)]
-    Object(#[from] ObjectError),
-    /// The attempt exceeded `attempt_timeout_s`.
-    #[error("upload timed out (offload.attempt_timeout_s)")]
-    TooLate,
-}
-
-impl OffloadError {
-    /// Returns the ledger that caused the failure, if it is specific to one. Other ledgers can still be
-    /// offloaded.
-    #[must_use]
-    pub fn ledger(&self) -> Option<LedgerId> {
-        match self {
-            OffloadError::Source(ledger, _) | OffloadError::Write(ledger, _) => Some(*ledger),
-            OffloadError::Record(_) | OffloadError::Object(_) | OffloadError::TooLate => None,
-        }
-    }
-}
-
-impl From<BlobError> for OffloadError {
-    fn from(error: BlobError) -> Self {
-        OffloadError::Object(error.into())
-    }
-}
-
-/// A ledger to offload.
-#[derive(Clone, Debug)]
-pub struct Job {
-    /// Attributes for the footer. The offloader fills in the attempt id.
-    pub attributes: Attributes,
-    /// Entry count and length from the ledger metadata.
-    pub closed: Closed,
-}
 
 /// Runs up to `uploads_max` uploads at a time.
 pub struct Offloader {

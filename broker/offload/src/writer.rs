@@ -3,6 +3,7 @@
 
 use crate::format::attributes::Attributes;
 use crate::format::block::{Body, Compression, Entry};
+pub use crate::format::footer::Shape;
 use crate::format::footer::{Footer, Row};
 use crate::format::{HEADER_LEN, header};
 use bytes::{Bytes, BytesMut};
@@ -54,17 +55,6 @@ pub struct Closed {
     pub entries: u64,
     /// Bytes of headers and payloads.
     pub length: u64,
-}
-
-/// Size, footer offset and footer checksum of a finished object. Together they identify its content.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Shape {
-    /// Bytes of the object.
-    pub size: u64,
-    /// Offset of the footer.
-    pub footer_offset: u64,
-    /// Checksum of the footer, which in turn contains the checksums of all blocks.
-    pub footer_crc: u32,
 }
 
 /// Writes one object.

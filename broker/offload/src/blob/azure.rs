@@ -14,8 +14,9 @@
 //! A second `begin` finds the marker and resumes that upload, so a key has at most one.
 
 use super::pace::{Paced, Throttled};
+use super::requests::{self, absent_is_fine, blob_error, failed, payload};
+use super::setup::{SetUpError, below};
 use super::signed::{Call, Denied, Query, Sender, connecting, repeating};
-use super::store::{self, SetUpError, absent_is_fine, below, blob_error, failed, payload};
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
 use crate::config::Config;
 use bytes::Bytes;
@@ -176,11 +177,11 @@ impl Blobs for Azure {
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
-        store::create(&self.store, self.path(key), key, bytes)
+        requests::create(&self.store, self.path(key), key, bytes)
     }
 
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        store::small(&self.store, self.path(key), key)
+        requests::small(&self.store, self.path(key), key)
     }
 
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
@@ -248,7 +249,7 @@ impl Blobs for Azure {
     /// An empty blob is a marker, because objects are never empty.
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
         async move {
-            match store::size(&self.store, self.path(key), key).await? {
+            match requests::size(&self.store, self.path(key), key).await? {
                 0 => Err(BlobError::Absent(key.to_owned())),
                 size => Ok(size),
             }
@@ -257,11 +258,11 @@ impl Blobs for Azure {
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        store::range(&self.store, self.path(key), key, range)
+        requests::range(&self.store, self.path(key), key, range)
     }
 
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
-        store::arriving(&self.store, self.path(key), key, range)
+        requests::arriving(&self.store, self.path(key), key, range)
     }
 
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
@@ -304,7 +305,7 @@ impl Blobs for Azure {
         let is_object = move |found: &ObjectMeta| {
             found.size > 0 && behind.as_ref().is_none_or(|behind| found.location > *behind)
         };
-        store::list(&self.store, (&self.prefix, prefix), after, limit, is_object)
+        requests::list(&self.store, (&self.prefix, prefix), after, limit, is_object)
     }
 }
 

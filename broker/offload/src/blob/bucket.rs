@@ -7,8 +7,8 @@
 
 use super::checksummed;
 use super::pace::{Paced, Throttled};
+use super::requests::{self, absent_is_fine, blob_error, payload};
 use super::signed::{Call, Sender, opened};
-use super::store::{self, absent_is_fine, blob_error, payload};
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -91,11 +91,11 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
             let call = Call { headers: self.of_new.clone(), ..self.upload(key, vec![bytes]) };
             return checksummed::create(&self.sender, call).boxed();
         }
-        store::create(&self.store, self.path(key), key, bytes)
+        requests::create(&self.store, self.path(key), key, bytes)
     }
 
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        store::small(&self.store, self.path(key), key)
+        requests::small(&self.store, self.path(key), key)
     }
 
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
@@ -149,15 +149,15 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     }
 
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
-        store::size(&self.store, self.path(key), key)
+        requests::size(&self.store, self.path(key), key)
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        store::range(&self.store, self.path(key), key, range)
+        requests::range(&self.store, self.path(key), key, range)
     }
 
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
-        store::arriving(&self.store, self.path(key), key, range)
+        requests::arriving(&self.store, self.path(key), key, range)
     }
 
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
@@ -188,11 +188,11 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     }
 
     fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
-        store::remove(&self.store, self.path(key), key)
+        requests::remove(&self.store, self.path(key), key)
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
-        store::list(&self.store, (&self.prefix, prefix), after, limit, |_| true)
+        requests::list(&self.store, (&self.prefix, prefix), after, limit, |_| true)
     }
 }
 

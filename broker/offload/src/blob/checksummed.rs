@@ -3,8 +3,8 @@
 //! A bucket with Object Lock refuses every `PUT` without a checksum header. `Content-MD5` is the one that all S3-compatible
 //! stores accept, and `object_store` cannot send it, so these requests go through [`Sender`].
 
+use super::requests::failed;
 use super::signed::{Call, Sender};
-use super::store::failed;
 use super::{BlobError, Part, UploadId};
 use base64::Engine as _;
 use md5::{Digest as _, Md5};

@@ -165,7 +165,7 @@ async fn a_directory_conforms() {
 }
 
 #[tokio::test]
-#[allow(clippy::disallowed_methods)] // it plays the one who mounts
+#[allow(clippy::disallowed_methods)] // simulates mounting and unmounting
 async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
     let parent = tempfile::tempdir().unwrap();
     let (root, aside) = (parent.path().join("store"), parent.path().join("aside"));

@@ -9,7 +9,7 @@
 //! directory. After the identity is read, objects are written only to the same device and inode, so nothing
 //! lands under an empty mount point.
 
-use super::store::{self, blob_error, expired, failed, payload};
+use super::requests::{self, blob_error, expired, failed, payload};
 use super::{Answer, BlobError, Blobs, Listed, Part, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -53,7 +53,7 @@ impl Directory {
     }
 
     /// Opens the directory. Fails with `Absent` if it does not exist.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
         if let Some(files) = &*self.files.lock() {
             return Ok(files.clone());
@@ -70,7 +70,7 @@ impl Directory {
     }
 
     /// Returns the device and inode of the directory now at the root path, if any.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn which(&self, key: &str) -> Result<Option<Which>, BlobError> {
         let root = self.root.clone();
         Self::blocking(key, move || match std::fs::metadata(&root) {
@@ -99,7 +99,7 @@ impl Directory {
     }
 
     /// Runs file system calls on tokio's blocking pool, as `LocalFileSystem` does.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn blocking<T: Send + 'static>(
         key: &str,
         deed: impl FnOnce() -> std::io::Result<T> + Send + 'static,
@@ -110,12 +110,12 @@ impl Directory {
 }
 
 impl Blobs for Directory {
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
         async move {
             let root = self.root.clone();
             Self::blocking(key, move || std::fs::create_dir_all(root)).await?;
-            store::create(&self.files(key).await?, Path::from(key), key, bytes).await
+            requests::create(&self.files(key).await?, Path::from(key), key, bytes).await
         }
         .boxed()
     }
@@ -123,7 +123,7 @@ impl Blobs for Directory {
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
         async move {
             let before = self.which(key).await?;
-            let small = store::small(&self.files(key).await?, Path::from(key), key).await?;
+            let small = requests::small(&self.files(key).await?, Path::from(key), key).await?;
             // Fail if the directory was swapped during the read; the caller retries.
             if before.is_none() || self.which(key).await? != before {
                 return Err(failed(key, "the directory was replaced during the read"));
@@ -190,11 +190,11 @@ impl Blobs for Directory {
     }
 
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
-        async move { store::size(&self.files(key).await?, Path::from(key), key).await }.boxed()
+        async move { requests::size(&self.files(key).await?, Path::from(key), key).await }.boxed()
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        async move { store::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
+        async move { requests::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
     }
 
     /// Scans for temporary files, which also finds this process's uploads.
@@ -216,7 +216,7 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
         async move {
             self.under_way.lock().retain(|(of, _), _| of != key);
@@ -234,8 +234,8 @@ impl Blobs for Directory {
     fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
         async move {
             match self.files(key).await {
-                Ok(files) => store::remove(&files, Path::from(key), key).await,
-                Err(error) => store::absent_is_fine(Err(error)),
+                Ok(files) => requests::remove(&files, Path::from(key), key).await,
+                Err(error) => requests::absent_is_fine(Err(error)),
             }
         }
         .boxed()
@@ -248,7 +248,7 @@ impl Blobs for Directory {
                 Err(BlobError::Absent(_)) => return Ok(Vec::new()),
                 files => files?,
             };
-            let mut found = store::list(&files, ("", prefix), after, usize::MAX, |_| true).await?;
+            let mut found = requests::list(&files, ("", prefix), after, usize::MAX, |_| true).await?;
             found.truncate(limit);
             Ok(found)
         }

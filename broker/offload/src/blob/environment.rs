@@ -4,7 +4,7 @@
 //! knows is either honoured by both or rejected at startup, so none is silently ignored. Empty variables
 //! count as unset.
 
-use super::store::SetUpError;
+use super::setup::SetUpError;
 use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 

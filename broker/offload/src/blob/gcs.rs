@@ -6,8 +6,8 @@
 
 use super::bucket::Bucket;
 use super::pace::Paced;
+use super::setup::{SetUpError, below};
 use super::signed::{Query, Sender, connecting, repeating};
-use super::store::{SetUpError, below};
 use crate::config::Config;
 use geminga_common::clock::Clock;
 use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};

@@ -36,13 +36,15 @@ mod metered;
 mod pace;
 mod profile;
 mod renewed;
+mod requests;
 mod s3;
+mod setup;
 mod signed;
 #[cfg(any(test, feature = "test-util"))]
 pub mod sim;
 pub mod store;
 
-use crate::identity::Refusal;
+use crate::identity_error::Refusal;
 use crate::mutant::{Mutant, active};
 use bytes::Bytes;
 use futures::future::BoxFuture;

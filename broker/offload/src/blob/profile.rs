@@ -76,7 +76,7 @@ pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, Stri
 }
 
 /// Parses one of the files and returns it with its path. A missing file counts as empty.
-#[allow(clippy::disallowed_methods)] // a tool's file of the machine, of a few lines
+#[allow(clippy::disallowed_methods)] // a small file outside the data directory
 fn file(environment: Environment<'_>, variable: &str, name: &str) -> Result<(Ini, String), String> {
     let mut sections = Ini::new_from_defaults(of_aws());
     let home = || environment("HOME").map(|home| PathBuf::from(home).join(".aws").join(name));

@@ -9,7 +9,7 @@
 
 use super::BlobError;
 use super::pace::Paced;
-use super::store::{blob_error, expired, failed, remedy};
+use super::requests::{blob_error, expired, failed, remedy};
 use bytes::Bytes;
 use geminga_common::clock::{Clock, Mono};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};

@@ -5,8 +5,8 @@
 //! but a different magic number. Normal reads do not use the directory, because the topic record has the
 //! offsets. Recovery from the bucket needs it.
 
+use super::footer::Shape;
 use super::{FormatError, HEADER_LEN, TRAILER_LEN, VERSION, u32_at, u64_at};
-use crate::writer::Shape;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::LedgerId;

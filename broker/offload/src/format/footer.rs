@@ -55,6 +55,17 @@ pub struct Footer {
     pub last_publish_ms: u64,
 }
 
+/// Size, footer offset and footer checksum of a finished object. Together they identify its content.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Shape {
+    /// Bytes of the object.
+    pub size: u64,
+    /// Offset of the footer.
+    pub footer_offset: u64,
+    /// Checksum of the footer, which in turn contains the checksums of all blocks.
+    pub footer_crc: u32,
+}
+
 /// The decoded trailer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trailer {

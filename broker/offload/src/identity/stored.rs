@@ -2,6 +2,7 @@
 //! protobuf record in metadata.
 
 use super::StoreId;
+use crate::identity_error::TagError;
 use bytes::Bytes;
 use geminga_common::checksum::crc32c;
 use prost::Message;
@@ -34,27 +35,6 @@ impl fmt::Display for Tag {
         // The name comes from the bucket and is untrusted.
         let shown: String = self.cluster.chars().filter(|c| !c.is_control()).collect();
         write!(f, "cluster {shown}, store {}", self.id)
-    }
-}
-
-/// An identity cannot be decoded.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum TagError {
-    /// Written by a newer version.
-    #[error("unknown format version {0}")]
-    Version(u16),
-    /// Wrong length, magic number or checksum, or invalid protobuf.
-    #[error("the data is corrupt")]
-    Damaged,
-}
-
-impl TagError {
-    /// Advice for the operator.
-    pub(super) fn help(&self) -> &'static str {
-        match self {
-            TagError::Version(_) => "use a build at least as new as the rest of the cluster",
-            TagError::Damaged => "restore it from an earlier object version or a backup",
-        }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::blob::sim::{FAULTS, Fault, Faults, SimBlobs};
 use crate::tests::world::DoubtfulMeta;
 use futures::FutureExt as _;
 use geminga_common::clock::ManualClock;
+use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetadataStore as _;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;

@@ -49,7 +49,7 @@ pub(super) struct Arrival<'a> {
 impl<'a> Arrival<'a> {
     /// Sends the request.
     pub(super) fn new(shared: &'a Shared, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
-        let first = shared.ask(key, range.clone());
+        let first = Request::send(shared, key, range.clone());
         Self { shared, topic, key, begun: first.sent, at: range.start, range, first, second: None }
     }
 
@@ -67,7 +67,7 @@ impl<'a> Arrival<'a> {
             match next {
                 Next::Late => self.ask_again(),
                 Next::Piece(by_second, Some(Ok(piece))) => {
-                    if let Some(piece) = self.took(by_second, piece) {
+                    if let Some(piece) = self.accept(by_second, piece) {
                         return Ok(Some(piece));
                     }
                 }
@@ -96,25 +96,30 @@ impl<'a> Arrival<'a> {
     /// Returns the time until the first request counts as slow, or `None` if hedging is not possible. While
     /// the store is throttled, a request without a first byte is not hedged: the second would be delayed too.
     fn late_in(&self) -> Option<Duration> {
-        if self.second.is_some() || (self.first.first_byte.is_none() && self.shared.is_held_back()) {
+        let is_throttled = || self.shared.blobs.throttled().rate.is_some();
+        if self.second.is_some() || (self.first.first_byte.is_none() && is_throttled()) {
             return None;
         }
         let patience = self.shared.hedge.lock().patience(self.first.at - self.first.from)?;
         // If the request is already slow but was not hedged, check again after a short delay.
-        Some(patience.saturating_sub(self.first.took(self.shared.meters.now())).max(Duration::from_millis(5)))
+        Some(
+            patience
+                .saturating_sub(self.first.elapsed(self.shared.meters.now()))
+                .max(Duration::from_millis(5)),
+        )
     }
 
     fn ask_again(&mut self) {
         let progress = Progress { came: self.first.at - self.first.from, left: self.range.end - self.at };
-        let took = self.first.took(self.shared.meters.now());
+        let took = self.first.elapsed(self.shared.meters.now());
         if self.shared.hedge.lock().again(progress, took) {
             self.shared.asked_again.fetch_add(1, Ordering::Relaxed);
-            self.second = Some(self.shared.ask(self.key, self.at..self.range.end));
+            self.second = Some(Request::send(self.shared, self.key, self.at..self.range.end));
         }
     }
 
     /// Returns the new bytes of a chunk. If the hedged request gets ahead, it replaces the first.
-    fn took(&mut self, by_second: bool, mut piece: Bytes) -> Option<Bytes> {
+    fn accept(&mut self, by_second: bool, mut piece: Bytes) -> Option<Bytes> {
         let now = self.shared.meters.now();
         let request = if by_second { self.second.as_mut()? } else { &mut self.first };
         if request.first_byte.is_none() {
@@ -131,7 +136,7 @@ impl<'a> Arrival<'a> {
         self.at = request.at;
         if let Some(second) = self.second.take_if(|_| by_second) {
             let overtaken = std::mem::replace(&mut self.first, second);
-            self.shared.ended(&overtaken);
+            overtaken.record_speed(self.shared);
         }
         Some(piece)
     }
@@ -155,32 +160,26 @@ impl<'a> Arrival<'a> {
 
     fn told(&mut self, good: bool) {
         let bytes = self.range.end - self.range.start;
-        self.shared.ended(&self.first);
+        self.first.record_speed(self.shared);
         self.shared.meters.read_back(self.topic, self.begun, false, good.then_some(bytes));
     }
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
+    fn send(shared: &'a Shared, key: &'a str, range: Range<u64>) -> Self {
+        shared.requests.fetch_add(1, Ordering::Relaxed);
+        shared.hedge.lock().sent();
+        let (at, sent) = (range.start, shared.meters.now());
+        Self { pieces: shared.blobs.arriving(key, range), at, from: at, sent, first_byte: None }
+    }
+
+    fn record_speed(&self, shared: &Shared) {
+        shared.hedge.lock().ended(self.at - self.from, self.elapsed(shared.meters.now()));
+    }
+
     /// Time since the first byte, or since the request was sent if no byte has arrived.
-    fn took(&self, now: Mono) -> Duration {
+    fn elapsed(&self, now: Mono) -> Duration {
         now.saturating_sub(self.first_byte.unwrap_or(self.sent))
-    }
-}
-
-impl Shared {
-    fn ask<'a>(&'a self, key: &'a str, range: Range<u64>) -> Request<'a> {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        self.hedge.lock().sent();
-        let (at, sent) = (range.start, self.meters.now());
-        Request { pieces: self.blobs.arriving(key, range), at, from: at, sent, first_byte: None }
-    }
-
-    fn ended(&self, request: &Request<'_>) {
-        self.hedge.lock().ended(request.at - request.from, request.took(self.meters.now()));
-    }
-
-    fn is_held_back(&self) -> bool {
-        self.blobs.throttled().rate.is_some()
     }
 }
 

@@ -284,7 +284,7 @@ async fn a_disk_that_cannot_be_read_costs_requests() {
 }
 
 #[tokio::test]
-#[allow(clippy::await_holding_lock)] // it is what hangs
+#[allow(clippy::await_holding_lock)] // holding the lock makes the disk hang
 async fn a_disk_that_hangs_is_left_alone() {
     let (rig, disk) = filled().await;
     let before = process(&rig.blobs, disk.fork(), 64 * MIB).await;

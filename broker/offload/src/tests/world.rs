@@ -608,11 +608,11 @@ impl World {
         self.meta.inner.get(RECORD).await.unwrap().is_some()
     }
 
-    /// What still waits after a sweep; `None` where it was not done.
     fn meters(&self) -> Meters {
         Meters::new(self.clock.clone())
     }
 
+    /// Sweeps and returns the number of garbage records that are not due yet, or `None` if the sweep failed.
     async fn sweep(&self) -> Option<usize> {
         let now = self.clock.wall_ms();
         let swept =

@@ -1,0 +1,59 @@
+//! Configuration errors and address parsing that all backends share.
+
+use crate::config::shown;
+use object_store::signer::Url;
+
+/// The object store settings or credentials are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum SetUpError {
+    /// The URL is malformed or has an unsupported scheme.
+    #[error(
+        "offload.url '{0}' is not supported; use s3://bucket/prefix, gs://bucket/prefix, \
+         az://container/prefix or file:///directory"
+    )]
+    Url(String),
+    /// The URL or endpoint contains user info, a query or a fragment, which would be ignored.
+    #[error(
+        "offload.{key} must not contain credentials or a query; write it as '{plain}'. Pass credentials in \
+         the environment ({by}) or use a web identity or a role, and set the region in offload.region"
+    )]
+    More {
+        /// The setting.
+        key: &'static str,
+        /// The address without those parts.
+        plain: String,
+        /// Variables that hold credentials of this kind of store.
+        by: &'static str,
+    },
+    /// The endpoint is not a valid HTTP URL, or cannot be used with virtual-hosted-style requests.
+    #[error("offload.endpoint '{0}' is invalid; use http://host:port or https://host:port{1}")]
+    Endpoint(String, &'static str),
+    /// The client would percent-encode or normalise the prefix, so listed keys would not match it.
+    #[error(
+        "offload.url has an invalid prefix '{0}'; use ASCII letters, digits, spaces and -_.,:;=+@&$!'(), \
+         with single slashes and no . or .. segments"
+    )]
+    Prefix(String),
+    /// The available credentials cannot be used.
+    #[error("object store credentials: {0}")]
+    Credentials(String),
+    /// An environment variable cannot be honoured. Holds its name and advice.
+    #[error("{0} in the server's environment cannot be used: {1}")]
+    Environment(String, String),
+    /// The `object_store` client rejects the settings.
+    #[error("object store {0} cannot be used: {1}")]
+    Client(String, object_store::Error),
+}
+
+/// Parses an endpoint. It must be validated here, because the `object_store` clients panic on an invalid one.
+pub(super) fn endpoint(text: &str) -> Result<Url, SetUpError> {
+    let plain = !text.contains(|c: char| c.is_whitespace() || c.is_control());
+    let url = Url::parse(text).ok().filter(|url| plain && url.has_host());
+    url.filter(|url| matches!(url.scheme(), "http" | "https"))
+        .ok_or_else(|| SetUpError::Endpoint(shown(text), ""))
+}
+
+/// Returns the URL prefix with a trailing slash, or an empty string.
+pub(super) fn below(prefix: &str) -> String {
+    if prefix.is_empty() { String::new() } else { format!("{prefix}/") }
+}
