@@ -157,7 +157,7 @@ impl Default for Config {
 
 /// Timeout of a disk cache read. A hung disk delays readers by this much once a minute; they then use the
 /// store.
-const DISK_PATIENCE: Duration = Duration::from_secs(5);
+const DISK_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum ledgers in a compound object. One transaction changes all of them, and each is checked separately
 /// before its bookie copies are released.
 pub const TOGETHER_MAX: usize = 1000;
@@ -188,18 +188,18 @@ pub enum Invalid {
     },
     /// The first setting needs the second. The third field is advice.
     #[error("offload.{0} is set without offload.{1}; {2}")]
-    Alone(&'static str, &'static str, &'static str),
+    MissingSetting(&'static str, &'static str, &'static str),
     /// The disk cache directory and a `file://` store overlap.
     #[error(
         "offload.disk_cache_dir {0} overlaps the directory in offload.url; give the cache a separate \
          directory"
     )]
-    Among(String),
+    Overlap(String),
 }
 
 /// Strips the user info, query and fragment, which may hold secrets. Also strips a trailing slash, which does
 /// not change the store.
-pub(crate) fn shown(url: &str) -> String {
+pub(crate) fn redact_url(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/');
     let plain = |c: &char| !c.is_control();
     let Some((scheme, rest)) = url.split_once("://") else { return url.chars().filter(plain).collect() };
@@ -219,7 +219,7 @@ impl Config {
     /// Describes the store for messages: the URL and any custom endpoint, without secrets.
     #[must_use]
     pub fn place(&self) -> String {
-        let (url, endpoint) = (shown(&self.url), shown(&self.endpoint));
+        let (url, endpoint) = (redact_url(&self.url), redact_url(&self.endpoint));
         if endpoint.is_empty() { url } else { format!("{url} at {endpoint}") }
     }
 
@@ -228,7 +228,7 @@ impl Config {
     /// # Errors
     /// The first setting that is out of range or conflicts with another.
     pub fn validate(&self) -> Result<(), Invalid> {
-        self.disk_cache_is_whole()?;
+        self.validate_disk_cache()?;
         let year = 365 * 24 * 3600;
         let rows = [
             ("block_size", self.block_size.0, 4 << 10, 16 << 20, "4KiB to 16MiB"),
@@ -263,32 +263,36 @@ impl Config {
     }
 
     /// Checks that the disk cache settings are complete and that its directory does not overlap the store.
-    fn disk_cache_is_whole(&self) -> Result<(), Invalid> {
+    fn validate_disk_cache(&self) -> Result<(), Invalid> {
         let (dir, size) = (&self.disk_cache_dir, self.disk_cache_size.0);
         match (dir.is_empty(), size) {
             (true, 0) => return Ok(()),
             (true, _) => {
-                return Err(Invalid::Alone(
+                return Err(Invalid::MissingSetting(
                     "disk_cache_size",
                     "disk_cache_dir",
                     "set a directory or remove the size",
                 ));
             }
             (false, 0) => {
-                return Err(Invalid::Alone(
+                return Err(Invalid::MissingSetting(
                     "disk_cache_dir",
                     "disk_cache_size",
                     "set the maximum size of the cache",
                 ));
             }
             (false, _) if !self.enabled() => {
-                return Err(Invalid::Alone("disk_cache_dir", "url", "set a store or remove the cache"));
+                return Err(Invalid::MissingSetting(
+                    "disk_cache_dir",
+                    "url",
+                    "set a store or remove the cache",
+                ));
             }
             (false, _) => {}
         }
         let (cache, store) = (Path::new(dir), self.url.strip_prefix("file://").map(Path::new));
         match store.filter(|store| store.starts_with(cache) || cache.starts_with(store)) {
-            Some(_) => Err(Invalid::Among(dir.clone())),
+            Some(_) => Err(Invalid::Overlap(dir.clone())),
             None => Ok(()),
         }
     }
@@ -301,7 +305,7 @@ impl Config {
             dir: dir.into(),
             bytes,
             free_percent: self.disk_cache_free_percent,
-            patience: DISK_PATIENCE,
+            read_timeout: DISK_READ_TIMEOUT,
         };
         (!dir.is_empty()).then(settings)
     }
@@ -339,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_out_of_range_is_told_with_its_key_and_range_as_it_is_written() {
+    fn range_errors_name_the_key_value_and_range() {
         let refused = |config: Config| config.validate().unwrap_err().to_string();
         let size = Config { part_size: "1 TiB".parse().unwrap(), ..Config::default() };
         assert_eq!(refused(size), "offload.part_size is 1TiB; the allowed range is 5MiB to 512MiB");
@@ -352,33 +356,33 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_cache_is_whole_apart_and_of_some_size_or_there_is_none() {
-        let told = |dir: &str, size: &str, url: &str| {
+    fn disk_cache_settings_must_be_complete_and_not_overlap_the_store() {
+        let check = |dir: &str, size: &str, url: &str| {
             let (disk_cache_dir, disk_cache_size, url) = (dir.into(), size.parse().unwrap(), url.into());
             let config = Config { disk_cache_dir, disk_cache_size, url, ..Config::default() };
             config.validate().map(|()| config.disk_cache().is_some()).map_err(|error| error.to_string())
         };
         let alone = |what, lacks, why| Err(format!("offload.{what} is set without offload.{lacks}; {why}"));
-        assert_eq!(told("", "0", ""), Ok(false));
-        assert_eq!(told("", "0", "s3://b/p"), Ok(false));
-        assert_eq!(told("/c", "1 GiB", "s3://b/p"), Ok(true));
-        assert_eq!(told("/c", "1 GiB", "file:///cc"), Ok(true));
+        assert_eq!(check("", "0", ""), Ok(false));
+        assert_eq!(check("", "0", "s3://b/p"), Ok(false));
+        assert_eq!(check("/c", "1 GiB", "s3://b/p"), Ok(true));
+        assert_eq!(check("/c", "1 GiB", "file:///cc"), Ok(true));
         assert_eq!(
-            told("", "1 GiB", "s3://b/p"),
+            check("", "1 GiB", "s3://b/p"),
             alone("disk_cache_size", "disk_cache_dir", "set a directory or remove the size")
         );
         assert_eq!(
-            told("/c", "0", "s3://b/p"),
+            check("/c", "0", "s3://b/p"),
             alone("disk_cache_dir", "disk_cache_size", "set the maximum size of the cache")
         );
         assert_eq!(
-            told("/c", "1 GiB", ""),
+            check("/c", "1 GiB", ""),
             alone("disk_cache_dir", "url", "set a store or remove the cache")
         );
         let small = "offload.disk_cache_size is 100MiB; the allowed range is 512MiB to 1PiB";
-        assert_eq!(told("/c", "100 MiB", "s3://b/p"), Err(small.to_owned()));
+        assert_eq!(check("/c", "100 MiB", "s3://b/p"), Err(small.to_owned()));
         for (dir, url) in [("/c", "file:///c"), ("/c/d", "file:///c/"), ("/c", "file:///c/d")] {
-            assert!(told(dir, "1 GiB", url).unwrap_err().contains("overlaps"), "{dir} {url}");
+            assert!(check(dir, "1 GiB", url).unwrap_err().contains("overlaps"), "{dir} {url}");
         }
         let share = Config { disk_cache_free_percent: 0, ..Config::default() };
         assert_eq!(

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tenants_beyond_the_limit_share_one_line() {
+    fn tenants_beyond_the_limit_are_counted_as_unknown() {
         let accounts = Accounts::default();
         for n in 0..TENANTS_MAX + 5 {
             accounts.of(&format!("tenant-{n}")).request(Kind::Put, 3);

@@ -11,7 +11,7 @@ pub enum Refusal {
         "object store {here} has no identity object, but this cluster's offloaded ledgers are in {there}; \
          {}point offload.url and offload.endpoint to that store, or to a complete copy of it that includes \
          {key}",
-        mounted(.here)
+        mount_hint(.here)
     )]
     Empty {
         /// The store that is configured.
@@ -58,7 +58,7 @@ pub enum Refusal {
     },
 }
 
-fn mounted(here: &str) -> &'static str {
+fn mount_hint(here: &str) -> &'static str {
     if here.starts_with("file:") { "check that its file system is mounted, or " } else { "" }
 }
 

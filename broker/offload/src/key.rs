@@ -27,7 +27,7 @@ impl fmt::Debug for AttemptId {
 #[must_use]
 pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, attempt: AttemptId) -> String {
     let (year, month) = month_of(begun_ms);
-    let (below, hash) = (below(cluster), spread(topic));
+    let (below, hash) = (below(cluster), topic_hash(topic));
     format!("{below}/{year:04}{month:02}/{hash}/{topic}/{ledger}-{attempt}")
 }
 
@@ -66,7 +66,7 @@ pub fn read(cluster: &str, key: &str) -> Option<Named> {
     let (ledger, attempt) = name.split_once('-')?;
     let (topic, ledger) = (TopicId(topic.parse().ok()?), LedgerId(ledger.parse().ok()?));
     let attempt = AttemptId(u64::from_str_radix(attempt, 16).ok()?);
-    let begun_ms = begin_of(month.get(..4)?.parse().ok()?, month.get(4..)?.parse().ok()?)?;
+    let begun_ms = month_start_ms(month.get(..4)?.parse().ok()?, month.get(4..)?.parse().ok()?)?;
     (object(cluster, begun_ms, topic, ledger, attempt) == key).then_some(Named {
         topic,
         ledger,
@@ -83,26 +83,26 @@ pub fn topic_of(name: &str) -> Option<TopicId> {
     let (ledger, attempt) = object.split_once('-')?;
     let topic = TopicId(topic.parse().ok()?);
     let named = ledger.parse::<u64>().is_ok() && u64::from_str_radix(attempt, 16).is_ok();
-    (named && hash == spread(topic)).then_some(topic)
+    (named && hash == topic_hash(topic)).then_some(topic)
 }
 
 /// Object stores partition by key prefix; this hash spreads topics over the partitions.
-fn spread(topic: TopicId) -> String {
+fn topic_hash(topic: TopicId) -> String {
     format!("{:02x}", crc32c(&topic.0.to_be_bytes()) as u8)
 }
 
 /// Returns the start of a month in UTC, in ms since 1970.
-fn begin_of(year: u64, month: u64) -> Option<u64> {
+fn month_start_ms(year: u64, month: u64) -> Option<u64> {
     if !(1970..=9999).contains(&year) || !(1..=12).contains(&month) {
         return None;
     }
-    let years = (1970..year).map(|year| lengths(year).iter().sum::<u64>()).sum::<u64>();
-    let months = lengths(year)[..month as usize - 1].iter().sum::<u64>();
+    let years = (1970..year).map(|year| month_lengths(year).iter().sum::<u64>()).sum::<u64>();
+    let months = month_lengths(year)[..month as usize - 1].iter().sum::<u64>();
     Some((years + months) * 86_400_000)
 }
 
 /// Returns the number of days in each month of a year.
-fn lengths(year: u64) -> [u64; 12] {
+fn month_lengths(year: u64) -> [u64; 12] {
     let every = |years: u64| year.is_multiple_of(years);
     let leap = every(4) && (!every(100) || every(400));
     [31, 28 + u64::from(leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
@@ -114,7 +114,7 @@ fn month_of(ms: u64) -> (u64, u64) {
     let mut days = (ms / 86_400_000).min(2_932_896);
     let mut year = 1970;
     loop {
-        for (month, length) in (1..).zip(lengths(year)) {
+        for (month, length) in (1..).zip(month_lengths(year)) {
             if days < length {
                 return (year, month);
             }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_made_of_what_never_changes() {
+    fn keys_round_trip_and_malformed_keys_are_rejected() {
         let key = object("eu west/1", 1_700_000_000_000, TopicId(77), LedgerId(5), AttemptId(0xab));
         assert_eq!(key, "eu=20west=2f1/202311/e5/77/5-00000000000000ab");
         let named = read("eu west/1", &key).unwrap();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn months_are_those_of_the_calendar() {
+    fn months_follow_the_calendar() {
         for (ms, month) in [
             (0, (1970, 1)),
             (951_782_400_000, (2000, 2)),
@@ -160,7 +160,7 @@ mod tests {
             (4_107_542_400_000, (2100, 3)),
         ] {
             assert_eq!(month_of(ms), month, "{ms}");
-            let begin = begin_of(month.0, month.1).unwrap();
+            let begin = month_start_ms(month.0, month.1).unwrap();
             assert!(begin <= ms && ms - begin < 31 * 86_400_000, "{month:?} begins at {begin}");
             assert_eq!((month_of(begin), begin == 0 || month_of(begin - 1) != month), (month, true));
         }

@@ -8,12 +8,12 @@
 
 use crate::blob::{self, BlobError, Blobs, Part, UploadId};
 use crate::config::Config;
-use crate::gathering::{Gathering, Placed};
+use crate::injected_bugs::{InjectedBug, active};
 pub use crate::job::{ChangeError, Job, OffloadError, Source, TopicRecord};
 use crate::key::{self, AttemptId};
 use crate::meters::Meters;
-use crate::mutant::{Mutant, active};
-use crate::state::{Attempt, Change, ObjectRef, Part as OfObject};
+use crate::multipart_builder::{LedgerLocation, MultipartBuilder};
+use crate::state::{Attempt, Change, ObjectRef, Part as CompoundPart};
 use crate::verify::{self, ObjectError};
 use crate::writer::Sourced;
 use bytes::Bytes;
@@ -46,9 +46,9 @@ pub struct Offloader {
 }
 
 /// Removes a topic from the waiting set when dropped.
-struct Waiting<'a>(&'a Mutex<HashSet<TopicId>>, TopicId);
+struct WaitGuard<'a>(&'a Mutex<HashSet<TopicId>>, TopicId);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().remove(&self.1);
     }
@@ -83,7 +83,7 @@ impl Offloader {
         record: &dyn TopicRecord,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let (topic, count) = (ledgers[0].0.attributes.topic_id, ledgers.len() as u64);
-        let measured = |(job, source)| (job, Measured { source, meters: &self.meters, topic });
+        let measured = |(job, source)| (job, TimedSource { source, meters: &self.meters, topic });
         let offloaded = self.attempt(ledgers.into_iter().map(measured).collect(), record).await;
         match &offloaded {
             Ok(objects) => self.meters.uploaded(topic, objects[0].whole(), count),
@@ -103,12 +103,12 @@ impl Offloader {
         self.waiting.lock().contains(&topic)
     }
 
-    pub(crate) async fn turn(&self, topic: TopicId) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn acquire_slot(&self, topic: TopicId) -> Option<SemaphorePermit<'_>> {
         if let Ok(permit) = self.permits.try_acquire() {
             return Some(permit);
         }
         self.waiting.lock().insert(topic);
-        let _waiting = Waiting(&self.waiting, topic);
+        let _waiting = WaitGuard(&self.waiting, topic);
         self.permits.acquire().await.ok()
     }
 
@@ -117,34 +117,34 @@ impl Offloader {
         mut ledgers: Vec<(Job, S)>,
         record: &dyn TopicRecord,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
-        let _permit = self.turn(ledgers[0].0.attributes.topic_id).await;
+        let _permit = self.acquire_slot(ledgers[0].0.attributes.topic_id).await;
         let id = AttemptId(self.rng.lock().next_u64());
         ledgers.iter_mut().for_each(|(job, _)| job.attributes.attempt = id.0);
         let ids: Vec<_> = ledgers.iter().map(|(job, _)| job.attributes.ledger).collect();
-        let told = &ledgers[0].0.attributes;
-        let together = (ids.len() > 1).then_some(told.ledger);
+        let attributes = &ledgers[0].0.attributes;
+        let together = (ids.len() > 1).then_some(attributes.ledger);
         let (begun_ms, timeout_ms) = (self.clock.wall_ms(), self.config.attempt_timeout_s * 1000);
-        let key = key::object(&told.cluster, begun_ms, told.topic_id, told.ledger, id);
-        let ends = Ends {
+        let key = key::object(&attributes.cluster, begun_ms, attributes.topic_id, attributes.ledger, id);
+        let deadline = Deadline {
             mono: self.clock.mono() + Duration::from_millis(timeout_ms),
             wall_ms: begun_ms + timeout_ms,
         };
-        let settle_ms = if active(Mutant::SweepUnsettled) { 0 } else { self.config.settle_s * 1000 };
-        let settled_ms = ends.wall_ms + settle_ms;
-        let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: told.owner_epoch, together };
-        if active(Mutant::BeginUnnamed) {
-            self.blobs.begin(&key, ends.wall_ms).await?;
+        let settle_ms = if active(InjectedBug::SweepUnsettled) { 0 } else { self.config.settle_s * 1000 };
+        let settled_ms = deadline.wall_ms + settle_ms;
+        let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: attributes.owner_epoch, together };
+        if active(InjectedBug::UploadBeforePrepare) {
+            self.blobs.begin(&key, deadline.wall_ms).await?;
         }
         // Do not record an attempt unless the store is this cluster's.
         self.blobs.ready().await?;
-        let of_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
+        let for_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
         // Record the key before uploading anything, so that a crash cannot leak the object.
-        record.change(of_all(Change::Prepare(attempt.clone()))).await?;
-        let objects = match self.upload(&ledgers, &key, &attempt, ends).await {
+        record.change(for_all(Change::Prepare(attempt.clone()))).await?;
+        let objects = match self.upload(&ledgers, &key, &attempt, deadline).await {
             Ok(objects) => objects,
             Err(error) => {
                 // This fails if the topic has a new owner, which then resolves the attempt.
-                if record.change(of_all(Change::Abandon(id))).await.is_ok() {
+                if record.change(for_all(Change::Abandon(id))).await.is_ok() {
                     self.discard(&key).await;
                 }
                 return Err(error);
@@ -155,7 +155,7 @@ impl Offloader {
         let committed = record.change(ids.iter().copied().zip(objects.iter().map(commit)).collect()).await;
         // Never delete here: after an error the commit may still have succeeded. If it was refused, the
         // transaction that drops the attempt from the topic record lists the key as garbage.
-        if committed.is_err() && active(Mutant::RemoveAfterDoubt) {
+        if committed.is_err() && active(InjectedBug::DeleteAfterUnknownCommit) {
             self.discard(&key).await;
         }
         committed?;
@@ -173,8 +173,8 @@ impl Offloader {
         }
     }
 
-    fn on_time(&self, ends: Ends) -> Result<(), OffloadError> {
-        if self.clock.mono() < ends.mono { Ok(()) } else { Err(OffloadError::TooLate) }
+    fn check_deadline(&self, deadline: Deadline) -> Result<(), OffloadError> {
+        if self.clock.mono() < deadline.mono { Ok(()) } else { Err(OffloadError::TooLate) }
     }
 
     /// Uploads and verifies the object. Returns the location of each ledger.
@@ -183,32 +183,32 @@ impl Offloader {
         ledgers: &[(Job, S)],
         key: &str,
         attempt: &Attempt,
-        ends: Ends,
+        deadline: Deadline,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let part_bytes = self.part_bytes(ledgers.iter().map(|(job, _)| job.closed.length).sum());
-        let mut gathering = Gathering::new(ledgers, &self.config, &self.lane, part_bytes);
-        gathering.fill(part_bytes).await?;
-        let in_parts = !gathering.fits_one_part();
+        let mut builder = MultipartBuilder::new(ledgers, &self.config, &self.lane, part_bytes);
+        builder.fill(part_bytes).await?;
+        let in_parts = !builder.fits_one_part();
         let sent = if in_parts {
-            self.send_parts(key, &mut gathering, part_bytes, ends).await?
+            self.send_parts(key, &mut builder, part_bytes, deadline).await?
         } else {
-            self.on_time(ends)?;
-            self.blobs.put(key, gathering.rest(), ends.until_ms()).await
+            self.check_deadline(deadline)?;
+            self.blobs.put(key, builder.rest(), deadline.until_ms()).await
         };
-        self.on_time(ends)?;
-        let (placed, whole) = gathering.placed();
-        let object = |placed: &Placed| ObjectRef {
+        self.check_deadline(deadline)?;
+        let (placed, whole) = builder.placed();
+        let object = |placed: &LedgerLocation| ObjectRef {
             attempt: attempt.id,
             begun_ms: attempt.begun_ms,
             shape: placed.shape,
-            part: attempt.together.map(|first| OfObject { first, offset: placed.offset, whole }),
+            part: attempt.together.map(|first| CompoundPart { first, offset: placed.offset, whole }),
         };
         let objects: Vec<_> = placed.iter().map(object).collect();
         // Verify even if the last request failed: only its response may have been lost. The timeout keeps a
         // stalled store from holding the upload slot. It starts afresh, because reading a large ledger back
         // takes about as long as sending it.
-        let most = Duration::from_secs(self.config.attempt_timeout_s);
-        let verified = tokio::time::timeout(most, self.verified(ledgers, key, &objects)).await;
+        let timeout = Duration::from_secs(self.config.attempt_timeout_s);
+        let verified = tokio::time::timeout(timeout, self.verified(ledgers, key, &objects)).await;
         let verified = verified.map_err(|_| OffloadError::TooLate)?;
         match (sent, verified) {
             (_, Ok(())) => {
@@ -249,21 +249,21 @@ impl Offloader {
     async fn send_parts<S: Source>(
         &self,
         key: &str,
-        gathering: &mut Gathering<'_, S>,
+        builder: &mut MultipartBuilder<'_, S>,
         part_bytes: usize,
-        ends: Ends,
+        deadline: Deadline,
     ) -> Result<Result<(), BlobError>, OffloadError> {
-        self.on_time(ends)?;
-        let upload = self.blobs.begin(key, ends.until_ms()).await?;
+        self.check_deadline(deadline)?;
+        let upload = self.blobs.begin(key, deadline.until_ms()).await?;
         let mut parts: Vec<Part> = Vec::new();
-        while let Some(bytes) = gathering.next_part() {
-            self.on_time(ends)?;
+        while let Some(bytes) = builder.next_part() {
+            self.check_deadline(deadline)?;
             let sending = self.send_part(key, &upload, parts.len(), bytes);
-            let (sent, filled) = futures::join!(sending, gathering.fill(part_bytes));
+            let (sent, filled) = futures::join!(sending, builder.fill(part_bytes));
             parts.push(sent?);
             filled?;
         }
-        self.on_time(ends)?;
+        self.check_deadline(deadline)?;
         Ok(self.blobs.complete(key, &upload, parts).await)
     }
 
@@ -283,13 +283,13 @@ impl Offloader {
 }
 
 /// Records the latency of ledger reads.
-struct Measured<'a, S> {
+struct TimedSource<'a, S> {
     source: S,
     meters: &'a Meters,
     topic: TopicId,
 }
 
-impl<S: Source> Source for Measured<'_, S> {
+impl<S: Source> Source for TimedSource<'_, S> {
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
         async move {
             let begun = self.meters.now();
@@ -304,14 +304,14 @@ impl<S: Source> Source for Measured<'_, S> {
 /// An attempt's deadline. The uploader stops by the monotonic clock; the store rejects requests by the wall
 /// clock.
 #[derive(Clone, Copy, Debug)]
-struct Ends {
+struct Deadline {
     mono: Mono,
     wall_ms: u64,
 }
 
-impl Ends {
+impl Deadline {
     /// The expiry time for requests that create an object or upload, in ms since 1970.
     fn until_ms(self) -> u64 {
-        if active(Mutant::WriteForever) { u64::MAX } else { self.wall_ms }
+        if active(InjectedBug::WritesNeverExpire) { u64::MAX } else { self.wall_ms }
     }
 }

@@ -5,7 +5,7 @@
 //! requests; blocks are not read.
 
 use crate::blob::{BlobError, Blobs};
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::state::{Gone, ObjectRef, Seen};
 use crate::verify::{self, ObjectError};
 use crate::writer::Closed;
@@ -30,12 +30,12 @@ pub struct Held {
 /// # Errors
 /// The object is missing or does not match, or the store's identity cannot be confirmed.
 pub async fn look(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Seen, ObjectError> {
-    if active(Mutant::ReleaseUnseen) {
+    if active(InjectedBug::ReleaseUnchecked) {
         return Ok(Seen::of(&held.object));
     }
     let key = held.object.key(cluster, held.topic, held.ledger);
     blobs.ready().await?;
-    verify::ends(blobs, &key, held.ledger, held.closed, &held.object).await?;
+    verify::size_and_footer(blobs, &key, held.ledger, held.closed, &held.object).await?;
     blobs.ready().await?;
     Ok(Seen::of(&held.object))
 }

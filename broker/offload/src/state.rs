@@ -21,8 +21,8 @@
 //!
 //! Several ledgers of a topic may share one attempt and its object. [`chain`] has the rules for that case.
 
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key::{self, AttemptId};
-use crate::mutant::{Mutant, active};
 use crate::writer::Shape;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 
@@ -260,11 +260,11 @@ impl Offload {
         match (self, change) {
             (Offload::Bookies, Change::Prepare(new)) => step(Offload::Prepared(new.clone()), None, false),
             (Offload::Prepared(old), Change::Prepare(new)) => {
-                step(Offload::Prepared(new.clone()), Some(given_up(old)), false)
+                step(Offload::Prepared(new.clone()), Some(attempt_garbage(old)), false)
             }
             (Offload::Committed(..) | Offload::Released(_), Change::Prepare(_)) => Err(Refused::Offloaded),
             (Offload::Prepared(old), Change::Abandon(id)) if old.id == *id => {
-                step(Offload::Bookies, Some(given_up(old)), false)
+                step(Offload::Bookies, Some(attempt_garbage(old)), false)
             }
             (Offload::Prepared(old), Change::Commit(id, shape, part, at_ms))
                 if old.id == *id && old.together == part.map(|part| part.first) =>
@@ -273,10 +273,10 @@ impl Offload {
                 step(Offload::Committed(object, *at_ms), None, false)
             }
             (Offload::Committed(old, _), Change::Commit(id, shape, part, at_ms))
-                if active(Mutant::CommitTwice) =>
+                if active(InjectedBug::CommitTwice) =>
             {
                 let object = ObjectRef { attempt: *id, begun_ms: old.begun_ms, shape: *shape, part: *part };
-                step(Offload::Committed(object, *at_ms), Some(removed(old, 0)), false)
+                step(Offload::Committed(object, *at_ms), Some(object_garbage(old, 0)), false)
             }
             (_, Change::Abandon(_) | Change::Commit(..)) => Err(Refused::OtherAttempt),
             (Offload::Committed(object, at_ms), Change::Release { seen, now_ms, lag_ms })
@@ -287,12 +287,16 @@ impl Offload {
             (Offload::Committed(object, _), Change::Return { gone, now_ms, grace_ms })
                 if gone.0 == object.id() =>
             {
-                step(Offload::Bookies, Some(removed(object, now_ms.saturating_add(*grace_ms))), false)
+                step(Offload::Bookies, Some(object_garbage(object, now_ms.saturating_add(*grace_ms))), false)
             }
-            (Offload::Released(object), Change::Return { now_ms, .. }) if active(Mutant::ReturnReleased) => {
-                step(Offload::Bookies, Some(removed(object, *now_ms)), false)
+            (Offload::Released(object), Change::Return { now_ms, .. })
+                if active(InjectedBug::ReturnReleased) =>
+            {
+                step(Offload::Bookies, Some(object_garbage(object, *now_ms)), false)
             }
-            (Offload::Prepared(attempt), Change::Release { .. }) if active(Mutant::ReleaseUnverified) => {
+            (Offload::Prepared(attempt), Change::Release { .. })
+                if active(InjectedBug::ReleaseUnverified) =>
+            {
                 step(Offload::Prepared(attempt.clone()), None, true)
             }
             (_, Change::Release { .. }) => Err(Refused::StillNeeded),
@@ -306,9 +310,9 @@ impl Offload {
     pub fn remove(&self, now_ms: u64, grace_ms: u64) -> (Option<Garbage>, bool) {
         let garbage = match self {
             Offload::Bookies => None,
-            Offload::Prepared(attempt) => Some(given_up(attempt)),
+            Offload::Prepared(attempt) => Some(attempt_garbage(attempt)),
             Offload::Committed(object, _) | Offload::Released(object) => {
-                Some(removed(object, now_ms.saturating_add(grace_ms)))
+                Some(object_garbage(object, now_ms.saturating_add(grace_ms)))
             }
         };
         (garbage, self.on_bookies())
@@ -316,11 +320,11 @@ impl Offload {
 }
 
 /// Requests of an abandoned attempt may still arrive, so its key is swept only after the settle time.
-fn given_up(attempt: &Attempt) -> Garbage {
+fn attempt_garbage(attempt: &Attempt) -> Garbage {
     Garbage { attempt: attempt.id, begun_ms: attempt.begun_ms, not_before_ms: attempt.settled_ms }
 }
 
-fn removed(object: &ObjectRef, not_before_ms: u64) -> Garbage {
+fn object_garbage(object: &ObjectRef, not_before_ms: u64) -> Garbage {
     Garbage { attempt: object.attempt, begun_ms: object.begun_ms, not_before_ms }
 }
 

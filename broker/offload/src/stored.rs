@@ -63,7 +63,7 @@ struct StoredOffload {
 
 /// Added to the state number for a compound object, so that builds without compound objects reject the
 /// record.
-const TOGETHER: u32 = 3;
+const COMPOUND_STATE_OFFSET: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredGarbage {
@@ -87,7 +87,7 @@ impl Offload {
     #[must_use]
     pub fn encode(&self) -> Option<Bytes> {
         let object = |state, object: &ObjectRef| StoredOffload {
-            state: state + object.part.map_or(0, |_| TOGETHER),
+            state: state + object.part.map_or(0, |_| COMPOUND_STATE_OFFSET),
             first: object.part.map_or(0, |part| part.first.0),
             offset: object.part.map_or(0, |part| part.offset),
             whole: object.part.map_or(0, |part| part.whole),
@@ -101,7 +101,7 @@ impl Offload {
         let stored = match self {
             Offload::Bookies => return None,
             Offload::Prepared(attempt) => StoredOffload {
-                state: 1 + attempt.together.map_or(0, |_| TOGETHER),
+                state: 1 + attempt.together.map_or(0, |_| COMPOUND_STATE_OFFSET),
                 first: attempt.together.map_or(0, |first| first.0),
                 attempt: attempt.id.0,
                 begun_ms: attempt.begun_ms,
@@ -127,7 +127,7 @@ impl Offload {
         let shape =
             Shape { size: stored.size, footer_offset: stored.footer_offset, footer_crc: stored.footer_crc };
         let (state, first) = match stored.state {
-            4..=6 => (stored.state - TOGETHER, Some(LedgerId(stored.first))),
+            4..=6 => (stored.state - COMPOUND_STATE_OFFSET, Some(LedgerId(stored.first))),
             alone => (alone, None),
         };
         let part = first.map(|first| Part { first, offset: stored.offset, whole: stored.whole });
@@ -204,15 +204,15 @@ mod tests {
         let shape = Shape { size: 12, footer_offset: 13, footer_crc: 14 };
         let object = ObjectRef { attempt: attempt.id, begun_ms: 9, shape, part: None };
         let part = Some(Part { first: LedgerId(16), offset: 17, whole: 29 });
-        let of_several = ObjectRef { part, ..object };
+        let compound = ObjectRef { part, ..object };
         let together = Attempt { together: Some(LedgerId(16)), ..attempt.clone() };
         vec![
             Offload::Prepared(attempt),
             Offload::Committed(object, 15),
             Offload::Released(object),
             Offload::Prepared(together),
-            Offload::Committed(of_several, 15),
-            Offload::Released(of_several),
+            Offload::Committed(compound, 15),
+            Offload::Released(compound),
         ]
     }
 
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_outside_of_its_object_is_refused() {
+    fn a_ledger_range_outside_its_object_is_rejected() {
         let shape = Shape { size: 12, footer_offset: 1, footer_crc: 0 };
         for (offset, whole) in [(18, 29), (u64::MAX, 29), (0, 11)] {
             let part = Some(Part { first: LedgerId(1), offset, whole });
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_read_back_and_newer_garbage_refused() {
+    fn garbage_records_round_trip_and_newer_versions_are_rejected() {
         let garbage = Garbage { attempt: AttemptId(1), begun_ms: 2, not_before_ms: 3 };
         let stored = garbage.encode(TopicId(4), LedgerId(5));
         assert_eq!(hex(&stored), "08011004180521010000000000000028023803");

@@ -2,9 +2,9 @@
 //! never deletes an object because a bucket listing shows it; `fsck` reports such objects to the operator.
 
 use crate::blob::{BlobError, Blobs, discard};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
 use crate::meters::Meters;
-use crate::mutant::{Mutant, active};
 use crate::state::Garbage;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, list_all};
@@ -14,7 +14,7 @@ const PAGE: usize = 256;
 
 /// The result of one sweep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Swept {
+pub struct SweepReport {
     /// Garbage records whose object and uploads were deleted.
     pub removed: usize,
     /// Garbage records that are not due yet.
@@ -35,12 +35,12 @@ pub async fn sweep(
     cluster: &str,
     meters: &Meters,
     now_ms: u64,
-) -> Result<Swept, MetaError> {
+) -> Result<SweepReport, MetaError> {
     let prefix = keys.object_garbage_prefix();
-    let (mut swept, mut after) = (Swept::default(), None::<String>);
+    let (mut swept, mut after) = (SweepReport::default(), None::<String>);
     // Checked at most once, and only if some garbage is due.
     let mut usable = None;
-    if active(Mutant::RemoveUnlisted) {
+    if active(InjectedBug::RemoveUnlisted) {
         remove_unlisted(meta, keys, blobs, cluster).await?;
     }
     loop {
@@ -50,7 +50,7 @@ pub async fn sweep(
         for stored in &page {
             match Garbage::decode(&stored.value) {
                 Ok((garbage, ..)) if garbage.not_before_ms > now_ms => swept.waiting += 1,
-                Ok(_) if !usable_once(&mut usable, blobs).await => swept.failed += 1,
+                Ok(_) if !store_is_usable(&mut usable, blobs).await => swept.failed += 1,
                 Ok((garbage, topic, ledger)) => {
                     let object = key::object(cluster, garbage.begun_ms, topic, ledger, garbage.attempt);
                     let done = remove(meta, blobs, &stored.key, &object).await;
@@ -68,7 +68,7 @@ pub async fn sweep(
 
 /// Checks the store's identity. In the wrong store a deletion would appear to succeed, and the garbage record
 /// would be dropped while the real object remains.
-async fn usable_once(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
+async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
     match known {
         Some(usable) => *usable,
         None => *known.insert(match blobs.ready().await {
@@ -107,7 +107,7 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
     }
 }
 
-/// The injected bug [`Mutant::RemoveUnlisted`].
+/// The injected bug [`InjectedBug::RemoveUnlisted`].
 async fn remove_unlisted(
     meta: &dyn MetadataStore,
     keys: &Keys,

@@ -1,8 +1,8 @@
 //! Fault simulation of the offload protocol over the simulated store.
 
-mod away;
-mod gone;
-mod put_back;
+mod missing_object;
+mod restored_metadata;
+mod store_swap;
 pub(crate) mod world;
 
 use crate::blob::sim::{FAULTS, Fault, SimBlobs};
@@ -20,33 +20,33 @@ use world::World;
 /// Injects each fault at each step of an offload, then at each step of the later lifecycle, and checks the
 /// invariants after each run. Returns the number of schedules run and the first violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
-    let calm = World::new(part_bytes, ledgers);
-    let steps = calm.owner(None).await;
-    let after = calm.afterwards(None).await;
+    let fault_free = World::new(part_bytes, ledgers);
+    let steps = fault_free.owner(None).await;
+    let after = fault_free.run_lifecycle(None).await;
     let mut schedules = 0;
     for fault in FAULTS {
         for step in 0..steps {
             let world = World::new(part_bytes, ledgers);
             world.owner(Some((step, fault))).await;
-            world.look("after the first owner");
+            world.check_invariants("after the first owner");
             world.settle().await;
-            world.look("after the second owner");
-            world.afterwards(None).await;
+            world.check_invariants("after the second owner");
+            world.run_lifecycle(None).await;
             schedules += 1;
-            if let Some(broken) = world.broken() {
-                return (schedules, Some(format!("{fault:?} at step {step}: {broken}")));
+            if let Some(violation) = world.violation() {
+                return (schedules, Some(format!("{fault:?} at step {step}: {violation}")));
             }
         }
         // Also inject faults into the takeover, the release, the sweep and the topic deletion.
         for step in 0..after + steps {
             let world = World::new(part_bytes, ledgers);
             world.owner(Some((steps - 2, Fault::CrashBefore))).await;
-            world.afterwards(Some((step, fault))).await;
-            world.look("after a fault on the way");
-            world.afterwards(None).await;
+            world.run_lifecycle(Some((step, fault))).await;
+            world.check_invariants("after a fault on the way");
+            world.run_lifecycle(None).await;
             schedules += 1;
-            if let Some(broken) = world.broken() {
-                return (schedules, Some(format!("{fault:?} at later step {step}: {broken}")));
+            if let Some(violation) = world.violation() {
+                return (schedules, Some(format!("{fault:?} at later step {step}: {violation}")));
             }
         }
     }
@@ -54,11 +54,11 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
 }
 
 #[tokio::test]
-async fn no_crash_or_doubt_at_any_step_leaks_or_loses_an_object() {
+async fn no_fault_at_any_step_leaks_or_loses_an_object() {
     // One ledger and a compound object of three, each as a single put and as a multipart upload.
     for (part_bytes, ledgers) in [(1 << 20, 1), (700, 1), (1 << 20, 3), (3000, 3)] {
-        let (schedules, broken) = explore(part_bytes, ledgers).await;
-        assert_eq!(broken, None);
+        let (schedules, violation) = explore(part_bytes, ledgers).await;
+        assert_eq!(violation, None);
         assert!(schedules > 90, "{schedules} schedules");
         println!("{ledgers} ledgers, parts of {part_bytes}: {schedules} schedules");
     }
@@ -67,40 +67,40 @@ async fn no_crash_or_doubt_at_any_step_leaks_or_loses_an_object() {
 #[cfg(feature = "museum")]
 #[tokio::test]
 async fn every_bug_of_the_museum_is_caught() {
-    use crate::mutant::Mutant;
+    use crate::injected_bugs::InjectedBug;
     use geminga_common::museum::bring_back;
     // A part size of 700 bytes forces a multipart upload.
     for (mutant, part_bytes, ledgers) in [
-        (Mutant::RemoveNamed, 1 << 20, 3),
-        (Mutant::RemoveAfterDoubt, 700, 1),
-        (Mutant::CommitTwice, 700, 1),
-        (Mutant::ReleaseUnverified, 700, 1),
-        (Mutant::RemoveUnlisted, 700, 1),
-        (Mutant::BeginUnnamed, 700, 1),
-        (Mutant::WriteForever, 700, 1),
-        (Mutant::WriteForever, 1 << 20, 1),
-        (Mutant::SweepUnsettled, 700, 1),
-        (Mutant::SweepUnsettled, 1 << 20, 1),
-        (Mutant::ForgetUploads, 700, 1),
+        (InjectedBug::DeleteReferenced, 1 << 20, 3),
+        (InjectedBug::DeleteAfterUnknownCommit, 700, 1),
+        (InjectedBug::CommitTwice, 700, 1),
+        (InjectedBug::ReleaseUnverified, 700, 1),
+        (InjectedBug::RemoveUnlisted, 700, 1),
+        (InjectedBug::UploadBeforePrepare, 700, 1),
+        (InjectedBug::WritesNeverExpire, 700, 1),
+        (InjectedBug::WritesNeverExpire, 1 << 20, 1),
+        (InjectedBug::SweepUnsettled, 700, 1),
+        (InjectedBug::SweepUnsettled, 1 << 20, 1),
+        (InjectedBug::ForgetUploads, 700, 1),
     ] {
         let back = bring_back(mutant);
-        let (schedules, broken) = explore(part_bytes, ledgers).await;
+        let (schedules, violation) = explore(part_bytes, ledgers).await;
         drop(back);
-        println!("{mutant:?}: caught after {schedules}: {broken:?}");
-        assert!(broken.is_some(), "{mutant:?} was not caught in {schedules} schedules");
+        println!("{mutant:?}: caught after {schedules}: {violation:?}");
+        assert!(violation.is_some(), "{mutant:?} was not caught in {schedules} schedules");
     }
 }
 
 #[tokio::test]
-async fn what_is_uploaded_is_sent_and_read_back_on_no_thread_but_the_lanes() {
+async fn uploads_and_verification_run_on_the_low_priority_pool() {
     let tasks = TaskGroup::new();
     let lane = Lane::new(&tasks, "lane", 1).unwrap();
-    let theirs = lane.run(async { std::thread::current().id() }).await.unwrap();
+    let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
     // A single-ledger object and a compound object.
     for ledgers in [1, 3] {
         let world = World::new(700, ledgers).in_lane(lane.clone());
         world.offload_once().await.unwrap();
-        assert_eq!(world.worked_on(), [theirs].into());
+        assert_eq!(world.worked_on(), [pool_thread].into());
     }
     tasks.stop();
 }
@@ -110,8 +110,8 @@ async fn a_topic_whose_upload_waits_for_others_says_so() {
     let config = Config { uploads_max: 1, ..Config::default() };
     let (blobs, clock) = (Arc::new(SimBlobs::default()), SystemClock::shared());
     let tier = Tier::over(blobs, config, "c", clock, Rng::seeded(1), &TaskGroup::new());
-    let first = tier.offloader.turn(TopicId(1)).await;
-    let mut second = std::pin::pin!(tier.offloader.turn(TopicId(2)));
+    let first = tier.offloader.acquire_slot(TopicId(1)).await;
+    let mut second = std::pin::pin!(tier.offloader.acquire_slot(TopicId(2)));
     assert!(second.as_mut().now_or_never().is_none());
     let waits = tier.waiting_reason(TopicId(2)).unwrap();
     assert!(waits.ends_with("(offload.uploads_max, 1)"), "{waits}");
@@ -127,7 +127,7 @@ async fn an_object_that_does_not_read_back_is_never_committed() {
     world.tamper_on_upload();
     let offloaded = world.offload_once().await;
     assert!(offloaded.is_err(), "{offloaded:?}");
-    world.look("after a damaged upload");
-    assert_eq!(world.broken(), None);
+    world.check_invariants("after a damaged upload");
+    assert_eq!(world.violation(), None);
     assert!(world.state().object().is_none());
 }

@@ -5,13 +5,13 @@ use crate::blob::{BlobError, Blobs, Throttled};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
 use crate::identity::Refusal;
-use crate::identity::guard::{Guarded, Place};
+use crate::identity::guard::{GuardedStore, StoreLocation};
 use crate::meters::Meters;
 use crate::offloader::Offloader;
-use crate::reader::{Reader, Room};
+use crate::reader::{Reader, ReaderLimits};
 use crate::release::{self, Held};
 use crate::state::{Change, Gone, Seen};
-use crate::sweep::{Swept, sweep};
+use crate::sweep::{SweepReport, sweep};
 use crate::unfinished::{Stays, Unfinished};
 use crate::verify::ObjectError;
 use geminga_common::clock::Clock;
@@ -56,11 +56,11 @@ impl Coded for OpenError {
 }
 
 /// Maximum concurrent object checks, for releases and unfinished uploads.
-const LOOKS_MAX: usize = 8;
+const CONCURRENT_CHECKS_MAX: usize = 8;
 
 /// After this long without any response, topic stats report the store as unavailable. Sending one part can
 /// legitimately take several seconds.
-const SILENT: Duration = Duration::from_secs(10);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 
 /// The object store of a cluster, as one broker uses it.
 pub struct Tier {
@@ -78,7 +78,7 @@ pub struct Tier {
     pub cluster: String,
     blobs: Arc<dyn Blobs>,
     clock: Arc<dyn Clock>,
-    looks: Semaphore,
+    check_slots: Semaphore,
 }
 
 /// Opens the disk cache, if one is configured. On failure, logs a warning and continues without it.
@@ -128,8 +128,8 @@ impl Tier {
         let meters = Meters::new(clock.clone());
         let lane = Lane::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
         let store = store::open(config, clock.clone(), &meters, lane.clone())?;
-        let place = Place { cluster: cluster.to_owned(), here: config.place() };
-        let guarded = Guarded::new(store, meta, clock.clone(), Rng::from_system(), place);
+        let place = StoreLocation { cluster: cluster.to_owned(), here: config.place() };
+        let guarded = GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place);
         let late = BlobError::Failed { key: config.place(), reason: "timed out".to_owned() };
         match tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)) {
             Ok(_) => {}
@@ -139,12 +139,12 @@ impl Tier {
                 store = config.place(),
                 %error,
                 "cannot check the object store identity now; will check it before first use{}",
-                store::wanting_credentials(config).unwrap_or_default()
+                store::credentials_hint(config).unwrap_or_default()
             ),
         }
         let disk = disk_cache(config, &clock, tasks, &lane).await;
         let (rng, running) = (Rng::from_system(), (tasks.clone(), lane, disk));
-        Ok(Some(Self::counted(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
+        Ok(Some(Self::assemble(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
     }
 
     /// Creates a tier over `blobs` that runs entirely on the caller's runtime, which keeps simulations
@@ -159,10 +159,10 @@ impl Tier {
         tasks: &TaskGroup,
     ) -> Arc<Self> {
         let meters = Meters::new(clock.clone());
-        Self::counted(blobs, config, cluster, clock, rng, (tasks.clone(), Lane::here(), None), meters)
+        Self::assemble(blobs, config, cluster, clock, rng, (tasks.clone(), Lane::here(), None), meters)
     }
 
-    fn counted(
+    fn assemble(
         blobs: Arc<dyn Blobs>,
         config: Config,
         cluster: &str,
@@ -171,8 +171,10 @@ impl Tier {
         (tasks, lane, disk): (TaskGroup, Lane, Option<DiskCache>),
         meters: Meters,
     ) -> Arc<Self> {
-        let room =
-            Room { cache_bytes: config.cache.0 as usize, in_flight_bytes: config.read_in_flight_max.0 };
+        let limits = ReaderLimits {
+            cache_bytes: config.cache.0 as usize,
+            in_flight_bytes: config.read_in_flight_max.0,
+        };
         Arc::new(Self {
             offloader: Offloader::new(
                 blobs.clone(),
@@ -182,14 +184,14 @@ impl Tier {
                 meters.clone(),
                 lane.clone(),
             ),
-            reader: Reader::new(blobs.clone(), cluster, room, tasks, lane.clone(), meters.clone(), disk),
+            reader: Reader::new(blobs.clone(), cluster, limits, tasks, lane.clone(), meters.clone(), disk),
             lane,
             meters,
             config,
             cluster: cluster.to_owned(),
             blobs,
             clock,
-            looks: Semaphore::new(LOOKS_MAX),
+            check_slots: Semaphore::new(CONCURRENT_CHECKS_MAX),
         })
     }
 
@@ -223,7 +225,7 @@ impl Tier {
     #[must_use]
     pub fn throttled_reason(&self) -> Option<String> {
         let Throttled { rate, silent, .. } = self.throttled();
-        if silent >= SILENT {
+        if silent >= UNRESPONSIVE_AFTER {
             let code = Code::OBJECT_STORE_UNAVAILABLE;
             return Some(format!("{code}: the object store has not responded for {} s", silent.as_secs()));
         }
@@ -236,8 +238,8 @@ impl Tier {
     #[must_use]
     pub fn waiting_reason(&self, topic: TopicId) -> Option<String> {
         let upload = || {
-            let most = self.config.uploads_max;
-            format!("waiting for a free upload slot (offload.uploads_max, {most})")
+            let limit = self.config.uploads_max;
+            format!("waiting for a free upload slot (offload.uploads_max, {limit})")
         };
         self.reads_wait(topic).or_else(|| self.offloader.waits(topic).then(upload))
     }
@@ -256,7 +258,7 @@ impl Tier {
     /// # Errors
     /// The bookie copies must be kept; see [`release::look`].
     pub async fn look(&self, held: &Held) -> Result<Seen, ObjectError> {
-        let _permit = self.looks.acquire().await;
+        let _permit = self.check_slots.acquire().await;
         release::look(&*self.blobs, &self.cluster, held).await
     }
 
@@ -269,7 +271,7 @@ impl Tier {
         unfinished: Unfinished,
         copies: impl Future<Output = Result<(), String>>,
     ) -> Result<Vec<(LedgerId, Change)>, Stays> {
-        let _permit = self.looks.acquire().await;
+        let _permit = self.check_slots.acquire().await;
         unfinished.end((&self.blobs, &self.lane), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
@@ -278,7 +280,7 @@ impl Tier {
     /// # Errors
     /// See [`release::gone`].
     pub async fn gone(&self, held: &Held) -> Result<Gone, ObjectError> {
-        let _permit = self.looks.acquire().await;
+        let _permit = self.check_slots.acquire().await;
         release::gone(&*self.blobs, &self.cluster, held).await
     }
 
@@ -286,7 +288,7 @@ impl Tier {
     ///
     /// # Errors
     /// The garbage records cannot be listed.
-    pub async fn sweep(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<Swept, MetaError> {
+    pub async fn sweep(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<SweepReport, MetaError> {
         sweep(meta, keys, &*self.blobs, &self.cluster, &self.meters, self.clock.wall_ms()).await
     }
 }

@@ -6,8 +6,8 @@
 //! its object has since become the only copy.
 
 use crate::blob::{self, BlobError, Blobs};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key::{self, Named};
-use crate::mutant::{Mutant, active};
 use crate::state::{Attempt, Change};
 use crate::verify::{self, ObjectError};
 use crate::writer::Closed;
@@ -87,11 +87,11 @@ impl Unfinished {
         now_ms: u64,
     ) -> Result<Vec<(LedgerId, Change)>, Stays> {
         let key = self.key(cluster);
-        let given_up = || self.ledgers.iter().map(|(ledger, _)| (*ledger, Change::Abandon(self.attempt.id)));
-        if active(Mutant::GiveUpUnseen) {
-            return Ok(given_up().collect());
+        let abandon = || self.ledgers.iter().map(|(ledger, _)| (*ledger, Change::Abandon(self.attempt.id)));
+        if active(InjectedBug::AbandonUnchecked) {
+            return Ok(abandon().collect());
         }
-        let Some(size) = size(&**blobs, &key).await? else { return Ok(given_up().collect()) };
+        let Some(size) = size(&**blobs, &key).await? else { return Ok(abandon().collect()) };
         let mut damaged = None;
         if now_ms >= self.attempt.settled_ms {
             let (this, blobs) = (self.clone(), blobs.clone());
@@ -103,7 +103,7 @@ impl Unfinished {
                 other => return Ok(other?),
             }
         }
-        let Err(copies) = copies.await else { return Ok(given_up().collect()) };
+        let Err(copies) = copies.await else { return Ok(abandon().collect()) };
         let ledger = self.ledgers[0].0;
         Err(match damaged {
             Some(object) => Stays::Neither { ledger, copies, object },

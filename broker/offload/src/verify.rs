@@ -6,7 +6,7 @@ use crate::format::directory::{self, Directory, End};
 use crate::format::footer::{Footer, Row, Trailer};
 use crate::format::{FormatError, HEADER_LEN, TRAILER_LEN, block, check_header};
 use crate::key::Named;
-use crate::ranges::{Ranges, Stretches};
+use crate::range_source::{BufferedObject, RangeSource};
 use crate::state::{ObjectRef, Part};
 use crate::writer::{Closed, Shape};
 use geminga_common::error::{Code, Coded};
@@ -69,7 +69,7 @@ pub async fn footer(
 }
 
 async fn footer_from(
-    ranges: &impl Ranges,
+    ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
     object: &ObjectRef,
@@ -143,24 +143,24 @@ pub async fn discover(
 ///
 /// # Errors
 /// The object is missing, unreadable or does not match.
-pub async fn ends(
+pub async fn size_and_footer(
     blobs: &dyn Blobs,
     key: &str,
     ledger: LedgerId,
     closed: Closed,
     object: &ObjectRef,
 ) -> Result<Footer, ObjectError> {
-    sized(blobs, key, object).await?;
-    index(&blobs, key, ledger, closed, object).await
+    check_size(blobs, key, object).await?;
+    checked_footer(&blobs, key, ledger, closed, object).await
 }
 
-async fn sized(blobs: &dyn Blobs, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
+async fn check_size(blobs: &dyn Blobs, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
     let good = blobs.size(key).await? == object.whole();
     if good { Ok(()) } else { Err(ObjectError::Other { key: key.to_owned(), what: "size mismatch" }) }
 }
 
-async fn index(
-    ranges: &impl Ranges,
+async fn checked_footer(
+    ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
     closed: Closed,
@@ -184,8 +184,8 @@ pub async fn whole(
     closed: Closed,
     object: &ObjectRef,
 ) -> Result<(), ObjectError> {
-    sized(blobs, key, object).await?;
-    every_byte(&blobs, key, ledger, closed, object).await
+    check_size(blobs, key, object).await?;
+    verify_blocks(&blobs, key, ledger, closed, object).await
 }
 
 /// Verifies a compound object in full, including its directory. Reads in large chunks, because the ledgers
@@ -200,23 +200,23 @@ pub async fn together(
 ) -> Result<(), ObjectError> {
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
     let Some((first, _, object)) = ledgers.first() else { return Err(other("no ledgers to verify")) };
-    sized(blobs, key, object).await?;
+    check_size(blobs, key, object).await?;
     let named =
         Named { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
-    let told = discover(blobs, key, object.whole(), &named).await?;
-    if !told.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
+    let listed = discover(blobs, key, object.whole(), &named).await?;
+    if !listed.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
         return Err(other("directory mismatch"));
     }
-    let stretches = Stretches::new(blobs, object.whole(), RUN_BYTES);
+    let buffered = BufferedObject::new(blobs, object.whole(), RUN_BYTES);
     for (ledger, closed, object) in ledgers {
-        stretches.fetch(key, object.base()..object.base() + object.shape.size).await?;
-        every_byte(&stretches, key, *ledger, *closed, object).await?;
+        buffered.fetch(key, object.base()..object.base() + object.shape.size).await?;
+        verify_blocks(&buffered, key, *ledger, *closed, object).await?;
     }
     Ok(())
 }
 
-async fn every_byte(
-    ranges: &impl Ranges,
+async fn verify_blocks(
+    ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
     closed: Closed,
@@ -224,7 +224,7 @@ async fn every_byte(
 ) -> Result<(), ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let (footer, base) = (index(ranges, key, ledger, closed, object).await?, object.base());
+    let (footer, base) = (checked_footer(ranges, key, ledger, closed, object).await?, object.base());
     check_header(&ranges.read(key, base..base + HEADER_LEN as u64).await?).map_err(damaged)?;
     let (mut entries, mut length) = (0, 0);
     for run in runs(&footer.rows, RUN_BYTES) {

@@ -13,10 +13,10 @@
 //!
 //! A second `begin` finds the marker and resumes that upload, so a key has at most one.
 
-use super::pace::{Paced, Throttled};
-use super::requests::{self, absent_is_fine, blob_error, failed, payload};
+use super::requests::{self, blob_error, failed, ignore_not_found, payload};
 use super::setup::{SetUpError, below};
-use super::signed::{Call, Denied, Query, Sender, connecting, repeating};
+use super::signed::{Call, Query, RequestError, Sender, client_options, retry_config};
+use super::throttle::{Throttled, ThrottledConnector};
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
 use crate::config::Config;
 use bytes::Bytes;
@@ -37,22 +37,22 @@ const BLOCKS: (&str, &str) = ("x-ms-blob-type", "BlockBlob");
 pub(super) struct Azure {
     store: MicrosoftAzure,
     pub(super) sender: Sender,
-    paced: Paced,
+    connector: ThrottledConnector,
     /// Empty, or ends with a slash.
     prefix: String,
 }
 
 /// Returns a hint for error messages if the environment has no credentials.
-pub(super) fn wanting_credentials() -> Option<String> {
-    without_credentials(&from_machine())
+pub(super) fn credentials_hint() -> Option<String> {
+    without_credentials(&from_environment())
 }
 
 /// Reads settings from the environment, under the names of both `object_store` and the Azure CLI.
-fn from_machine() -> MicrosoftAzureBuilder {
-    as_tools_say(MicrosoftAzureBuilder::from_env(), &|name| std::env::var(name).ok())
+fn from_environment() -> MicrosoftAzureBuilder {
+    with_cli_variables(MicrosoftAzureBuilder::from_env(), &|name| std::env::var(name).ok())
 }
 
-fn as_tools_say(
+fn with_cli_variables(
     mut builder: MicrosoftAzureBuilder,
     environment: &dyn Fn(&str) -> Option<String>,
 ) -> MicrosoftAzureBuilder {
@@ -98,18 +98,18 @@ impl Azure {
         config: &Config,
         (container, prefix): (&str, &str),
         clock: Arc<dyn Clock>,
-        paced: Paced,
+        connector: ThrottledConnector,
     ) -> Result<Self, SetUpError> {
-        let options = connecting(&config.endpoint);
-        let mut builder = from_machine();
+        let options = client_options(&config.endpoint);
+        let mut builder = from_environment();
         if let Some(why) = refused(&builder) {
             return Err(SetUpError::Credentials(why.to_owned()));
         }
         builder = builder
-            .with_http_connector(paced.clone())
+            .with_http_connector(connector.clone())
             .with_container_name(container)
             .with_client_options(options.clone())
-            .with_retry(repeating())
+            .with_retry(retry_config())
             // An emulator is configured like any other endpoint.
             .with_use_emulator(false);
         if !config.endpoint.is_empty() {
@@ -118,8 +118,8 @@ impl Azure {
         let refused = |error| SetUpError::Client(config.place(), error);
         let store = builder.build().map_err(refused)?;
         let signer = Arc::new(store.clone());
-        let sender = Sender::new(signer, (&paced, &options), clock, Query::Added).map_err(refused)?;
-        Ok(Self { store, sender, paced, prefix: below(prefix) })
+        let sender = Sender::new(signer, (&connector, &options), clock, Query::Added).map_err(refused)?;
+        Ok(Self { store, sender, connector, prefix: below(prefix) })
     }
 
     pub(super) fn path(&self, key: &str) -> Path {
@@ -127,7 +127,7 @@ impl Azure {
     }
 
     /// Returns the ETag of the existing marker.
-    async fn mark(&self, key: &str) -> Result<String, BlobError> {
+    async fn marker(&self, key: &str) -> Result<String, BlobError> {
         let found = self.store.head(&self.path(key)).await.map_err(|error| blob_error(key, error))?;
         match found.e_tag {
             Some(tag) if found.size == 0 => Ok(tag),
@@ -141,8 +141,8 @@ impl Azure {
         call.headers = tag.map(|tag| ("if-match", quoted(tag))).into_iter().collect();
         match self.sender.call(call).await {
             // The marker is gone, or has been replaced by the object.
-            Err(Denied { status: 412, .. }) if tag.is_some() => Ok(()),
-            deleted => absent_is_fine(deleted.map(drop).map_err(BlobError::from)),
+            Err(RequestError { status: 412, .. }) if tag.is_some() => Ok(()),
+            deleted => ignore_not_found(deleted.map(drop).map_err(BlobError::from)),
         }
     }
 }
@@ -173,7 +173,7 @@ fn block(number: usize) -> String {
 
 impl Blobs for Azure {
     fn throttled(&self) -> Throttled {
-        self.paced.told()
+        self.connector.stats()
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
@@ -200,14 +200,14 @@ impl Blobs for Azure {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = vec![(BLOCKS.0, BLOCKS.1.to_owned()), ("if-none-match", "*".to_owned())];
             let tag = match self.sender.call(call).await {
-                Ok(granted) => {
-                    let tag = granted.headers.get("etag").and_then(|tag| tag.to_str().ok());
+                Ok(response) => {
+                    let tag = response.headers.get("etag").and_then(|tag| tag.to_str().ok());
                     tag.ok_or_else(|| failed(key, "the response to the upload marker has no ETag"))?
                         .to_owned()
                 }
                 // The response to an earlier begin was lost.
-                Err(Denied { status: 409 | 412, .. }) => self.mark(key).await?,
-                Err(denied) => return Err(denied.into()),
+                Err(RequestError { status: 409 | 412, .. }) => self.marker(key).await?,
+                Err(failure) => return Err(failure.into()),
             };
             Ok(named(until_ms, &tag))
         }
@@ -274,8 +274,8 @@ impl Blobs for Azure {
             loop {
                 let page = self.store.list_paginated(Some(shorter), options).await;
                 let page = page.map_err(|error| blob_error(prefix, error))?;
-                let marks = page.result.objects.into_iter().filter(|found| found.size == 0);
-                for ObjectMeta { location, e_tag, .. } in marks {
+                let markers = page.result.objects.into_iter().filter(|found| found.size == 0);
+                for ObjectMeta { location, e_tag, .. } in markers {
                     let Some(key) = location.as_ref().strip_prefix(&self.prefix) else { continue };
                     if key.starts_with(prefix) {
                         let tag = e_tag.unwrap_or_default();
@@ -314,14 +314,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_have_the_names_of_both_and_a_shared_signature_is_none() {
+    fn both_variable_names_work_and_a_sas_token_is_rejected() {
         let environment = |name: &str| name.strip_prefix("AZURE_STORAGE_").map(str::to_lowercase);
-        let builder = as_tools_say(MicrosoftAzureBuilder::new(), &environment);
-        let told = |key| builder.get_config_value(&key);
-        assert_eq!(told(AzureConfigKey::AccountName).as_deref(), Some("account"));
-        assert_eq!(told(AzureConfigKey::AccessKey).as_deref(), Some("key"));
+        let builder = with_cli_variables(MicrosoftAzureBuilder::new(), &environment);
+        let value = |key| builder.get_config_value(&key);
+        assert_eq!(value(AzureConfigKey::AccountName).as_deref(), Some("account"));
+        assert_eq!(value(AzureConfigKey::AccessKey).as_deref(), Some("key"));
         assert_eq!((refused(&builder), without_credentials(&builder)), (None, None));
-        let own = as_tools_say(MicrosoftAzureBuilder::new().with_account("own"), &environment);
+        let own = with_cli_variables(MicrosoftAzureBuilder::new().with_account("own"), &environment);
         assert_eq!(own.get_config_value(&AzureConfigKey::AccountName).as_deref(), Some("own"));
 
         let nothing = MicrosoftAzureBuilder::new();
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_its_authors_until_its_time_and_others_know_its_tag() {
+    fn only_the_uploaders_id_carries_the_deadline() {
         let upload = named(5, "\"0x8D\"");
         assert_eq!((tag(&upload), until_ms("k", &upload)), ("0x8D", Ok(5)));
         let listed = UploadId("0x8D".to_owned());

@@ -6,9 +6,9 @@
 //! - Listing of multipart uploads, to find those whose start response was lost.
 
 use super::checksummed;
-use super::pace::{Paced, Throttled};
-use super::requests::{self, absent_is_fine, blob_error, payload};
-use super::signed::{Call, Sender, opened};
+use super::requests::{self, blob_error, ignore_not_found, payload};
+use super::signed::{Call, Sender, parse_xml};
+use super::throttle::{Throttled, ThrottledConnector};
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -23,18 +23,18 @@ use std::ops::Range;
 pub(super) struct Bucket<S> {
     pub(super) store: S,
     pub(super) sender: Sender,
-    pub(super) paced: Paced,
+    pub(super) connector: ThrottledConnector,
     /// Empty, or ends with a slash.
     pub(super) prefix: String,
     /// Signed headers for requests that create an object, such as server-side encryption.
-    pub(super) of_new: Vec<(&'static str, String)>,
+    pub(super) create_headers: Vec<(&'static str, String)>,
     /// Whether uploads carry `Content-MD5`.
     pub(super) checksums: bool,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Begun {
+struct InitiateResponse {
     upload_id: String,
 }
 
@@ -42,7 +42,7 @@ struct Begun {
 #[serde(rename_all = "PascalCase")]
 struct Uploads {
     #[serde(default)]
-    upload: Vec<UnderWay>,
+    upload: Vec<UploadListing>,
     #[serde(default)]
     is_truncated: bool,
     #[serde(default)]
@@ -53,7 +53,7 @@ struct Uploads {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct UnderWay {
+struct UploadListing {
     key: String,
     upload_id: String,
 }
@@ -77,18 +77,18 @@ impl<S> Bucket<S> {
             call.query.push(("key-marker", after.0.clone()));
             call.query.push(("upload-id-marker", after.1.clone()));
         }
-        opened(prefix, &self.sender.call(call).await?.body)
+        parse_xml(prefix, &self.sender.call(call).await?.body)
     }
 }
 
 impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     fn throttled(&self) -> Throttled {
-        self.paced.told()
+        self.connector.stats()
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
         if self.checksums {
-            let call = Call { headers: self.of_new.clone(), ..self.upload(key, vec![bytes]) };
+            let call = Call { headers: self.create_headers.clone(), ..self.upload(key, vec![bytes]) };
             return checksummed::create(&self.sender, call).boxed();
         }
         requests::create(&self.store, self.path(key), key, bytes)
@@ -101,7 +101,7 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
-            call.headers = self.of_new.clone();
+            call.headers = self.create_headers.clone();
             call.body = payload(bytes);
             if self.checksums {
                 checksummed::add_checksum(&mut call);
@@ -116,8 +116,8 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         async move {
             let mut call = Call::new(Method::POST, key, self.path(key), until_ms);
             call.query = vec![("uploads", String::new())];
-            call.headers = self.of_new.clone();
-            Ok(UploadId(opened::<Begun>(key, &self.sender.call(call).await?.body)?.upload_id))
+            call.headers = self.create_headers.clone();
+            Ok(UploadId(parse_xml::<InitiateResponse>(key, &self.sender.call(call).await?.body)?.upload_id))
         }
         .boxed()
     }
@@ -182,7 +182,7 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
         async move {
             let aborted = self.store.abort_multipart(&self.path(key), &upload.0).await;
-            absent_is_fine(aborted.map_err(|error| blob_error(key, error)))
+            ignore_not_found(aborted.map_err(|error| blob_error(key, error)))
         }
         .boxed()
     }
@@ -201,18 +201,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read() {
+    fn upload_listings_are_parsed() {
         let page = "<?xml version=\"1.0\"?><ListMultipartUploadsResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
             <Bucket>b</Bucket><KeyMarker/><NextKeyMarker>k2</NextKeyMarker><NextUploadIdMarker>u2</NextUploadIdMarker>\
             <IsTruncated>true</IsTruncated><Upload><Key>k1</Key><UploadId>u1</UploadId><Initiator><ID>i</ID></Initiator></Upload>\
             <Upload><Key>k2</Key><UploadId>u2</UploadId></Upload></ListMultipartUploadsResult>";
-        let page: Uploads = opened("k", page.as_bytes()).unwrap();
+        let page: Uploads = parse_xml("k", page.as_bytes()).unwrap();
         let found: Vec<_> =
             page.upload.iter().map(|upload| (&upload.key[..], &upload.upload_id[..])).collect();
         assert_eq!(found, [("k1", "u1"), ("k2", "u2")]);
         assert_eq!((page.is_truncated, &page.next_key_marker[..]), (true, "k2"));
         let none: Uploads =
-            opened("k", b"<ListMultipartUploadsResult></ListMultipartUploadsResult>").unwrap();
+            parse_xml("k", b"<ListMultipartUploadsResult></ListMultipartUploadsResult>").unwrap();
         assert!(none.upload.is_empty() && !none.is_truncated);
     }
 }

@@ -1,7 +1,7 @@
 //! Uploads to S3 that carry a signed `Content-MD5` header.
 //!
-//! A bucket with Object Lock refuses every `PUT` without a checksum header. `Content-MD5` is the one that all S3-compatible
-//! stores accept, and `object_store` cannot send it, so these requests go through [`Sender`].
+//! A bucket with Object Lock refuses every `PUT` without a checksum header. `Content-MD5` is the one that
+//! all S3-compatible stores accept, and `object_store` cannot send it, so these requests use [`Sender`].
 
 use super::requests::failed;
 use super::signed::{Call, Sender};
@@ -26,11 +26,11 @@ pub(super) async fn create(sender: &Sender, mut call: Call<'_>) -> Result<bool, 
     match sender.call(call).await {
         Ok(_) => Ok(true),
         // 409: another conditional write is in progress. Some stores return 304 instead of 412.
-        Err(denied) if matches!(denied.status, 304 | 409 | 412) => Ok(false),
-        Err(denied) if denied.status == 404 => {
+        Err(failure) if matches!(failure.status, 304 | 409 | 412) => Ok(false),
+        Err(failure) if failure.status == 404 => {
             Err(BlobError::Refused { key, reason: "404 NoSuchBucket".to_owned() })
         }
-        Err(denied) => Err(denied.into()),
+        Err(failure) => Err(failure.into()),
     }
 }
 
@@ -44,8 +44,8 @@ pub(super) async fn part(
     let key = call.key;
     call.query = vec![("partNumber", (number + 1).to_string()), ("uploadId", upload.0.clone())];
     add_checksum(&mut call);
-    let granted = sender.call(call).await?;
-    let tag = granted.headers.get("etag").and_then(|tag| tag.to_str().ok());
+    let response = sender.call(call).await?;
+    let tag = response.headers.get("etag").and_then(|tag| tag.to_str().ok());
     tag.map(|tag| Part(tag.to_owned())).ok_or_else(|| failed(key, "the response to a part has no ETag"))
 }
 
@@ -53,8 +53,8 @@ pub(super) async fn part(
 mod tests {
     use super::super::Blobs as _;
     use super::super::bucket::Bucket;
-    use super::super::pace::Paced;
     use super::super::signed::Query;
+    use super::super::throttle::ThrottledConnector;
     use super::*;
     use bytes::Bytes;
     use futures::future::BoxFuture;
@@ -66,8 +66,8 @@ mod tests {
     };
     use std::sync::Arc;
 
-    /// Accepts only requests with the signed MD5 of "abc", as a bucket with Object Lock would. The S3 server of the tests has
-    /// no Object Lock.
+    /// Accepts only requests with the signed MD5 of "abc", as a bucket with Object Lock would. The S3
+    /// server of the tests has no Object Lock.
     #[derive(Debug)]
     struct Locked;
 
@@ -96,12 +96,19 @@ mod tests {
     #[tokio::test]
     async fn a_bucket_with_object_lock_accepts_every_upload() {
         let clock = SystemClock::shared();
-        let paced = Paced::new(clock.clone(), Arc::new(Locked));
+        let connector = ThrottledConnector::new(clock.clone(), Arc::new(Locked));
         let builder = AmazonS3Builder::new().with_access_key_id("a").with_secret_access_key("s");
-        let store = builder.with_bucket_name("b").with_http_connector(paced.clone()).build().unwrap();
-        let connect = (&paced, &ClientOptions::new());
+        let store = builder.with_bucket_name("b").with_http_connector(connector.clone()).build().unwrap();
+        let connect = (&connector, &ClientOptions::new());
         let sender = Sender::new(Arc::new(store.clone()), connect, clock.clone(), Query::Signed).unwrap();
-        let bucket = Bucket { store, sender, paced, prefix: String::new(), of_new: vec![], checksums: true };
+        let bucket = Bucket {
+            store,
+            sender,
+            connector,
+            prefix: String::new(),
+            create_headers: vec![],
+            checksums: true,
+        };
         let pieces = || vec![Bytes::from("a"), Bytes::from("bc")];
         assert_eq!(bucket.create("k", "abc".into()).await, Ok(true));
         assert_eq!(bucket.put("k", pieces(), clock.wall_ms() + VALID_MS).await, Ok(()));

@@ -3,9 +3,9 @@
 
 use super::azure::Azure;
 use super::metered::Metered;
-use super::pace::Paced;
 use super::signed::{Call, Sender};
 use super::sim::{Faults, SimBlobs};
+use super::throttle::ThrottledConnector;
 use super::{BlobError, Blobs, discard, end_uploads, gcs, s3, store};
 use crate::config::Config;
 use crate::meters::Meters;
@@ -65,7 +65,7 @@ enum Second {
     Nothing,
 }
 
-async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
+async fn uploads_are_completed_or_aborted(blobs: &dyn Blobs, second: Second) {
     let (a, b) = ("c/202611/bb/1/1-000000000000000a", "c/202611/bb/1/2-000000000000000b");
     let part = |byte: u8, bytes: usize| vec![Bytes::from(vec![byte; bytes])];
     let upload = blobs.begin(a, later()).await.unwrap();
@@ -100,7 +100,7 @@ async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
     assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))));
 }
 
-async fn what_has_expired_is_not_written(blobs: &dyn Blobs) {
+async fn expired_writes_are_rejected(blobs: &dyn Blobs) {
     let key = "c/202611/cc/1/1-000000000000000a";
     let past = SystemClock::shared().wall_ms() - 1;
     assert!(blobs.put(key, vec![Bytes::from_static(b"x")], past).await.is_err());
@@ -108,7 +108,7 @@ async fn what_has_expired_is_not_written(blobs: &dyn Blobs) {
     assert_eq!((blobs.size(key).await.is_err(), blobs.uploads(key).await), (true, Ok(vec![])));
 }
 
-async fn what_is_created_is_never_replaced(blobs: &dyn Blobs) {
+async fn create_never_overwrites(blobs: &dyn Blobs) {
     let key = "c/geminga.id";
     assert!(matches!(blobs.small(key).await, Err(BlobError::Absent(_))));
     assert_eq!(blobs.create(key, Bytes::from_static(b"first")).await, Ok(true));
@@ -131,9 +131,9 @@ async fn what_is_created_is_never_replaced(blobs: &dyn Blobs) {
 }
 
 async fn conforms(blobs: &dyn Blobs, second: Second) {
-    what_is_created_is_never_replaced(blobs).await;
+    create_never_overwrites(blobs).await;
     objects_are_kept(blobs).await;
-    uploads_are_completed_or_ended(blobs, second).await;
+    uploads_are_completed_or_aborted(blobs, second).await;
 }
 
 #[tokio::test]
@@ -153,7 +153,7 @@ async fn a_directory_conforms() {
     let config = Config { url: format!("file://{}", directory.path().display()), ..Config::default() };
     let blobs = opened(&config);
     conforms(&*blobs, Second::Upload).await;
-    what_has_expired_is_not_written(&*blobs).await;
+    expired_writes_are_rejected(&*blobs).await;
     // A second process aborts the upload that a crashed one left.
     let key = "c/202611/dd/1/1-000000000000000a";
     let upload = blobs.begin(key, later()).await.unwrap();
@@ -166,7 +166,7 @@ async fn a_directory_conforms() {
 
 #[tokio::test]
 #[allow(clippy::disallowed_methods)] // simulates mounting and unmounting
-async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
+async fn a_replaced_directory_is_neither_written_nor_recreated() {
     let parent = tempfile::tempdir().unwrap();
     let (root, aside) = (parent.path().join("store"), parent.path().join("aside"));
     let config = Config { url: format!("file://{}", root.display()), ..Config::default() };
@@ -218,7 +218,7 @@ async fn a_real_store_conforms(scheme: &str, variable: &str, second: Second) {
     let (Some(one), Some(two)) = (at("one"), at("two")) else { return };
     let blobs = opened(&one);
     conforms(&*blobs, second).await;
-    what_has_expired_is_not_written(&*blobs).await;
+    expired_writes_are_rejected(&*blobs).await;
     // Another prefix of the same bucket is another store.
     let other = opened(&two);
     other.put("c/x", vec![Bytes::from_static(b"x")], later()).await.unwrap();
@@ -232,7 +232,7 @@ async fn a_real_store_conforms(scheme: &str, variable: &str, second: Second) {
 
 /// Simulates a broker that pauses between signing and sending. `Sender::call` checks the deadline, so this
 /// signs and sends separately.
-async fn what_was_signed_in_time_is_refused_late(blobs: &dyn Blobs, sender: &Sender, calls: Vec<Call<'_>>) {
+async fn late_presigned_requests_are_rejected(blobs: &dyn Blobs, sender: &Sender, calls: Vec<Call<'_>>) {
     let mut held = Vec::new();
     for mut call in calls {
         call.until_ms = SystemClock::shared().wall_ms() + 2_000;
@@ -249,10 +249,10 @@ async fn what_was_signed_in_time_is_refused_late(blobs: &dyn Blobs, sender: &Sen
 }
 
 /// A connector with its own meters.
-fn paced(config: &Config) -> Paced {
+fn connector(config: &Config) -> ThrottledConnector {
     let clock = SystemClock::shared();
     let counted = Metered::new(Meters::new(clock.clone()), "conformance", &config.endpoint, Lane::here());
-    Paced::new(clock, Arc::new(counted))
+    ThrottledConnector::new(clock, Arc::new(counted))
 }
 
 /// A put and a multipart start request, as S3 and Google expect them.
@@ -268,11 +268,12 @@ async fn real_s3_conforms() {
 }
 
 #[tokio::test]
-async fn real_s3_refuses_what_was_signed_in_time_and_arrives_late() {
+async fn real_s3_rejects_late_presigned_requests() {
     let Some(config) = real("s3", "GEMINGA_TEST_S3", "late") else { return };
-    let s3 = s3::open(&config, ("conformance", "late"), SystemClock::shared(), paced(&config), Lane::here())
-        .unwrap();
-    what_was_signed_in_time_is_refused_late(&s3, &s3.sender, of_buckets(&s3.path("k"))).await;
+    let s3 =
+        s3::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config), Lane::here())
+            .unwrap();
+    late_presigned_requests_are_rejected(&s3, &s3.sender, of_buckets(&s3.path("k"))).await;
 }
 
 #[tokio::test]
@@ -281,10 +282,10 @@ async fn real_google_conforms() {
 }
 
 #[tokio::test]
-async fn real_google_refuses_what_was_signed_in_time_and_arrives_late() {
+async fn real_google_rejects_late_presigned_requests() {
     let Some(config) = real("gs", "GEMINGA_TEST_GOOGLE", "late") else { return };
-    let gcs = gcs::open(&config, ("conformance", "late"), SystemClock::shared(), paced(&config)).unwrap();
-    what_was_signed_in_time_is_refused_late(&gcs, &gcs.sender, of_buckets(&gcs.path("k"))).await;
+    let gcs = gcs::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config)).unwrap();
+    late_presigned_requests_are_rejected(&gcs, &gcs.sender, of_buckets(&gcs.path("k"))).await;
 }
 
 #[tokio::test]
@@ -293,20 +294,22 @@ async fn real_azure_conforms() {
 }
 
 #[tokio::test]
-async fn real_azure_refuses_what_was_signed_in_time_and_arrives_late() {
+async fn real_azure_rejects_late_presigned_requests() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "late") else { return };
-    let azure = Azure::open(&config, ("conformance", "late"), SystemClock::shared(), paced(&config)).unwrap();
+    let azure =
+        Azure::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config)).unwrap();
     let call = |query, headers| Call { query, headers, ..Call::new(Method::PUT, "k", azure.path("k"), 0) };
     let whole = call(vec![], vec![("x-ms-blob-type", "BlockBlob".to_owned())]);
     let block = call(vec![("comp", "block".to_owned()), ("blockid", "00000000".to_owned())], vec![]);
-    what_was_signed_in_time_is_refused_late(&azure, &azure.sender, vec![whole, block]).await;
+    late_presigned_requests_are_rejected(&azure, &azure.sender, vec![whole, block]).await;
 }
 
 /// Late requests of an aborted upload never create a blob, even if its blocks still exist.
 #[tokio::test]
-async fn real_azure_completes_no_upload_but_that_of_its_mark() {
+async fn real_azure_completes_an_upload_only_over_its_own_marker() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "mark") else { return };
-    let azure = Azure::open(&config, ("conformance", "mark"), SystemClock::shared(), paced(&config)).unwrap();
+    let azure =
+        Azure::open(&config, ("conformance", "mark"), SystemClock::shared(), connector(&config)).unwrap();
     let part = || vec![Bytes::from_static(b"x")];
     let ended = azure.begin("k", later()).await.unwrap();
     let parts = vec![azure.part("k", &ended, 0, part()).await.unwrap()];

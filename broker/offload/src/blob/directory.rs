@@ -31,7 +31,7 @@ const DEPTH_MAX: usize = 16;
 type Staged = Arc<tokio::sync::Mutex<Box<dyn MultipartUpload>>>;
 
 /// Device and inode of a directory.
-type Which = (u64, u64);
+type DirectoryId = (u64, u64);
 
 /// The backend for a local directory.
 pub(super) struct Directory {
@@ -39,17 +39,17 @@ pub(super) struct Directory {
     files: Mutex<Option<LocalFileSystem>>,
     root: PathBuf,
     /// The directory in which the identity object was last read.
-    found: Mutex<Option<Which>>,
+    found: Mutex<Option<DirectoryId>>,
     clock: Arc<dyn Clock>,
     next: AtomicU64,
     /// This process's multipart uploads, by key and id. After a crash only their temporary files remain.
-    under_way: Mutex<HashMap<(String, String), Staged>>,
+    uploads: Mutex<HashMap<(String, String), Staged>>,
 }
 
 impl Directory {
     pub(super) fn open(path: &str, clock: Arc<dyn Clock>) -> Self {
-        let (files, found, under_way) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { files, root: PathBuf::from(path), found, clock, next: AtomicU64::new(0), under_way }
+        let (files, found, uploads) = (Mutex::default(), Mutex::default(), Mutex::default());
+        Self { files, root: PathBuf::from(path), found, clock, next: AtomicU64::new(0), uploads }
     }
 
     /// Opens the directory. Fails with `Absent` if it does not exist.
@@ -71,7 +71,7 @@ impl Directory {
 
     /// Returns the device and inode of the directory now at the root path, if any.
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
-    async fn which(&self, key: &str) -> Result<Option<Which>, BlobError> {
+    async fn directory_id(&self, key: &str) -> Result<Option<DirectoryId>, BlobError> {
         let root = self.root.clone();
         Self::blocking(key, move || match std::fs::metadata(&root) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -81,8 +81,8 @@ impl Directory {
     }
 
     /// Like `files`, but fails if the directory is no longer the one that held the identity object.
-    async fn files_of_the_store(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
-        let (now, found) = (self.which(key).await?, *self.found.lock());
+    async fn verified_files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
+        let (now, found) = (self.directory_id(key).await?, *self.found.lock());
         if found.is_some() && now != found {
             let root = self.root.display();
             return Err(failed(
@@ -94,7 +94,7 @@ impl Directory {
     }
 
     fn staged(&self, key: &str, upload: &UploadId) -> Result<Staged, BlobError> {
-        let staged = self.under_way.lock().get(&(key.to_owned(), upload.0.clone())).cloned();
+        let staged = self.uploads.lock().get(&(key.to_owned(), upload.0.clone())).cloned();
         staged.ok_or_else(|| failed(key, "the upload was aborted"))
     }
 
@@ -102,9 +102,9 @@ impl Directory {
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn blocking<T: Send + 'static>(
         key: &str,
-        deed: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+        operation: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, BlobError> {
-        let done = tokio::task::spawn_blocking(deed).await;
+        let done = tokio::task::spawn_blocking(operation).await;
         done.map_err(|error| failed(key, error.to_string()))?.map_err(|error| failed(key, error.to_string()))
     }
 }
@@ -122,10 +122,10 @@ impl Blobs for Directory {
 
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
         async move {
-            let before = self.which(key).await?;
+            let before = self.directory_id(key).await?;
             let small = requests::small(&self.files(key).await?, Path::from(key), key).await?;
             // Fail if the directory was swapped during the read; the caller retries.
-            if before.is_none() || self.which(key).await? != before {
+            if before.is_none() || self.directory_id(key).await? != before {
                 return Err(failed(key, "the directory was replaced during the read"));
             }
             *self.found.lock() = before;
@@ -139,7 +139,7 @@ impl Blobs for Directory {
             if self.clock.wall_ms() > until_ms {
                 return Err(expired(key));
             }
-            let files = self.files_of_the_store(key).await?;
+            let files = self.verified_files(key).await?;
             let put = files.put_opts(&Path::from(key), payload(bytes), Default::default()).await;
             put.map(drop).map_err(|error| blob_error(key, error))
         }
@@ -151,12 +151,12 @@ impl Blobs for Directory {
             if self.clock.wall_ms() > until_ms {
                 return Err(expired(key));
             }
-            let files = self.files_of_the_store(key).await?;
+            let files = self.verified_files(key).await?;
             let begun = files.put_multipart_opts(&Path::from(key), Default::default()).await;
             let upload = begun.map_err(|error| blob_error(key, error))?;
             let id = self.next.fetch_add(1, Ordering::Relaxed).to_string();
             let staged = Arc::new(tokio::sync::Mutex::new(upload));
-            self.under_way.lock().insert((key.to_owned(), id.clone()), staged);
+            self.uploads.lock().insert((key.to_owned(), id.clone()), staged);
             Ok(UploadId(id))
         }
         .boxed()
@@ -181,9 +181,9 @@ impl Blobs for Directory {
     fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, _parts: Vec<Part>) -> Answer<'a, ()> {
         async move {
             let staged = self.staged(key, upload)?;
-            self.files_of_the_store(key).await?;
+            self.verified_files(key).await?;
             let completed = staged.lock().await.complete().await;
-            self.under_way.lock().remove(&(key.to_owned(), upload.0.clone()));
+            self.uploads.lock().remove(&(key.to_owned(), upload.0.clone()));
             completed.map(drop).map_err(|error| blob_error(key, error))
         }
         .boxed()
@@ -219,7 +219,7 @@ impl Blobs for Directory {
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
         async move {
-            self.under_way.lock().retain(|(of, _), _| of != key);
+            self.uploads.lock().retain(|(of, _), _| of != key);
             let Some(suffix) = upload.0.strip_prefix('#') else { return Ok(()) };
             let file = self.root.join(format!("{key}#{suffix}"));
             Self::blocking(key, move || match std::fs::remove_file(file) {
@@ -235,7 +235,7 @@ impl Blobs for Directory {
         async move {
             match self.files(key).await {
                 Ok(files) => requests::remove(&files, Path::from(key), key).await,
-                Err(error) => requests::absent_is_fine(Err(error)),
+                Err(error) => requests::ignore_not_found(Err(error)),
             }
         }
         .boxed()

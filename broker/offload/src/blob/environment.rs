@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_ignored_is_refused_with_what_to_do_instead() {
+    fn unsupported_variables_are_rejected_with_advice() {
         for (variable, value, advice) in [
             ("AWS_SSE_CUSTOMER_KEY_BASE64", "a2V5", "default encryption"),
             ("AWS_SERVER_SIDE_ENCRYPTION", "sse-c", "default encryption"),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_nothing_or_belongs_to_others_is_passed() {
+    fn harmless_and_unrelated_variables_are_accepted() {
         let fine = [
             ("AWS_SKIP_SIGNATURE", "false"),
             ("AWS_CHECKSUM_ALGORITHM", ""),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn encryption_is_asked_for_as_the_client_does() {
+    fn encryption_headers_match_the_clients() {
         let kms = with(&[
             ("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms"),
             ("AWS_SSE_KMS_KEY_ID", "k"),

@@ -1,13 +1,14 @@
 //! Endpoint and credential setup for Google Cloud Storage, through its S3-compatible XML API. `bucket.rs`
 //! implements the operations.
 //!
-//! Credentials are a service account's key, or the account of the machine or GKE workload. Without a key, Google's IAM makes each
-//! signature. Uploads use signed URLs, which a user account cannot sign, so `gcloud` user credentials are refused.
+//! Credentials are a service account's key, or the account of the machine or GKE workload. Without a key,
+//! Google's IAM makes each signature. Uploads use signed URLs, which a user account cannot sign, so `gcloud`
+//! user credentials are refused.
 
 use super::bucket::Bucket;
-use super::pace::Paced;
 use super::setup::{SetUpError, below};
-use super::signed::{Query, Sender, connecting, repeating};
+use super::signed::{Query, Sender, client_options, retry_config};
+use super::throttle::ThrottledConnector;
 use crate::config::Config;
 use geminga_common::clock::Clock;
 use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 const SIGNED_HOST: &str = "storage.googleapis.com";
 
 /// Returns a hint for error messages if the environment has no credentials.
-pub(super) fn wanting_credentials() -> Option<String> {
+pub(super) fn credentials_hint() -> Option<String> {
     without_credentials(
         &GoogleCloudStorageBuilder::from_env(),
         gcloud_file().is_some_and(|file| file.exists()),
@@ -78,14 +79,14 @@ pub(super) fn open(
     config: &Config,
     (bucket, prefix): (&str, &str),
     clock: Arc<dyn Clock>,
-    paced: Paced,
+    connector: ThrottledConnector,
 ) -> Result<Bucket<GoogleCloudStorage>, SetUpError> {
-    let options = connecting(&config.endpoint);
+    let options = client_options(&config.endpoint);
     let mut builder = GoogleCloudStorageBuilder::from_env()
-        .with_http_connector(paced.clone())
+        .with_http_connector(connector.clone())
         .with_bucket_name(bucket)
         .with_client_options(options.clone())
-        .with_retry(repeating());
+        .with_retry(retry_config());
     check_can_sign(&builder, gcloud_file()).map_err(SetUpError::Credentials)?;
     if !config.endpoint.is_empty() {
         builder = builder.with_base_url(config.endpoint.trim_end_matches('/'));
@@ -93,9 +94,16 @@ pub(super) fn open(
     let refused = |error| SetUpError::Client(config.place(), error);
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
-    let sender = Sender::new(signer, (&paced, &options), clock, Query::Signed).map_err(refused)?;
+    let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;
     let sender = sender.with_header("host", SIGNED_HOST);
-    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new: Vec::new(), checksums: false })
+    Ok(Bucket {
+        store,
+        sender,
+        connector,
+        prefix: below(prefix),
+        create_headers: Vec::new(),
+        checksums: false,
+    })
 }
 
 #[cfg(test)]
@@ -123,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_no_credentials_is_told_what_is_waited_for_and_how_to_give_them() {
+    fn missing_credentials_produce_a_hint() {
         let said = without_credentials(&GoogleCloudStorageBuilder::new(), false).unwrap();
         assert!(
             said.contains("metadata.google.internal") && said.contains("GOOGLE_APPLICATION_CREDENTIALS"),

@@ -1,8 +1,8 @@
 //! Counts requests and bytes per tenant at the HTTP layer. It sits below all retry logic, so it sees what the
 //! store bills. Requests to other hosts, such as credential services, are not counted.
 //!
-//! Every request starts on the low-priority pool, whoever calls. A connection stays on the runtime that
-//! created it, so this keeps TLS and socket I/O off the threads that serve publishers.
+//! Every request starts on the low-priority pool, from any caller. A connection stays on the runtime
+//! that created it, so this keeps TLS and socket I/O off the threads that serve publishers.
 
 use crate::cost::{Account, Kind};
 use crate::key;
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_to_the_bucket_is_not_counted() {
+    fn requests_to_other_hosts_are_not_counted() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
         let metered = Metered::new(meters.clone(), "bucket", "", Lane::here());
         let counted = |uri: &str| {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_found_below_an_endpoint_and_behind_escapes() {
+    fn buckets_are_recognised_under_an_endpoint_path_and_when_escaped() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
         let counted = |bucket: &str, endpoint: &str, uri: &str| {
             let mut request = HttpRequest::new(Vec::new().into());
@@ -264,19 +264,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_are_begun_in_the_lane_whether_they_are_counted_or_not() {
+    async fn all_requests_start_on_the_low_priority_pool() {
         let tasks = geminga_common::tasks::TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
-        let (tell, told) = std::sync::mpsc::sync_channel(4);
+        let (sender, receiver) = std::sync::mpsc::sync_channel(4);
         let to = Metered::new(meters, "bucket", "", lane.clone());
-        let client = Client { to, inner: HttpClient::new(Probe(tell)) };
-        let theirs = lane.run(async { std::thread::current().id() }).await.unwrap();
+        let client = Client { to, inner: HttpClient::new(Probe(sender)) };
+        let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
         for uri in ["http://s3/bucket/c/x", "http://169.254.169.254/latest/api/token"] {
             let mut request = HttpRequest::new(Vec::new().into());
             *request.uri_mut() = uri.parse().unwrap();
             client.call(request).await.unwrap();
-            assert_eq!(told.recv().unwrap(), theirs, "{uri}");
+            assert_eq!(receiver.recv().unwrap(), pool_thread, "{uri}");
         }
         tasks.stop();
     }

@@ -33,9 +33,8 @@ mod directory;
 mod environment;
 mod gcs;
 mod metered;
-mod pace;
 mod profile;
-mod renewed;
+mod profile_refresh;
 mod requests;
 mod s3;
 mod setup;
@@ -43,16 +42,17 @@ mod signed;
 #[cfg(any(test, feature = "test-util"))]
 pub mod sim;
 pub mod store;
+mod throttle;
 
 use crate::identity_error::Refusal;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::error::{Code, Coded};
-pub use pace::Throttled;
 use std::ops::Range;
+pub use throttle::Throttled;
 
 /// An object store call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -138,7 +138,8 @@ pub trait Blobs: Send + Sync + 'static {
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool>;
     /// Reads a whole object of at most [`SMALL_MAX`] bytes.
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes>;
-    /// Stores a whole object. The store refuses a request that reaches it after `until_ms` (ms since 1970, by its own clock).
+    /// Stores a whole object. The store rejects a request that arrives after `until_ms` (ms since 1970, by
+    /// its own clock).
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()>;
     /// Starts a multipart upload. The object is invisible until it is completed. `until_ms` works as in
     /// `put`. A lost response may leave an upload behind, which [`Blobs::uploads`] lists. Azure has at most
@@ -180,7 +181,7 @@ pub trait Blobs: Send + Sync + 'static {
 /// # Errors
 /// A request failed, so an upload may remain.
 pub async fn end_uploads(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> {
-    if active(Mutant::ForgetUploads) {
+    if active(InjectedBug::ForgetUploads) {
         return Ok(());
     }
     for (of, upload) in blobs.uploads(key).await? {

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_there_is_no_error_unless_a_profile_is_named() {
+    fn missing_credentials_are_an_error_only_for_a_named_profile() {
         let machine = Machine::new("", "[default]\nregion = x\n[profile other]\nrole_arn = arn\n");
         assert_eq!(machine.read(None), Ok(None));
         assert!(machine.read(Some("default")).unwrap_err().contains("has no aws_access_key_id"));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_none_is_refused_without_its_text() {
+    fn a_malformed_file_is_rejected_without_quoting_it() {
         let machine = Machine::new("[default\nsecret\n", "");
         let refused = machine.read(None).unwrap_err();
         assert!(refused.ends_with("credentials is not a valid AWS profile file"), "{refused}");

@@ -11,7 +11,7 @@ use std::ops::Range;
 pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
     use object_store::Error as E;
     let (key, text) = (key.to_owned(), error.to_string());
-    let reason = line(&text);
+    let reason = one_line(&text);
     if let Some(remedy) = code(&text).and_then(remedy) {
         return BlobError::Refused { key, reason: format!("{reason}; {remedy}") };
     }
@@ -34,7 +34,7 @@ pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
 
 /// Reduces an error to one line. Only the error code of a response body is kept, because the rest may contain
 /// key ids, signatures or line breaks.
-fn line(text: &str) -> String {
+fn one_line(text: &str) -> String {
     let head = text.split(['<', '\n']).next().unwrap_or_default().trim();
     let head: String = head.chars().filter(|c| !c.is_control()).take(240).collect();
     match code(text) {
@@ -80,7 +80,7 @@ pub(super) fn payload(bytes: Vec<Bytes>) -> PutPayload {
     bytes.into_iter().collect()
 }
 
-pub(super) fn absent_is_fine<T: Default>(done: Result<T, BlobError>) -> Result<T, BlobError> {
+pub(super) fn ignore_not_found<T: Default>(done: Result<T, BlobError>) -> Result<T, BlobError> {
     match done {
         Err(BlobError::Absent(_)) => Ok(T::default()),
         other => other,
@@ -164,7 +164,8 @@ pub(super) fn small<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) 
 
 /// Removes an object.
 pub(super) fn remove<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, ()> {
-    async move { absent_is_fine(objects.delete(&path).await.map_err(|error| blob_error(key, error))) }.boxed()
+    async move { ignore_not_found(objects.delete(&path).await.map_err(|error| blob_error(key, error))) }
+        .boxed()
 }
 
 /// Implements [`super::Blobs::list`] for the objects that `include` accepts. Keys are returned without
@@ -174,7 +175,7 @@ pub(super) fn list<'a>(
     (root, prefix): (&'a str, &'a str),
     after: Option<&'a str>,
     limit: usize,
-    counts: impl Fn(&ObjectMeta) -> bool + Send + 'a,
+    include: impl Fn(&ObjectMeta) -> bool + Send + 'a,
 ) -> Answer<'a, Vec<Listed>> {
     async move {
         let below = Path::from(format!("{root}{prefix}"));
@@ -186,7 +187,7 @@ pub(super) fn list<'a>(
             let key = meta.location.as_ref();
             Listed { key: key.strip_prefix(root).unwrap_or(key).to_owned(), size: meta.size }
         };
-        let found = found.try_filter(move |meta| std::future::ready(counts(meta))).map_ok(listed);
+        let found = found.try_filter(move |meta| std::future::ready(include(meta))).map_ok(listed);
         let found = found.take(limit).try_collect::<Vec<_>>().await;
         let mut found = found.map_err(|error| blob_error(prefix, error))?;
         found.sort_by(|a, b| a.key.cmp(&b.key));
@@ -200,11 +201,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_what_a_server_writes_only_the_code_is_told() {
+    fn only_the_error_code_of_a_response_is_reported() {
         let text = "refused: <?xml?>\n<Error><Code>SignatureDoesNotMatch</Code>\n<AWSAccessKeyId>AKID</AWSAccessKeyId></Error>";
-        assert_eq!(line(text), "refused: SignatureDoesNotMatch");
-        assert_eq!(line("a\u{1b}[1mb\nc"), "a[1mb");
-        assert_eq!(line("x <Code>a b\n</Code>"), "x");
+        assert_eq!(one_line(text), "refused: SignatureDoesNotMatch");
+        assert_eq!(one_line("a\u{1b}[1mb\nc"), "a[1mb");
+        assert_eq!(one_line("x <Code>a b\n</Code>"), "x");
     }
 
     #[test]

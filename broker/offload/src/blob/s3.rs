@@ -5,12 +5,12 @@
 
 use super::bucket::Bucket;
 use super::environment::{self, encryption};
-use super::pace::Paced;
 use super::profile::{self, Profile};
-use super::renewed::Renewed;
+use super::profile_refresh::RefreshingCredentials;
 use super::setup::{SetUpError, below, endpoint};
-use super::signed::{Query, Sender, connecting, repeating};
-use crate::config::{Config, shown};
+use super::signed::{Query, Sender, client_options, retry_config};
+use super::throttle::ThrottledConnector;
+use crate::config::{Config, redact_url};
 use geminga_common::clock::Clock;
 use geminga_common::lane::Lane;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
@@ -18,8 +18,8 @@ use object_store::signer::Url;
 use std::sync::Arc;
 
 /// Returns a hint for error messages if neither the environment nor a profile has credentials.
-pub(super) fn wanting_credentials() -> Option<String> {
-    let (settings, profile) = from_machine().ok()?;
+pub(super) fn credentials_hint() -> Option<String> {
+    let (settings, profile) = from_environment().ok()?;
     without_credentials(&settings).filter(|_| profile.is_none())
 }
 
@@ -31,7 +31,7 @@ fn variable(name: &str) -> Option<String> {
 ///
 /// # Errors
 /// See [`environment::settings`] and [`profile::read`].
-fn from_machine() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
+fn from_environment() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
     let variables = std::env::vars_os();
     let texts =
         variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -110,23 +110,23 @@ pub(super) fn open(
     config: &Config,
     (bucket, prefix): (&str, &str),
     clock: Arc<dyn Clock>,
-    paced: Paced,
+    connector: ThrottledConnector,
     lane: Lane,
 ) -> Result<Bucket<AmazonS3>, SetUpError> {
-    let (builder, profile) = from_machine()?;
-    let of_new = encryption(&builder);
+    let (builder, profile) = from_environment()?;
+    let create_headers = encryption(&builder);
     // The environment may also set an endpoint, for S3 or for all AWS services.
     let named = |key| builder.get_config_value(&key);
     let configured = Some(config.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
     let place = configured
         .or_else(|| named(AmazonS3ConfigKey::S3Endpoint))
         .or_else(|| named(AmazonS3ConfigKey::Endpoint));
-    let options = connecting(place.as_deref().unwrap_or_default());
+    let options = client_options(place.as_deref().unwrap_or_default());
     let mut builder = builder
-        .with_http_connector(paced.clone())
+        .with_http_connector(connector.clone())
         .with_bucket_name(bucket)
         .with_client_options(options.clone())
-        .with_retry(repeating())
+        .with_retry(retry_config())
         .with_virtual_hosted_style_request(!config.path_style);
     if let Some(place) = place {
         let url = endpoint(&place)?;
@@ -138,22 +138,27 @@ pub(super) fn open(
         builder = builder.with_region(&config.region);
     }
     if let Some(profile) = profile {
-        let look = Arc::new(|| profile::read(&variable));
-        builder = builder.with_credentials(Arc::new(Renewed::new(profile.keys, look, clock.clone(), lane)));
+        let reload = Arc::new(|| profile::read(&variable));
+        builder = builder.with_credentials(Arc::new(RefreshingCredentials::new(
+            profile.keys,
+            reload,
+            clock.clone(),
+            lane,
+        )));
     }
     let refused = |error| SetUpError::Client(config.place(), error);
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
-    let sender = Sender::new(signer, (&paced, &options), clock, Query::Signed).map_err(refused)?;
-    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new, checksums: true })
+    let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;
+    Ok(Bucket { store, sender, connector, prefix: below(prefix), create_headers, checksums: true })
 }
 
 /// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the client uses a custom
 /// endpoint unchanged, and the store would take the first path segment as the bucket.
 fn with_bucket(mut endpoint: Url, bucket: &str) -> Result<String, SetUpError> {
-    let why = ". With offload.path_style = false the host must be a DNS name, not an IP address; use a name or \
-         set it to true";
-    let refused = |at: &Url| SetUpError::Endpoint(shown(at.as_str()), why);
+    let why = ". With offload.path_style = false the host must be a DNS name, not an IP address; \
+         use a name or set it to true";
+    let refused = |at: &Url| SetUpError::Endpoint(redact_url(at.as_str()), why);
     let host = endpoint.domain().ok_or_else(|| refused(&endpoint))?;
     if !host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.')) {
         let host = format!("{bucket}.{host}");
@@ -167,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_counts_where_the_environment_has_no_credentials() {
+    fn a_profile_is_used_if_the_environment_has_no_credentials() {
         use AmazonS3ConfigKey as Key;
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("keys");
@@ -225,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_no_credentials_is_told_what_is_waited_for_and_how_to_give_them() {
+    fn missing_credentials_produce_a_hint() {
         let said = without_credentials(&AmazonS3Builder::new()).unwrap();
         for word in ["169.254.169.254", "AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"] {
             assert!(said.contains(word), "`{word}` is missing in {said}");

@@ -1,6 +1,6 @@
 //! Configuration errors and address parsing that all backends share.
 
-use crate::config::shown;
+use crate::config::redact_url;
 use object_store::signer::Url;
 
 /// The object store settings or credentials are invalid.
@@ -17,7 +17,7 @@ pub enum SetUpError {
         "offload.{key} must not contain credentials or a query; write it as '{plain}'. Pass credentials in \
          the environment ({by}) or use a web identity or a role, and set the region in offload.region"
     )]
-    More {
+    CredentialsInUrl {
         /// The setting.
         key: &'static str,
         /// The address without those parts.
@@ -50,7 +50,7 @@ pub(super) fn endpoint(text: &str) -> Result<Url, SetUpError> {
     let plain = !text.contains(|c: char| c.is_whitespace() || c.is_control());
     let url = Url::parse(text).ok().filter(|url| plain && url.has_host());
     url.filter(|url| matches!(url.scheme(), "http" | "https"))
-        .ok_or_else(|| SetUpError::Endpoint(shown(text), ""))
+        .ok_or_else(|| SetUpError::Endpoint(redact_url(text), ""))
 }
 
 /// Returns the URL prefix with a trailing slash, or an empty string.

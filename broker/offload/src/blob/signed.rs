@@ -8,8 +8,8 @@
 //! URLs that carry a signature are not logged.
 
 use super::BlobError;
-use super::pace::Paced;
 use super::requests::{blob_error, expired, failed, remedy};
+use super::throttle::ThrottledConnector;
 use bytes::Bytes;
 use geminga_common::clock::{Clock, Mono};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
@@ -36,7 +36,7 @@ const SIGNING_MS: u64 = 1_000;
 const SIGNED_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Returns the connection options. Plain HTTP is allowed only if the endpoint starts with `http://`.
-pub(super) fn connecting(endpoint: &str) -> ClientOptions {
+pub(super) fn client_options(endpoint: &str) -> ClientOptions {
     ClientOptions::new()
         .with_timeout(REQUEST_TIMEOUT)
         .with_connect_timeout(CONNECT_TIMEOUT)
@@ -44,7 +44,7 @@ pub(super) fn connecting(endpoint: &str) -> ClientOptions {
 }
 
 /// Returns the retry policy for requests that the `object_store` client sends.
-pub(super) fn repeating() -> RetryConfig {
+pub(super) fn retry_config() -> RetryConfig {
     RetryConfig { max_retries: RETRIES.0, retry_timeout: RETRIES.1, ..RetryConfig::default() }
 }
 
@@ -86,14 +86,14 @@ pub(super) struct Signed {
 
 /// A successful response.
 #[derive(Debug)]
-pub(super) struct Granted {
+pub(super) struct Response {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
 /// A failed request.
 #[derive(Debug)]
-pub(super) struct Denied {
+pub(super) struct RequestError {
     pub(super) error: BlobError,
     /// The HTTP status; 0 if there was no response.
     pub(super) status: u16,
@@ -101,19 +101,19 @@ pub(super) struct Denied {
     at_ms: Option<u64>,
 }
 
-impl From<Denied> for BlobError {
-    fn from(denied: Denied) -> Self {
-        denied.error
+impl From<RequestError> for BlobError {
+    fn from(failure: RequestError) -> Self {
+        failure.error
     }
 }
 
-impl Denied {
+impl RequestError {
     fn unanswered(error: BlobError) -> Self {
         Self { error, status: 0, at_ms: None }
     }
 
     /// Returns whether a retry may succeed.
-    fn may_pass(&self) -> bool {
+    fn is_transient(&self) -> bool {
         matches!(self.status, 0 | 408 | 429 | 500..)
     }
 }
@@ -130,12 +130,12 @@ impl Sender {
     /// Creates a sender that shares the connection options and the throttle of the `object_store` client.
     pub(super) fn new(
         signer: Arc<dyn Signer>,
-        connect: (&Paced, &ClientOptions),
+        connect: (&ThrottledConnector, &ClientOptions),
         clock: Arc<dyn Clock>,
         query: Query,
     ) -> object_store::Result<Self> {
-        let (paced, options) = connect;
-        Ok(Self { signer, http: paced.connect(options)?, clock, query, headers: HeaderMap::new() })
+        let (connector, options) = connect;
+        Ok(Self { signer, http: connector.connect(options)?, clock, query, headers: HeaderMap::new() })
     }
 
     /// Adds a header to every request.
@@ -194,9 +194,9 @@ impl Sender {
     }
 
     /// Sends a request once, without checking the deadline.
-    pub(super) async fn send(&self, call: &Call<'_>, signed: &Signed) -> Result<Granted, Denied> {
+    pub(super) async fn send(&self, call: &Call<'_>, signed: &Signed) -> Result<Response, RequestError> {
         let unanswered =
-            |error: &dyn std::fmt::Display| Denied::unanswered(failed(call.key, error.to_string()));
+            |error: &dyn std::fmt::Display| RequestError::unanswered(failed(call.key, error.to_string()));
         let mut request = HttpRequest::new(HttpRequestBody::from(call.body.clone()));
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = signed.url.as_str().parse().map_err(|_| unanswered(&"invalid URL"))?;
@@ -210,7 +210,7 @@ impl Sender {
         let (head, body) = answer.into_parts();
         let body = body.bytes().await.map_err(|error| unanswered(&error))?;
         if head.status.is_success() {
-            return Ok(Granted { headers: head.headers, body });
+            return Ok(Response { headers: head.headers, body });
         }
         let (status, key) = (head.status.as_u16(), call.key.to_owned());
         let code = code(&body);
@@ -220,34 +220,39 @@ impl Sender {
             (401 | 403, _) => BlobError::Refused { key, reason: format!("{status} {code}") },
             _ => BlobError::Failed { key, reason: format!("{status} {code}") },
         };
-        Err(Denied { error, status, at_ms: head.headers.get("date").and_then(wall_ms) })
+        Err(RequestError { error, status, at_ms: head.headers.get("date").and_then(wall_ms) })
     }
 
     /// Sends a request. If the store rejects it because the signature is not valid yet, waits and resends the
     /// same URL. Azure does this when its clock is behind ours; a fresh signature would be early again.
-    async fn send_in_time(&self, call: &Call<'_>, signed: &Signed, end: Mono) -> Result<Granted, Denied> {
-        let denied = match self.send(call, signed).await {
-            Err(denied) if denied.status == 403 => denied,
+    async fn send_in_time(
+        &self,
+        call: &Call<'_>,
+        signed: &Signed,
+        end: Mono,
+    ) -> Result<Response, RequestError> {
+        let failure = match self.send(call, signed).await {
+            Err(failure) if failure.status == 403 => failure,
             answer => return answer,
         };
         let from_ms = signed.from_ms / 1000 * 1000;
-        let early = Duration::from_millis(denied.at_ms.map_or(0, |at_ms| from_ms.saturating_sub(at_ms)));
+        let early = Duration::from_millis(failure.at_ms.map_or(0, |at_ms| from_ms.saturating_sub(at_ms)));
         if early.is_zero() || self.clock.mono() + early >= end {
-            return Err(denied);
+            return Err(failure);
         }
         tokio::time::sleep(early).await;
         self.send(call, signed).await
     }
 
     /// Signs and sends a request, retrying transient failures with backoff.
-    pub(super) async fn call(&self, call: Call<'_>) -> Result<Granted, Denied> {
+    pub(super) async fn call(&self, call: Call<'_>) -> Result<Response, RequestError> {
         let end = self.clock.mono() + RETRIES.1;
         let (mut again, mut pause) = (RETRIES.0, FIRST_PAUSE);
         loop {
-            let signed = self.signed(&call).await.map_err(Denied::unanswered)?;
+            let signed = self.signed(&call).await.map_err(RequestError::unanswered)?;
             match self.send_in_time(&call, &signed, end).await {
-                Err(denied) if again > 0 && denied.may_pass() && self.clock.mono() < end => {
-                    tracing::debug!(error = %denied.error, "retrying an object store request");
+                Err(failure) if again > 0 && failure.is_transient() && self.clock.mono() < end => {
+                    tracing::debug!(error = %failure.error, "retrying an object store request");
                 }
                 answer => return answer,
             }
@@ -264,7 +269,7 @@ fn wall_ms(date: &HeaderValue) -> Option<u64> {
 }
 
 /// Parses an XML response body.
-pub(super) fn opened<'a, T: Deserialize<'a>>(key: &str, answer: &'a [u8]) -> Result<T, BlobError> {
+pub(super) fn parse_xml<'a, T: Deserialize<'a>>(key: &str, answer: &'a [u8]) -> Result<T, BlobError> {
     let text = std::str::from_utf8(answer).map_err(|error| failed(key, error.to_string()))?;
     // Azure's responses start with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
@@ -278,7 +283,7 @@ fn code(body: &[u8]) -> String {
     struct Error {
         code: String,
     }
-    opened::<Error>("", body).map(|error| error.code).unwrap_or_default()
+    parse_xml::<Error>("", body).map(|error| error.code).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -346,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_takes_long_to_sign_is_signed_to_end_earlier_not_for_ever() {
+    async fn slow_signing_shortens_the_validity_instead_of_looping() {
         // A throttled signing service, and a process that is paused for an hour while signing.
         for mut takes in [vec![3_000, 4_000], vec![3_600_000, 500]] {
             takes.reverse();
@@ -365,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_store_whose_clock_is_behind_is_asked_again_when_the_signature_holds() {
+    async fn a_request_is_resent_once_its_signature_is_valid_at_the_store() {
         let builder = MicrosoftAzureBuilder::new().with_account("a").with_container_name("c");
         let signer = Arc::new(builder.with_access_key("a2V5").build().unwrap());
         let (clock, asked) = (SystemClock::shared(), Arc::new(AtomicU64::new(0)));

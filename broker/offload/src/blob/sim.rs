@@ -81,24 +81,24 @@ struct Inner {
     next: u64,
     deleted: Vec<String>,
     reads: Vec<(String, Range<u64>)>,
-    far: bool,
+    has_latency: bool,
     /// Every how many streamed reads one is slow, and the number of streamed reads so far.
     trickle: Option<(usize, usize)>,
     /// Bytes of range reads in flight: current and peak.
-    under_way: (u64, u64),
+    in_flight: (u64, u64),
     /// Threads that have read ranges or sent parts.
     threads: HashSet<ThreadId>,
 }
 
-type Deed = Box<dyn FnOnce(&mut Inner) + Send>;
+type Operation = Box<dyn FnOnce(&mut Inner) + Send>;
 
 /// The store. Cloning shares it.
 #[derive(Clone, Default)]
 pub struct SimBlobs {
     inner: Arc<Mutex<Inner>>,
     faults: Faults,
-    late: Arc<Mutex<Vec<Deed>>>,
-    asleep: Arc<Mutex<Vec<(u64, Deed)>>>,
+    late: Arc<Mutex<Vec<Operation>>>,
+    asleep: Arc<Mutex<Vec<(u64, Operation)>>>,
 }
 
 impl SimBlobs {
@@ -117,15 +117,15 @@ impl SimBlobs {
     /// Applies the operations that [`Fault::Late`] delayed.
     pub fn land(&self) {
         let late = std::mem::take(&mut *self.late.lock());
-        late.into_iter().for_each(|deed| deed(&mut self.inner.lock()));
+        late.into_iter().for_each(|operation| operation(&mut self.inner.lock()));
     }
 
     /// Delivers the requests that [`Fault::Asleep`] stalled, at store time `store_ms`. Expired requests are
     /// dropped.
     pub fn wake(&self, store_ms: u64) {
-        for (until_ms, deed) in std::mem::take(&mut *self.asleep.lock()) {
+        for (until_ms, operation) in std::mem::take(&mut *self.asleep.lock()) {
             if store_ms <= until_ms {
-                deed(&mut self.inner.lock());
+                operation(&mut self.inner.lock());
             }
         }
     }
@@ -155,8 +155,8 @@ impl SimBlobs {
     }
 
     /// Adds latency to range reads: 3 ms, plus 1 ms per MiB.
-    pub fn go_far(&self) {
-        self.inner.lock().far = true;
+    pub fn add_latency(&self) {
+        self.inner.lock().has_latency = true;
     }
 
     /// Streams ranges in chunks of 256 KiB, one per millisecond. One in every `requests` gets one chunk per
@@ -167,8 +167,8 @@ impl SimBlobs {
 
     /// Peak bytes of concurrent range reads.
     #[must_use]
-    pub fn most_under_way(&self) -> u64 {
-        self.inner.lock().under_way.1
+    pub fn peak_in_flight(&self) -> u64 {
+        self.inner.lock().in_flight.1
     }
 
     /// Threads that have read ranges or sent parts.
@@ -188,38 +188,38 @@ impl SimBlobs {
     fn step<'a, T: Send + 'static>(
         &'a self,
         key: &'a str,
-        deed: impl FnOnce(&mut Inner) -> Result<T, BlobError> + Send + 'static,
+        operation: impl FnOnce(&mut Inner) -> Result<T, BlobError> + Send + 'static,
     ) -> Answer<'a, T> {
-        self.step_until(key, u64::MAX, deed)
+        self.step_until(key, u64::MAX, operation)
     }
 
     fn step_until<'a, T: Send + 'static>(
         &'a self,
         key: &'a str,
         until_ms: u64,
-        deed: impl FnOnce(&mut Inner) -> Result<T, BlobError> + Send + 'static,
+        operation: impl FnOnce(&mut Inner) -> Result<T, BlobError> + Send + 'static,
     ) -> Answer<'a, T> {
         Box::pin(async move {
             tokio::task::yield_now().await;
             let failed = || BlobError::Failed { key: key.to_owned(), reason: "simulated".to_owned() };
             match self.faults.next() {
-                None => deed(&mut self.inner.lock()),
+                None => operation(&mut self.inner.lock()),
                 Some(Fault::FailBefore) => Err(failed()),
                 Some(Fault::FailAfter) => {
-                    let _lost = deed(&mut self.inner.lock());
+                    let _lost = operation(&mut self.inner.lock());
                     Err(failed())
                 }
                 Some(Fault::Late) => {
-                    self.late.lock().push(Box::new(|inner| drop(deed(inner))));
+                    self.late.lock().push(Box::new(|inner| drop(operation(inner))));
                     Err(failed())
                 }
                 Some(Fault::CrashBefore) => self.faults.die().await,
                 Some(Fault::CrashAfter) => {
-                    let _lost = deed(&mut self.inner.lock());
+                    let _lost = operation(&mut self.inner.lock());
                     self.faults.die().await
                 }
                 Some(Fault::Asleep) => {
-                    self.asleep.lock().push((until_ms, Box::new(|inner| drop(deed(inner)))));
+                    self.asleep.lock().push((until_ms, Box::new(|inner| drop(operation(inner)))));
                     self.faults.die().await
                 }
             }
@@ -325,18 +325,18 @@ impl Blobs for SimBlobs {
             if to > bytes.len() { Err(BlobError::Short(owned)) } else { Ok(bytes.slice(from..to)) }
         });
         Box::pin(async move {
-            let far = {
+            let has_latency = {
                 let mut inner = self.inner.lock();
                 inner.threads.insert(std::thread::current().id());
-                let now = inner.under_way.0 + bytes;
-                inner.under_way = (now, now.max(inner.under_way.1));
-                inner.far
+                let now = inner.in_flight.0 + bytes;
+                inner.in_flight = (now, now.max(inner.in_flight.1));
+                inner.has_latency
             };
-            if far {
+            if has_latency {
                 tokio::time::sleep(pause).await;
             }
             let read = read.await;
-            self.inner.lock().under_way.0 -= bytes;
+            self.inner.lock().in_flight.0 -= bytes;
             read
         })
     }

@@ -3,11 +3,11 @@
 use super::azure::{self, Azure};
 use super::directory::Directory;
 use super::metered::Metered;
-use super::pace::Paced;
 pub use super::setup::SetUpError;
 use super::setup::endpoint;
+use super::throttle::ThrottledConnector;
 use super::{Blobs, gcs, s3};
-use crate::config::{Config, shown};
+use crate::config::{Config, redact_url};
 use crate::meters::Meters;
 use geminga_common::clock::Clock;
 use geminga_common::lane::Lane;
@@ -25,11 +25,11 @@ pub fn open(
     meters: &Meters,
     lane: Lane,
 ) -> Result<Arc<dyn Blobs>, SetUpError> {
-    addresses_only(config)?;
+    reject_secrets(config)?;
     if !config.endpoint.is_empty() {
         endpoint(&config.endpoint)?;
     }
-    let unsupported = || SetUpError::Url(shown(&config.url));
+    let unsupported = || SetUpError::Url(redact_url(&config.url));
     let (scheme, rest) = config.url.split_once("://").ok_or_else(unsupported)?;
     if scheme == "file" && rest.starts_with('/') {
         return Ok(Arc::new(Directory::open(rest, clock)));
@@ -40,21 +40,21 @@ pub fn open(
         return Err(unsupported());
     }
     if Path::from(at.1).as_ref() != at.1 {
-        return Err(SetUpError::Prefix(shown(at.1)));
+        return Err(SetUpError::Prefix(redact_url(at.1)));
     }
     let counted = Metered::new(meters.clone(), bucket, &config.endpoint, lane.clone());
-    let paced = Paced::new(clock.clone(), Arc::new(counted));
+    let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted));
     let store: Arc<dyn Blobs> = match scheme {
-        "s3" => Arc::new(s3::open(config, at, clock, paced, lane)?),
-        "gs" => Arc::new(gcs::open(config, at, clock, paced)?),
-        _ => Arc::new(Azure::open(config, at, clock, paced)?),
+        "s3" => Arc::new(s3::open(config, at, clock, connector, lane)?),
+        "gs" => Arc::new(gcs::open(config, at, clock, connector)?),
+        _ => Arc::new(Azure::open(config, at, clock, connector)?),
     };
     Ok(store)
 }
 
 /// Rejects user info, queries and fragments in the URL and the endpoint. A `file://` path may contain these
 /// characters.
-fn addresses_only(config: &Config) -> Result<(), SetUpError> {
+fn reject_secrets(config: &Config) -> Result<(), SetUpError> {
     for (key, url) in [("url", &config.url), ("endpoint", &config.endpoint)] {
         let Some((scheme, rest)) = url.split_once("://") else { continue };
         let host = rest.split('/').next().unwrap_or_default();
@@ -64,18 +64,18 @@ fn addresses_only(config: &Config) -> Result<(), SetUpError> {
                 Some("az") => "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
                 _ => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE",
             };
-            return Err(SetUpError::More { key, plain: shown(url), by });
+            return Err(SetUpError::CredentialsInUrl { key, plain: redact_url(url), by });
         }
     }
     Ok(())
 }
 
 /// Returns a hint to append to a connection error if no credentials are configured.
-pub(crate) fn wanting_credentials(config: &Config) -> Option<String> {
+pub(crate) fn credentials_hint(config: &Config) -> Option<String> {
     match config.url.split_once("://")?.0 {
-        "s3" => s3::wanting_credentials(),
-        "gs" => gcs::wanting_credentials(),
-        "az" => azure::wanting_credentials(),
+        "s3" => s3::credentials_hint(),
+        "gs" => gcs::credentials_hint(),
+        "az" => azure::credentials_hint(),
         _ => None,
     }
 }
@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_store_is_told_with_what_there_is() {
+    fn an_unsupported_url_lists_the_supported_schemes() {
         let clock: Arc<dyn Clock> = Arc::new(geminga_common::clock::ManualClock::at_wall_ms(0));
         for url in ["ftp://x/y", "gs://", "s3:///x", "file://x", "az:/x", "x"] {
             let config = Config { url: url.into(), ..Config::default() };
             let opened = open(&config, clock.clone(), &Meters::new(clock.clone()), Lane::here());
-            let told = opened.map(drop).unwrap_err().to_string();
-            assert!(told.contains("is not supported; use s3://bucket/prefix, gs://"), "{url}: {told}");
+            let message = opened.map(drop).unwrap_err().to_string();
+            assert!(message.contains("is not supported; use s3://bucket/prefix, gs://"), "{url}: {message}");
         }
     }
 
@@ -107,8 +107,11 @@ mod tests {
         };
         for prefix in ["a~b", "a*", "{a}", "a[1]", "a^", "a|b", "50%", "a//b", "a/../b", "é"] {
             for scheme in ["s3", "gs", "az"] {
-                let told = refused(format!("{scheme}://bucket/{prefix}/"));
-                assert!(told.is_some_and(|told| told.contains(&format!("'{prefix}'"))), "{scheme} {prefix}");
+                let message = refused(format!("{scheme}://bucket/{prefix}/"));
+                assert!(
+                    message.is_some_and(|message| message.contains(&format!("'{prefix}'"))),
+                    "{scheme} {prefix}"
+                );
             }
         }
         for prefix in ["", "a", "a/b.c/d-e_f/", "a b,:;=+@&$!'()"] {
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_is_no_address_is_refused_before_a_client_sees_it() {
+    fn an_invalid_endpoint_is_rejected_before_the_client_sees_it() {
         for bad in ["localhost:9000", "http://h:1 ", "http://", "http://h:99999", "ftp://h", "h", "http:// h"]
         {
             let refused = endpoint(bad).unwrap_err().to_string();
@@ -129,9 +132,9 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_holds_more_is_refused_without_its_secrets() {
+    fn credentials_in_a_url_are_rejected_without_being_shown() {
         let with = |url: &str, endpoint: &str| {
-            addresses_only(&Config { url: url.into(), endpoint: endpoint.into(), ..Config::default() })
+            reject_secrets(&Config { url: url.into(), endpoint: endpoint.into(), ..Config::default() })
                 .map_err(|error| error.to_string())
         };
         let refused = with("s3://AKID:secret@bucket/a", "").unwrap_err();

@@ -23,10 +23,10 @@ pub(crate) const INDEX: u32 = u32::MAX;
 
 const FILE_MAGIC: [u8; 8] = *b"GMBLOCKS";
 const EXTENT_MAGIC: [u8; 4] = *b"GMEX";
-const FIXED: usize = 32;
-const ROW: usize = 8;
+const FIXED_LEN: usize = 32;
+const ROW_LEN: usize = 8;
 /// Maximum blocks in an extent, so that its header fits in one page.
-const ROWS_MAX: usize = (PAGE - FIXED) / ROW;
+const ROWS_MAX: usize = (PAGE - FIXED_LEN) / ROW_LEN;
 
 /// A decoded extent header.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,7 +56,7 @@ pub(super) fn is_known(page: &[u8]) -> bool {
 }
 
 /// Returns how many of the leading blocks fit in one extent.
-pub(super) fn taken(blocks: &[(u32, Bytes)]) -> usize {
+pub(super) fn blocks_in_next_extent(blocks: &[(u32, Bytes)]) -> usize {
     let mut bytes = 0;
     let fits = |(nth, (_, block)): &(usize, &(u32, Bytes))| {
         bytes += block.len();
@@ -67,7 +67,7 @@ pub(super) fn taken(blocks: &[(u32, Bytes)]) -> usize {
 
 /// Encodes `blocks` as one extent. Use [`blocks_in_next_extent`] to choose how many.
 pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent) {
-    let begin = FIXED + ROW * blocks.len();
+    let begin = FIXED_LEN + ROW_LEN * blocks.len();
     let bytes = begin + blocks.iter().map(|(_, block)| block.len()).sum::<usize>();
     let mut buffer = AlignedBuf::zeroed(bytes);
     let whole = buffer.len() as u32;
@@ -77,33 +77,33 @@ pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent
     out[8..16].copy_from_slice(&part.0.0.to_le_bytes());
     out[16..24].copy_from_slice(&part.1.to_le_bytes());
     out[24..28].copy_from_slice(&whole.to_le_bytes());
-    let (mut row, mut at, mut told) = (FIXED, begin, Vec::with_capacity(blocks.len()));
+    let (mut row, mut at, mut header) = (FIXED_LEN, begin, Vec::with_capacity(blocks.len()));
     for (nth, block) in blocks {
         out[row..row + 4].copy_from_slice(&nth.to_le_bytes());
         out[row + 4..row + 8].copy_from_slice(&(block.len() as u32).to_le_bytes());
         out[at..at + block.len()].copy_from_slice(block);
-        told.push((*nth, at as u32, block.len() as u32));
-        (row, at) = (row + ROW, at + block.len());
+        header.push((*nth, at as u32, block.len() as u32));
+        (row, at) = (row + ROW_LEN, at + block.len());
     }
     let crc = checksum(&out[..begin]);
     out[28..32].copy_from_slice(&crc.to_le_bytes());
-    (buffer, Extent { part, blocks: told, bytes: whole })
+    (buffer, Extent { part, blocks: header, bytes: whole })
 }
 
 /// Decodes the extent header in `page`. Returns `None` if there is none or it is corrupt.
 pub(super) fn open(page: &[u8]) -> Option<Extent> {
-    if page.len() < FIXED || page[..4] != EXTENT_MAGIC {
+    if page.len() < FIXED_LEN || page[..4] != EXTENT_MAGIC {
         return None;
     }
     let (count, whole) = (u32_at(page, 4) as usize, u32_at(page, 24));
-    let begin = FIXED + ROW * count;
+    let begin = FIXED_LEN + ROW_LEN * count;
     // Bounds-check the count before using it to compute the checksum.
-    let told = count <= ROWS_MAX && begin <= page.len() && u32_at(page, 28) == checksum(&page[..begin]);
-    if !told || count == 0 || !whole.is_multiple_of(PAGE as u32) {
+    let header = count <= ROWS_MAX && begin <= page.len() && u32_at(page, 28) == checksum(&page[..begin]);
+    if !header || count == 0 || !whole.is_multiple_of(PAGE as u32) {
         return None;
     }
     let (mut at, mut blocks) = (begin as u32, Vec::with_capacity(count));
-    for row in page[FIXED..begin].chunks_exact(ROW) {
+    for row in page[FIXED_LEN..begin].chunks_exact(ROW_LEN) {
         let (nth, length) = (u32_at(row, 0), u32_at(row, 4));
         blocks.push((nth, at, length));
         at = at.checked_add(length).filter(|end| *end <= whole)?;
@@ -113,7 +113,7 @@ pub(super) fn open(page: &[u8]) -> Option<Extent> {
 
 /// Checksum of an extent header, excluding the checksum field.
 fn checksum(head: &[u8]) -> u32 {
-    Crc32c::new().update(&head[..28]).update(&head[FIXED..]).value()
+    Crc32c::new().update(&head[..28]).update(&head[FIXED_LEN..]).value()
 }
 
 #[cfg(test)]
@@ -124,22 +124,22 @@ mod tests {
     const PART: PartId = PartId(AttemptId(0x0102_0304_0506_0708), 0x11_2233);
 
     #[test]
-    fn the_bytes_are_those_of_the_table() {
+    fn encoding_matches_the_documented_layout() {
         let page = head();
         let page = page.as_slice();
         assert_eq!((&page[..8], &page[8..12], page.len()), (&b"GMBLOCKS"[..], &[1, 0, 0, 0][..], 4096));
         assert_eq!(page[12..16], crc32c(&page[..12]).to_le_bytes());
         let blocks = [(7, Bytes::from_static(b"seven")), (INDEX, Bytes::from_static(b"index"))];
         let (buffer, extent) = seal(PART, &blocks);
-        let told = buffer.as_slice();
-        assert_eq!(told[..8], *b"GMEX\x02\0\0\0");
-        assert_eq!(told[8..24], *b"\x08\x07\x06\x05\x04\x03\x02\x01\x33\x22\x11\0\0\0\0\0");
-        assert_eq!(told[24..28], 4096_u32.to_le_bytes());
-        assert_eq!(told[28..32], [6, 27, 10, 144]);
-        assert_eq!(told[32..48], *b"\x07\0\0\0\x05\0\0\0\xff\xff\xff\xff\x05\0\0\0");
-        assert_eq!(told[48..58], *b"sevenindex");
-        assert_eq!((told.len(), told[58..].iter().all(|byte| *byte == 0)), (4096, true));
-        assert_eq!(open(told), Some(extent));
+        let header = buffer.as_slice();
+        assert_eq!(header[..8], *b"GMEX\x02\0\0\0");
+        assert_eq!(header[8..24], *b"\x08\x07\x06\x05\x04\x03\x02\x01\x33\x22\x11\0\0\0\0\0");
+        assert_eq!(header[24..28], 4096_u32.to_le_bytes());
+        assert_eq!(header[28..32], [6, 27, 10, 144]);
+        assert_eq!(header[32..48], *b"\x07\0\0\0\x05\0\0\0\xff\xff\xff\xff\x05\0\0\0");
+        assert_eq!(header[48..58], *b"sevenindex");
+        assert_eq!((header.len(), header[58..].iter().all(|byte| *byte == 0)), (4096, true));
+        assert_eq!(open(header), Some(extent));
     }
 
     #[test]
@@ -156,11 +156,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_sealed_is_found_again(lengths in prop::collection::vec(0_usize..9000, 1..1200)) {
+        fn extents_round_trip(lengths in prop::collection::vec(0_usize..9000, 1..1200)) {
             let blocks: Vec<_> = (0..).zip(lengths).map(|(nth, length)| (nth, Bytes::from(vec![nth as u8; length]))).collect();
             let mut left = &blocks[..];
             while !left.is_empty() {
-                let (now, later) = left.split_at(taken(left));
+                let (now, later) = left.split_at(blocks_in_next_extent(left));
                 let (buffer, extent) = seal(PART, now);
                 let bytes = buffer.as_slice();
                 prop_assert_eq!(open(&bytes[..PAGE]), Some(extent.clone()));
@@ -173,7 +173,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_head_is_none(byte in 0_usize..48, bit in 0_u8..8) {
+        fn a_corrupt_extent_header_is_rejected(byte in 0_usize..48, bit in 0_u8..8) {
             let blocks = [(7, Bytes::from_static(b"seven")), (8, Bytes::from_static(b"eight"))];
             let (mut buffer, _) = seal(PART, &blocks);
             buffer.as_mut_slice()[byte] ^= 1 << bit;

@@ -15,7 +15,7 @@
 //! All file I/O runs on blocking threads of the low-priority pool, which exit when idle.
 
 mod format;
-mod shelf;
+mod index;
 mod writer;
 
 use crate::state::PartId;
@@ -26,8 +26,8 @@ use geminga_common::disk::{Disk, DiskFile, OpenMode};
 use geminga_common::error::Code;
 use geminga_common::lane::Lane;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use index::{BlockLocation, CacheIndex, Key};
 use parking_lot::Mutex;
-use shelf::{Key, Place, Shelf};
 use std::any::Any;
 use std::fmt::Display;
 use std::io;
@@ -38,7 +38,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 #[cfg(test)]
 pub(crate) use writer::QUEUE_MAX;
-use writer::{Out, Queue};
+use writer::{Output, Queue};
 
 /// The lock file that reserves the directory for one process.
 const LOCK: &str = "LOCK";
@@ -47,11 +47,11 @@ const PREFIX: &str = "blocks-";
 /// Target number of files. Eviction deletes one whole file, so a file is at most this fraction of the cache.
 const FILES: u64 = 16;
 /// How long startup waits for the scan of existing files.
-const LOOK_MAX: Duration = Duration::from_millis(500);
+const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum concurrent file reads. Each holds a thread, and more would not make the disk faster.
 const READS_MAX: usize = 4;
 /// How long reads or writes pause after an error, so that a full or failing disk is not retried constantly.
-pub(crate) const REST: Duration = Duration::from_secs(60);
+pub(crate) const ERROR_PAUSE: Duration = Duration::from_secs(60);
 
 /// Disk cache settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,7 +63,7 @@ pub struct Settings {
     /// Percentage of the file system to leave free.
     pub free_percent: u64,
     /// How long a reader waits for the disk before it falls back to the store.
-    pub patience: Duration,
+    pub read_timeout: Duration,
 }
 
 /// The kind of a disk cache error.
@@ -76,12 +76,12 @@ pub enum Reason {
     /// A file cannot be written, created or deleted.
     Write,
     /// The file system is full, or below the free-space limit.
-    Room,
+    ReaderLimits,
 }
 
 impl Reason {
     /// All kinds.
-    pub const ALL: [Reason; 4] = [Reason::Damaged, Reason::Read, Reason::Write, Reason::Room];
+    pub const ALL: [Reason; 4] = [Reason::Damaged, Reason::Read, Reason::Write, Reason::ReaderLimits];
 
     /// The value of the `reason` metric label.
     #[must_use]
@@ -90,7 +90,7 @@ impl Reason {
             Reason::Damaged => "damaged",
             Reason::Read => "read",
             Reason::Write => "write",
-            Reason::Room => "room",
+            Reason::ReaderLimits => "room",
         }
     }
 }
@@ -124,7 +124,7 @@ struct Counts {
     errors: [AtomicU64; Reason::ALL.len()],
 }
 
-struct Shared {
+struct CacheInner {
     settings: Settings,
     file_bytes: u64,
     disk: Arc<dyn Disk>,
@@ -133,17 +133,17 @@ struct Shared {
     lane: Lane,
     /// The directory lock, held for the life of the cache.
     _lock: Box<dyn Any + Send + Sync>,
-    shelf: Mutex<Shelf>,
+    index: Mutex<CacheIndex>,
     queue: Mutex<Queue>,
     reads: Arc<Semaphore>,
     /// Reads are paused until this time, after a read timed out.
-    reads_rest_until: Mutex<Mono>,
+    reads_paused_until: Mutex<Mono>,
     counts: Counts,
 }
 
 /// The disk cache of a process. Cloning shares it.
 #[derive(Clone)]
-pub struct DiskCache(Arc<Shared>);
+pub struct DiskCache(Arc<CacheInner>);
 
 impl DiskCache {
     /// Opens the cache, creating the directory if needed, and scans existing files. A scan that takes more
@@ -161,11 +161,11 @@ impl DiskCache {
         let (group, own) = (tasks.clone(), lane.clone());
         let opened = lane.blocking(move || Self::opened(settings, disk, clock, group, own)).await;
         let (cache, numbers) = opened.map_err(io::Error::other)??;
-        let looking = cache.clone();
-        let mut looking = Box::pin(async move { looking.look_through(numbers).await });
+        let scan = cache.clone();
+        let mut scan = Box::pin(async move { scan.scan_files(numbers).await });
         // Wait briefly, because many readers arrive right after startup.
-        if tokio::time::timeout(LOOK_MAX, &mut looking).await.is_err() {
-            tasks.spawn("disk cache", OnFailure::Log, looking);
+        if tokio::time::timeout(SCAN_TIMEOUT, &mut scan).await.is_err() {
+            tasks.spawn("disk cache", OnFailure::Log, scan);
         }
         Ok(cache)
     }
@@ -180,9 +180,9 @@ impl DiskCache {
         disk.create_dir_all(&settings.dir)?;
         let lock = disk.lock(&settings.dir.join(LOCK))?;
         let names = disk.list(&settings.dir)?;
-        let numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
+        let numbers: Vec<u64> = names.iter().filter_map(|name| parse_file_name(name)).collect();
         let next = numbers.last().map_or(0, |last| last + 1);
-        let shared = Shared {
+        let shared = CacheInner {
             file_bytes: (settings.bytes / FILES).min(1 << 30),
             settings,
             disk,
@@ -190,10 +190,10 @@ impl DiskCache {
             tasks,
             lane,
             _lock: lock,
-            shelf: Mutex::default(),
-            queue: Mutex::new(Queue::new(Out::new(next))),
+            index: Mutex::default(),
+            queue: Mutex::new(Queue::new(Output::new(next))),
             reads: Arc::new(Semaphore::new(READS_MAX)),
-            reads_rest_until: Mutex::default(),
+            reads_paused_until: Mutex::default(),
             counts: Counts::default(),
         };
         for number in &numbers {
@@ -204,10 +204,10 @@ impl DiskCache {
     }
 
     /// Indexes the files of an earlier process, newest first.
-    async fn look_through(&self, numbers: Vec<u64>) {
+    async fn scan_files(&self, numbers: Vec<u64>) {
         for number in numbers.into_iter().rev() {
             let shared = self.0.clone();
-            if self.0.lane.blocking(move || shared.look_at(number)).await.is_err() {
+            if self.0.lane.blocking(move || shared.scan_file(number)).await.is_err() {
                 return;
             }
         }
@@ -224,7 +224,7 @@ impl DiskCache {
             read_bytes: get(&counts.read_bytes),
             written_bytes: get(&counts.written_bytes),
             left_out: get(&counts.left_out),
-            bytes: self.0.shelf.lock().bytes(),
+            bytes: self.0.index.lock().bytes(),
             errors: [0, 1, 2, 3].map(|nth| get(&counts.errors[nth])),
         }
     }
@@ -245,14 +245,14 @@ impl DiskCache {
         open: impl Fn(usize, Bytes) -> Option<T> + Send + 'static,
     ) -> Vec<Option<T>> {
         let found: Vec<_> = {
-            let mut shelf = self.0.shelf.lock();
-            wanted.iter().map(|(nth, _)| shelf.find((part, *nth))).collect()
+            let mut index = self.0.index.lock();
+            wanted.iter().map(|(nth, _)| index.find((part, *nth))).collect()
         };
-        let rests = self.0.clock.mono() < *self.0.reads_rest_until.lock();
-        let read = if rests || found.iter().all(Option::is_none) {
+        let paused = self.0.clock.mono() < *self.0.reads_paused_until.lock();
+        let read = if paused || found.iter().all(Option::is_none) {
             None
         } else {
-            self.read_of(part, &wanted, found, open).await
+            self.read_located(part, &wanted, found, open).await
         };
         let read = read.unwrap_or_else(|| wanted.iter().map(|_| None).collect());
         let hits = read.iter().flatten().count() as u64;
@@ -265,51 +265,53 @@ impl DiskCache {
     }
 
     /// Reads the blocks that the index has located. Returns `None` on timeout or shutdown.
-    async fn read_of<T: Send + 'static>(
+    async fn read_located<T: Send + 'static>(
         &self,
         part: PartId,
         wanted: &[(u32, u32)],
-        found: Vec<Option<(Place, Arc<dyn DiskFile>)>>,
+        found: Vec<Option<(BlockLocation, Arc<dyn DiskFile>)>>,
         open: impl Fn(usize, Bytes) -> Option<T> + Send + 'static,
     ) -> Option<Vec<Option<T>>> {
         let (shared, wanted) = (self.0.clone(), wanted.to_vec());
         let work = move || {
             let each = found.into_iter().zip(&wanted).enumerate();
             each.map(|(at, (found, (nth, length)))| {
-                let (place, file) = found?;
+                let (location, file) = found?;
                 let other = || (Reason::Damaged, "block does not match the object's index".to_owned());
                 let opened =
-                    fetched(&*file, place, *length).and_then(|bytes| open(at, bytes).ok_or_else(other));
-                opened.map_err(|(reason, what)| shared.useless((part, *nth), place, reason, &what)).ok()
+                    read_block(&*file, location, *length).and_then(|bytes| open(at, bytes).ok_or_else(other));
+                opened
+                    .map_err(|(reason, what)| shared.discard_block((part, *nth), location, reason, &what))
+                    .ok()
             })
             .collect::<Vec<_>>()
         };
         let reading = async {
             // The semaphore is never closed. The permit moves into the closure, so a hung read keeps it.
-            let turn = self.0.reads.clone().acquire_owned().await;
+            let permit = self.0.reads.clone().acquire_owned().await;
             let work = move || {
-                let _turn = turn;
+                let _permit = permit;
                 work()
             };
             self.0.lane.blocking(work).await.ok()
         };
-        match tokio::time::timeout(self.0.settings.patience, reading).await {
+        match tokio::time::timeout(self.0.settings.read_timeout, reading).await {
             Ok(read) => read,
             Err(_) => {
-                *self.0.reads_rest_until.lock() = self.0.clock.mono() + REST;
-                self.0.tell(Reason::Read, &"read timed out", "pausing reads for a minute");
+                *self.0.reads_paused_until.lock() = self.0.clock.mono() + ERROR_PAUSE;
+                self.0.report(Reason::Read, &"read timed out", "pausing reads for a minute");
                 None
             }
         }
     }
 }
 
-fn fetched(file: &dyn DiskFile, place: Place, length: u32) -> Result<Bytes, (Reason, String)> {
-    if place.length != length {
-        return Err((Reason::Damaged, format!("{} bytes instead of {length}", place.length)));
+fn read_block(file: &dyn DiskFile, location: BlockLocation, length: u32) -> Result<Bytes, (Reason, String)> {
+    if location.length != length {
+        return Err((Reason::Damaged, format!("{} bytes instead of {length}", location.length)));
     }
     let mut bytes = vec![0; length as usize];
-    match file.read_exact_at(&mut bytes, place.at) {
+    match file.read_exact_at(&mut bytes, location.at) {
         Ok(()) => Ok(bytes.into()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err((Reason::Damaged, error.to_string()))
@@ -319,19 +321,19 @@ fn fetched(file: &dyn DiskFile, place: Place, length: u32) -> Result<Bytes, (Rea
 }
 
 /// Parses the number from a cache file name. Returns `None` for other files, which are left alone.
-fn number_of(name: &str) -> Option<u64> {
+fn parse_file_name(name: &str) -> Option<u64> {
     let number = name.strip_prefix(PREFIX).filter(|number| number.len() == 16)?;
     // Ignore `u64::MAX`, because the next file number would overflow.
-    u64::from_str_radix(number, 16).ok().filter(|number| name_of(*number) == name && *number < u64::MAX)
+    u64::from_str_radix(number, 16).ok().filter(|number| file_name(*number) == name && *number < u64::MAX)
 }
 
-fn name_of(number: u64) -> String {
+fn file_name(number: u64) -> String {
     format!("{PREFIX}{number:016x}")
 }
 
-impl Shared {
+impl CacheInner {
     fn path(&self, number: u64) -> PathBuf {
-        self.settings.dir.join(name_of(number))
+        self.settings.dir.join(file_name(number))
     }
 
     fn count(&self, reason: Reason) {
@@ -339,21 +341,21 @@ impl Shared {
     }
 
     /// Counts and logs an error and its consequence.
-    fn tell(&self, reason: Reason, what: &dyn Display, so: &str) {
+    fn report(&self, reason: Reason, what: &dyn Display, consequence: &str) {
         self.count(reason);
         tracing::warn!(
             code = %Code::DISK_CACHE_FAILED,
             dir = %self.settings.dir.display(),
             reason = reason.name(),
-            "offload disk cache: {what}; {so}"
+            "offload disk cache: {what}; {consequence}"
         );
     }
 
     /// Drops an unusable block from the index. Logs only the first error of each file.
-    fn useless(&self, key: Key, place: Place, reason: Reason, what: &str) {
-        if self.shelf.lock().forget(key, place) {
-            let what = format_args!("{} at {}: {what}", name_of(place.file), place.at).to_string();
-            self.tell(reason, &what, "fetching the affected blocks from the object store");
+    fn discard_block(&self, key: Key, location: BlockLocation, reason: Reason, what: &str) {
+        if self.index.lock().forget(key, location) {
+            let what = format_args!("{} at {}: {what}", file_name(location.file), location.at).to_string();
+            self.report(reason, &what, "fetching the affected blocks from the object store");
         } else {
             self.count(reason);
         }
@@ -363,22 +365,22 @@ impl Shared {
     fn adopt(&self, number: u64) {
         let opened = self.disk.open(&self.path(number), OpenMode::Read);
         match opened.and_then(|file| file.len().map(|bytes| (file, bytes))) {
-            Ok((file, bytes)) => self.shelf.lock().add(number, file, bytes),
+            Ok((file, bytes)) => self.index.lock().add(number, file, bytes),
             Err(error) => {
-                self.tell(Reason::Read, &error, "deleting the file");
+                self.report(Reason::Read, &error, "deleting the file");
                 self.remove(number);
             }
         }
     }
 
     /// Adds the extents of a file to the index.
-    fn look_at(&self, number: u64) {
-        let Some((file, bytes)) = self.shelf.lock().file(number) else { return };
+    fn scan_file(&self, number: u64) {
+        let Some((file, bytes)) = self.index.lock().file(number) else { return };
         let mut page = vec![0; format::PAGE];
         let mut at = 0;
         while at + format::PAGE as u64 <= bytes {
             if let Err(error) = file.read_exact_at(&mut page, at) {
-                return self.tell(Reason::Read, &error, "ignoring the rest of the file");
+                return self.report(Reason::Read, &error, "ignoring the rest of the file");
             }
             if at == 0 {
                 if !format::is_known(&page) {
@@ -392,15 +394,15 @@ impl Shared {
             if at + u64::from(extent.bytes) > bytes {
                 return;
             }
-            self.shelf.lock().holds(number, at, &extent);
+            self.index.lock().add_extent(number, at, &extent);
             at += u64::from(extent.bytes);
         }
         if at == 0 {
-            self.shelf.lock().remove(number);
+            self.index.lock().remove(number);
             // A crash may leave a file without its first page.
             if bytes >= format::PAGE as u64 {
-                let what = format!("{} has an invalid header or unknown version", name_of(number));
-                self.tell(Reason::Damaged, &what, "deleting the file");
+                let what = format!("{} has an invalid header or unknown version", file_name(number));
+                self.report(Reason::Damaged, &what, "deleting the file");
             }
             self.remove(number);
         }
@@ -408,8 +410,8 @@ impl Shared {
 
     /// Evicts files until the cache is within its size limit.
     fn shrink(&self) {
-        while self.shelf.lock().bytes() > self.settings.bytes {
-            let Some(number) = self.shelf.lock().evict() else { return };
+        while self.index.lock().bytes() > self.settings.bytes {
+            let Some(number) = self.index.lock().evict() else { return };
             self.remove(number);
         }
     }
@@ -418,7 +420,7 @@ impl Shared {
     fn remove(&self, number: u64) {
         match self.disk.remove(&self.path(number)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.tell(Reason::Write, &error, "will retry at the next start");
+                self.report(Reason::Write, &error, "will retry at the next start");
             }
             _ => {}
         }

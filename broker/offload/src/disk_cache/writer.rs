@@ -8,7 +8,7 @@
 //! paused after an error.
 
 use super::format;
-use super::{DiskCache, REST, Reason, Shared};
+use super::{CacheInner, DiskCache, ERROR_PAUSE, Reason};
 use crate::state::PartId;
 use bytes::Bytes;
 use geminga_common::clock::Mono;
@@ -34,25 +34,25 @@ pub(super) struct Queue {
     offers: VecDeque<Offer>,
     held: usize,
     /// The output state. `None` while the writer task is running and owns it.
-    out: Option<Out>,
-    rests_until: Mono,
+    out: Option<Output>,
+    paused_until: Mono,
 }
 
 /// The file being appended to, and the number of the next file.
-pub(super) struct Out {
+pub(super) struct Output {
     next: u64,
-    file: Option<Growing>,
+    file: Option<OpenFile>,
 }
 
-struct Growing {
+struct OpenFile {
     number: u64,
     handle: Arc<dyn DiskFile>,
     end: u64,
 }
 
 impl Queue {
-    pub(super) fn new(out: Out) -> Self {
-        Self { offers: VecDeque::new(), held: 0, out: Some(out), rests_until: Mono::ZERO }
+    pub(super) fn new(out: Output) -> Self {
+        Self { offers: VecDeque::new(), held: 0, out: Some(out), paused_until: Mono::ZERO }
     }
 
     #[cfg(test)]
@@ -61,14 +61,14 @@ impl Queue {
     }
 
     /// Pauses writes until `until` and drops the queue. Returns the number of blocks dropped.
-    fn rest(&mut self, until: Mono) -> usize {
-        self.rests_until = until;
+    fn pause(&mut self, until: Mono) -> usize {
+        self.paused_until = until;
         self.held -= self.offers.iter().map(|offer| offer.held).sum::<usize>();
         self.offers.drain(..).map(|offer| offer.blocks.len()).sum()
     }
 }
 
-impl Out {
+impl Output {
     /// Always starts a new file, because an existing one may end in a torn write.
     pub(super) fn new(next: u64) -> Self {
         Self { next, file: None }
@@ -83,7 +83,7 @@ impl DiskCache {
         }
         let mut queue = self.0.queue.lock();
         let behind = queue.held > 0 && queue.held + held > QUEUE_MAX;
-        if behind || self.0.clock.mono() < queue.rests_until {
+        if behind || self.0.clock.mono() < queue.paused_until {
             self.0.counts.left_out.fetch_add(blocks.len() as u64, Ordering::Relaxed);
             return;
         }
@@ -95,7 +95,7 @@ impl DiskCache {
         }
     }
 
-    async fn write_all(&self, mut out: Out) {
+    async fn write_all(&self, mut out: Output) {
         loop {
             let offer = {
                 let mut queue = self.0.queue.lock();
@@ -121,23 +121,23 @@ impl DiskCache {
     }
 }
 
-impl Shared {
-    fn write(&self, out: &mut Out, offer: Offer) {
+impl CacheInner {
+    fn write(&self, out: &mut Output, offer: Offer) {
         let mut blocks = offer.blocks;
         {
-            let shelf = self.shelf.lock();
-            blocks.retain(|(nth, _)| !shelf.knows((offer.part, *nth)));
+            let index = self.index.lock();
+            blocks.retain(|(nth, _)| !index.contains((offer.part, *nth)));
         }
         let mut left = &blocks[..];
         while !left.is_empty() {
-            let (now, later) = left.split_at(format::taken(left));
+            let (now, later) = left.split_at(format::blocks_in_next_extent(left));
             let (buffer, extent) = format::seal(offer.part, now);
             if let Err((reason, error)) = self.append(out, buffer.as_slice(), &extent) {
                 // Keep what the file already holds, and continue in a new file.
                 out.file = None;
-                let waiting = self.queue.lock().rest(self.clock.mono() + REST);
+                let waiting = self.queue.lock().pause(self.clock.mono() + ERROR_PAUSE);
                 self.counts.left_out.fetch_add((left.len() + waiting) as u64, Ordering::Relaxed);
-                return self.tell(reason, &error, "pausing writes for a minute");
+                return self.report(reason, &error, "pausing writes for a minute");
             }
             left = later;
         }
@@ -145,7 +145,7 @@ impl Shared {
 
     fn append(
         &self,
-        out: &mut Out,
+        out: &mut Output,
         bytes: &[u8],
         extent: &format::Extent,
     ) -> Result<(), (Reason, io::Error)> {
@@ -165,16 +165,16 @@ impl Shared {
         }
         let at = file.end;
         file.end += length;
-        let mut shelf = self.shelf.lock();
-        shelf.grown(file.number, file.end);
-        shelf.holds(file.number, at, extent);
-        drop(shelf);
+        let mut index = self.index.lock();
+        index.set_size(file.number, file.end);
+        index.add_extent(file.number, at, extent);
+        drop(index);
         out.file = Some(file);
         self.counts.written_bytes.fetch_add(length, Ordering::Relaxed);
         Ok(())
     }
 
-    fn begin(&self, out: &mut Out) -> Result<Growing, (Reason, io::Error)> {
+    fn begin(&self, out: &mut Output) -> Result<OpenFile, (Reason, io::Error)> {
         let number = out.next;
         out.next += 1;
         let path = self.path(number);
@@ -188,21 +188,24 @@ impl Shared {
             fault(error)
         })?;
         let end = format::PAGE as u64;
-        self.shelf.lock().add(number, reading, end);
-        Ok(Growing { number, handle, end })
+        self.index.lock().add(number, reading, end);
+        Ok(OpenFile { number, handle, end })
     }
 
     /// Evicts files until `length` more bytes fit within both the size limit and the free-space limit. If
     /// other data fills the disk, this evicts the whole cache.
-    fn make_room(&self, out: &mut Out, length: u64) -> Result<(), (Reason, io::Error)> {
+    fn make_room(&self, out: &mut Output, length: u64) -> Result<(), (Reason, io::Error)> {
         loop {
             let length = length + if out.file.is_none() { format::PAGE as u64 } else { 0 };
-            let within = self.shelf.lock().bytes() + length <= self.settings.bytes;
-            if within && self.is_spare(length) {
+            let within = self.index.lock().bytes() + length <= self.settings.bytes;
+            if within && self.has_free_space(length) {
                 return Ok(());
             }
-            let Some(number) = self.shelf.lock().evict() else {
-                return Err((Reason::Room, io::Error::new(io::ErrorKind::StorageFull, self.wanting())));
+            let Some(number) = self.index.lock().evict() else {
+                return Err((
+                    Reason::ReaderLimits,
+                    io::Error::new(io::ErrorKind::StorageFull, self.low_space_message()),
+                ));
             };
             if out.file.as_ref().is_some_and(|file| file.number == number) {
                 out.file = None;
@@ -212,12 +215,12 @@ impl Shared {
     }
 
     /// Returns whether writing `length` bytes leaves enough free space. Assumes so if free space is unknown.
-    fn is_spare(&self, length: u64) -> bool {
+    fn has_free_space(&self, length: u64) -> bool {
         let Ok(space) = self.disk.space(&self.settings.dir) else { return true };
         space.available >= length.saturating_add(space.total / 100 * self.settings.free_percent)
     }
 
-    fn wanting(&self) -> String {
+    fn low_space_message(&self) -> String {
         format!("less than {} % of the file system would be left free", self.settings.free_percent)
     }
 }
@@ -227,5 +230,5 @@ fn fault(error: io::Error) -> (Reason, io::Error) {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
     );
-    (if full { Reason::Room } else { Reason::Write }, error)
+    (if full { Reason::ReaderLimits } else { Reason::Write }, error)
 }

@@ -30,7 +30,7 @@ pub struct Attributes {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Stored {
+struct StoredAttributes {
     #[prost(string, tag = "1")]
     cluster: String,
     #[prost(string, optional, tag = "2")]
@@ -53,7 +53,7 @@ struct Stored {
 
 impl Attributes {
     pub(super) fn encode(&self) -> Vec<u8> {
-        Stored {
+        StoredAttributes {
             cluster: self.cluster.clone(),
             topic: self.topic.clone(),
             topic_id: self.topic_id.0,
@@ -68,8 +68,8 @@ impl Attributes {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let stored =
-            Stored::decode(bytes).map_err(|_| FormatError::Inconsistent("attributes cannot be decoded"))?;
+        let stored = StoredAttributes::decode(bytes)
+            .map_err(|_| FormatError::Inconsistent("attributes cannot be decoded"))?;
         Ok(Self {
             cluster: stored.cluster,
             topic: stored.topic,

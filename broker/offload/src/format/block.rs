@@ -115,9 +115,9 @@ impl Body {
 /// # Errors
 /// The block is corrupt, or does not match the row.
 pub fn open_at(block: Bytes, row: &Row) -> Result<Vec<Entry>, FormatError> {
-    let told = block.len() >= BLOCK_HEADER_LEN && u32_at(&block, 28) == row.crc;
+    let crc_matches = block.len() >= BLOCK_HEADER_LEN && u32_at(&block, 28) == row.crc;
     let entries = open(block)?;
-    if !told || entries.first().is_none_or(|entry| entry.id != row.first) {
+    if !crc_matches || entries.first().is_none_or(|entry| entry.id != row.first) {
         return Err(FormatError::Inconsistent("block does not match its index row"));
     }
     Ok(entries)
@@ -154,23 +154,24 @@ pub fn open(mut block: Bytes) -> Result<Vec<Entry>, FormatError> {
 }
 
 fn split(mut body: Bytes, first: u64, count: u32) -> Result<Vec<Entry>, FormatError> {
-    const RAGGED: FormatError = FormatError::Inconsistent("entry lengths do not add up to the block length");
+    const BAD_LENGTHS: FormatError =
+        FormatError::Inconsistent("entry lengths do not add up to the block length");
     // Bound the count by the body size, so that a corrupt count cannot cause a large allocation.
     if count as usize > body.len() / ENTRY_OVERHEAD || first.checked_add(u64::from(count)).is_none() {
-        return Err(RAGGED);
+        return Err(BAD_LENGTHS);
     }
     let mut entries = Vec::with_capacity(count as usize);
     for nth in 0..u64::from(count) {
         if body.len() < ENTRY_OVERHEAD {
-            return Err(RAGGED);
+            return Err(BAD_LENGTHS);
         }
         let (length, crc) = (body.get_u32_le() as usize, body.get_u32_le());
         let header = body.split_to(ENTRY_HEADER_LEN);
         if body.len() < length {
-            return Err(RAGGED);
+            return Err(BAD_LENGTHS);
         }
         let header = header[..].try_into().expect("split at this length");
         entries.push(Entry { id: EntryId(first + nth), crc, header, payload: body.split_to(length) });
     }
-    if body.is_empty() { Ok(entries) } else { Err(RAGGED) }
+    if body.is_empty() { Ok(entries) } else { Err(BAD_LENGTHS) }
 }

@@ -13,8 +13,8 @@ use geminga_common::ids::LedgerId;
 
 const DIRECTORY_MAGIC: [u8; 4] = *b"GMDR";
 const END_MAGIC: [u8; 8] = *b"GMPARTED";
-const FIXED: usize = 16;
-const ROW: usize = 40;
+const FIXED_LEN: usize = 16;
+const ROW_LEN: usize = 40;
 
 /// The directory row of one ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +57,7 @@ impl Directory {
     #[must_use]
     pub fn seal(&self) -> Bytes {
         let (first, last) = (self.rows[0], self.rows[self.rows.len() - 1]);
-        let mut out = BytesMut::with_capacity(FIXED + ROW * self.rows.len() + TRAILER_LEN);
+        let mut out = BytesMut::with_capacity(FIXED_LEN + ROW_LEN * self.rows.len() + TRAILER_LEN);
         out.put_slice(&DIRECTORY_MAGIC);
         out.put_u16_le(VERSION);
         out.put_u16_le(0);
@@ -90,7 +90,7 @@ impl Directory {
     /// # Errors
     /// The directory is corrupt, inconsistent or of an unknown version.
     pub fn open(bytes: &[u8], end: &End) -> Result<Self, FormatError> {
-        if bytes.len() as u64 != end.length || bytes.len() < FIXED {
+        if bytes.len() as u64 != end.length || bytes.len() < FIXED_LEN {
             return Err(FormatError::Length("the directory"));
         }
         if bytes[..4] != DIRECTORY_MAGIC {
@@ -104,7 +104,9 @@ impl Directory {
             return Err(FormatError::Version(version));
         }
         let count = u32_at(bytes, 8);
-        if (count as usize).checked_mul(ROW).and_then(|rows| rows.checked_add(FIXED)) != Some(bytes.len()) {
+        if (count as usize).checked_mul(ROW_LEN).and_then(|rows| rows.checked_add(FIXED_LEN))
+            != Some(bytes.len())
+        {
             return Err(FormatError::Length("the directory"));
         }
         let row = |at: &[u8]| Row {
@@ -113,11 +115,13 @@ impl Directory {
             shape: Shape { size: u64_at(at, 16), footer_offset: u64_at(at, 24), footer_crc: u32_at(at, 32) },
         };
         let reserved = |at: &[u8]| u32_at(at, 36) == 0;
-        if bytes[6..8] != [0; 2] || u32_at(bytes, 12) != 0 || !bytes[FIXED..].chunks_exact(ROW).all(reserved)
+        if bytes[6..8] != [0; 2]
+            || u32_at(bytes, 12) != 0
+            || !bytes[FIXED_LEN..].chunks_exact(ROW_LEN).all(reserved)
         {
             return Err(FormatError::Inconsistent("reserved bytes of the directory are not 0"));
         }
-        let directory = Self { rows: bytes[FIXED..].chunks_exact(ROW).map(row).collect() };
+        let directory = Self { rows: bytes[FIXED_LEN..].chunks_exact(ROW_LEN).map(row).collect() };
         directory.check(end)?;
         Ok(directory)
     }
@@ -225,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_although_its_checksums_hold() {
+    fn inconsistent_directories_are_rejected_despite_valid_checksums() {
         assert!(with(|d| d.rows[1].offset = 301).is_err(), "a gap");
         assert!(with(|d| d.rows[1].ledger = LedgerId(7)).is_err(), "a ledger twice");
         assert!(with(|d| d.rows.truncate(1)).is_err(), "one ledger alone");
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_shows() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let bytes = directory().seal();
         for at in 0..bytes.len() * 8 {
             let mut changed = bytes.to_vec();
@@ -250,8 +254,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(
-            mut body in proptest::collection::vec(any::<u8>(), FIXED..200),
+        fn arbitrary_directories_do_not_panic(
+            mut body in proptest::collection::vec(any::<u8>(), FIXED_LEN..200),
             offset: u64,
             first: u64,
             ledgers in 0_u32..6,
@@ -263,7 +267,7 @@ mod tests {
         }
 
         #[test]
-        fn no_last_bytes_make_it_panic(mut last in proptest::collection::vec(any::<u8>(), TRAILER_LEN)) {
+        fn arbitrary_trailers_do_not_panic(mut last in proptest::collection::vec(any::<u8>(), TRAILER_LEN)) {
             last[..12].copy_from_slice(b"GMPARTED\x01\0\0\0");
             let crc = crc32c(&last[..44]).to_le_bytes();
             last[44..].copy_from_slice(&crc);

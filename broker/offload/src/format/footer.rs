@@ -12,8 +12,8 @@ use std::ops::Range;
 pub const TRAILER_LEN: usize = 48;
 const FOOTER_MAGIC: [u8; 4] = *b"GMFT";
 const TRAILER_MAGIC: [u8; 8] = *b"GMOBJEND";
-const FIXED: usize = 64;
-const ROW: usize = 40;
+const FIXED_LEN: usize = 64;
+const ROW_LEN: usize = 40;
 
 /// The index row of one block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,7 +94,8 @@ impl Footer {
     #[must_use]
     pub fn seal(&self, offset: u64) -> (Bytes, u32) {
         let attributes = self.attributes.encode();
-        let mut out = BytesMut::with_capacity(FIXED + attributes.len() + ROW * self.rows.len() + TRAILER_LEN);
+        let mut out =
+            BytesMut::with_capacity(FIXED_LEN + attributes.len() + ROW_LEN * self.rows.len() + TRAILER_LEN);
         out.put_slice(&FOOTER_MAGIC);
         out.put_u16_le(VERSION);
         out.put_u16_le(0);
@@ -131,7 +132,7 @@ impl Footer {
     /// # Errors
     /// The footer is corrupt, inconsistent or of an unknown version.
     pub fn open(bytes: &[u8], trailer: &Trailer) -> Result<Self, FormatError> {
-        if bytes.len() as u64 != trailer.footer_length || bytes.len() < FIXED {
+        if bytes.len() as u64 != trailer.footer_length || bytes.len() < FIXED_LEN {
             return Err(FormatError::Length("the footer"));
         }
         if bytes[..4] != FOOTER_MAGIC {
@@ -145,7 +146,7 @@ impl Footer {
             return Err(FormatError::Version(version));
         }
         let (attributes, rows) = (u32_at(bytes, 8) as usize, u32_at(bytes, 12) as usize);
-        let wanted = rows.checked_mul(ROW).and_then(|rows| rows.checked_add(FIXED + attributes));
+        let wanted = rows.checked_mul(ROW_LEN).and_then(|rows| rows.checked_add(FIXED_LEN + attributes));
         if wanted != Some(bytes.len()) {
             return Err(FormatError::Length("the footer"));
         }
@@ -158,14 +159,14 @@ impl Footer {
             crc: u32_at(at, 36),
         };
         let footer = Self {
-            attributes: Attributes::decode(&bytes[FIXED..FIXED + attributes])?,
-            rows: bytes[FIXED + attributes..].chunks_exact(ROW).map(row).collect(),
+            attributes: Attributes::decode(&bytes[FIXED_LEN..FIXED_LEN + attributes])?,
+            rows: bytes[FIXED_LEN + attributes..].chunks_exact(ROW_LEN).map(row).collect(),
             entries: u64_at(bytes, 16),
             length: u64_at(bytes, 24),
             last_publish_ms: u64_at(bytes, 32),
         };
         footer.check(trailer)?;
-        if u64_at(bytes, 40) != trailer.footer_offset || bytes[48..FIXED] != [0; 16] {
+        if u64_at(bytes, 40) != trailer.footer_offset || bytes[48..FIXED_LEN] != [0; 16] {
             return Err(FormatError::Inconsistent("footer and trailer disagree"));
         }
         Ok(footer)

@@ -107,7 +107,7 @@ fn a_block_in_another_ones_place_is_noticed() {
 }
 
 #[test]
-fn every_cut_is_noticed() {
+fn every_truncation_is_detected() {
     let whole = object(&[sourced(0, b"abc"), sourced(1, b"d")], 1, Compression::None);
     for length in 0..whole.len() {
         assert!(open(&whole[..length]).is_err(), "cut at {length}");
@@ -128,7 +128,7 @@ fn an_index_of_impossible_entries_is_refused() {
 }
 
 #[test]
-fn a_ledger_that_is_not_whole_is_no_object() {
+fn an_incomplete_or_unordered_ledger_is_rejected() {
     let closed = Closed { entries: 2, length: 2 * 32 + 2 };
     let mut writer = ObjectWriter::new(attributes(), closed, 1 << 20, Compression::None);
     assert_eq!(writer.push(&sourced(0, b"a")), Ok(None));
@@ -153,7 +153,7 @@ fn an_entry_leads_to_its_block() {
 
 proptest! {
     #[test]
-    fn what_goes_in_comes_out(
+    fn entries_round_trip(
         payloads in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 1..40),
         block_bytes in 1_usize..600,
         zstd in any::<bool>(),

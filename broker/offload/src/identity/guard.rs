@@ -9,8 +9,8 @@
 
 use super::{InBucket, Recorded, Refusal, Step, StoreId, Tag, TagError, decide, look};
 use crate::blob::{Answer, Arriving, BlobError, Blobs, Listed, Part, Throttled, UploadId};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
-use crate::mutant::{Mutant, active};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use geminga_common::clock::Clock;
@@ -28,7 +28,7 @@ const STEPS_MAX: usize = 16;
 
 /// The result of a successful identity check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum Ownership {
     /// The store belongs to this cluster.
     Confirmed,
     /// The store is not claimed yet, and the cluster has no other. The first use claims it.
@@ -36,7 +36,7 @@ pub enum Standing {
 }
 
 /// The cluster name and the configured store.
-pub struct Place {
+pub struct StoreLocation {
     /// Name of the cluster.
     pub cluster: String,
     /// The store's URL and endpoint, without secrets.
@@ -44,20 +44,20 @@ pub struct Place {
 }
 
 /// An object store whose identity is checked before use.
-pub struct Guarded {
+pub struct GuardedStore {
     blobs: Arc<dyn Blobs>,
     meta: Arc<dyn MetadataStore>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
-    place: Place,
+    place: StoreLocation,
     /// The confirmed store id. Cleared when a check finds a different identity or none.
     confirmed: Mutex<Option<StoreId>>,
     /// Number of finished checks. A caller that waited while one finished reuses its result.
-    askings: AtomicU64,
-    last: tokio::sync::Mutex<Option<BlobError>>,
+    checks_done: AtomicU64,
+    last_error: tokio::sync::Mutex<Option<BlobError>>,
 }
 
-impl Guarded {
+impl GuardedStore {
     /// Guards a store.
     #[must_use]
     pub fn new(
@@ -65,57 +65,61 @@ impl Guarded {
         meta: Arc<dyn MetadataStore>,
         clock: Arc<dyn Clock>,
         rng: Rng,
-        place: Place,
+        place: StoreLocation,
     ) -> Self {
-        let (confirmed, askings, last) = Default::default();
-        Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, askings, last }
+        let (confirmed, checks_done, last_error) = Default::default();
+        Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, checks_done, last_error }
     }
 
     /// Checks the identity without claiming the store.
     ///
     /// # Errors
     /// The store is not this cluster's, or the check could not be completed.
-    pub async fn check(&self) -> Result<Standing, BlobError> {
-        self.ask(false).await
+    pub async fn check(&self) -> Result<Ownership, BlobError> {
+        self.resolve(false).await
     }
 
     /// Returns once the store is confirmed, claiming it if necessary.
-    async fn settled(&self) -> Result<(), BlobError> {
+    async fn ensure_confirmed(&self) -> Result<(), BlobError> {
         if self.confirmed.lock().is_some() {
             return Ok(());
         }
-        let before = self.askings.load(Ordering::Acquire);
-        let mut last = self.last.lock().await;
+        let before = self.checks_done.load(Ordering::Acquire);
+        let mut last_error = self.last_error.lock().await;
         if self.confirmed.lock().is_some() {
             return Ok(());
         }
-        if let (true, Some(error)) = (self.askings.load(Ordering::Acquire) > before, &*last) {
+        if let (true, Some(error)) = (self.checks_done.load(Ordering::Acquire) > before, &*last_error) {
             return Err(error.clone());
         }
-        let asked = self.ask(true).await;
-        self.askings.fetch_add(1, Ordering::AcqRel);
-        match asked {
+        let result = self.resolve(true).await;
+        self.checks_done.fetch_add(1, Ordering::AcqRel);
+        match result {
             Ok(_) => {
-                if last.take().is_some() {
+                if last_error.take().is_some() {
                     tracing::info!(store = self.place.here, "object store identity confirmed; resuming");
                 }
                 Ok(())
             }
             Err(error) => {
-                if last.as_ref() != Some(&error) {
-                    tracing::warn!(code = %error.code(), %error, "object store identity not confirmed; suspending its use");
+                if last_error.as_ref() != Some(&error) {
+                    tracing::warn!(
+                        code = %error.code(),
+                        %error,
+                        "object store identity not confirmed; suspending its use"
+                    );
                 }
-                *last = Some(error.clone());
+                *last_error = Some(error.clone());
                 Err(error)
             }
         }
     }
 
     /// Reads the bucket's identity again, even if it is already confirmed.
-    async fn looked_at(&self) -> Result<(), BlobError> {
+    async fn recheck(&self) -> Result<(), BlobError> {
         let known = *self.confirmed.lock();
         if let Some(id) = known
-            && !active(Mutant::TrustFirstLook)
+            && !active(InjectedBug::CheckIdentityOnce)
         {
             match look(&*self.blobs, &self.place.cluster).await? {
                 InBucket::Is(tag) if tag.id == id => return Ok(()),
@@ -123,21 +127,21 @@ impl Guarded {
                 _ => *self.confirmed.lock() = None,
             }
         }
-        self.settled().await
+        self.ensure_confirmed().await
     }
 
     /// Rechecks the identity on "not found": the object may exist, and the store may have been swapped.
-    async fn or_another_store<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
+    async fn recheck_if_absent<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
         if matches!(found, Err(BlobError::Absent(_))) {
-            self.looked_at().await?;
+            self.recheck().await?;
         }
         found
     }
 
     /// Runs the claim protocol until the store is confirmed or refused. Without `claim`, stops before the
     /// first claiming step.
-    async fn ask(&self, claim: bool) -> Result<Standing, BlobError> {
-        let Place { cluster, here } = &self.place;
+    async fn resolve(&self, claim: bool) -> Result<Ownership, BlobError> {
+        let StoreLocation { cluster, here } = &self.place;
         let record = Keys::new(cluster).object_store();
         for _ in 0..STEPS_MAX {
             let stored = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
@@ -156,11 +160,11 @@ impl Guarded {
                 }
                 (Step::Good, Some(recorded)) => {
                     let id = recorded.id;
-                    self.remember(&record, stored, recorded).await;
+                    self.update_location(&record, stored, recorded).await;
                     *self.confirmed.lock() = Some(id);
-                    return Ok(Standing::Confirmed);
+                    return Ok(Ownership::Confirmed);
                 }
-                _ if !claim => return Ok(Standing::Unclaimed),
+                _ if !claim => return Ok(Ownership::Unclaimed),
                 (Step::Write(id), Some(recorded)) => {
                     let made_ms = recorded.made_ms;
                     let tag = Tag { id, cluster: cluster.clone(), made_ms };
@@ -204,7 +208,7 @@ impl Guarded {
     }
 
     /// Records the store's new location if it has moved, so that error messages name the right one.
-    async fn remember(&self, key: &str, stored: Option<Record>, recorded: Recorded) {
+    async fn update_location(&self, key: &str, stored: Option<Record>, recorded: Recorded) {
         if recorded.place == self.place.here {
             return;
         }
@@ -230,16 +234,16 @@ impl Guarded {
 macro_rules! guarded {
     ($self:ident, $call:expr) => {
         async move {
-            $self.settled().await?;
+            $self.ensure_confirmed().await?;
             $call.await
         }
         .boxed()
     };
 }
 
-impl Blobs for Guarded {
+impl Blobs for GuardedStore {
     fn ready(&self) -> Answer<'_, ()> {
-        self.looked_at().boxed()
+        self.recheck().boxed()
     }
     fn throttled(&self) -> Throttled {
         self.blobs.throttled()
@@ -269,16 +273,16 @@ impl Blobs for Guarded {
         guarded!(self, self.blobs.complete(key, upload, parts))
     }
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
-        guarded!(self, async { self.or_another_store(self.blobs.size(key).await).await })
+        guarded!(self, async { self.recheck_if_absent(self.blobs.size(key).await).await })
     }
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        guarded!(self, async { self.or_another_store(self.blobs.range(key, range).await).await })
+        guarded!(self, async { self.recheck_if_absent(self.blobs.range(key, range).await).await })
     }
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
         let begun = async move {
-            self.settled().await?;
+            self.ensure_confirmed().await?;
             let pieces = self.blobs.arriving(key, range);
-            Ok::<_, BlobError>(pieces.then(move |piece| self.or_another_store(piece)))
+            Ok::<_, BlobError>(pieces.then(move |piece| self.recheck_if_absent(piece)))
         };
         begun.try_flatten_stream().boxed()
     }

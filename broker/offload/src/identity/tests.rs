@@ -1,10 +1,10 @@
 //! Tests of the store identity: the decision table, claims with faults and races at every step, and wrong
 //! buckets.
 
-use super::guard::{Guarded, Place, Standing};
+use super::guard::{GuardedStore, Ownership, StoreLocation};
 use super::*;
 use crate::blob::sim::{FAULTS, Fault, Faults, SimBlobs};
-use crate::tests::world::DoubtfulMeta;
+use crate::tests::world::FaultyMeta;
 use futures::FutureExt as _;
 use geminga_common::clock::ManualClock;
 use geminga_common::error::{Code, Coded};
@@ -19,7 +19,7 @@ const CLUSTER: &str = "c";
 /// One cluster's metadata and two buckets, used by successive processes.
 struct World {
     faults: Faults,
-    meta: Arc<DoubtfulMeta>,
+    meta: Arc<FaultyMeta>,
     buckets: [SimBlobs; 2],
     seed: u64,
 }
@@ -33,16 +33,16 @@ impl World {
         let faults = Faults::default();
         let buckets = [SimBlobs::new(faults.clone()), SimBlobs::new(faults.clone())];
         let inner = Arc::new(MemoryStore::new(Arc::new(ManualClock::at_wall_ms(0))));
-        Self { meta: Arc::new(DoubtfulMeta::new(inner, faults.clone())), faults, buckets, seed }
+        Self { meta: Arc::new(FaultyMeta::new(inner, faults.clone())), faults, buckets, seed }
     }
 
     /// A new process with this bucket configured.
-    fn process(&mut self, bucket: usize) -> Guarded {
+    fn process(&mut self, bucket: usize) -> GuardedStore {
         self.seed += 1;
-        let place = Place { cluster: CLUSTER.to_owned(), here: format!("s3://b{bucket}") };
+        let place = StoreLocation { cluster: CLUSTER.to_owned(), here: format!("s3://b{bucket}") };
         let blobs = Arc::new(self.buckets[bucket].clone());
         let clock = Arc::new(ManualClock::at_wall_ms(1_000));
-        Guarded::new(blobs, self.meta.clone(), clock, Rng::seeded(self.seed), place)
+        GuardedStore::new(blobs, self.meta.clone(), clock, Rng::seeded(self.seed), place)
     }
 
     async fn recorded(&self) -> Option<Recorded> {
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    async fn lands(&self) {
+    async fn deliver_delayed(&self) {
         self.buckets.iter().for_each(SimBlobs::land);
         self.meta.land().await;
         self.buckets.iter().for_each(|bucket| bucket.wake(0));
@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Asserts that this bucket is the confirmed store, and that the other holds at most an identity object.
-    async fn holds(&self, bucket: usize) {
+    async fn assert_confirmed(&self, bucket: usize) {
         let recorded = self.recorded().await.expect("something is recorded");
         assert!(recorded.confirmed);
         assert_eq!(self.tag(bucket).await, Some(recorded.id));
@@ -80,7 +80,7 @@ fn tag(id: u128) -> InBucket {
     InBucket::Is(Tag { id: StoreId(id), cluster: "x".into(), made_ms: 0 })
 }
 
-fn refused(step: &Result<Standing, BlobError>) -> Option<&Refusal> {
+fn refused(step: &Result<Ownership, BlobError>) -> Option<&Refusal> {
     match step {
         Err(BlobError::Wrong(refusal)) => Some(refusal),
         _ => None,
@@ -88,7 +88,7 @@ fn refused(step: &Result<Standing, BlobError>) -> Option<&Refusal> {
 }
 
 #[test]
-fn the_table_holds() {
+fn decide_follows_the_documented_table() {
     let recorded = |confirmed, place: &str| {
         Some(Recorded { id: StoreId(1), confirmed, place: place.into(), made_ms: 0 })
     };
@@ -115,14 +115,14 @@ fn the_table_holds() {
         (&confirmed, InBucket::Unreadable(TagError::Version(2)), "GM-6002"),
     ] {
         let step = decide(CLUSTER, "here", recorded.as_ref(), &bucket);
-        let told = match &step {
+        let actual = match &step {
             Step::Good => "good".to_owned(),
             Step::Intend => "intend".to_owned(),
             Step::Write(id) => format!("write {}", id.0),
             Step::Confirm => "confirm".to_owned(),
             Step::Refuse(refusal) => refusal.code().to_string(),
         };
-        assert_eq!(told, wanted, "{recorded:?} {bucket:?}");
+        assert_eq!(actual, wanted, "{recorded:?} {bucket:?}");
         if let (Step::Refuse(refusal), Some(recorded)) = (&step, recorded)
             && recorded.confirmed
             && !matches!(refusal, Refusal::Unreadable { .. })
@@ -134,7 +134,7 @@ fn the_table_holds() {
 }
 
 #[test]
-fn an_identity_is_these_bytes() {
+fn identity_encodings_match_their_golden_bytes() {
     let made =
         Tag { id: StoreId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10), cluster: "eu".into(), made_ms: 9 };
     let bytes = made.encode();
@@ -166,18 +166,18 @@ fn an_identity_is_these_bytes() {
 }
 
 #[tokio::test]
-async fn a_look_writes_nothing_and_the_first_use_claims() {
+async fn a_check_writes_nothing_and_the_first_use_claims() {
     let mut world = World::new();
     let process = world.process(0);
-    assert_eq!(process.check().await, Ok(Standing::Unclaimed));
+    assert_eq!(process.check().await, Ok(Ownership::Unclaimed));
     assert_eq!((world.recorded().await, world.tag(0).await), (None, None));
     process.put("c/x", vec![], u64::MAX).await.unwrap();
-    world.holds(0).await;
+    world.assert_confirmed(0).await;
     assert_eq!(world.buckets[0].keys(), ["c/geminga.id", "c/x"]);
     let steps = world.faults.steps();
     process.size("c/x").await.unwrap();
     assert_eq!(world.faults.steps(), steps + 1, "a confirmed store is not checked again");
-    assert_eq!(world.process(0).check().await, Ok(Standing::Confirmed));
+    assert_eq!(world.process(0).check().await, Ok(Ownership::Confirmed));
 }
 
 #[tokio::test]
@@ -219,7 +219,7 @@ async fn another_bucket_is_neither_read_nor_written() {
 }
 
 #[tokio::test]
-async fn a_bucket_that_is_put_right_is_used_without_a_new_start_and_moved_content_is_the_same_store() {
+async fn a_copied_store_is_accepted_without_a_restart() {
     let mut world = World::new();
     world.process(0).put("c/x", vec!["x".into()], u64::MAX).await.unwrap();
     let process = world.process(1);
@@ -248,19 +248,19 @@ async fn a_claim_survives_every_fault_at_every_step() {
             let reached = world.faults.steps() > at;
             world.faults.plan(None);
             if outcome == Some(Ok(())) {
-                world.holds(0).await;
+                world.assert_confirmed(0).await;
             }
             // Delayed and stalled requests arrive either before or after the next process runs.
             if at % 2 == 0 {
-                world.lands().await;
+                world.deliver_delayed().await;
             }
             world
                 .process(0)
                 .put("c/x", vec![], u64::MAX)
                 .await
                 .unwrap_or_else(|e| panic!("{fault:?} at {at}: {e}"));
-            world.lands().await;
-            world.holds(0).await;
+            world.deliver_delayed().await;
+            world.assert_confirmed(0).await;
             world.process(0).ready().await.unwrap();
             if !reached {
                 break;
@@ -272,7 +272,7 @@ async fn a_claim_survives_every_fault_at_every_step() {
 }
 
 #[tokio::test]
-async fn a_claim_that_was_interrupted_binds_nobody_to_its_bucket() {
+async fn an_interrupted_claim_does_not_bind_the_cluster() {
     for fault in [Fault::CrashBefore, Fault::CrashAfter, Fault::Asleep] {
         for at in 0..16 {
             let mut world = World::new();
@@ -288,8 +288,8 @@ async fn a_claim_that_was_interrupted_binds_nobody_to_its_bucket() {
             let second = world.process(1).put("c/x", vec![], u64::MAX).await;
             assert!(!done || confirmed);
             assert_eq!(second.is_ok(), !confirmed, "{fault:?} at {at}: {second:?}");
-            world.lands().await;
-            world.holds(usize::from(!confirmed)).await;
+            world.deliver_delayed().await;
+            world.assert_confirmed(usize::from(!confirmed)).await;
             let back = world.process(0).check().await;
             assert_eq!(back.is_ok(), confirmed, "{fault:?} at {at}: {back:?}");
         }
@@ -297,7 +297,7 @@ async fn a_claim_that_was_interrupted_binds_nobody_to_its_bucket() {
 }
 
 #[tokio::test]
-async fn of_two_that_claim_at_once_one_store_is_confirmed() {
+async fn concurrent_claims_confirm_exactly_one_store() {
     // The first claimant pauses after each of its steps in turn, while the second runs to completion.
     for other in [0, 1] {
         for pause in 0..12 {
@@ -311,13 +311,13 @@ async fn of_two_that_claim_at_once_one_store_is_confirmed() {
             let began = going.await;
             assert!(began.is_ok() || ended.is_ok(), "{other} {pause}: {began:?} {ended:?}");
             assert_eq!(began.is_ok() && ended.is_ok(), other == 0, "{other} {pause}: {began:?} {ended:?}");
-            world.holds(if ended.is_ok() { other } else { 0 }).await;
+            world.assert_confirmed(if ended.is_ok() { other } else { 0 }).await;
         }
     }
 }
 
 #[tokio::test]
-async fn all_who_wait_share_one_asking_and_its_reason() {
+async fn concurrent_callers_share_one_check_and_its_error() {
     let mut world = World::new();
     let _plan = world.faults.plan(Some((0, Fault::FailBefore)));
     let process = world.process(0);

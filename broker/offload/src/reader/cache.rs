@@ -20,7 +20,7 @@ pub(super) type Block = Arc<Vec<Entry>>;
 /// Copies the payloads in `taken` out of their block if the requested range ends inside the block and covers
 /// less than a quarter of it. A payload pins its whole block until the consumer has received it, so scattered
 /// redeliveries could otherwise pin one block each. Sequential reads are not copied.
-pub(super) fn let_go(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
+pub(super) fn copy_if_sparse(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
     let bytes = |entries: &[Entry]| entries.iter().map(Entry::size).sum::<usize>();
     if block.last().is_some_and(|end| last < end.id) && bytes(taken) < bytes(block) / 4 {
         for entry in taken {
@@ -31,38 +31,38 @@ pub(super) fn let_go(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
 }
 
 /// A pending result that all interested readers can await.
-pub(super) type Flight<T> = Shared<BoxFuture<'static, Result<T, ObjectError>>>;
+pub(super) type SharedFetch<T> = Shared<BoxFuture<'static, Result<T, ObjectError>>>;
 
 enum Slot {
-    Coming(u64, Flight<Block>),
-    Here { block: Block, bytes: usize, turn: Turn },
+    Pending(u64, SharedFetch<Block>),
+    Cached { block: Block, bytes: usize, priority: Priority },
 }
 
 /// The eviction priority of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Priority {
     /// Fetched but not read yet. Survives this many eviction passes.
-    Awaited(u8),
+    Unread(u8),
     /// Read once, as in a scan, or out of chances. Evicted on the next pass.
-    Over,
+    Cold,
     /// Read more than once. Survives one eviction pass.
-    Wanted,
+    Hot,
 }
 
 /// Eviction passes that an unread block survives. Its reader may be slower than others that fill the cache.
 /// The number is finite because that reader may have gone.
-const AWAITED_TURNS: u8 = 8;
+const UNREAD_PASSES: u8 = 8;
 
-impl Turn {
-    fn is_awaited(self) -> bool {
-        matches!(self, Turn::Awaited(_))
+impl Priority {
+    fn is_unread(self) -> bool {
+        matches!(self, Priority::Unread(_))
     }
 }
 
 /// The result of a cache lookup.
 pub(super) enum Found {
-    Here(Block),
-    Coming(Flight<Block>),
+    Cached(Block),
+    Pending(SharedFetch<Block>),
 }
 
 /// The cache.
@@ -70,8 +70,8 @@ pub(super) struct Cache {
     limit: usize,
     bytes: usize,
     /// Bytes of cached blocks that have not been read yet.
-    awaited_bytes: usize,
-    coming_bytes: usize,
+    unread_bytes: usize,
+    pending_bytes: usize,
     slots: HashMap<BlockKey, Slot>,
     order: VecDeque<BlockKey>,
     next_flight: u64,
@@ -82,8 +82,8 @@ impl Cache {
         Self {
             limit,
             bytes: 0,
-            awaited_bytes: 0,
-            coming_bytes: 0,
+            unread_bytes: 0,
+            pending_bytes: 0,
             slots: HashMap::new(),
             order: VecDeque::new(),
             next_flight: 0,
@@ -93,31 +93,31 @@ impl Cache {
     /// Looks up a cached or pending block. A hit updates its eviction priority.
     pub(super) fn get(&mut self, key: BlockKey) -> Option<Found> {
         match self.slots.get_mut(&key)? {
-            Slot::Coming(_, flight) => Some(Found::Coming(flight.clone())),
-            Slot::Here { block, bytes, turn } => {
-                if turn.is_awaited() {
-                    (*turn, self.awaited_bytes) = (Turn::Over, self.awaited_bytes - *bytes);
+            Slot::Pending(_, flight) => Some(Found::Pending(flight.clone())),
+            Slot::Cached { block, bytes, priority } => {
+                if priority.is_unread() {
+                    (*priority, self.unread_bytes) = (Priority::Cold, self.unread_bytes - *bytes);
                 } else {
-                    *turn = Turn::Wanted;
+                    *priority = Priority::Hot;
                 }
-                Some(Found::Here(block.clone()))
+                Some(Found::Cached(block.clone()))
             }
         }
     }
 
-    pub(super) fn knows(&self, key: BlockKey) -> bool {
+    pub(super) fn contains(&self, key: BlockKey) -> bool {
         self.slots.contains_key(&key)
     }
 
     /// Returns the cached bytes and the pending bytes.
     pub(super) fn bytes(&self) -> (usize, usize) {
-        (self.bytes, self.coming_bytes)
+        (self.bytes, self.pending_bytes)
     }
 
     /// Returns whether `bytes` more can be read ahead without evicting unread blocks. Blocks that a reader
     /// needs now are fetched regardless.
-    pub(super) fn room_ahead(&self, bytes: usize) -> bool {
-        self.awaited_bytes + self.coming_bytes + bytes <= self.limit
+    pub(super) fn has_room_ahead(&self, bytes: usize) -> bool {
+        self.unread_bytes + self.pending_bytes + bytes <= self.limit
     }
 
     /// Allocates an id for a new fetch.
@@ -127,28 +127,28 @@ impl Cache {
     }
 
     /// Marks a block as pending in fetch `id`. Replaces a copy that arrived after the caller's lookup.
-    pub(super) fn coming(&mut self, key: BlockKey, bytes: usize, id: u64, flight: Flight<Block>) {
-        self.coming_bytes += bytes;
-        let replaced = self.slots.insert(key, Slot::Coming(id, flight));
-        if let Some(Slot::Here { bytes, turn, .. }) = replaced {
-            self.left(bytes, turn);
+    pub(super) fn mark_pending(&mut self, key: BlockKey, bytes: usize, id: u64, flight: SharedFetch<Block>) {
+        self.pending_bytes += bytes;
+        let replaced = self.slots.insert(key, Slot::Pending(id, flight));
+        if let Some(Slot::Cached { bytes, priority, .. }) = replaced {
+            self.left(bytes, priority);
             self.order.retain(|other| *other != key);
         }
     }
 
     /// Updates the byte counts for a removed block.
-    fn left(&mut self, bytes: usize, turn: Turn) {
+    fn left(&mut self, bytes: usize, priority: Priority) {
         self.bytes -= bytes;
-        if turn.is_awaited() {
-            self.awaited_bytes -= bytes;
+        if priority.is_unread() {
+            self.unread_bytes -= bytes;
         }
     }
 
     /// Completes a pending block; `None` means that the fetch failed. Ignores the block if a newer fetch has
     /// replaced this one.
-    pub(super) fn landed(&mut self, key: BlockKey, bytes: usize, id: u64, block: Option<Block>) {
-        self.coming_bytes -= bytes;
-        if !matches!(self.slots.get(&key), Some(Slot::Coming(other, _)) if *other == id) {
+    pub(super) fn complete(&mut self, key: BlockKey, bytes: usize, id: u64, block: Option<Block>) {
+        self.pending_bytes -= bytes;
+        if !matches!(self.slots.get(&key), Some(Slot::Pending(other, _)) if *other == id) {
             return;
         }
         match block {
@@ -159,7 +159,7 @@ impl Cache {
 
     /// Inserts a block that was not marked as pending, unless it is already cached or pending.
     pub(super) fn add(&mut self, key: BlockKey, block: Block) {
-        if !self.knows(key) {
+        if !self.contains(key) {
             self.put(key, block);
         }
     }
@@ -167,36 +167,36 @@ impl Cache {
     /// Evicts all cached blocks.
     #[cfg(test)]
     pub(super) fn clear(&mut self) {
-        self.slots.retain(|_, slot| matches!(slot, Slot::Coming(..)));
-        (self.bytes, self.awaited_bytes, self.order) = (0, 0, VecDeque::new());
+        self.slots.retain(|_, slot| matches!(slot, Slot::Pending(..)));
+        (self.bytes, self.unread_bytes, self.order) = (0, 0, VecDeque::new());
     }
 
     fn put(&mut self, key: BlockKey, block: Block) {
         let bytes = block.iter().map(|entry| entry.payload.len() + ENTRY_BYTES).sum();
         self.bytes += bytes;
-        self.awaited_bytes += bytes;
-        self.slots.insert(key, Slot::Here { block, bytes, turn: Turn::Awaited(AWAITED_TURNS) });
+        self.unread_bytes += bytes;
+        self.slots.insert(key, Slot::Cached { block, bytes, priority: Priority::Unread(UNREAD_PASSES) });
         self.order.push_back(key);
         // The newest is never dropped.
-        let mut turns = self.order.len();
+        let mut chances = self.order.len();
         while self.bytes > self.limit && self.order.len() > 1 {
             let Some(oldest) = self.order.pop_front() else { return };
-            turns = turns.saturating_sub(1);
+            chances = chances.saturating_sub(1);
             match self.slots.get_mut(&oldest) {
-                Some(Slot::Here { turn, bytes, .. }) if *turn != Turn::Over && turns > 0 => {
-                    *turn = match *turn {
-                        Turn::Awaited(left) if left > 1 => Turn::Awaited(left - 1),
-                        Turn::Awaited(_) => {
-                            self.awaited_bytes -= *bytes;
-                            Turn::Over
+                Some(Slot::Cached { priority, bytes, .. }) if *priority != Priority::Cold && chances > 0 => {
+                    *priority = match *priority {
+                        Priority::Unread(left) if left > 1 => Priority::Unread(left - 1),
+                        Priority::Unread(_) => {
+                            self.unread_bytes -= *bytes;
+                            Priority::Cold
                         }
-                        _ => Turn::Over,
+                        _ => Priority::Cold,
                     };
                     self.order.push_back(oldest);
                 }
-                Some(Slot::Here { bytes, turn, .. }) => {
-                    let (bytes, turn) = (*bytes, *turn);
-                    self.left(bytes, turn);
+                Some(Slot::Cached { bytes, priority, .. }) => {
+                    let (bytes, priority) = (*bytes, *priority);
+                    self.left(bytes, priority);
                     self.slots.remove(&oldest);
                 }
                 _ => {}

@@ -4,7 +4,7 @@
 use super::tests::{Rig, entry, rig, stored};
 use super::*;
 use crate::blob::sim::{Faults, SimBlobs};
-use crate::disk_cache::{Figures as Disk, QUEUE_MAX, REST, Reason, Settings};
+use crate::disk_cache::{ERROR_PAUSE, Figures as Disk, QUEUE_MAX, Reason, Settings};
 use crate::key::AttemptId;
 use bytes::Bytes;
 use geminga_common::clock::{Clock, ManualClock};
@@ -27,7 +27,7 @@ struct Process {
 }
 
 fn settings(bytes: u64) -> Settings {
-    Settings { dir: "/cache".into(), bytes, free_percent: 1, patience: Duration::from_secs(60) }
+    Settings { dir: "/cache".into(), bytes, free_percent: 1, read_timeout: Duration::from_secs(60) }
 }
 
 async fn process(blobs: &SimBlobs, disk: impl Drive, bytes: u64) -> Process {
@@ -36,10 +36,10 @@ async fn process(blobs: &SimBlobs, disk: impl Drive, bytes: u64) -> Process {
     let opened =
         DiskCache::open(settings(bytes), Arc::new(disk), shared.clone(), tasks.clone(), Lane::here());
     let cache = opened.await.unwrap();
-    let room = Room { cache_bytes: 32 << 20, in_flight_bytes: 64 << 20 };
+    let limits = ReaderLimits { cache_bytes: 32 << 20, in_flight_bytes: 64 << 20 };
     let meters = Meters::new(shared);
     let blobs = Arc::new(blobs.clone());
-    let reader = Reader::new(blobs, "c", room, tasks, Lane::here(), meters, Some(cache.clone()));
+    let reader = Reader::new(blobs, "c", limits, tasks, Lane::here(), meters, Some(cache.clone()));
     let process = Process { reader, cache, clock };
     process.settle().await;
     process
@@ -88,28 +88,28 @@ async fn filled() -> (Rig, SimDisk) {
     let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     assert!(process.read_all(rig.target, ENTRIES, SIZE).await > 0);
-    let told = process.disk();
-    assert_eq!((told.hits, told.left_out, told.errors), (0, 0, [0; 4]));
-    assert!(told.bytes > ENTRIES * SIZE as u64 && told.bytes == disk.used(), "{told:?}, {}", disk.used());
+    let stats = process.disk();
+    assert_eq!((stats.hits, stats.left_out, stats.errors), (0, 0, [0; 4]));
+    assert!(stats.bytes > ENTRIES * SIZE as u64 && stats.bytes == disk.used(), "{stats:?}, {}", disk.used());
     (rig, disk.fork())
 }
 
 #[tokio::test]
-async fn what_was_read_once_is_asked_for_no_more_by_the_next_process_either() {
+async fn cached_blocks_need_no_requests_after_a_restart() {
     let (rig, disk) = filled().await;
     for _ in 0..2 {
         let process = process(&rig.blobs, disk.fork(), 64 * MIB).await;
         assert_eq!(process.read_all(rig.target, ENTRIES, SIZE).await, 0);
-        let told = process.disk();
-        assert_eq!((told.misses, told.written_bytes, told.errors), (0, 0, [0; 4]), "{told:?}");
-        assert!(told.hits > 160 && told.read_bytes > ENTRIES * SIZE as u64, "{told:?}");
+        let stats = process.disk();
+        assert_eq!((stats.misses, stats.written_bytes, stats.errors), (0, 0, [0; 4]), "{stats:?}");
+        assert!(stats.hits > 160 && stats.read_bytes > ENTRIES * SIZE as u64, "{stats:?}");
         process.reader.footer(rig.target).await.unwrap();
         assert_eq!(process.reader.figures().requests, 0);
     }
 }
 
 #[tokio::test]
-async fn a_small_ledger_lies_there_with_its_index() {
+async fn a_small_ledger_is_cached_with_its_index() {
     let (rig, disk) = (rig(10, 100, 200, 16 << 20).await, SimDisk::new());
     let first = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     assert_eq!(first.read_all(rig.target, 10, 100).await, 1);
@@ -136,7 +136,7 @@ async fn a_flipped_bit_costs_a_request_and_is_written_anew() {
 }
 
 #[tokio::test]
-async fn of_a_run_that_is_there_but_for_one_block_that_block_is_asked_for() {
+async fn only_the_corrupt_block_of_a_run_is_fetched() {
     let (rig, disk) = filled().await;
     let (path, length) = disk.files().into_iter().max_by_key(|(_, length)| *length).unwrap();
     disk.flip(&path, length / 2, 0);
@@ -149,7 +149,7 @@ async fn of_a_run_that_is_there_but_for_one_block_that_block_is_asked_for() {
 }
 
 #[tokio::test]
-async fn files_that_are_cut_short_emptied_or_none_of_ours_cost_requests() {
+async fn truncated_or_unknown_files_fall_back_to_the_store() {
     for kept in [0, 1, 4096, 5000, MIB, 3 * MIB + 17] {
         let (rig, disk) = filled().await;
         let cut = |path: &PathBuf| disk.open(path, OpenMode::ReadWrite).unwrap().set_len(kept).unwrap();
@@ -184,7 +184,7 @@ struct Failing(SimDisk, Broken);
 
 struct FailingFile(Arc<dyn DiskFile>, Broken);
 
-fn meets(broken: &Broken, call: &str) -> io::Result<()> {
+fn check_fault(broken: &Broken, call: &str) -> io::Result<()> {
     let broken = *broken.lock();
     broken.filter(|(what, _)| *what == call).map_or(Ok(()), |(_, kind)| Err(kind.into()))
 }
@@ -197,21 +197,21 @@ impl Drive for Failing {
         self.0.list(dir)
     }
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        meets(&self.1, if mode == OpenMode::Read { "open" } else { "create" })?;
+        check_fault(&self.1, if mode == OpenMode::Read { "open" } else { "create" })?;
         Ok(Arc::new(FailingFile(self.0.open(path, mode)?, self.1.clone())))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.rename(from, to)
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
-        meets(&self.1, "remove")?;
+        check_fault(&self.1, "remove")?;
         self.0.remove(path)
     }
     fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
         panic!("a cache waits for no sync")
     }
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        meets(&self.1, "space")?;
+        check_fault(&self.1, "space")?;
         self.0.space(dir)
     }
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
@@ -221,11 +221,11 @@ impl Drive for Failing {
 
 impl DiskFile for FailingFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        meets(&self.1, "read")?;
+        check_fault(&self.1, "read")?;
         self.0.read_exact_at(buf, offset)
     }
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        meets(&self.1, "write")?;
+        check_fault(&self.1, "write")?;
         self.0.write_all_at(buf, offset)
     }
     fn sync_data(&self) -> io::Result<()> {
@@ -240,9 +240,9 @@ impl DiskFile for FailingFile {
 }
 
 #[tokio::test]
-async fn a_disk_that_is_full_or_broken_costs_requests_and_is_written_again_when_it_is_well() {
+async fn writes_pause_on_a_full_or_failing_disk_and_resume() {
     for (call, kind, reason) in [
-        ("write", ErrorKind::StorageFull, Reason::Room),
+        ("write", ErrorKind::StorageFull, Reason::ReaderLimits),
         ("write", ErrorKind::Other, Reason::Write),
         ("create", ErrorKind::ReadOnlyFilesystem, Reason::Write),
         ("open", ErrorKind::PermissionDenied, Reason::Write),
@@ -252,15 +252,15 @@ async fn a_disk_that_is_full_or_broken_costs_requests_and_is_written_again_when_
         let process = process(&rig.blobs, Failing(disk.clone(), broken.clone()), 64 * MIB).await;
         *broken.lock() = Some((call, kind));
         assert!(process.read_all(rig.target, ENTRIES, SIZE).await > 0);
-        let told = process.disk();
+        let stats = process.disk();
         assert_eq!(
-            (process.errors(reason), told.errors.iter().sum()),
+            (process.errors(reason), stats.errors.iter().sum()),
             (1, 1),
             "{call}: one error, then writes pause"
         );
-        assert!(told.left_out > 100 && told.written_bytes == 0, "{told:?}");
+        assert!(stats.left_out > 100 && stats.written_bytes == 0, "{stats:?}");
         *broken.lock() = None;
-        process.clock.advance(REST);
+        process.clock.advance(ERROR_PAUSE);
         // Clear the memory cache, so that blocks are fetched again and written to disk.
         for _ in 0..4 {
             process.reader.0.cache.lock().clear();
@@ -285,13 +285,13 @@ async fn a_disk_that_cannot_be_read_costs_requests() {
 
 #[tokio::test]
 #[allow(clippy::await_holding_lock)] // holding the lock makes the disk hang
-async fn a_disk_that_hangs_is_left_alone() {
+async fn reads_pause_on_a_hung_disk() {
     let (rig, disk) = filled().await;
     let before = process(&rig.blobs, disk.fork(), 64 * MIB).await;
     let length = before.reader.footer(rig.target).await.unwrap().rows[7].length;
     let (broken, tasks, clock) = (Broken::default(), TaskGroup::new(), Arc::new(ManualClock::at_wall_ms(0)));
     let lane = Lane::new(&tasks, "lane", 1).unwrap();
-    let settings = Settings { patience: Duration::from_millis(50), ..settings(64 * MIB) };
+    let settings = Settings { read_timeout: Duration::from_millis(50), ..settings(64 * MIB) };
     let drive = Arc::new(Failing(disk, broken.clone()));
     let cache = DiskCache::open(settings, drive, clock.clone(), tasks.clone(), lane).await.unwrap();
     let part = rig.target.object.id();
@@ -306,15 +306,19 @@ async fn a_disk_that_hangs_is_left_alone() {
         let read = cache.read(part, vec![(7, length), (8, length)], |_, bytes| Some(bytes.len())).await;
         assert_eq!(read, [None, None]);
     }
-    let told = cache.figures();
-    assert_eq!((told.errors[Reason::Read as usize], told.misses - begun.misses), (1, 18), "waited for once");
+    let stats = cache.figures();
+    assert_eq!(
+        (stats.errors[Reason::Read as usize], stats.misses - begun.misses),
+        (1, 18),
+        "waited for once"
+    );
     drop(hung);
     tasks.stop();
     assert_eq!(tasks.join(Duration::from_secs(20)).await, Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn it_keeps_its_size_and_leaves_the_file_system_what_it_is_to_leave() {
+async fn the_size_and_free_space_limits_are_enforced() {
     let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
     let small = process(&rig.blobs, disk.clone(), 8 * MIB).await;
     small.read_all(rig.target, ENTRIES, SIZE).await;
@@ -339,7 +343,7 @@ async fn it_keeps_its_size_and_leaves_the_file_system_what_it_is_to_leave() {
     disk.capacity(Some(MIB + 5000));
     process.reader.0.cache.lock().clear();
     process.read_all(rig.target, ENTRIES, SIZE).await;
-    assert_eq!((process.errors(Reason::Room), process.disk().bytes, files(&disk).len()), (1, 0, 0));
+    assert_eq!((process.errors(Reason::ReaderLimits), process.disk().bytes, files(&disk).len()), (1, 0, 0));
 }
 
 /// Copies the object to the key of another attempt.
@@ -361,16 +365,18 @@ async fn bytes_of_another_object_are_never_served() {
     // Even a reused attempt id, with the same lengths but other bytes, is detected.
     let blobs = SimBlobs::new(Faults::default());
     let other = |id| Entry { payload: vec![0xee; SIZE].into(), ..entry(id, 0) };
-    let twin = stored(&blobs, ENTRIES, 64 << 10, other).await;
+    let impostor = stored(&blobs, ENTRIES, 64 << 10, other).await;
     let process = self::process(&blobs, disk.fork(), 64 * MIB).await;
-    let read =
-        process.reader.read(twin, EntryId(0)..=EntryId(ENTRIES - 1), 1 << 20, Vec::new(), |read| read).await;
+    let read = process
+        .reader
+        .read(impostor, EntryId(0)..=EntryId(ENTRIES - 1), 1 << 20, Vec::new(), |read| read)
+        .await;
     assert!(read.unwrap().iter().all(|entry| entry.payload.iter().all(|byte| *byte == 0xee)));
     assert!(process.errors(Reason::Damaged) > 0);
 }
 
 #[tokio::test]
-async fn whatever_a_crash_leaves_is_right_or_asked_for_again() {
+async fn reads_are_correct_after_a_crash_at_any_point() {
     let (rig, blank) = (rig(64, 4 << 10, 16 << 10, 16 << 20).await, SimDisk::new());
     let disk = blank.fork();
     disk.record();
@@ -391,7 +397,7 @@ async fn whatever_a_crash_leaves_is_right_or_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_directory_has_one_process_and_what_is_behind_is_left_out() {
+async fn the_directory_is_locked_and_a_full_queue_drops_writes() {
     let (rig, disk) = (rig(10, 100, 200, 16 << 20).await, SimDisk::new());
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     let again =

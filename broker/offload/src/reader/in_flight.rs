@@ -19,22 +19,22 @@ const SMALL_MAX: u64 = 2 << 20;
 /// `1 / SMALL_SHARE` of the limit is reserved for small requests.
 const SMALL_SHARE: u32 = 8;
 /// Number of maximum-size requests that fit in the limit at once.
-const BESIDE: u32 = 4;
+const CONCURRENT_LARGE: u32 = 4;
 
 /// The in-flight limiter.
 pub(super) struct InFlight {
-    large: Share,
-    small: Share,
+    large: Pool,
+    small: Pool,
     waiting: Mutex<HashMap<TopicId, u64>>,
     waited: AtomicU64,
 }
 
-struct Share {
+struct Pool {
     free: Arc<Semaphore>,
     units: u32,
 }
 
-impl Share {
+impl Pool {
     fn new(units: u32) -> Self {
         Self { free: Arc::new(Semaphore::new(units as usize)), units }
     }
@@ -44,9 +44,9 @@ impl Share {
         u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(self.units)
     }
 
-    fn try_turn(&self, bytes: u64) -> Option<Turn> {
+    fn try_acquire(&self, bytes: u64) -> Option<Permit> {
         let units = self.free.clone().try_acquire_many_owned(self.units(bytes)).ok()?;
-        Some(Turn { _units: Some(units) })
+        Some(Permit { _units: Some(units) })
     }
 
     fn used(&self) -> u32 {
@@ -56,14 +56,14 @@ impl Share {
 
 /// Reserved in-flight bytes, released on drop.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct Permit {
     _units: Option<OwnedSemaphorePermit>,
 }
 
 /// Counts a request as waiting until dropped.
-struct Waiting<'a>(&'a InFlight, TopicId);
+struct WaitGuard<'a>(&'a InFlight, TopicId);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitGuard<'a> {
     fn begin(of: &'a InFlight, topic: TopicId) -> Self {
         *of.waiting.lock().entry(topic).or_default() += 1;
         of.waited.fetch_add(1, Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let mut waiting = self.0.waiting.lock();
         if let Some(count) = waiting.get_mut(&self.1) {
@@ -87,37 +87,37 @@ impl InFlight {
     pub(super) fn new(bytes_max: u64) -> Self {
         let units = u32::try_from(bytes_max / UNIT).unwrap_or(u32::MAX).max(1);
         let small = (units / SMALL_SHARE).max(1);
-        let (large, small) = (Share::new((units - small).max(1)), Share::new(small));
+        let (large, small) = (Pool::new((units - small).max(1)), Pool::new(small));
         Self { large, small, waiting: Mutex::default(), waited: AtomicU64::new(0) }
     }
 
     /// Returns the maximum request size, chosen so that several readers can proceed at once.
     pub(super) fn run_max(&self) -> u64 {
-        u64::from(self.large.units / BESIDE) * UNIT
+        u64::from(self.large.units / CONCURRENT_LARGE) * UNIT
     }
 
     /// Waits until `bytes` can be reserved.
-    pub(super) async fn turn(&self, topic: TopicId, bytes: u64) -> Turn {
-        self.turn_of(if bytes <= SMALL_MAX { &self.small } else { &self.large }, topic, bytes).await
+    pub(super) async fn acquire(&self, topic: TopicId, bytes: u64) -> Permit {
+        self.acquire_from(if bytes <= SMALL_MAX { &self.small } else { &self.large }, topic, bytes).await
     }
 
     /// Like [`Self::acquire`], for read-ahead. Never uses the pool for small requests.
-    pub(super) async fn turn_ahead(&self, topic: TopicId, bytes: u64) -> Turn {
-        self.turn_of(&self.large, topic, bytes).await
+    pub(super) async fn acquire_ahead(&self, topic: TopicId, bytes: u64) -> Permit {
+        self.acquire_from(&self.large, topic, bytes).await
     }
 
-    async fn turn_of(&self, share: &Share, topic: TopicId, bytes: u64) -> Turn {
-        if let Some(turn) = share.try_turn(bytes).or_else(|| self.try_turn(bytes)) {
-            return turn;
+    async fn acquire_from(&self, pool: &Pool, topic: TopicId, bytes: u64) -> Permit {
+        if let Some(permit) = pool.try_acquire(bytes).or_else(|| self.try_acquire(bytes)) {
+            return permit;
         }
-        let _waiting = Waiting::begin(self, topic);
+        let _waiting = WaitGuard::begin(self, topic);
         // The semaphore is never closed.
-        Turn { _units: share.free.clone().acquire_many_owned(share.units(bytes)).await.ok() }
+        Permit { _units: pool.free.clone().acquire_many_owned(pool.units(bytes)).await.ok() }
     }
 
     /// Reserves `bytes` for read-ahead without waiting. Waiting requests have priority.
-    pub(super) fn try_turn(&self, bytes: u64) -> Option<Turn> {
-        self.large.try_turn(bytes)
+    pub(super) fn try_acquire(&self, bytes: u64) -> Option<Permit> {
+        self.large.try_acquire(bytes)
     }
 
     /// Returns whether [`Self::try_acquire`] would succeed now.
@@ -154,40 +154,40 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn who_waits_is_named_and_comes_before_what_would_be_fetched_ahead() {
+    fn waiting_reads_are_reported_and_precede_read_ahead() {
         let all = InFlight::new(16 * MIB);
-        let first = all.turn(TopicId(1), 10 * MIB).now_or_never().unwrap();
+        let first = all.acquire(TopicId(1), 10 * MIB).now_or_never().unwrap();
         assert_eq!((all.bytes(), all.waiting()), (10 * MIB, (0, 0)));
-        let mut second = std::pin::pin!(all.turn(TopicId(2), 8 * MIB));
+        let mut second = std::pin::pin!(all.acquire(TopicId(2), 8 * MIB));
         assert!(second.as_mut().now_or_never().is_none());
         assert_eq!((all.waits(TopicId(2)), all.waits(TopicId(1)), all.waiting()), (true, false, (1, 1)));
-        assert!(all.try_turn(MIB).is_none(), "waiting requests have priority");
+        assert!(all.try_acquire(MIB).is_none(), "waiting requests have priority");
         drop(first);
         let second = second.as_mut().now_or_never().unwrap();
         assert_eq!((all.waits(TopicId(2)), all.waiting()), (false, (0, 1)));
-        assert!(all.try_turn(6 * MIB).is_some());
+        assert!(all.try_acquire(6 * MIB).is_some());
         drop(second);
         assert_eq!(all.bytes(), 0);
     }
 
     #[test]
-    fn one_that_is_new_somewhere_does_not_wait_for_those_that_read_on() {
+    fn small_requests_do_not_queue_behind_large_ones() {
         let all = InFlight::new(16 * MIB);
-        let _large = all.turn(TopicId(1), 14 * MIB).now_or_never().unwrap();
-        let mut next = std::pin::pin!(all.turn(TopicId(2), 14 * MIB));
+        let _large = all.acquire(TopicId(1), 14 * MIB).now_or_never().unwrap();
+        let mut next = std::pin::pin!(all.acquire(TopicId(2), 14 * MIB));
         assert!(next.as_mut().now_or_never().is_none());
-        let new = all.turn(TopicId(3), MIB).now_or_never();
+        let new = all.acquire(TopicId(3), MIB).now_or_never();
         assert!(new.is_some(), "a small request queued behind large ones");
-        assert!(all.try_turn(1).is_none() && !all.has_room(1), "read-ahead never uses the small pool");
-        assert!(all.turn_ahead(TopicId(3), 1).now_or_never().is_none());
+        assert!(all.try_acquire(1).is_none() && !all.has_room(1), "read-ahead never uses the small pool");
+        assert!(all.acquire_ahead(TopicId(3), 1).now_or_never().is_none());
         assert_eq!((all.bytes(), all.limit(), all.run_max()), (15 * MIB, 16 * MIB, 14 * MIB / 4));
     }
 
     #[test]
-    fn what_is_larger_than_everything_goes_alone() {
+    fn a_request_above_the_limit_runs_alone() {
         let all = InFlight::new(16 * MIB);
-        let huge = all.turn(TopicId(1), 100 * MIB).now_or_never().unwrap();
-        assert!(all.turn(TopicId(1), 3 * MIB).now_or_never().is_none());
+        let huge = all.acquire(TopicId(1), 100 * MIB).now_or_never().unwrap();
+        assert!(all.acquire(TopicId(1), 3 * MIB).now_or_never().is_none());
         drop(huge);
         assert_eq!(
             (all.bytes(), all.waiting()),

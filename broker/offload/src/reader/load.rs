@@ -1,10 +1,10 @@
 //! The reader's store requests: an index, an index together with blocks, or a run of blocks.
 
-use super::arrival::{Arrival, Cutter};
 use super::cache::Block;
-use super::in_flight::Turn;
-use super::landing::Landing;
-use super::{Beside, Shared, Target, kept};
+use super::hedged_read::{BlockAssembler, HedgedRead};
+use super::in_flight::Permit;
+use super::pending_fetch::PendingFetch;
+use super::{Prefetch, ReaderInner, Target, disk};
 use crate::format::HEADER_LEN;
 use crate::format::block;
 use crate::format::footer::{Footer, Row};
@@ -17,14 +17,15 @@ use std::sync::atomic::Ordering;
 
 /// Bytes to fetch on each side of an entry's estimated offset: the default block size of 512 KiB, plus an
 /// allowance for the last entry of a block, which may overshoot it.
-const BLOCK: u64 = 704 << 10;
+const ESTIMATE_MARGIN: u64 = 704 << 10;
 
 /// Estimates the byte range of an entry's block without the index, assuming entries of equal size.
-fn around(target: &Target, entry: EntryId) -> Range<u64> {
+fn estimated_range(target: &Target, entry: EntryId) -> Range<u64> {
     let (begin, end) = (HEADER_LEN as u64, target.object.shape.footer_offset);
     let share = entry.0 as f64 / target.entries.max(1) as f64;
     let at = (begin + ((end - begin) as f64 * share) as u64).min(end);
-    at.saturating_sub(if entry.0 == 0 { 0 } else { BLOCK }).max(begin)..end.min(at + BLOCK)
+    at.saturating_sub(if entry.0 == 0 { 0 } else { ESTIMATE_MARGIN }).max(begin)
+        ..end.min(at + ESTIMATE_MARGIN)
 }
 
 /// Returns the blocks that lie entirely within `range`.
@@ -33,12 +34,12 @@ fn inside(rows: &[Row], range: &Range<u64>) -> Range<usize> {
     first..first.max(rows.partition_point(|row| row.range().end <= range.end))
 }
 
-impl Shared {
+impl ReaderInner {
     pub(super) async fn load_footer(&self, target: Target) -> Result<Footer, ObjectError> {
         let key = target.object.key(&self.cluster, target.topic, target.ledger);
         let shape = target.object.shape;
         let (bytes, base) = (shape.size - shape.footer_offset, target.object.base());
-        let _turn = self.in_flight.turn(target.topic, bytes).await;
+        let _permit = self.in_flight.acquire(target.topic, bytes).await;
         let begun = self.meters.now();
         let tail = self.blobs.range(&key, base + shape.footer_offset..base + shape.size).await;
         let read = tail.map_err(ObjectError::from).and_then(|tail| {
@@ -47,7 +48,7 @@ impl Shared {
         self.count(bytes as usize, read.is_ok());
         self.meters.read_back(target.topic, begun, true, read.is_ok().then_some(bytes));
         let (footer, tail) = read?;
-        self.keep_on_disk(target.object.id(), Some(tail), 0, &Bytes::new(), &[]);
+        self.offer_to_disk(target.object.id(), Some(tail), 0, &Bytes::new(), &[]);
         Ok(footer)
     }
 
@@ -57,40 +58,40 @@ impl Shared {
     pub(super) async fn load_with_blocks(
         &self,
         target: Target,
-        beside: Beside,
+        prefetch: Prefetch,
     ) -> Result<Footer, ObjectError> {
         let key = target.object.key(&self.cluster, target.topic, target.ledger);
-        if target.object.shape.size <= beside.whole {
-            return self.load_small(target, &key, beside).await;
+        if target.object.shape.size <= prefetch.whole {
+            return self.load_small(target, &key, prefetch).await;
         }
-        let (range, base) = (around(&target, beside.first), target.object.base());
+        let (range, base) = (estimated_range(&target, prefetch.first), target.object.base());
         let blocks = async {
-            let turn = self.turn_for(target.topic, range.end - range.start, beside).await;
+            let permit = self.acquire_for(target.topic, range.end - range.start, prefetch).await;
             let read = self.bytes(target.topic, &key, base + range.start..base + range.end).await;
-            read.map(|bytes| (bytes, turn))
+            read.map(|bytes| (bytes, permit))
         };
         let (footer, blocks) = tokio::join!(biased; self.load_footer(target), blocks);
         let footer = footer?;
         let rows = inside(&footer.rows, &range);
-        if let (Ok((bytes, _turn)), Some(first)) = (blocks, footer.rows[rows.clone()].first()) {
+        if let (Ok((bytes, _permit)), Some(first)) = (blocks, footer.rows[rows.clone()].first()) {
             let bytes = bytes.slice((first.offset - range.start) as usize..);
-            self.keep(target, &key, &bytes, (rows.start, &footer.rows[rows]), None).await;
+            self.cache_blocks(target, &key, &bytes, (rows.start, &footer.rows[rows]), None).await;
         }
         Ok(footer)
     }
 
-    async fn turn_for(&self, topic: TopicId, bytes: u64, beside: Beside) -> Turn {
-        if beside.is_ahead {
-            self.in_flight.turn_ahead(topic, bytes).await
+    async fn acquire_for(&self, topic: TopicId, bytes: u64, prefetch: Prefetch) -> Permit {
+        if prefetch.is_ahead {
+            self.in_flight.acquire_ahead(topic, bytes).await
         } else {
-            self.in_flight.turn(topic, bytes).await
+            self.in_flight.acquire(topic, bytes).await
         }
     }
 
     /// Fetches a whole ledger, index and blocks, with one request.
-    async fn load_small(&self, target: Target, key: &str, beside: Beside) -> Result<Footer, ObjectError> {
+    async fn load_small(&self, target: Target, key: &str, prefetch: Prefetch) -> Result<Footer, ObjectError> {
         let (shape, base) = (target.object.shape, target.object.base());
-        let _turn = self.turn_for(target.topic, shape.size, beside).await;
+        let _permit = self.acquire_for(target.topic, shape.size, prefetch).await;
         let begun = self.meters.now();
         let read = self.blobs.range(key, base..base + shape.size).await;
         let footer = read.map_err(ObjectError::from).and_then(|bytes| {
@@ -101,13 +102,13 @@ impl Shared {
         self.meters.read_back(target.topic, begun, true, footer.is_ok().then_some(shape.size));
         let (footer, bytes) = footer?;
         let tail = bytes.slice(shape.footer_offset as usize..);
-        self.keep(target, key, &bytes.slice(HEADER_LEN..), (0, &footer.rows), Some(tail)).await;
+        self.cache_blocks(target, key, &bytes.slice(HEADER_LEN..), (0, &footer.rows), Some(tail)).await;
         Ok(footer)
     }
 
     /// Caches blocks that were fetched with the index, numbered from `first`. Stops silently at a corrupt
     /// block: the index is still valid, and a reader that needs the block will report the error.
-    async fn keep(
+    async fn cache_blocks(
         &self,
         target: Target,
         key: &str,
@@ -115,15 +116,15 @@ impl Shared {
         (first, rows): (usize, &[Row]),
         index: Option<Bytes>,
     ) {
-        let (mut cutter, mut rest) = (Cutter::new(rows), bytes.clone());
+        let (mut assembler, mut rest) = (BlockAssembler::new(rows), bytes.clone());
         let mut nth = first;
-        while let Some((row, block)) = cutter.cut(&mut rest) {
-            let Ok(block) = opened(key, block, row) else { return };
+        while let Some((row, block)) = assembler.cut(&mut rest) {
+            let Ok(block) = decode_block(key, block, row) else { return };
             self.cache.lock().add((target.object.id(), nth), block);
             nth += 1;
             tokio::task::yield_now().await;
         }
-        self.keep_on_disk(target.object.id(), index, first, bytes, rows);
+        self.offer_to_disk(target.object.id(), index, first, bytes, rows);
     }
 
     /// Loads consecutive blocks, numbered from `first`, and delivers each as soon as it is available. Sends
@@ -133,19 +134,24 @@ impl Shared {
         target: &Target,
         first: usize,
         rows: &[Row],
-        landing: &mut Landing,
+        pending_fetch: &mut PendingFetch,
     ) -> Result<(), ObjectError> {
         let mut blocks = self.blocks_on_disk(target.object.id(), first, rows).await;
-        let lacking = kept::lacking(&blocks);
-        let behind = blocks.split_off(lacking.end);
-        blocks.into_iter().take(lacking.start).flatten().for_each(|block| landing.land(Ok(block)));
-        if !lacking.is_empty() {
-            let mut came = Vec::new();
-            let fetched = self.fetch(target, &rows[lacking.clone()], &mut came, landing).await;
-            self.keep_blocks_on_disk(target.object.id(), first + lacking.start, came);
+        let missing_range = disk::missing_range(&blocks);
+        let behind = blocks.split_off(missing_range.end);
+        blocks
+            .into_iter()
+            .take(missing_range.start)
+            .flatten()
+            .for_each(|block| pending_fetch.deliver(Ok(block)));
+        if !missing_range.is_empty() {
+            let mut received = Vec::new();
+            let fetched =
+                self.fetch(target, &rows[missing_range.clone()], &mut received, pending_fetch).await;
+            self.offer_blocks_to_disk(target.object.id(), first + missing_range.start, received);
             fetched?;
         }
-        behind.into_iter().flatten().for_each(|block| landing.land(Ok(block)));
+        behind.into_iter().flatten().for_each(|block| pending_fetch.deliver(Ok(block)));
         Ok(())
     }
 
@@ -154,19 +160,19 @@ impl Shared {
         &self,
         target: &Target,
         rows: &[Row],
-        came: &mut Vec<Bytes>,
-        landing: &mut Landing,
+        received: &mut Vec<Bytes>,
+        pending_fetch: &mut PendingFetch,
     ) -> Result<(), ObjectError> {
         let key = target.object.key(&self.cluster, target.topic, target.ledger);
         let (span, base) = (verify::span(rows), target.object.base());
-        let mut arrival = Arrival::new(self, target.topic, &key, base + span.start..base + span.end);
-        let mut cutter = Cutter::new(rows);
-        while let Some(mut piece) = arrival.next().await? {
-            while let Some((row, block)) = cutter.cut(&mut piece) {
-                let entries = opened(&key, block.clone(), row)?;
-                landing.land(Ok(entries));
+        let mut hedged_read = HedgedRead::new(self, target.topic, &key, base + span.start..base + span.end);
+        let mut assembler = BlockAssembler::new(rows);
+        while let Some(mut piece) = hedged_read.next().await? {
+            while let Some((row, block)) = assembler.cut(&mut piece) {
+                let entries = decode_block(&key, block.clone(), row)?;
+                pending_fetch.deliver(Ok(entries));
                 if self.disk.is_some() {
-                    came.push(block);
+                    received.push(block);
                 }
                 // Yield after each block, so that a large response does not starve other readers on this
                 // thread.
@@ -193,7 +199,7 @@ impl Shared {
 }
 
 /// Verifies and decodes a block.
-fn opened(key: &str, block: Bytes, row: &Row) -> Result<Block, ObjectError> {
+fn decode_block(key: &str, block: Bytes, row: &Row) -> Result<Block, ObjectError> {
     let entries = block::open_at(block, row);
     entries.map(Arc::new).map_err(|error| ObjectError::Format { key: key.to_owned(), error })
 }

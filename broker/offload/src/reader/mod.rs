@@ -11,19 +11,19 @@
 //! Fetching, verifying and copying run on the low-priority pool. Threads that serve publishers take the
 //! reader's locks only to collect statistics.
 
-mod ahead;
-mod arrival;
 mod cache;
 #[cfg(test)]
-mod disk_tests;
-mod fetching;
-mod hedge;
-mod in_flight;
-mod kept;
-mod landing;
-mod load;
+mod concurrency_tests;
+mod disk;
 #[cfg(test)]
-mod many_tests;
+mod disk_tests;
+mod hedge;
+mod hedged_read;
+mod in_flight;
+mod load;
+mod pending_fetch;
+mod read_ahead;
+mod scheduler;
 #[cfg(test)]
 mod tests;
 
@@ -34,9 +34,7 @@ use crate::format::footer::Footer;
 use crate::meters::Meters;
 use crate::state::{ObjectRef, PartId};
 use crate::verify::ObjectError;
-pub use ahead::WINDOW_MAX;
-use ahead::{Ahead, FIRST_MAX};
-use cache::{Cache, Flight, Found};
+use cache::{Cache, Found, SharedFetch};
 use futures::FutureExt as _;
 use geminga_common::ids::{EntryId, LedgerId, TopicId};
 use geminga_common::lane::Lane;
@@ -44,6 +42,8 @@ use geminga_common::tasks::TaskGroup;
 use hedge::Hedge;
 use in_flight::InFlight;
 use parking_lot::Mutex;
+pub use read_ahead::WINDOW_MAX;
+use read_ahead::{READ_BYTES_MAX, ReadAhead};
 use std::collections::{HashMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ pub struct Figures {
 
 /// The blocks to fetch together with an index that is not cached.
 #[derive(Clone, Copy)]
-struct Beside {
+struct Prefetch {
     /// Fetch the blocks around this entry.
     first: EntryId,
     /// Fetch the whole ledger if it has at most this many bytes.
@@ -103,7 +103,7 @@ struct Beside {
 
 /// Memory limits of the reader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Room {
+pub struct ReaderLimits {
     /// Size of the block cache in bytes.
     pub cache_bytes: usize,
     /// Maximum bytes in flight for all readers together.
@@ -112,12 +112,12 @@ pub struct Room {
 
 #[derive(Default)]
 struct Indexes {
-    known: HashMap<PartId, (Flight<Arc<Footer>>, usize)>,
+    known: HashMap<PartId, (SharedFetch<Arc<Footer>>, usize)>,
     order: VecDeque<PartId>,
     bytes: usize,
 }
 
-struct Shared {
+struct ReaderInner {
     blobs: Arc<dyn Blobs>,
     cluster: String,
     tasks: TaskGroup,
@@ -129,9 +129,9 @@ struct Shared {
     indexes: Mutex<Indexes>,
     cache: Mutex<Cache>,
     /// Held while choosing blocks to fetch and marking them as pending, so that no block is fetched twice.
-    deciding: Mutex<()>,
+    scheduling: Mutex<()>,
     /// The expected next position and the read-ahead window of each reader.
-    ahead: Mutex<Ahead>,
+    read_ahead: Mutex<ReadAhead>,
     requests: AtomicU64,
     bytes: AtomicU64,
     failed: AtomicU64,
@@ -142,7 +142,7 @@ struct Shared {
 
 /// The reader of all offloaded ledgers of a process. Cloning shares it.
 #[derive(Clone)]
-pub struct Reader(Arc<Shared>);
+pub struct Reader(Arc<ReaderInner>);
 
 impl Reader {
     /// Creates a reader that spawns its requests in `tasks` and runs on the low-priority pool `lane`.
@@ -150,15 +150,15 @@ impl Reader {
     pub fn new(
         blobs: Arc<dyn Blobs>,
         cluster: &str,
-        room: Room,
+        limits: ReaderLimits,
         tasks: TaskGroup,
         lane: Lane,
         meters: Meters,
         disk: Option<DiskCache>,
     ) -> Self {
-        let (cache_bytes, in_flight) = (room.cache_bytes, InFlight::new(room.in_flight_bytes));
-        let ahead = Ahead::new(cache_bytes as u64, in_flight.run_max());
-        let shared = Shared {
+        let (cache_bytes, in_flight) = (limits.cache_bytes, InFlight::new(limits.in_flight_bytes));
+        let read_ahead = ReadAhead::new(cache_bytes as u64, in_flight.run_max());
+        let shared = ReaderInner {
             blobs,
             cluster: cluster.to_owned(),
             tasks,
@@ -169,8 +169,8 @@ impl Reader {
             indexes_limit: cache_bytes / FOOTER_SHARE,
             indexes: Mutex::default(),
             cache: Mutex::new(Cache::new(cache_bytes)),
-            deciding: Mutex::default(),
-            ahead: Mutex::new(ahead),
+            scheduling: Mutex::default(),
+            read_ahead: Mutex::new(read_ahead),
             requests: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             failed: AtomicU64::new(0),
@@ -226,12 +226,12 @@ impl Reader {
         let reader = self.clone();
         let read = async move {
             let (first, last) = ids.into_inner();
-            reader.read_here(&target, first, last, bytes_max, &next).await.map(open)
+            reader.read_on_pool(&target, first, last, bytes_max, &next).await.map(open)
         };
         self.0.lane.run(read).await?
     }
 
-    async fn read_here(
+    async fn read_on_pool(
         &self,
         target: &Target,
         first: EntryId,
@@ -239,19 +239,20 @@ impl Reader {
         bytes_max: usize,
         next: &[Target],
     ) -> Result<Vec<Entry>, ObjectError> {
-        let footer = self.index(target, Some(Beside { first, whole: FIRST_MAX, is_ahead: false })).await?;
+        let footer =
+            self.index(target, Some(Prefetch { first, whole: READ_BYTES_MAX, is_ahead: false })).await?;
         let gone = || ObjectError::Other { key: self.key(target), what: "the requested entry is not in it" };
         let from = footer.block_of(first).ok_or_else(gone)?;
         let last = last.min(EntryId(footer.entries - 1));
         let to = footer.block_of(last).ok_or_else(gone)? + 1;
         let wanted = self.prepare(target, &footer, (from..to, bytes_max as u64), next);
-        let at_once = bytes_max.min(FIRST_MAX as usize);
+        let at_once = bytes_max.min(READ_BYTES_MAX as usize);
         let entries = self.entries(target, &footer, (first, last), (wanted.clone(), at_once)).await?;
         let (object, behind) = (target.object.id(), entries.last().ok_or_else(gone)?.id.next());
         // The read may have stopped short of `wanted`, so expect the reader where it actually ended.
         let ended = footer.block_of(behind).filter(|_| behind.0 < footer.entries).map(|nth| (object, nth));
         let goes_on = ended.or_else(|| next.first().map(|next| (next.object.id(), 0)));
-        self.0.ahead.lock().moved((object, wanted.end), goes_on);
+        self.0.read_ahead.lock().moved((object, wanted.end), goes_on);
         Ok(entries)
     }
 
@@ -267,8 +268,8 @@ impl Reader {
         for nth in wanted {
             let found = self.0.cache.lock().get((target.object.id(), nth));
             let block = match found {
-                Some(Found::Here(block)) => block,
-                Some(Found::Coming(flight)) if entries.is_empty() => flight.await?,
+                Some(Found::Cached(block)) => block,
+                Some(Found::Pending(flight)) if entries.is_empty() => flight.await?,
                 // The first block is missing only if it was evicted after it was scheduled.
                 None if entries.is_empty() => self.fetch(target, footer, nth..nth + 1, None).await?,
                 _ => break,
@@ -281,7 +282,7 @@ impl Reader {
                 }
                 entries.push(entry.clone());
             }
-            cache::let_go(&block, last, &mut entries[before..]);
+            cache::copy_if_sparse(&block, last, &mut entries[before..]);
             if bytes > bytes_max {
                 break;
             }
@@ -299,7 +300,7 @@ impl Reader {
     }
 
     /// Returns the index. On a cache miss, also fetches the blocks that `prefetch` describes.
-    async fn index(&self, target: &Target, beside: Option<Beside>) -> Result<Arc<Footer>, ObjectError> {
+    async fn index(&self, target: &Target, prefetch: Option<Prefetch>) -> Result<Arc<Footer>, ObjectError> {
         let id = target.object.id();
         let flight = {
             let mut indexes = self.0.indexes.lock();
@@ -310,14 +311,14 @@ impl Reader {
                     let load = async move {
                         let footer = match shared.index_on_disk(&target).await {
                             Some(footer) => Ok(footer),
-                            None => match beside {
-                                Some(beside) => shared.load_with_blocks(target, beside).await,
+                            None => match prefetch {
+                                Some(prefetch) => shared.load_with_blocks(target, prefetch).await,
                                 None => shared.load_footer(target).await,
                             },
                         };
                         footer.map(Arc::new)
                     };
-                    let flight: Flight<Arc<Footer>> = load.boxed().shared();
+                    let flight: SharedFetch<Arc<Footer>> = load.boxed().shared();
                     let bytes = (target.object.shape.size - target.object.shape.footer_offset) as usize;
                     indexes.insert(id, flight.clone(), bytes, self.0.indexes_limit);
                     flight
@@ -337,7 +338,7 @@ impl Reader {
 }
 
 impl Indexes {
-    fn insert(&mut self, id: PartId, flight: Flight<Arc<Footer>>, bytes: usize, limit: usize) {
+    fn insert(&mut self, id: PartId, flight: SharedFetch<Arc<Footer>>, bytes: usize, limit: usize) {
         self.known.insert(id, (flight, bytes));
         self.order.push_back(id);
         self.bytes += bytes;

@@ -21,17 +21,17 @@ pub(super) fn entry(id: u64, bytes: usize) -> Entry {
     Entry { id: EntryId(id), crc: id as u32, header: [1; 32], payload: vec![id as u8; bytes].into() }
 }
 
-pub(super) fn reader(blobs: &SimBlobs, room: Room, tasks: &TaskGroup, lane: Lane) -> Reader {
+pub(super) fn reader(blobs: &SimBlobs, limits: ReaderLimits, tasks: &TaskGroup, lane: Lane) -> Reader {
     let meters = Meters::new(SystemClock::shared());
-    Reader::new(Arc::new(blobs.clone()), "c", room, tasks.clone(), lane, meters, None)
+    Reader::new(Arc::new(blobs.clone()), "c", limits, tasks.clone(), lane, meters, None)
 }
 
 pub(super) async fn rig(entries: u64, bytes: usize, block_bytes: usize, cache: usize) -> Rig {
     let faults = Faults::default();
     let blobs = SimBlobs::new(faults.clone());
     let target = stored(&blobs, entries, block_bytes, |id| entry(id, bytes)).await;
-    let room = Room { cache_bytes: cache, in_flight_bytes: 64 << 20 };
-    let reader = reader(&blobs, room, &TaskGroup::new(), Lane::here());
+    let limits = ReaderLimits { cache_bytes: cache, in_flight_bytes: 64 << 20 };
+    let reader = reader(&blobs, limits, &TaskGroup::new(), Lane::here());
     Rig { blobs, faults, reader, target }
 }
 
@@ -126,7 +126,7 @@ async fn a_single_entry_costs_its_block() {
 }
 
 #[tokio::test]
-async fn single_entries_keep_no_block_in_memory_and_who_reads_on_copies_nothing() {
+async fn single_entries_are_copied_and_sequential_reads_are_not() {
     // Blocks of 20 entries.
     let rig = rig(100, 5000, 100_000, 16 << 20).await;
     let all = rig.read(0, 1 << 20).await;
@@ -165,7 +165,7 @@ async fn the_cache_keeps_its_budget() {
 }
 
 #[test]
-fn a_block_that_came_just_before_it_was_asked_for_again_counts_once() {
+fn a_block_fetched_again_while_cached_is_counted_once() {
     let (mut cache, key) = (Cache::new(10_000), (PartId(AttemptId(1), 0), 0));
     let block = Arc::new(vec![entry(0, 1000)]);
     let flight = || std::future::ready(Ok(block.clone())).boxed().shared();
@@ -173,12 +173,12 @@ fn a_block_that_came_just_before_it_was_asked_for_again_counts_once() {
     let one = cache.bytes().0;
     for _ in 0..20 {
         let id = cache.name();
-        cache.coming(key, 1000, id, flight());
+        cache.mark_pending(key, 1000, id, flight());
         assert_eq!(cache.bytes(), (0, 1000));
-        cache.landed(key, 1000, id, Some(block.clone()));
+        cache.complete(key, 1000, id, Some(block.clone()));
         assert_eq!(cache.bytes(), (one, 0));
     }
-    assert!(cache.room_ahead(10_000 - one), "there is as much room as at first");
+    assert!(cache.has_room_ahead(10_000 - one), "there is as much room as at first");
 }
 
 #[tokio::test]
@@ -201,7 +201,7 @@ async fn a_failure_is_an_error_of_its_read_alone() {
 }
 
 #[tokio::test]
-async fn what_fails_beside_the_index_is_fetched_by_itself() {
+async fn a_failed_prefetch_is_fetched_again() {
     for (fault, first) in [(Fault::FailBefore, 0), (Fault::FailAfter, 1700)] {
         let rig = rig(3000, 1000, 10_000, 16 << 20).await;
         rig.faults.plan(Some((1, fault)));
@@ -211,12 +211,12 @@ async fn what_fails_beside_the_index_is_fetched_by_itself() {
 }
 
 #[tokio::test]
-async fn one_that_begins_anywhere_has_its_entry_after_one_round_trip() {
+async fn a_first_read_anywhere_takes_one_round_trip() {
     let whole = rig(2048, 16 << 10, 512 << 10, 64 << 20).await;
-    whole.blobs.go_far();
+    whole.blobs.add_latency();
     for first in [0, 1, 31, 32, 1000, 2000, 2047] {
-        let room = Room { cache_bytes: 64 << 20, in_flight_bytes: 64 << 20 };
-        let reader = reader(&whole.blobs, room, &TaskGroup::new(), Lane::here());
+        let limits = ReaderLimits { cache_bytes: 64 << 20, in_flight_bytes: 64 << 20 };
+        let reader = reader(&whole.blobs, limits, &TaskGroup::new(), Lane::here());
         let ids = EntryId(first)..=EntryId(2047);
         let read = reader.read(whole.target, ids, 1, Vec::new(), |read| read).await.unwrap();
         assert_eq!(read, [entry(first, 16 << 10)]);
@@ -226,11 +226,11 @@ async fn one_that_begins_anywhere_has_its_entry_after_one_round_trip() {
     }
     // Both requests were in flight at the same time.
     let index = whole.target.object.shape.size - whole.target.object.shape.footer_offset;
-    assert!(whole.blobs.most_under_way() > (704 << 11) + index / 2, "{}", whole.blobs.most_under_way());
+    assert!(whole.blobs.peak_in_flight() > (704 << 11) + index / 2, "{}", whole.blobs.peak_in_flight());
 }
 
 #[test]
-fn a_block_that_nobody_has_read_outlasts_readers_that_are_faster_but_not_for_ever() {
+fn an_unread_block_survives_faster_readers_for_a_limited_time() {
     let mut cache = Cache::new(20_000);
     let (slow, fast) = (PartId(AttemptId(1), 0), PartId(AttemptId(2), 0));
     let block = || Arc::new(vec![entry(0, 1000)]);
@@ -240,14 +240,14 @@ fn a_block_that_nobody_has_read_outlasts_readers_that_are_faster_but_not_for_eve
             cache.add((fast, nth), block());
             assert!(cache.get((fast, nth)).is_some());
         }
-        cache.knows((slow, 0))
+        cache.contains((slow, 0))
     };
     assert!(read(0..100), "it was dropped before its reader came");
     assert!(!read(100..400), "its reader has gone");
 }
 
 #[tokio::test]
-async fn where_a_topic_goes_on_is_fetched_before_its_reader_arrives() {
+async fn read_ahead_extends_into_the_next_ledger() {
     // A copy of the object under another attempt serves as the next ledger.
     let rig = rig(1024, 16 << 10, 64 << 10, 256 << 20).await;
     let object = ObjectRef { attempt: AttemptId(4), ..rig.target.object };
@@ -273,10 +273,10 @@ async fn where_a_topic_goes_on_is_fetched_before_its_reader_arrives() {
 }
 
 #[tokio::test]
-async fn a_reader_that_is_given_less_than_it_asked_for_still_reads_on() {
+async fn short_reads_still_count_as_sequential() {
     // The reader always asks for 8 MiB, as a topic does, but each read returns less.
     let rig = rig(4096, 16 << 10, 512 << 10, 128 << 20).await;
-    rig.blobs.go_far();
+    rig.blobs.add_latency();
     let mut next = 0;
     while next < 4096 {
         let read = rig.read(next, 8 << 20).await.len() as u64;
@@ -289,7 +289,7 @@ async fn a_reader_that_is_given_less_than_it_asked_for_still_reads_on() {
 }
 
 #[tokio::test]
-async fn a_reader_that_is_new_somewhere_does_not_wait_for_a_whole_window() {
+async fn a_reader_at_a_new_position_gets_no_read_ahead() {
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
     rig.read(0, 1).await;
     drop(rig.blobs.reads());
@@ -300,7 +300,7 @@ async fn a_reader_that_is_new_somewhere_does_not_wait_for_a_whole_window() {
 }
 
 #[tokio::test]
-async fn damage_is_an_error_and_never_an_entry() {
+async fn corruption_is_an_error_and_never_an_entry() {
     let rig = rig(10, 100, 200, 16 << 20).await;
     let key = rig.blobs.keys().pop().unwrap();
     rig.blobs.tamper(&key, |bytes| bytes[80] ^= 1);
@@ -311,7 +311,7 @@ async fn damage_is_an_error_and_never_an_entry() {
 }
 
 #[tokio::test]
-async fn what_failed_leaves_nothing_under_way() {
+async fn a_failed_read_leaves_nothing_in_flight() {
     let rig = rig(3000, 1000, 10_000, 16 << 20).await;
     rig.faults.plan(Some((0, Fault::FailBefore)));
     assert!(rig.tried(5, 9, 1).await.is_err());
@@ -322,23 +322,23 @@ async fn what_failed_leaves_nothing_under_way() {
 }
 
 #[tokio::test]
-async fn a_reader_of_the_past_works_on_no_thread_but_the_lanes() {
+async fn reads_run_on_the_low_priority_pool() {
     let rig = rig(1024, 16 << 10, 64 << 10, 64 << 20).await;
     let tasks = TaskGroup::new();
     let lane = Lane::new(&tasks, "lane", 1).unwrap();
-    let room = Room { cache_bytes: 64 << 20, in_flight_bytes: 64 << 20 };
-    let reader = reader(&rig.blobs, room, &tasks, lane.clone());
-    let theirs = lane.run(async { std::thread::current().id() }).await.unwrap();
+    let limits = ReaderLimits { cache_bytes: 64 << 20, in_flight_bytes: 64 << 20 };
+    let reader = reader(&rig.blobs, limits, &tasks, lane.clone());
+    let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
     let mut at = 0;
     while at < 1024 {
         let ids = EntryId(at)..=EntryId(1023);
         let open = |read: Vec<Entry>| (std::thread::current().id(), read.len() as u64);
         let (opened_on, read) = reader.read(rig.target, ids, 1 << 20, Vec::new(), open).await.unwrap();
-        assert_eq!(opened_on, theirs);
+        assert_eq!(opened_on, pool_thread);
         at += read;
     }
     reader.footer(rig.target).await.unwrap();
-    assert_eq!(rig.blobs.threads(), [theirs].into(), "every request was sent from there");
+    assert_eq!(rig.blobs.threads(), [pool_thread].into(), "every request was sent from there");
     tasks.stop();
     assert_eq!(tasks.join(std::time::Duration::from_secs(20)).await, Vec::<String>::new());
     let late = reader.read(rig.target, EntryId(0)..=EntryId(1), 1, Vec::new(), |read| read).await;
@@ -346,13 +346,13 @@ async fn a_reader_of_the_past_works_on_no_thread_but_the_lanes() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_late_is_sent_again_and_no_byte_comes_twice() {
+async fn slow_requests_are_hedged_without_duplicating_entries() {
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
     // A slow request would take 14 s.
     rig.blobs.trickle(12);
     let tasks = TaskGroup::new();
-    let room = Room { cache_bytes: 16 << 20, in_flight_bytes: 16 << 20 };
-    let reader = reader(&rig.blobs, room, &tasks, Lane::here());
+    let limits = ReaderLimits { cache_bytes: 16 << 20, in_flight_bytes: 16 << 20 };
+    let reader = reader(&rig.blobs, limits, &tasks, Lane::here());
     let begun = tokio::time::Instant::now();
     for _ in 0..3 {
         let mut at = 0;
@@ -364,7 +364,7 @@ async fn a_request_that_is_late_is_sent_again_and_no_byte_comes_twice() {
             }
         }
     }
-    let (told, took) = (reader.figures(), begun.elapsed());
-    assert!(told.asked_again > 1 && told.asked_again * 6 <= told.requests, "{told:?}");
-    assert!(took < std::time::Duration::from_secs(10), "{took:?}, {told:?}");
+    let (stats, took) = (reader.figures(), begun.elapsed());
+    assert!(stats.asked_again > 1 && stats.asked_again * 6 <= stats.requests, "{stats:?}");
+    assert!(took < std::time::Duration::from_secs(10), "{took:?}, {stats:?}");
 }

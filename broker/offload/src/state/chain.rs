@@ -8,8 +8,8 @@
 //!   concurrent removals cannot each assume that the other reference remains.
 
 use super::{Change, Garbage, Offload, Refused};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key::AttemptId;
-use crate::mutant::{Mutant, active};
 use geminga_common::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,12 +35,15 @@ pub fn plan<'a>(
     chain: impl Iterator<Item = (LedgerId, &'a Offload)> + Clone,
     changes: &[(LedgerId, Change)],
 ) -> Result<Plan, Refused> {
-    let asked: BTreeMap<_, _> = changes.iter().map(|(ledger, change)| (*ledger, change)).collect();
+    let requested: BTreeMap<_, _> = changes.iter().map(|(ledger, change)| (*ledger, change)).collect();
     let (mut plan, mut shared) = (Plan::default(), BTreeSet::new());
     for (ledger, state) in chain.clone() {
-        let Some(change) = asked.get(&ledger) else { continue };
+        let Some(change) = requested.get(&ledger) else { continue };
         let step = state.apply(change)?;
-        debug_assert!(step.is_safe() || active(Mutant::CommitTwice), "a referenced attempt became garbage");
+        debug_assert!(
+            step.is_safe() || active(InjectedBug::CommitTwice),
+            "a referenced attempt became garbage"
+        );
         if let Offload::Prepared(attempt) = state {
             shared.insert(attempt.id);
         }
@@ -52,24 +55,24 @@ pub fn plan<'a>(
     if plan.next.len() != changes.len() {
         return Err(Refused::OtherAttempt);
     }
-    let left_out = |(ledger, state): (LedgerId, &Offload)| {
+    let is_omitted = |(ledger, state): (LedgerId, &Offload)| {
         matches!(state, Offload::Prepared(attempt) if shared.contains(&attempt.id))
-            && !asked.contains_key(&ledger)
+            && !requested.contains_key(&ledger)
     };
-    if chain.clone().any(left_out) { Err(Refused::OtherLedgers) } else { Ok(plan) }
+    if chain.clone().any(is_omitted) { Err(Refused::OtherLedgers) } else { Ok(plan) }
 }
 
 /// Keeps only the garbage that no ledger references, one item per attempt. `left` must yield the state of
 /// every ledger of the topic after the transaction.
 #[must_use]
-pub fn unnamed<'a>(thrown: Vec<Thrown>, left: impl Iterator<Item = &'a Offload>) -> Vec<Thrown> {
-    if thrown.is_empty() {
-        return thrown;
+pub fn unnamed<'a>(candidates: Vec<Thrown>, left: impl Iterator<Item = &'a Offload>) -> Vec<Thrown> {
+    if candidates.is_empty() {
+        return candidates;
     }
     let named: BTreeSet<AttemptId> = left.filter_map(Offload::attempt).collect();
     let mut last: BTreeMap<AttemptId, Thrown> = BTreeMap::new();
-    for (ledger, garbage) in thrown {
-        let museum = active(Mutant::RemoveNamed) || active(Mutant::CommitTwice);
+    for (ledger, garbage) in candidates {
+        let museum = active(InjectedBug::DeleteReferenced) || active(InjectedBug::CommitTwice);
         if named.contains(&garbage.attempt) && !museum {
             continue;
         }

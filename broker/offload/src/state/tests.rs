@@ -20,7 +20,7 @@ fn shape() -> Shape {
 }
 
 #[test]
-fn a_ledger_goes_its_way() {
+fn a_ledger_is_prepared_committed_released_and_removed() {
     let prepared = Offload::Bookies.apply(&Change::Prepare(attempt(1))).unwrap();
     assert_eq!((prepared.garbage, prepared.bury), (None, false));
     let committed = prepared.next.apply(&Change::Commit(AttemptId(1), shape(), None, 1_000)).unwrap();
@@ -38,7 +38,7 @@ fn a_ledger_goes_its_way() {
 }
 
 #[test]
-fn an_attempt_that_is_given_up_leaves_garbage_for_when_it_has_settled() {
+fn an_abandoned_attempt_is_swept_after_its_settle_time() {
     let prepared = Offload::Prepared(attempt(1));
     let again = prepared.apply(&Change::Prepare(attempt(2))).unwrap();
     assert_eq!(again.next.attempt(), Some(AttemptId(2)));
@@ -67,7 +67,7 @@ fn a_ledger_whose_object_is_gone_goes_back_to_bookies_while_they_have_it() {
 }
 
 #[test]
-fn unverified_copies_are_never_let_go() {
+fn bookie_copies_are_never_released_without_a_commit() {
     let always = Change::Release { seen: seen(1), now_ms: u64::MAX, lag_ms: 0 };
     for state in [Offload::Bookies, Offload::Prepared(attempt(1))] {
         assert_eq!(state.apply(&always), Err(Refused::StillNeeded));
@@ -96,7 +96,7 @@ fn change() -> impl Strategy<Value = Change> {
 
 proptest! {
     #[test]
-    fn no_walk_throws_away_what_is_referenced(changes in proptest::collection::vec(change(), 0..40)) {
+    fn references_never_become_garbage(changes in proptest::collection::vec(change(), 0..40)) {
         let (mut state, mut buried) = (Offload::Bookies, false);
         for change in changes {
             // Attempt ids are unique, so the current attempt is never prepared again.

@@ -11,7 +11,7 @@ use crate::meters::Meters;
 use crate::offloader::{ChangeError, Job, OffloadError, Offloader, Source, TopicRecord};
 use crate::release::{self, Held};
 use crate::state::chain::{Thrown, plan, unnamed};
-use crate::state::{Attempt, Change, ObjectRef, Offload, Part as OfObject, Seen};
+use crate::state::{Attempt, Change, ObjectRef, Offload, Part as CompoundPart, Seen};
 use crate::unfinished::Unfinished;
 use crate::verify;
 use crate::writer::{Closed, Shape, Sourced};
@@ -46,14 +46,14 @@ const BEHIND_MS: u64 = 900_000;
 const STEPS: (Duration, usize) = (Duration::from_secs(300), 30);
 
 /// A metadata store that injects the same faults as the object store, and returns stale listings.
-pub(crate) struct DoubtfulMeta {
+pub(crate) struct FaultyMeta {
     inner: Arc<MemoryStore>,
     faults: Faults,
     late: Mutex<Vec<Txn>>,
     asleep: Mutex<Vec<Txn>>,
 }
 
-impl DoubtfulMeta {
+impl FaultyMeta {
     pub(crate) fn new(inner: Arc<MemoryStore>, faults: Faults) -> Self {
         Self { inner, faults, late: Mutex::default(), asleep: Mutex::default() }
     }
@@ -73,7 +73,7 @@ impl DoubtfulMeta {
     }
 }
 
-impl MetadataStore for DoubtfulMeta {
+impl MetadataStore for FaultyMeta {
     geminga_common::pass_on!(inner: get watch leases);
 
     fn list<'a>(
@@ -179,14 +179,14 @@ impl Blobs for Tampering {
 
 /// One owner's view of the topic record. Unusable after the first write with an unknown outcome.
 struct Handle {
-    meta: Arc<DoubtfulMeta>,
+    meta: Arc<FaultyMeta>,
     keys: Keys,
     known: Mutex<Option<(Ledgers, Revision)>>,
 }
 
 impl Handle {
     /// Reads the record, as a new owner does.
-    async fn open(meta: &Arc<DoubtfulMeta>, keys: &Keys) -> Self {
+    async fn open(meta: &Arc<FaultyMeta>, keys: &Keys) -> Self {
         let record = meta.inner.get(RECORD).await.unwrap().expect("the topic is there");
         let known = Mutex::new(Some((decoded(&record), record.mod_revision)));
         Self { meta: meta.clone(), keys: keys.clone(), known }
@@ -274,7 +274,7 @@ pub(super) struct World {
     faults: Faults,
     blobs: SimBlobs,
     tamper: Arc<AtomicBool>,
-    meta: Arc<DoubtfulMeta>,
+    meta: Arc<FaultyMeta>,
     keys: Keys,
     clock: Arc<ManualClock>,
     store: Arc<dyn Blobs>,
@@ -285,7 +285,7 @@ pub(super) struct World {
     epoch: AtomicU64,
     /// Bookies deleted their copies before the metadata was restored.
     bookies_lack: AtomicBool,
-    broken: Mutex<Option<String>>,
+    violation: Mutex<Option<String>>,
 }
 
 fn offloader(store: &Arc<dyn Blobs>, clock: &Arc<ManualClock>, part_bytes: u64, lane: Lane) -> Offloader {
@@ -306,17 +306,17 @@ impl World {
     pub(super) fn over(
         part_bytes: u64,
         ledgers: u64,
-        way: impl FnOnce(SimBlobs, Arc<DoubtfulMeta>) -> Arc<dyn Blobs>,
+        wrap: impl FnOnce(SimBlobs, Arc<FaultyMeta>) -> Arc<dyn Blobs>,
     ) -> Self {
         let faults = Faults::default();
         let clock = Arc::new(ManualClock::at_wall_ms(1_700_000_000_000));
         let blobs = SimBlobs::new(faults.clone());
         let inner = Arc::new(MemoryStore::new(clock.clone()));
-        let meta = Arc::new(DoubtfulMeta::new(inner.clone(), faults.clone()));
+        let meta = Arc::new(FaultyMeta::new(inner.clone(), faults.clone()));
         let fresh = (0..ledgers).map(|nth| (LedgerId(LEDGER.0 + nth), Offload::Bookies)).collect();
         let made = inner.txn(Txn { compares: Vec::new(), ops: vec![Op::put(RECORD, encoded(&fresh))] });
         made.now_or_never().expect("memory answers at once").unwrap();
-        let store = way(blobs.clone(), meta.clone());
+        let store = wrap(blobs.clone(), meta.clone());
         let offloader = offloader(&store, &clock, part_bytes, Lane::here());
         let source = Entries((0..ENTRIES).map(sourced).collect());
         let length = source.0.iter().map(|s| s.entry.size() as u64).sum();
@@ -334,7 +334,7 @@ impl World {
             source,
             epoch: AtomicU64::new(1),
             bookies_lack: AtomicBool::new(false),
-            broken: Mutex::default(),
+            violation: Mutex::default(),
         }
     }
 
@@ -378,12 +378,16 @@ impl World {
 
     /// Runs `operation` until it finishes or the fault crashes it, then applies delayed operations. Returns
     /// the number of steps.
-    async fn under(&self, fault: Option<(usize, Fault)>, deed: impl Future<Output = ()>) -> usize {
+    async fn run_with_fault(
+        &self,
+        fault: Option<(usize, Fault)>,
+        operation: impl Future<Output = ()>,
+    ) -> usize {
         let dead = self.faults.plan(fault);
         tokio::select! {
             biased;
             () = dead.cancelled() => {}
-            () = deed => {}
+            () = operation => {}
         }
         let steps = self.faults.steps();
         self.faults.plan(None);
@@ -394,7 +398,7 @@ impl World {
 
     /// Runs one owner's offload with a fault. Returns the number of steps.
     pub(super) async fn owner(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async { drop(self.offload_once().await) }).await
+        self.run_with_fault(fault, async { drop(self.offload_once().await) }).await
     }
 
     /// A new owner resolves any unfinished attempt and offloads the remaining ledgers. It also tries changes
@@ -402,13 +406,13 @@ impl World {
     pub(super) async fn settle(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {
-            self.ask_what_is_refused(&handle, ledger, &state).await;
+            self.try_invalid_changes(&handle, ledger, &state).await;
         }
-        self.give_up(&handle).await;
+        self.resolve_unfinished(&handle).await;
         drop(self.offload_once().await);
     }
 
-    async fn ask_what_is_refused(&self, handle: &Handle, ledger: LedgerId, state: &Offload) {
+    async fn try_invalid_changes(&self, handle: &Handle, ledger: LedgerId, state: &Offload) {
         let nothing = Shape { size: 0, footer_offset: 0, footer_crc: 0 };
         let attempt = state.attempt().unwrap_or(AttemptId(0));
         let object = state.object().copied();
@@ -424,18 +428,20 @@ impl World {
         if let Offload::Prepared(attempt) = state
             && let Some(first) = attempt.together
         {
-            let part = Some(OfObject { first, offset: 0, whole: 0 });
+            let part = Some(CompoundPart { first, offset: 0, whole: 0 });
             for change in [Change::Abandon(attempt.id), Change::Commit(attempt.id, nothing, part, 0)] {
                 let done = handle.change_one(ledger, change).await;
                 if self.ledgers > 1 && self.states().len() > 1 && done.is_ok() {
-                    self.breaks(format!("ledger {ledger} left a shared attempt on its own: {attempt:?}"));
+                    self.record_violation(format!(
+                        "ledger {ledger} left a shared attempt on its own: {attempt:?}"
+                    ));
                 }
             }
         }
     }
 
     /// Commits or abandons an unfinished attempt, as a new owner does.
-    async fn give_up(&self, handle: &Handle) {
+    async fn resolve_unfinished(&self, handle: &Handle) {
         let mut ledgers = Vec::new();
         let mut under_way = None;
         for (ledger, state) in self.states() {
@@ -448,16 +454,16 @@ impl World {
             true => Err("the bookie copies were deleted".to_owned()),
             false => Ok(()),
         };
-        let (copies, way) = (std::future::ready(copies), (&self.store, &Lane::here()));
+        let (copies, wrap) = (std::future::ready(copies), (&self.store, &Lane::here()));
         let unfinished = Unfinished { topic: TOPIC, attempt, ledgers };
-        if let Ok(changes) = unfinished.end(way, "c", copies, self.clock.wall_ms()).await {
-            let _doubt = handle.change(changes).await;
+        if let Ok(changes) = unfinished.end(wrap, "c", copies, self.clock.wall_ms()).await {
+            let _unknown_outcome = handle.change(changes).await;
         }
     }
 
     /// Restores the metadata to its state during the upload, although the bookie copies have since been
     /// deleted.
-    pub(super) async fn put_metadata_back(&self) {
+    pub(super) async fn restore_old_metadata(&self) {
         let mut ledgers = self.states();
         for (ledger, state) in &mut ledgers {
             let object = *state.object().expect("it was offloaded");
@@ -476,9 +482,9 @@ impl World {
 
     /// A new owner resolves an unfinished attempt, with a fault.
     pub(super) async fn take_over(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async {
+        self.run_with_fault(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
-            self.give_up(&handle).await;
+            self.resolve_unfinished(&handle).await;
         })
         .await
     }
@@ -491,28 +497,28 @@ impl World {
 
     /// Runs the rest of the topic's life: a successful offload, the release, trimming and deletion, with
     /// sweeps in between.
-    pub(super) async fn afterwards(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async {
+    pub(super) async fn run_lifecycle(&self, fault: Option<(usize, Fault)>) -> usize {
+        self.run_with_fault(fault, async {
             if self.there().await {
                 self.settle().await;
-                self.look("settled");
+                self.check_invariants("settled");
                 self.pass_time().await;
             }
             // A stalled deletion may have arrived in the meantime.
             if self.there().await {
                 self.release().await;
-                self.look("released");
+                self.check_invariants("released");
                 self.sweep().await;
-                self.look("swept");
+                self.check_invariants("swept");
                 if fault.is_none() {
-                    self.nothing_but_the_referenced();
+                    self.check_no_leaks();
                 }
                 // Trim the ledgers one by one. The object must survive until the last one goes.
                 for _ in 1..self.ledgers {
                     self.trim().await;
-                    self.look("trimmed");
+                    self.check_invariants("trimmed");
                     self.pass_time().await;
-                    self.look("trimmed and swept");
+                    self.check_invariants("trimmed and swept");
                 }
                 self.remove_topic().await;
             }
@@ -528,9 +534,9 @@ impl World {
         for (ledger, state) in self.states() {
             let Some(object) = state.object().copied() else { continue };
             let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
-            let Ok(seen) = release::look(&*self.store, "c", &held).await else { continue };
+            let Ok(seen) = release::check_invariants(&*self.store, "c", &held).await else { continue };
             let release = Change::Release { seen, now_ms: self.clock.wall_ms(), lag_ms: 600_000 };
-            let _doubt = handle.change_one(ledger, release).await;
+            let _unknown_outcome = handle.change_one(ledger, release).await;
         }
     }
 
@@ -542,16 +548,16 @@ impl World {
     }
 
     /// An owner returns ledgers with missing objects to the `Bookies` state and uploads them again.
-    pub(super) async fn mend(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async {
+    pub(super) async fn repair(&self, fault: Option<(usize, Fault)>) -> usize {
+        self.run_with_fault(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
-            self.give_up(&handle).await;
+            self.resolve_unfinished(&handle).await;
             for (ledger, state) in self.states() {
                 let Some(object) = state.object().copied() else { continue };
                 let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
                 let Ok(gone) = release::gone(&*self.store, "c", &held).await else { continue };
                 let back = Change::Return { gone, now_ms: self.clock.wall_ms(), grace_ms: 600_000 };
-                let _doubt = handle.change_one(ledger, back).await;
+                let _unknown_outcome = handle.change_one(ledger, back).await;
             }
             if self.states().values().all(|state| state.object().is_none()) {
                 drop(self.offload_once().await);
@@ -569,7 +575,7 @@ impl World {
     /// copies.
     pub(super) async fn offload_and_release(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
-        self.give_up(&handle).await;
+        self.resolve_unfinished(&handle).await;
         drop(self.offload_once().await);
         self.clock.advance(STEPS.0 * STEPS.1 as u32);
         self.release().await;
@@ -644,7 +650,7 @@ impl World {
         ops.push(if gone { Op::delete(RECORD) } else { Op::put(RECORD, encoded(&ledgers)) });
         ops.extend(garbage_ops(&self.keys, unnamed(thrown, ledgers.values())));
         let compares = vec![Compare::ModRevision(RECORD.to_owned(), record.mod_revision)];
-        let _doubt = self.meta.txn(Txn { compares, ops }).await;
+        let _unknown_outcome = self.meta.txn(Txn { compares, ops }).await;
     }
 
     fn stored(&self, key: &str) -> Option<Record> {
@@ -660,17 +666,17 @@ impl World {
         self.states().into_values().next().unwrap_or_default()
     }
 
-    fn breaks(&self, what: String) {
-        self.broken.lock().get_or_insert(what);
+    fn record_violation(&self, what: String) {
+        self.violation.lock().get_or_insert(what);
     }
 
     /// Checks the invariants: every ledger is readable from some tier, and every referenced object is intact.
-    pub(super) fn look(&self, when: &str) {
+    pub(super) fn check_invariants(&self, when: &str) {
         if self.stored(RECORD).is_none() {
             return;
         }
         for (ledger, state) in self.states() {
-            self.look_at(when, ledger, &state);
+            self.check_ledger(when, ledger, &state);
         }
         // Ledgers that share an attempt are all prepared or all committed.
         let mut stages: BTreeMap<AttemptId, bool> = BTreeMap::new();
@@ -678,20 +684,22 @@ impl World {
             let Some(attempt) = state.attempt() else { continue };
             let is_prepared = matches!(state, Offload::Prepared(_));
             if *stages.entry(attempt).or_insert(is_prepared) != is_prepared {
-                self.breaks(format!("{when}: one ledger of {attempt:?} is committed, another is not"));
+                self.record_violation(format!(
+                    "{when}: one ledger of {attempt:?} is committed, another is not"
+                ));
             }
         }
     }
 
-    fn look_at(&self, when: &str, ledger: LedgerId, state: &Offload) {
+    fn check_ledger(&self, when: &str, ledger: LedgerId, state: &Offload) {
         let buried = self.stored(&self.keys.tombstone(ledger)).is_some();
         if state.on_bookies() == buried {
-            self.breaks(format!("{when}: {state:?}, but ledger {ledger} is tombstoned: {buried}"));
+            self.record_violation(format!("{when}: {state:?}, but ledger {ledger} is tombstoned: {buried}"));
         }
         if let Some(attempt) = state.attempt()
             && self.stored(&self.keys.object_garbage(attempt.0)).is_some()
         {
-            self.breaks(format!("{when}: the object of ledger {ledger} is listed as garbage"));
+            self.record_violation(format!("{when}: the object of ledger {ledger} is listed as garbage"));
         }
         if let Some(object) = state.object() {
             let key = object.key("c", TOPIC, ledger);
@@ -705,32 +713,36 @@ impl World {
                 }
             };
             if let Err(error) = read {
-                self.breaks(format!("{when}: the object of ledger {ledger} is unreadable: {error}"));
+                self.record_violation(format!(
+                    "{when}: the object of ledger {ledger} is unreadable: {error}"
+                ));
             }
         }
     }
 
     /// Checks that the store has no unreferenced object or upload. Valid only after all deadlines and a
     /// sweep.
-    fn nothing_but_the_referenced(&self) {
+    fn check_no_leaks(&self) {
         let key = |(ledger, state): (LedgerId, Offload)| Some(state.object()?.key("c", TOPIC, ledger));
         let referenced: Vec<_> = self.states().into_iter().filter_map(key).collect();
         let there = self.blobs.keys();
         if there.iter().any(|key| !referenced.contains(key)) || self.blobs.uploads_open() > 0 {
             let uploads = self.blobs.uploads_open();
-            self.breaks(format!("leaked: {there:?} and {uploads} uploads, referenced: {referenced:?}"));
+            self.record_violation(format!(
+                "leaked: {there:?} and {uploads} uploads, referenced: {referenced:?}"
+            ));
         }
     }
 
     /// Returns the first violation. If the topic was deleted, also checks that the store is empty.
-    pub(super) fn broken(&self) -> Option<String> {
+    pub(super) fn violation(&self) -> Option<String> {
         if self.stored(RECORD).is_none() {
-            self.nothing_but_the_referenced();
+            self.check_no_leaks();
             if self.blobs.keys().iter().any(|key| key.starts_with(&key::below("c"))) {
-                self.breaks("objects of a removed topic are left".to_owned());
+                self.record_violation("objects of a removed topic are left".to_owned());
             }
         }
-        self.broken.lock().clone()
+        self.violation.lock().clone()
     }
 }
 

@@ -58,7 +58,7 @@ fn leaves(chain: &mut Chain, ledger: u64, now_ms: u64) -> Vec<Thrown> {
 }
 
 #[test]
-fn what_is_shared_is_committed_or_given_up_for_all_or_for_none() {
+fn a_shared_attempt_is_committed_or_abandoned_for_all_its_ledgers() {
     for alone in [commit(1, 1, 0), Change::Abandon(AttemptId(1)), Change::Prepare(attempt(2, None))] {
         let mut chain = prepared(3);
         assert_eq!(change(&mut chain, &[(1, alone)]), Err(Refused::OtherLedgers));
@@ -75,7 +75,7 @@ fn what_is_shared_is_committed_or_given_up_for_all_or_for_none() {
 }
 
 #[test]
-fn a_ledger_that_left_meanwhile_makes_the_commit_of_all_refused() {
+fn a_ledger_trimmed_during_the_upload_fails_the_whole_commit() {
     let mut chain = prepared(3);
     assert_eq!(leaves(&mut chain, 1, 0), []);
     let all: Vec<_> = (1..=3).map(|id| (id, commit(1, 1, id - 1))).collect();
@@ -85,7 +85,7 @@ fn a_ledger_that_left_meanwhile_makes_the_commit_of_all_refused() {
 }
 
 #[test]
-fn the_object_goes_with_the_last_of_its_ledgers_under_the_name_of_the_first() {
+fn a_compound_object_becomes_garbage_with_its_last_ledger() {
     let mut chain = committed(3);
     assert_eq!(leaves(&mut chain, 2, 1_000), []);
     assert_eq!(leaves(&mut chain, 1, 2_000), []);
@@ -95,7 +95,7 @@ fn the_object_goes_with_the_last_of_its_ledgers_under_the_name_of_the_first() {
 }
 
 #[test]
-fn what_was_seen_of_one_part_says_nothing_of_another() {
+fn checking_one_ledger_does_not_release_another() {
     let chain = committed(2);
     let seen = Seen::of(chain[&LedgerId(1)].object().unwrap());
     let release = Change::Release { seen, now_ms: 2_000, lag_ms: 0 };
@@ -106,7 +106,7 @@ fn what_was_seen_of_one_part_says_nothing_of_another() {
 }
 
 #[derive(Clone, Debug)]
-enum Deed {
+enum Operation {
     Prepare(u64, u64),
     Commit(u64, u64, u64),
     Abandon(u64, u64, u64),
@@ -115,53 +115,55 @@ enum Deed {
     Leave(u64),
 }
 
-fn deed() -> impl Strategy<Value = Deed> {
+fn operation() -> impl Strategy<Value = Operation> {
     let (id, run) = (0_u64..3, 1_u64..6);
     prop_oneof![
-        3 => (run.clone(), run.clone()).prop_map(|(from, to)| Deed::Prepare(from, to)),
-        3 => (id.clone(), run.clone(), run.clone()).prop_map(|(id, from, to)| Deed::Commit(id, from, to)),
-        2 => (id, run.clone(), run.clone()).prop_map(|(id, from, to)| Deed::Abandon(id, from, to)),
-        2 => run.clone().prop_map(Deed::Release),
-        2 => run.clone().prop_map(Deed::Return),
-        2 => run.prop_map(Deed::Leave),
+        3 => (run.clone(), run.clone()).prop_map(|(from, to)| Operation::Prepare(from, to)),
+        3 => (id.clone(), run.clone(), run.clone()).prop_map(|(id, from, to)| Operation::Commit(id, from, to)),
+        2 => (id, run.clone(), run.clone()).prop_map(|(id, from, to)| Operation::Abandon(id, from, to)),
+        2 => run.clone().prop_map(Operation::Release),
+        2 => run.clone().prop_map(Operation::Return),
+        2 => run.prop_map(Operation::Leave),
     ]
 }
 
 proptest! {
     #[test]
-    fn garbage_is_what_no_ledger_names_and_nothing_else(deeds in proptest::collection::vec(deed(), 0..60)) {
+    fn garbage_is_exactly_the_unreferenced_attempts(
+        operations in proptest::collection::vec(operation(), 0..60),
+    ) {
         let (mut chain, mut thrown) = (fresh(5), BTreeSet::new());
         let mut ever: Vec<(AttemptId, LedgerId)> = Vec::new();
-        for deed in deeds {
+        for operation in operations {
             // Commits and abandons target one of the most recent attempts.
             let recent = |nth: u64| ever.iter().rev().nth(nth as usize).copied();
-            let changes: Vec<_> = match deed {
-                Deed::Prepare(from, to) => {
+            let changes: Vec<_> = match operation {
+                Operation::Prepare(from, to) => {
                     let id = ever.len() as u64 + 1;
                     ever.push((AttemptId(id), LedgerId(from)));
                     let first = (to > from).then_some(from);
                     (from..=to.max(from)).map(|ledger| (ledger, Change::Prepare(attempt(id, first)))).collect()
                 }
-                Deed::Commit(nth, from, to) => {
+                Operation::Commit(nth, from, to) => {
                     let Some((id, first)) = recent(nth) else { continue };
                     (from..=to.max(from)).map(|ledger| (ledger, commit(id.0, first.0, ledger))).collect()
                 }
-                Deed::Abandon(nth, from, to) => {
+                Operation::Abandon(nth, from, to) => {
                     let Some((id, _)) = recent(nth) else { continue };
                     (from..=to.max(from)).map(|ledger| (ledger, Change::Abandon(id))).collect()
                 }
-                Deed::Release(ledger) => {
+                Operation::Release(ledger) => {
                     let state = chain.get(&LedgerId(ledger));
                     let Some(object) = state.and_then(Offload::object) else { continue };
                     let seen = Seen::of(object);
                     vec![(ledger, Change::Release { seen, now_ms: 9_000, lag_ms: 0 })]
                 }
-                Deed::Return(ledger) => {
+                Operation::Return(ledger) => {
                     let state = chain.get(&LedgerId(ledger));
                     let Some(object) = state.and_then(Offload::object) else { continue };
                     vec![(ledger, Change::Return { gone: Gone::of(object), now_ms: 9_000, grace_ms: 0 })]
                 }
-                Deed::Leave(ledger) => {
+                Operation::Leave(ledger) => {
                     if chain.contains_key(&LedgerId(ledger)) {
                         for (_, garbage) in leaves(&mut chain, ledger, 0) {
                             prop_assert!(thrown.insert(garbage.attempt), "thrown away once");

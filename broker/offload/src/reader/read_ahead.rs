@@ -19,7 +19,7 @@ use std::time::Duration;
 pub const WINDOW_MAX: u64 = 64 << 20;
 /// Maximum bytes returned by one read. This keeps a new reader's first entry fast. It also keeps old entries
 /// that no consumer can take yet from displacing new messages in the broker's memory.
-pub(super) const FIRST_MAX: u64 = 1 << 20;
+pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
 /// Growth factor of the window per sequential read.
 const GROWTH: u64 = 4;
 /// A reader that is idle this long no longer counts when the cache is divided.
@@ -28,7 +28,7 @@ const IDLE: Duration = Duration::from_secs(2);
 const READERS_MAX: usize = 1024;
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Position {
     window: u64,
     seen: Mono,
     /// Insertion sequence number.
@@ -36,8 +36,8 @@ struct Place {
 }
 
 /// The expected next block and the window of each reader.
-pub(super) struct Ahead {
-    places: HashMap<BlockKey, Place>,
+pub(super) struct ReadAhead {
+    positions: HashMap<BlockKey, Position>,
     /// The keys of `positions` by sequence number, oldest first.
     order: BTreeMap<u64, BlockKey>,
     entered: u64,
@@ -66,9 +66,9 @@ impl Window {
     }
 }
 
-impl Ahead {
+impl ReadAhead {
     pub(super) fn new(budget: u64, run_max: u64) -> Self {
-        Self { places: HashMap::new(), order: BTreeMap::new(), entered: 0, budget, run_max }
+        Self { positions: HashMap::new(), order: BTreeMap::new(), entered: 0, budget, run_max }
     }
 
     /// Returns the window for a read of `asked` bytes at block `from`, and forgets the reader's position.
@@ -78,29 +78,29 @@ impl Ahead {
         // A match on the next block may be a second reader starting at the same place: do not grow the
         // window.
         let known =
-            expected(from.1).map(|place| (place, GROWTH)).or_else(|| Some((expected(from.1 + 1)?, 1)));
-        let reading = |place: &&Place| place.window > 0 && now.saturating_sub(place.seen) < IDLE;
-        let others = if known.is_some() { self.places.values().filter(reading).count() as u64 } else { 0 };
-        let share = WINDOW_MAX.min(self.budget / (others + 1)).max(FIRST_MAX);
-        let grown = |(before, growth): (Place, u64)| match growth {
+            expected(from.1).map(|position| (position, GROWTH)).or_else(|| Some((expected(from.1 + 1)?, 1)));
+        let reading = |position: &&Position| position.window > 0 && now.saturating_sub(position.seen) < IDLE;
+        let others = if known.is_some() { self.positions.values().filter(reading).count() as u64 } else { 0 };
+        let share = WINDOW_MAX.min(self.budget / (others + 1)).max(READ_BYTES_MAX);
+        let grown = |(before, growth): (Position, u64)| match growth {
             1 => before.window.min(share),
             _ => before.window.max(asked).saturating_mul(growth).min(share),
         };
         let bytes = known.map_or(0, grown);
-        Window { bytes, run: if bytes == 0 { 0 } else { bytes.max(FIRST_MAX).min(self.run_max) } }
+        Window { bytes, run: if bytes == 0 { 0 } else { bytes.max(READ_BYTES_MAX).min(self.run_max) } }
     }
 
-    fn remove(&mut self, at: BlockKey) -> Option<Place> {
-        let place = self.places.remove(&at)?;
-        self.order.remove(&place.number);
-        Some(place)
+    fn remove(&mut self, at: BlockKey) -> Option<Position> {
+        let position = self.positions.remove(&at)?;
+        self.order.remove(&position.number);
+        Some(position)
     }
 
     /// Moves a reader's expected position, or drops it. Each position counts as a share of the cache, so a
     /// reader must have only one.
     pub(super) fn moved(&mut self, from: BlockKey, to: Option<BlockKey>) {
-        if let (Some(place), Some(to)) = (self.remove(from), to) {
-            self.expect(to, place.window, place.seen);
+        if let (Some(position), Some(to)) = (self.remove(from), to) {
+            self.expect(to, position.window, position.seen);
         }
     }
 
@@ -108,11 +108,11 @@ impl Ahead {
     pub(super) fn expect(&mut self, at: BlockKey, window: u64, now: Mono) {
         self.remove(at);
         self.entered += 1;
-        self.places.insert(at, Place { window, seen: now, number: self.entered });
+        self.positions.insert(at, Position { window, seen: now, number: self.entered });
         self.order.insert(self.entered, at);
-        while self.places.len() > READERS_MAX {
+        while self.positions.len() > READERS_MAX {
             let Some((_, oldest)) = self.order.pop_first() else { return };
-            self.places.remove(&oldest);
+            self.positions.remove(&oldest);
         }
     }
 }
@@ -128,35 +128,35 @@ mod tests {
     }
 
     #[test]
-    fn one_that_reads_on_gets_more_each_time_up_to_the_whole_window() {
-        let mut ahead = Ahead::new(2 * WINDOW_MAX, 14 << 20);
+    fn a_sequential_readers_window_grows_to_the_maximum() {
+        let mut read_ahead = ReadAhead::new(2 * WINDOW_MAX, 14 << 20);
         let mut seen = Vec::new();
         for nth in 0..6 {
-            let window = ahead.take(at(1, nth), 100 << 10, Mono::ZERO);
-            ahead.expect(at(1, nth + 1), window.bytes, Mono::ZERO);
+            let window = read_ahead.take(at(1, nth), 100 << 10, Mono::ZERO);
+            read_ahead.expect(at(1, nth + 1), window.bytes, Mono::ZERO);
             seen.push((window.bytes >> 10, window.run >> 10));
         }
         assert_eq!(
             seen,
             [(0, 0), (400, 1024), (1600, 1600), (6400, 6400), (25_600, 14_336), (65_536, 14_336)]
         );
-        assert_eq!(ahead.take(at(1, 60), 1, Mono::ZERO).bytes, 0, "no read-ahead at a new position");
+        assert_eq!(read_ahead.take(at(1, 60), 1, Mono::ZERO).bytes, 0, "no read-ahead at a new position");
     }
 
     #[test]
-    fn readers_share_what_may_lie_ahead_and_those_that_stopped_have_none() {
-        let mut ahead = Ahead::new(WINDOW_MAX, 14 << 20);
+    fn active_readers_share_the_read_ahead_budget() {
+        let mut read_ahead = ReadAhead::new(WINDOW_MAX, 14 << 20);
         for reader in 0..8 {
-            ahead.expect(at(reader, 1), WINDOW_MAX, Mono::ZERO);
+            read_ahead.expect(at(reader, 1), WINDOW_MAX, Mono::ZERO);
         }
         let share = WINDOW_MAX / 8;
-        assert_eq!(ahead.take(at(0, 1), 1, Mono::ZERO), Window { bytes: share, run: share });
-        ahead.expect(at(0, 1), WINDOW_MAX, Mono::ZERO);
+        assert_eq!(read_ahead.take(at(0, 1), 1, Mono::ZERO), Window { bytes: share, run: share });
+        read_ahead.expect(at(0, 1), WINDOW_MAX, Mono::ZERO);
         let later = Mono::ZERO + IDLE;
-        assert_eq!(ahead.take(at(0, 1), 1, later).bytes, WINDOW_MAX);
+        assert_eq!(read_ahead.take(at(0, 1), 1, later).bytes, WINDOW_MAX);
     }
     #[test]
-    fn what_is_left_of_a_ledger_comes_by_requests_of_one_size() {
+    fn the_rest_of_a_ledger_is_split_into_equal_requests() {
         let window = Window { bytes: 0, run: 10 };
         let sizes = [(1, 1), (10, 10), (11, 6), (20, 10), (21, 7), (1001, 10)];
         assert_eq!(sizes.map(|(left, _)| window.run_of(left, 1)), sizes.map(|(_, run)| run));
@@ -167,27 +167,27 @@ mod tests {
 
     #[test]
     fn readers_are_remembered_however_often_others_have_read() {
-        let mut ahead = Ahead::new(WINDOW_MAX, 14 << 20);
-        ahead.expect(at(0, 1), WINDOW_MAX, Mono::ZERO);
+        let mut read_ahead = ReadAhead::new(WINDOW_MAX, 14 << 20);
+        read_ahead.expect(at(0, 1), WINDOW_MAX, Mono::ZERO);
         for nth in 0..3 * READERS_MAX {
-            let window = ahead.take(at(1, nth), 1, Mono::ZERO);
-            ahead.expect(at(1, nth + 2), window.bytes, Mono::ZERO);
-            ahead.moved(at(1, nth + 2), Some(at(1, nth + 1)));
+            let window = read_ahead.take(at(1, nth), 1, Mono::ZERO);
+            read_ahead.expect(at(1, nth + 2), window.bytes, Mono::ZERO);
+            read_ahead.moved(at(1, nth + 2), Some(at(1, nth + 1)));
         }
-        assert!(ahead.take(at(0, 1), 1, Mono::ZERO).bytes > 0, "one reader evicted another");
+        assert!(read_ahead.take(at(0, 1), 1, Mono::ZERO).bytes > 0, "one reader evicted another");
         for other in 0..2 * READERS_MAX {
-            ahead.expect(at(9, other), 1, Mono::ZERO);
+            read_ahead.expect(at(9, other), 1, Mono::ZERO);
         }
-        assert_eq!((ahead.places.len(), ahead.order.len()), (READERS_MAX, READERS_MAX));
+        assert_eq!((read_ahead.positions.len(), read_ahead.order.len()), (READERS_MAX, READERS_MAX));
     }
 
     #[test]
     fn a_reader_that_left_a_ledger_has_one_share() {
-        let mut ahead = Ahead::new(WINDOW_MAX, 14 << 20);
+        let mut read_ahead = ReadAhead::new(WINDOW_MAX, 14 << 20);
         for (reader, next) in [(1, Some(at(2, 0))), (3, None)] {
-            ahead.expect(at(reader, 9), WINDOW_MAX, Mono::ZERO);
-            ahead.moved(at(reader, 9), next);
+            read_ahead.expect(at(reader, 9), WINDOW_MAX, Mono::ZERO);
+            read_ahead.moved(at(reader, 9), next);
         }
-        assert_eq!(ahead.take(at(2, 0), 1, Mono::ZERO).bytes, WINDOW_MAX);
+        assert_eq!(read_ahead.take(at(2, 0), 1, Mono::ZERO).bytes, WINDOW_MAX);
     }
 }

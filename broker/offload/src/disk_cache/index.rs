@@ -15,7 +15,7 @@ pub(super) type Key = (PartId, u32);
 
 /// The location of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place {
+pub(super) struct BlockLocation {
     /// Number of the file.
     pub(super) file: u64,
     /// Offset in the file.
@@ -29,22 +29,22 @@ struct File {
     bytes: u64,
     keys: Vec<Key>,
     /// Set on a cache hit; cleared when the file uses its second chance.
-    again: bool,
+    referenced: bool,
     /// An error in this file has been logged.
-    told: bool,
+    error_logged: bool,
 }
 
 /// The files, and where each block is.
 #[derive(Default)]
-pub(super) struct Shelf {
+pub(super) struct CacheIndex {
     files: BTreeMap<u64, File>,
     /// File numbers in eviction order.
     order: Vec<u64>,
-    places: HashMap<Key, Place>,
+    locations: HashMap<Key, BlockLocation>,
     bytes: u64,
 }
 
-impl Shelf {
+impl CacheIndex {
     /// Bytes of all files.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
@@ -52,22 +52,23 @@ impl Shelf {
 
     /// Looks up a block and marks its file as used. The returned handle stays readable even if the file is
     /// evicted.
-    pub(super) fn find(&mut self, key: Key) -> Option<(Place, Arc<dyn DiskFile>)> {
-        let place = *self.places.get(&key)?;
-        let file = self.files.get_mut(&place.file)?;
-        file.again = true;
-        Some((place, file.handle.clone()))
+    pub(super) fn find(&mut self, key: Key) -> Option<(BlockLocation, Arc<dyn DiskFile>)> {
+        let location = *self.locations.get(&key)?;
+        let file = self.files.get_mut(&location.file)?;
+        file.referenced = true;
+        Some((location, file.handle.clone()))
     }
 
     /// Returns whether a block is cached.
-    pub(super) fn knows(&self, key: Key) -> bool {
-        self.places.contains_key(&key)
+    pub(super) fn contains(&self, key: Key) -> bool {
+        self.locations.contains_key(&key)
     }
 
     /// Registers a file of `bytes` bytes, with no blocks indexed yet.
     pub(super) fn add(&mut self, number: u64, handle: Arc<dyn DiskFile>, bytes: u64) {
         self.bytes += bytes;
-        self.files.insert(number, File { handle, bytes, keys: Vec::new(), again: false, told: false });
+        self.files
+            .insert(number, File { handle, bytes, keys: Vec::new(), referenced: false, error_logged: false });
         self.order.push(number);
     }
 
@@ -77,7 +78,7 @@ impl Shelf {
     }
 
     /// Updates the size of a file.
-    pub(super) fn grown(&mut self, number: u64, bytes: u64) {
+    pub(super) fn set_size(&mut self, number: u64, bytes: u64) {
         if let Some(file) = self.files.get_mut(&number) {
             self.bytes = self.bytes - file.bytes + bytes;
             file.bytes = bytes;
@@ -85,24 +86,26 @@ impl Shelf {
     }
 
     /// Indexes the extent at offset `at` of a file. Blocks that are already indexed keep their location.
-    pub(super) fn holds(&mut self, number: u64, at: u64, extent: &Extent) {
+    pub(super) fn add_extent(&mut self, number: u64, at: u64, extent: &Extent) {
         let Some(file) = self.files.get_mut(&number) else { return };
         for (nth, begin, length) in &extent.blocks {
             let key = (extent.part, *nth);
-            let place = Place { file: number, at: at + u64::from(*begin), length: *length };
-            if let std::collections::hash_map::Entry::Vacant(free) = self.places.entry(key) {
-                free.insert(place);
+            let location = BlockLocation { file: number, at: at + u64::from(*begin), length: *length };
+            if let std::collections::hash_map::Entry::Vacant(free) = self.locations.entry(key) {
+                free.insert(location);
                 file.keys.push(key);
             }
         }
     }
 
     /// Drops a block's location. Returns `true` for the first error in its file, which should be logged.
-    pub(super) fn forget(&mut self, key: Key, place: Place) -> bool {
-        if self.places.get(&key) == Some(&place) {
-            self.places.remove(&key);
+    pub(super) fn forget(&mut self, key: Key, location: BlockLocation) -> bool {
+        if self.locations.get(&key) == Some(&location) {
+            self.locations.remove(&key);
         }
-        self.files.get_mut(&place.file).is_some_and(|file| !std::mem::replace(&mut file.told, true))
+        self.files
+            .get_mut(&location.file)
+            .is_some_and(|file| !std::mem::replace(&mut file.error_logged, true))
     }
 
     /// Removes the next file to evict from the index and returns its number.
@@ -110,7 +113,7 @@ impl Shelf {
         // Each file gets at most one second chance.
         for _ in 0..self.order.len() {
             let file = self.files.get_mut(self.order.first()?)?;
-            if !std::mem::take(&mut file.again) {
+            if !std::mem::take(&mut file.referenced) {
                 break;
             }
             self.order.rotate_left(1);
@@ -126,8 +129,8 @@ impl Shelf {
         let Some(file) = self.files.remove(&number) else { return };
         self.bytes -= file.bytes;
         for key in file.keys {
-            if self.places.get(&key).is_some_and(|place| place.file == number) {
-                self.places.remove(&key);
+            if self.locations.get(&key).is_some_and(|location| location.file == number) {
+                self.locations.remove(&key);
             }
         }
     }
@@ -146,14 +149,14 @@ mod tests {
     }
 
     /// An index in which file `n` holds block `n`.
-    fn shelf(files: u64) -> Shelf {
-        let (mut shelf, disk) = (Shelf::default(), SimDisk::new());
+    fn index(files: u64) -> CacheIndex {
+        let (mut index, disk) = (CacheIndex::default(), SimDisk::new());
         for number in 0..files {
             let path = format!("/{number}");
-            shelf.add(number, disk.open(Path::new(&path), OpenMode::CreateNew).unwrap(), 8192);
-            shelf.holds(number, 4096, &extent(number));
+            index.add(number, disk.open(Path::new(&path), OpenMode::CreateNew).unwrap(), 8192);
+            index.add_extent(number, 4096, &extent(number));
         }
-        shelf
+        index
     }
 
     fn extent(nth: u64) -> Extent {
@@ -161,33 +164,33 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_file_goes_that_nobody_read_again_and_each_gets_one_more_turn() {
-        let mut shelf = shelf(4);
+    fn eviction_is_oldest_first_with_a_second_chance() {
+        let mut index = index(4);
         for read in [0, 2, 0] {
-            assert!(shelf.find((part(1), read)).is_some());
+            assert!(index.find((part(1), read)).is_some());
         }
-        assert_eq!(shelf.evict(), Some(1));
-        assert!(!shelf.knows((part(1), 1)) && shelf.bytes() == 3 * 8192);
+        assert_eq!(index.evict(), Some(1));
+        assert!(!index.contains((part(1), 1)) && index.bytes() == 3 * 8192);
         assert_eq!(
-            [shelf.evict(), shelf.evict(), shelf.evict(), shelf.evict()],
+            [index.evict(), index.evict(), index.evict(), index.evict()],
             [Some(3), Some(0), Some(2), None]
         );
-        assert_eq!((shelf.bytes(), shelf.places.len()), (0, 0));
-        let mut all = self::shelf(3);
+        assert_eq!((index.bytes(), index.locations.len()), (0, 0));
+        let mut all = self::index(3);
         (0..3).for_each(|read| drop(all.find((part(1), read))));
         assert_eq!(all.evict(), Some(0), "if all files had hits, the oldest is evicted");
     }
 
     #[test]
-    fn what_lies_twice_is_found_once_and_goes_with_its_own_file() {
-        let mut shelf = shelf(2);
-        shelf.holds(1, 8192, &extent(0));
-        let (place, _) = shelf.find((part(1), 0)).unwrap();
-        assert_eq!(place, Place { file: 0, at: 4136, length: 5 });
-        shelf.remove(1);
-        assert!(shelf.knows((part(1), 0)));
-        assert!(shelf.find((part(2), 0)).is_none(), "another attempt has no cached blocks");
-        assert!(shelf.forget((part(1), 0), place), "the first error in a file is logged");
-        assert!(!shelf.forget((part(1), 0), place) && !shelf.knows((part(1), 0)), "only the first");
+    fn a_duplicate_block_keeps_its_first_location() {
+        let mut index = index(2);
+        index.add_extent(1, 8192, &extent(0));
+        let (location, _) = index.find((part(1), 0)).unwrap();
+        assert_eq!(location, BlockLocation { file: 0, at: 4136, length: 5 });
+        index.remove(1);
+        assert!(index.contains((part(1), 0)));
+        assert!(index.find((part(2), 0)).is_none(), "another attempt has no cached blocks");
+        assert!(index.forget((part(1), 0), location), "the first error in a file is logged");
+        assert!(!index.forget((part(1), 0), location) && !index.contains((part(1), 0)), "only the first");
     }
 }

@@ -2,8 +2,8 @@
 //! soon as it arrives, so large requests add no latency. However the request ends, undelivered blocks fail
 //! and are no longer marked as pending.
 
-use super::Shared;
-use super::cache::{Block, Flight};
+use super::ReaderInner;
+use super::cache::{Block, SharedFetch};
 use crate::format::footer::Row;
 use crate::state::PartId;
 use crate::verify::ObjectError;
@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 type Promise = oneshot::Sender<Result<Block, ObjectError>>;
 
 /// The undelivered blocks of one request.
-pub(super) struct Landing {
-    shared: Arc<Shared>,
+pub(super) struct PendingFetch {
+    shared: Arc<ReaderInner>,
     object: PartId,
     id: u64,
     /// Number of the next block to deliver.
@@ -25,50 +25,52 @@ pub(super) struct Landing {
     promised: VecDeque<(usize, Promise)>,
 }
 
-impl Landing {
+impl PendingFetch {
     /// Marks blocks as pending in the cache, numbered from `first`. Also returns the future of the first
     /// block.
     pub(super) fn new(
-        shared: &Arc<Shared>,
+        shared: &Arc<ReaderInner>,
         object: PartId,
         first: usize,
         rows: &[Row],
-    ) -> (Self, Flight<Block>) {
+    ) -> (Self, SharedFetch<Block>) {
         let mut cache = shared.cache.lock();
         let (id, mut promised, mut flight) = (cache.name(), VecDeque::with_capacity(rows.len()), None);
         for (nth, row) in (first..).zip(rows) {
-            let (promise, kept) = oneshot::channel::<Result<Block, ObjectError>>();
+            let (promise, receiver) = oneshot::channel::<Result<Block, ObjectError>>();
             // The sender is dropped only at shutdown.
-            let coming: Flight<Block> =
-                kept.map(|kept| kept.unwrap_or(Err(ObjectError::Stopped(Stopped)))).boxed().shared();
-            flight.get_or_insert_with(|| coming.clone());
-            cache.coming((object, nth), row.length as usize, id, coming);
+            let pending: SharedFetch<Block> = receiver
+                .map(|receiver| receiver.unwrap_or(Err(ObjectError::Stopped(Stopped))))
+                .boxed()
+                .shared();
+            flight.get_or_insert_with(|| pending.clone());
+            cache.mark_pending((object, nth), row.length as usize, id, pending);
             promised.push_back((row.length as usize, promise));
         }
         drop(cache);
         let gone = || std::future::ready(Err(ObjectError::Stopped(Stopped))).boxed().shared();
-        let landing = Self { shared: shared.clone(), object, id, next: first, promised };
-        (landing, flight.unwrap_or_else(gone))
+        let pending_fetch = Self { shared: shared.clone(), object, id, next: first, promised };
+        (pending_fetch, flight.unwrap_or_else(gone))
     }
 
     /// Delivers the next block, or its error.
-    pub(super) fn land(&mut self, block: Result<Block, ObjectError>) {
+    pub(super) fn deliver(&mut self, block: Result<Block, ObjectError>) {
         let Some((bytes, promise)) = self.promised.pop_front() else { return };
         let key = (self.object, self.next);
         self.next += 1;
-        self.shared.cache.lock().landed(key, bytes, self.id, block.as_ref().ok().cloned());
+        self.shared.cache.lock().complete(key, bytes, self.id, block.as_ref().ok().cloned());
         let _nobody_may_wait = promise.send(block);
     }
 
     /// Fails all remaining blocks.
     pub(super) fn fail(&mut self, error: &ObjectError) {
         while !self.promised.is_empty() {
-            self.land(Err(error.clone()));
+            self.deliver(Err(error.clone()));
         }
     }
 }
 
-impl Drop for Landing {
+impl Drop for PendingFetch {
     fn drop(&mut self) {
         self.fail(&ObjectError::Stopped(Stopped));
     }

@@ -1,11 +1,11 @@
 //! Decides which blocks to request and when: those that a reader needs now, and read-ahead in its current and
 //! following ledgers.
 
-use super::ahead::{FIRST_MAX, Window};
-use super::cache::{Block, Flight};
-use super::in_flight::Turn;
-use super::landing::Landing;
-use super::{Beside, Reader, Target};
+use super::cache::{Block, SharedFetch};
+use super::in_flight::Permit;
+use super::pending_fetch::PendingFetch;
+use super::read_ahead::{READ_BYTES_MAX, Window};
+use super::{Prefetch, Reader, Target};
 use crate::format::footer::{Footer, Row};
 use crate::state::PartId;
 use crate::verify;
@@ -26,10 +26,10 @@ impl Reader {
         next: &[Target],
     ) -> Range<usize> {
         let (object, rows, now) = (target.object.id(), &footer.rows, self.0.meters.now());
-        let _deciding = self.0.deciding.lock();
-        let window = self.0.ahead.lock().take((object, asked.start), bytes_max, now);
-        let wanted = asked.start..within(rows, asked, bytes_max.min(FIRST_MAX));
-        self.0.ahead.lock().expect((object, wanted.end), window.bytes, now);
+        let _scheduling = self.0.scheduling.lock();
+        let window = self.0.read_ahead.lock().take((object, asked.start), bytes_max, now);
+        let wanted = asked.start..within(rows, asked, bytes_max.min(READ_BYTES_MAX));
+        self.0.read_ahead.lock().expect((object, wanted.end), window.bytes, now);
         let missing = self.missing(object, wanted.clone()).len();
         self.0.hits.fetch_add((wanted.len() - missing) as u64, Ordering::Relaxed);
         let from = wanted.start;
@@ -37,19 +37,19 @@ impl Reader {
             // A reader at a new position gets one request for the blocks it needs, and no read-ahead.
             let run = grouped(rows, &self.missing(object, wanted.clone()), u64::MAX).into_iter().next();
             if let Some(run) = run.filter(|run| run.start == from) {
-                let _under_way = self.fetch(target, footer, run, None);
+                let _in_flight = self.fetch(target, footer, run, None);
             }
             return wanted;
         }
         self.fetch_window(target, footer, from..rows.len(), window, Some(from));
         let left = rows.get(from).map_or(0, |row| target.object.shape.footer_offset - row.offset);
-        self.go_on(next, window, left);
+        self.read_ahead_into(next, window, left);
         wanted
     }
 
     fn missing(&self, object: PartId, blocks: Range<usize>) -> Vec<usize> {
         let cache = self.0.cache.lock();
-        blocks.filter(|nth| !cache.knows((object, *nth))).collect()
+        blocks.filter(|nth| !cache.contains((object, *nth))).collect()
     }
 
     /// Requests the missing blocks in a window that starts at `blocks.start`. The run that starts at `needed`
@@ -63,7 +63,7 @@ impl Reader {
         needed: Option<usize>,
     ) {
         let (rows, end) = (&footer.rows, blocks.end);
-        let known = |nth: &usize| self.0.cache.lock().knows((target.object.id(), *nth));
+        let known = |nth: &usize| self.0.cache.lock().contains((target.object.id(), *nth));
         let Some(first) = blocks.clone().find(|nth| !known(nth)) else { return };
         let left = verify::span(&rows[first..end]);
         let longest = rows[first..end].iter().map(|row| u64::from(row.length)).max().unwrap_or(0);
@@ -73,7 +73,7 @@ impl Reader {
         let soon = blocks.start..within(rows, blocks, reach);
         for run in grouped(rows, &self.missing(target.object.id(), soon), run_bytes) {
             if Some(run.start) == needed {
-                let _under_way = self.fetch(target, footer, run, None);
+                let _in_flight = self.fetch(target, footer, run, None);
                 continue;
             }
             let span = verify::span(&rows[run.clone()]);
@@ -81,9 +81,9 @@ impl Reader {
             // Small requests cost as much as large ones, so defer a run until it is full or ends the ledger.
             let next = rows[run.end..end].first();
             let more = next.is_some_and(|row| row.range().end - span.start <= run_bytes);
-            if !more && self.0.cache.lock().room_ahead(bytes as usize) {
-                let Some(turn) = self.0.in_flight.try_turn(bytes) else { return };
-                let _under_way = self.fetch(target, footer, run, Some(turn));
+            if !more && self.0.cache.lock().has_room_ahead(bytes as usize) {
+                let Some(permit) = self.0.in_flight.try_acquire(bytes) else { return };
+                let _in_flight = self.fetch(target, footer, run, Some(permit));
             }
         }
     }
@@ -91,7 +91,7 @@ impl Reader {
     /// Reads ahead into the ledgers in `next`, as far as the window reaches beyond the `left` bytes of the
     /// current ledger. A small ledger is one request, so several must be in flight to use more than one
     /// connection.
-    fn go_on(&self, next: &[Target], window: Window, mut left: u64) {
+    fn read_ahead_into(&self, next: &[Target], window: Window, mut left: u64) {
         let mut asked = 0;
         for next in next {
             if window.bytes <= left {
@@ -108,8 +108,10 @@ impl Reader {
                 // The index is being fetched, or has failed and the reader will see the error.
                 Some(_) => {}
                 None => {
-                    asked += if size <= window.run { size } else { FIRST_MAX };
-                    if !self.0.in_flight.has_room(asked) || !self.0.cache.lock().room_ahead(asked as usize) {
+                    asked += if size <= window.run { size } else { READ_BYTES_MAX };
+                    if !self.0.in_flight.has_room(asked)
+                        || !self.0.cache.lock().has_room_ahead(asked as usize)
+                    {
                         return;
                     }
                     self.begin_ahead(*next, window);
@@ -123,9 +125,9 @@ impl Reader {
         let reader = self.clone();
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {
             // Ignore errors: the reader retries and reports them when it gets here.
-            let beside = Beside { first: EntryId(0), whole: window.run, is_ahead: true };
-            if let Ok(footer) = reader.index(&next, Some(beside)).await {
-                let _deciding = reader.0.deciding.lock();
+            let prefetch = Prefetch { first: EntryId(0), whole: window.run, is_ahead: true };
+            if let Ok(footer) = reader.index(&next, Some(prefetch)).await {
+                let _scheduling = reader.0.scheduling.lock();
                 reader.fetch_window(&next, &footer, 0..footer.rows.len(), window, None);
             }
         });
@@ -138,21 +140,21 @@ impl Reader {
         target: &Target,
         footer: &Arc<Footer>,
         blocks: Range<usize>,
-        turn: Option<Turn>,
-    ) -> Flight<Block> {
+        permit: Option<Permit>,
+    ) -> SharedFetch<Block> {
         let (shared, target, footer) = (self.0.clone(), *target, footer.clone());
-        let (mut landing, first) =
-            Landing::new(&shared, target.object.id(), blocks.start, &footer.rows[blocks.clone()]);
+        let (mut pending_fetch, first) =
+            PendingFetch::new(&shared, target.object.id(), blocks.start, &footer.rows[blocks.clone()]);
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {
             let rows = &footer.rows[blocks.clone()];
             let span = verify::span(rows);
             // Held until the last block has been copied out of the response.
-            let _turn = match turn {
-                Some(turn) => turn,
-                None => shared.in_flight.turn(target.topic, span.end - span.start).await,
+            let _permit = match permit {
+                Some(permit) => permit,
+                None => shared.in_flight.acquire(target.topic, span.end - span.start).await,
             };
-            if let Err(error) = shared.load(&target, blocks.start, rows, &mut landing).await {
-                landing.fail(&error);
+            if let Err(error) = shared.load(&target, blocks.start, rows, &mut pending_fetch).await {
+                pending_fetch.fail(&error);
             }
         });
         first

@@ -16,37 +16,37 @@ async fn copies(rig: &Rig, count: u64) -> Vec<Target> {
         rig.blobs.put(&key(&target), vec![whole.clone()], u64::MAX).await.unwrap();
         targets.push(target);
     }
-    rig.blobs.go_far();
+    rig.blobs.add_latency();
     drop(rig.blobs.reads());
     targets
 }
 
 #[tokio::test]
-async fn all_readers_together_ask_for_no_more_than_the_bound_and_say_that_they_wait() {
+async fn readers_stay_within_the_in_flight_limit_and_report_waits() {
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
-    rig.blobs.go_far();
+    rig.blobs.add_latency();
     let bound = 16 << 20;
-    let room = Room { cache_bytes: 256 << 20, in_flight_bytes: bound };
-    let reader = reader(&rig.blobs, room, &TaskGroup::new(), Lane::here());
-    let told = std::sync::atomic::AtomicU64::new(0);
+    let limits = ReaderLimits { cache_bytes: 256 << 20, in_flight_bytes: bound };
+    let reader = reader(&rig.blobs, limits, &TaskGroup::new(), Lane::here());
+    let reported_limit = std::sync::atomic::AtomicU64::new(0);
     // Each reader starts at a different MiB and reads sequentially.
     let reads = (0..48).map(|nth| {
-        let (reader, target, told) = (&reader, rig.target, &told);
+        let (reader, target, reported_limit) = (&reader, rig.target, &reported_limit);
         async move {
             let mut at = nth * 64;
             for _ in 0..4 {
                 let ids = EntryId(at)..=EntryId(4095);
                 at += reader.read(target, ids, 1 << 20, Vec::new(), |read| read.len() as u64).await.unwrap();
                 assert!(reader.figures().in_flight_bytes <= bound);
-                told.fetch_max(reader.waits_for(target.topic).unwrap_or(0), Ordering::Relaxed);
+                reported_limit.fetch_max(reader.waits_for(target.topic).unwrap_or(0), Ordering::Relaxed);
             }
             at - nth * 64
         }
     });
     let read = futures::future::join_all(reads).await;
     assert!(read.iter().all(|entries| *entries >= 4), "every read makes progress: {read:?}");
-    assert!(rig.blobs.most_under_way() <= bound, "{} bytes under way", rig.blobs.most_under_way());
-    assert_eq!(told.into_inner(), bound, "a waiting topic reports the limit");
+    assert!(rig.blobs.peak_in_flight() <= bound, "{} bytes under way", rig.blobs.peak_in_flight());
+    assert_eq!(reported_limit.into_inner(), bound, "a waiting topic reports the limit");
     let left = reader.figures();
     assert!(left.waited > 0 && left.waiting == 0, "{left:?}");
     assert_eq!(reader.waits_for(rig.target.topic), None);
@@ -54,10 +54,15 @@ async fn all_readers_together_ask_for_no_more_than_the_bound_and_say_that_they_w
 
 /// Reads `topics` copies of a ledger with 16 KiB entries concurrently. Returns the object size and the size
 /// of each request.
-async fn side_by_side(topics: u64, entries: u64, block_bytes: usize, room: Room) -> (u64, Vec<u64>) {
+async fn read_concurrently(
+    topics: u64,
+    entries: u64,
+    block_bytes: usize,
+    limits: ReaderLimits,
+) -> (u64, Vec<u64>) {
     let rig = rig(entries, 16 << 10, block_bytes, 16 << 20).await;
     let targets = copies(&rig, topics).await;
-    let reader = reader(&rig.blobs, room, &TaskGroup::new(), Lane::here());
+    let reader = reader(&rig.blobs, limits, &TaskGroup::new(), Lane::here());
     let reads = targets.iter().map(|target| {
         let reader = &reader;
         async move {
@@ -78,10 +83,10 @@ async fn side_by_side(topics: u64, entries: u64, block_bytes: usize, room: Room)
 }
 
 #[tokio::test]
-async fn many_readers_share_the_cache_by_requests_that_fill_it_and_fetch_nothing_twice() {
+async fn many_readers_use_large_requests_and_fetch_nothing_twice() {
     // Ten ledgers of 12.5 MiB, and a cache of a quarter of that.
-    let room = Room { cache_bytes: 32 << 20, in_flight_bytes: 16 << 20 };
-    let (size, reads) = side_by_side(10, 800, 64 << 10, room).await;
+    let limits = ReaderLimits { cache_bytes: 32 << 20, in_flight_bytes: 16 << 20 };
+    let (size, reads) = read_concurrently(10, 800, 64 << 10, limits).await;
     let bytes: u64 = reads.iter().sum();
     assert!(bytes <= size * 10 * 102 / 100, "{bytes} bytes of {}", size * 10);
     assert!(reads.len() <= 70, "{} requests for ten ledgers: {reads:?}", reads.len());
@@ -90,8 +95,9 @@ async fn many_readers_share_the_cache_by_requests_that_fill_it_and_fetch_nothing
 #[tokio::test]
 async fn ten_topics_are_read_by_five_requests_each_with_the_default_memory() {
     let config = crate::Config::default();
-    let room = Room { cache_bytes: config.cache.0 as usize, in_flight_bytes: config.read_in_flight_max.0 };
-    let (size, reads) = side_by_side(10, 3277, config.block_size.0 as usize, room).await;
+    let limits =
+        ReaderLimits { cache_bytes: config.cache.0 as usize, in_flight_bytes: config.read_in_flight_max.0 };
+    let (size, reads) = read_concurrently(10, 3277, config.block_size.0 as usize, limits).await;
     let bytes: u64 = reads.iter().sum();
     assert!(bytes <= size * 10 * 102 / 100, "{bytes} bytes of {}", size * 10);
     // Per ledger: the index, its first blocks and three more. Each request's latency costs as much as 2.4 MB.
@@ -111,6 +117,6 @@ async fn small_ledgers_are_fetched_side_by_side_before_their_reader_arrives() {
             at += read.await.unwrap();
         }
     }
-    assert!(rig.blobs.most_under_way() >= 6 * size, "{} of {size} bytes", rig.blobs.most_under_way());
+    assert!(rig.blobs.peak_in_flight() >= 6 * size, "{} of {size} bytes", rig.blobs.peak_in_flight());
     assert_eq!(rig.blobs.reads().len(), 40, "each comes by one request, once");
 }

@@ -4,31 +4,31 @@ use super::world::World;
 use crate::blob::sim::FAULTS;
 
 /// A topic whose ledgers are only in the store, while its record says `Prepared`.
-async fn put_back(part_bytes: u64, ledgers: u64) -> World {
+async fn restored_metadata(part_bytes: u64, ledgers: u64) -> World {
     let world = World::new(part_bytes, ledgers);
     world.offload_and_release().await;
-    world.look("released");
-    world.put_metadata_back().await;
+    world.check_invariants("released");
+    world.restore_old_metadata().await;
     world
 }
 
 /// Injects each fault at each step of the takeover, and lets a second owner finish. Returns the number of
 /// schedules run and the first violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
-    let steps = put_back(part_bytes, ledgers).await.take_over(None).await;
+    let steps = restored_metadata(part_bytes, ledgers).await.take_over(None).await;
     let mut schedules = 0;
     for fault in FAULTS {
         for step in 0..steps {
-            let world = put_back(part_bytes, ledgers).await;
+            let world = restored_metadata(part_bytes, ledgers).await;
             world.take_over(Some((step, fault))).await;
             let kept = world.has_every_object().await;
             world.take_over(None).await;
             let taken_over = world.state().object().is_some() && world.has_every_object().await;
-            world.look("taken over");
+            world.check_invariants("taken over");
             schedules += 1;
             let lost = (!kept || !taken_over).then(|| format!("the only copy is gone: {:?}", world.state()));
-            if let Some(broken) = world.broken().or(lost) {
-                return (schedules, Some(format!("{fault:?} at step {step}: {broken}")));
+            if let Some(violation) = world.violation().or(lost) {
+                return (schedules, Some(format!("{fault:?} at step {step}: {violation}")));
             }
         }
     }
@@ -36,10 +36,10 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
 }
 
 #[tokio::test]
-async fn an_object_that_older_metadata_take_for_unfinished_is_taken_over() {
+async fn an_object_that_restored_metadata_shows_as_unfinished_is_committed() {
     for (part_bytes, ledgers) in [(1 << 20, 1), (700, 1), (1 << 20, 3)] {
-        let (schedules, broken) = explore(part_bytes, ledgers).await;
-        assert_eq!(broken, None);
+        let (schedules, violation) = explore(part_bytes, ledgers).await;
+        assert_eq!(violation, None);
         assert!(schedules > 40, "{schedules} schedules");
         println!("{ledgers} ledgers, parts of {part_bytes}: {schedules} schedules");
     }
@@ -47,11 +47,11 @@ async fn an_object_that_older_metadata_take_for_unfinished_is_taken_over() {
 
 #[cfg(feature = "museum")]
 #[tokio::test]
-async fn the_museum_of_metadata_that_were_put_back_is_caught() {
-    use crate::mutant::Mutant;
-    let back = geminga_common::museum::bring_back(Mutant::GiveUpUnseen);
-    let (_, broken) = explore(1 << 20, 1).await;
+async fn museum_bugs_with_restored_metadata_are_caught() {
+    use crate::injected_bugs::InjectedBug;
+    let back = geminga_common::museum::bring_back(InjectedBug::AbandonUnchecked);
+    let (_, violation) = explore(1 << 20, 1).await;
     drop(back);
-    println!("{:?}: caught: {broken:?}", Mutant::GiveUpUnseen);
-    assert!(broken.is_some());
+    println!("{:?}: caught: {violation:?}", InjectedBug::AbandonUnchecked);
+    assert!(violation.is_some());
 }

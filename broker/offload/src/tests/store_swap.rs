@@ -4,7 +4,7 @@
 use super::world::World;
 use crate::blob::sim::SimBlobs;
 use crate::blob::{Answer, Blobs, Listed, Part, UploadId};
-use crate::identity::guard::{Guarded, Place};
+use crate::identity::guard::{GuardedStore, StoreLocation};
 use bytes::Bytes;
 use geminga_common::clock::ManualClock;
 use geminga_common::rng::Rng;
@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Routes a planned range of requests to an empty store, and the rest to the right one.
-struct Doorway {
+struct SwappableStore {
     right: SimBlobs,
     other: SimBlobs,
     plan: Mutex<Plan>,
@@ -22,24 +22,24 @@ struct Doorway {
 #[derive(Default)]
 struct Plan {
     requests: usize,
-    away: Range<usize>,
+    swapped: Range<usize>,
 }
 
-impl Doorway {
+impl SwappableStore {
     fn now(&self) -> &SimBlobs {
         let mut plan = self.plan.lock();
         plan.requests += 1;
-        if plan.away.contains(&(plan.requests - 1)) { &self.other } else { &self.right }
+        if plan.swapped.contains(&(plan.requests - 1)) { &self.other } else { &self.right }
     }
 
     /// Resets the request counter and routes the requests in `away` to the other store. Returns the previous
     /// count.
-    fn away(&self, away: Range<usize>) -> usize {
-        std::mem::replace(&mut *self.plan.lock(), Plan { requests: 0, away }).requests
+    fn swapped(&self, swapped: Range<usize>) -> usize {
+        std::mem::replace(&mut *self.plan.lock(), Plan { requests: 0, swapped }).requests
     }
 }
 
-impl Blobs for Doorway {
+impl Blobs for SwappableStore {
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
         self.now().create(key, bytes)
     }
@@ -85,35 +85,35 @@ impl Blobs for Doorway {
 }
 
 /// A world with a swappable store that is already claimed.
-async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<Doorway>) {
-    let mut doorway = None;
+async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<SwappableStore>) {
+    let mut swappable = None;
     let world = World::over(part_bytes, ledgers, |right, meta| {
         let (other, plan) = (SimBlobs::default(), Mutex::default());
-        let door = doorway.insert(Arc::new(Doorway { right, other, plan })).clone();
-        let place = Place { cluster: "c".to_owned(), here: "file:///mnt/store".to_owned() };
+        let store = swappable.insert(Arc::new(SwappableStore { right, other, plan })).clone();
+        let place = StoreLocation { cluster: "c".to_owned(), here: "file:///mnt/store".to_owned() };
         let clock = Arc::new(ManualClock::at_wall_ms(0));
-        Arc::new(Guarded::new(door, meta, clock, Rng::seeded(9), place))
+        Arc::new(GuardedStore::new(store, meta, clock, Rng::seeded(9), place))
     });
     world.use_store().await.unwrap();
-    let doorway = doorway.expect("made above");
-    doorway.away(0..0);
-    (world, doorway)
+    let swappable = swappable.expect("made above");
+    swappable.swapped(0..0);
+    (world, swappable)
 }
 
 /// Runs an offload and a release with the store swapped for each range of requests. Returns the number of
 /// schedules, how many of them released the ledger on the first try, and the first data loss.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>) {
-    let (calm, doorway) = world(part_bytes, ledgers).await;
-    calm.offload_and_release().await;
-    assert!(!calm.state().on_bookies());
-    let requests = doorway.away(0..0);
+    let (fault_free, swappable) = world(part_bytes, ledgers).await;
+    fault_free.offload_and_release().await;
+    assert!(!fault_free.state().on_bookies());
+    let requests = swappable.swapped(0..0);
     let (mut schedules, mut at_once) = (0, 0);
     for from in 0..requests {
         for until in from + 1..=requests + 1 {
-            let (world, doorway) = world(part_bytes, ledgers).await;
+            let (world, swappable) = world(part_bytes, ledgers).await;
             // In the last schedule, the store stays swapped for all remaining requests.
             let until = if until > requests { usize::MAX } else { until };
-            doorway.away(from..until);
+            swappable.swapped(from..until);
             world.offload_and_release().await;
             schedules += 1;
             at_once += usize::from(!world.state().on_bookies());
@@ -121,7 +121,7 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>
             if let Some(lost) = world.lost(&when) {
                 return (schedules, at_once, Some(lost));
             }
-            doorway.away(0..0);
+            swappable.swapped(0..0);
             world.offload_and_release().await;
             let goes_on = !world.state().on_bookies() || world.lacks_its_object();
             assert!(goes_on, "{when}: it does not go on once the store is back: {:?}", world.state());
@@ -134,23 +134,21 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>
 }
 
 #[tokio::test]
-async fn nothing_is_lost_while_another_store_answers_and_all_goes_on_when_the_right_one_is_back() {
+async fn a_swapped_store_loses_nothing_and_offloading_resumes() {
     for (part_bytes, ledgers) in [(1 << 20, 1), (700, 1), (1 << 20, 3)] {
         let (schedules, at_once, lost) = explore(part_bytes, ledgers).await;
         assert_eq!(lost, None);
         assert!(schedules > 50 && at_once < schedules, "{schedules} schedules, {at_once} released");
-        println!(
-            "{ledgers} ledgers, parts of {part_bytes}: {schedules} schedules, {at_once} of them released meanwhile"
-        );
+        println!("{ledgers} ledgers, parts of {part_bytes}: {schedules} schedules, {at_once} released early");
     }
 }
 
 #[cfg(feature = "museum")]
 #[tokio::test]
-async fn the_museum_of_stores_that_go_away_is_caught() {
-    use crate::mutant::Mutant;
+async fn museum_bugs_with_a_swapped_store_are_caught() {
+    use crate::injected_bugs::InjectedBug;
     use geminga_common::museum::bring_back;
-    for mutant in [Mutant::TrustFirstLook, Mutant::ReleaseUnseen] {
+    for mutant in [InjectedBug::CheckIdentityOnce, InjectedBug::ReleaseUnchecked] {
         for part_bytes in [1 << 20, 700] {
             let back = bring_back(mutant);
             let (schedules, _, lost) = explore(part_bytes, 1).await;
@@ -164,16 +162,16 @@ async fn the_museum_of_stores_that_go_away_is_caught() {
 #[tokio::test]
 async fn copies_stay_when_the_object_has_gone_or_changed_since_it_was_verified() {
     for damage in [true, false] {
-        let (world, doorway) = world(1 << 20, 1).await;
+        let (world, swappable) = world(1 << 20, 1).await;
         let object = world.offload_once().await.unwrap()[0];
         let key = world.key_of(&object);
         if damage {
-            doorway.right.tamper(&key, |bytes| {
+            swappable.right.tamper(&key, |bytes| {
                 let at = bytes.len() - 60;
                 bytes[at] ^= 1;
             });
         } else {
-            doorway.right.observer().remove(&key).await.unwrap();
+            swappable.right.observer().remove(&key).await.unwrap();
         }
         world.offload_and_release().await;
         assert!(world.state().on_bookies(), "damage: {damage}");

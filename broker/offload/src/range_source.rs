@@ -8,33 +8,33 @@ use parking_lot::Mutex;
 use std::ops::Range;
 
 /// Reads byte ranges of objects.
-pub(crate) trait Ranges: Sync {
+pub(crate) trait RangeSource: Sync {
     /// Reads a range, which must lie within the object.
     fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
 }
 
-impl Ranges for &dyn Blobs {
+impl RangeSource for &dyn Blobs {
     fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
         self.range(key, range)
     }
 }
 
 /// Reads one object of `size` bytes through a buffer.
-pub(crate) struct Stretches<'b> {
+pub(crate) struct BufferedObject<'b> {
     blobs: &'b dyn Blobs,
     size: u64,
-    stretch: u64,
-    here: Mutex<(u64, Bytes)>,
+    chunk_bytes: u64,
+    buffered: Mutex<(u64, Bytes)>,
 }
 
-impl<'b> Stretches<'b> {
-    pub(crate) fn new(blobs: &'b dyn Blobs, size: u64, stretch: u64) -> Self {
-        Self { blobs, size, stretch, here: Mutex::new((0, Bytes::new())) }
+impl<'b> BufferedObject<'b> {
+    pub(crate) fn new(blobs: &'b dyn Blobs, size: u64, chunk_bytes: u64) -> Self {
+        Self { blobs, size, chunk_bytes, buffered: Mutex::new((0, Bytes::new())) }
     }
 
-    fn here(&self, range: &Range<u64>) -> Option<Bytes> {
-        let here = self.here.lock();
-        let (start, bytes) = (here.0, &here.1);
+    fn buffered(&self, range: &Range<u64>) -> Option<Bytes> {
+        let buffered = self.buffered.lock();
+        let (start, bytes) = (buffered.0, &buffered.1);
         let within = start <= range.start && range.end <= start + bytes.len() as u64;
         within.then(|| bytes.slice((range.start - start) as usize..(range.end - start) as usize))
     }
@@ -42,18 +42,18 @@ impl<'b> Stretches<'b> {
     /// Makes sure that `range` is buffered. On a miss, fetches up to `chunk_bytes` from its start, or the
     /// whole range if that is larger.
     pub(crate) async fn fetch(&self, key: &str, range: Range<u64>) -> Result<(), BlobError> {
-        if self.here(&range).is_none() {
-            let end = (range.start + self.stretch).min(self.size).max(range.end);
+        if self.buffered(&range).is_none() {
+            let end = (range.start + self.chunk_bytes).min(self.size).max(range.end);
             let bytes = self.blobs.range(key, range.start..end).await?;
-            *self.here.lock() = (range.start, bytes);
+            *self.buffered.lock() = (range.start, bytes);
         }
         Ok(())
     }
 }
 
-impl Ranges for Stretches<'_> {
+impl RangeSource for BufferedObject<'_> {
     fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        match self.here(&range) {
+        match self.buffered(&range) {
             Some(bytes) => std::future::ready(Ok(bytes)).boxed(),
             None => self.blobs.range(key, range),
         }

@@ -1,7 +1,7 @@
 //! The reader's access to the disk cache. Without a disk cache, lookups miss and writes do nothing.
 
 use super::cache::Block;
-use super::{Shared, Target};
+use super::{ReaderInner, Target};
 use crate::disk_cache::INDEX;
 use crate::format::block;
 use crate::format::footer::{Footer, Row};
@@ -12,12 +12,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Returns the range from the first missing block to the last.
-pub(super) fn lacking(blocks: &[Option<Block>]) -> Range<usize> {
+pub(super) fn missing_range(blocks: &[Option<Block>]) -> Range<usize> {
     let first = blocks.iter().position(Option::is_none).unwrap_or(blocks.len());
     first..blocks.iter().rposition(Option::is_none).map_or(first, |last| last + 1)
 }
 
-impl Shared {
+impl ReaderInner {
     /// Reads blocks, numbered from `first`, from the disk cache and verifies them against their index rows.
     pub(super) async fn blocks_on_disk(
         &self,
@@ -41,14 +41,14 @@ impl Shared {
     }
 
     /// Offers verified consecutive blocks, numbered from `first`, to the disk cache.
-    pub(super) fn keep_blocks_on_disk(&self, part: PartId, first: usize, blocks: Vec<Bytes>) {
+    pub(super) fn offer_blocks_to_disk(&self, part: PartId, first: usize, blocks: Vec<Bytes>) {
         let Some(disk) = &self.disk else { return };
         let held = blocks.iter().map(Bytes::len).sum();
         disk.offer(part, (first as u32..).zip(blocks).collect(), held);
     }
 
     /// Offers a verified index and verified blocks to the disk cache. `bytes` starts at the first of `rows`.
-    pub(super) fn keep_on_disk(
+    pub(super) fn offer_to_disk(
         &self,
         part: PartId,
         index: Option<Bytes>,

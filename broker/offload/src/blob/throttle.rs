@@ -20,17 +20,17 @@ use std::time::{Duration, SystemTime};
 /// Minimum rate, in requests per second.
 const RATE_MIN: f64 = 4.0;
 /// Increase of the rate per second, in requests per second.
-const RAISE: f64 = 2.0;
+const INCREASE: f64 = 2.0;
 /// Factor applied to the rate after a throttling response.
-const CUT: f64 = 0.7;
+const DECREASE: f64 = 0.7;
 /// The window for measuring the request rate. The rate is reduced at most once per window.
-const SPAN: Duration = Duration::from_secs(1);
+const WINDOW: Duration = Duration::from_secs(1);
 /// The limit is lifted after this long without a throttling response.
-const FORGIVEN: Duration = Duration::from_secs(60);
+const RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// Cap on `Retry-After`. Without it, one header could stop all readers for an hour and let queued signatures
 /// expire.
-const REST_MAX: Duration = Duration::from_secs(20);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(20);
 
 /// Throttling statistics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
@@ -51,12 +51,12 @@ pub struct Throttled {
 
 /// The rate of one store.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct Throttle {
     rate: Option<f64>,
     /// Earliest time for the next request.
     next: Mono,
     /// End of the pause that `Retry-After` asked for.
-    rest: Mono,
+    paused_until: Mono,
     /// Time of the last throttling response. The next two fields are the last decrease and increase of the
     /// rate.
     refused: Mono,
@@ -68,50 +68,50 @@ pub(super) struct Pace {
     /// Outstanding requests. `silent_since` is the last response, or the first request after an idle period.
     waiting: u64,
     silent_since: Mono,
-    told: Throttled,
+    stats: Throttled,
 }
 
-impl Pace {
+impl Throttle {
     /// Reserves a slot for a request and returns how long it must wait.
-    pub(super) fn turn(&mut self, now: Mono) -> Duration {
-        if now.saturating_sub(self.span) >= SPAN {
-            self.sent = (0, if now.saturating_sub(self.span) < SPAN * 2 { self.sent.0 } else { 0 });
+    pub(super) fn reserve(&mut self, now: Mono) -> Duration {
+        if now.saturating_sub(self.span) >= WINDOW {
+            self.sent = (0, if now.saturating_sub(self.span) < WINDOW * 2 { self.sent.0 } else { 0 });
             self.span = now;
         }
         self.sent.0 += 1;
         self.rise(now);
         let Some(rate) = self.rate else { return Duration::ZERO };
-        let at = self.next.max(self.rest).max(now);
+        let at = self.next.max(self.paused_until).max(now);
         self.next = at + Duration::from_secs_f64(1.0 / rate);
         let wait = at.saturating_sub(now);
         if !wait.is_zero() {
-            self.told.held += 1;
-            self.told.held_us += wait.as_micros() as u64;
+            self.stats.held += 1;
+            self.stats.held_us += wait.as_micros() as u64;
         }
         wait
     }
 
     /// Records a throttling response and its `Retry-After`, if any.
     pub(super) fn refused(&mut self, now: Mono, after: Option<Duration>) {
-        self.told.refused += 1;
+        self.stats.refused += 1;
         if let Some(after) = after.filter(|after| !after.is_zero()) {
-            self.told.rests += 1;
-            self.rest = self.rest.max(now + after.min(REST_MAX));
+            self.stats.rests += 1;
+            self.paused_until = self.paused_until.max(now + after.min(RETRY_AFTER_MAX));
         }
         self.refused = now;
-        if self.cut.is_some_and(|cut| now.saturating_sub(cut) < SPAN) {
+        if self.cut.is_some_and(|cut| now.saturating_sub(cut) < WINDOW) {
             return;
         }
         self.rise(now);
-        let seen = self.sent.0.max(self.sent.1) as f64 / SPAN.as_secs_f64();
-        self.rate = Some((self.rate.unwrap_or(seen).min(seen) * CUT).max(RATE_MIN));
+        let seen = self.sent.0.max(self.sent.1) as f64 / WINDOW.as_secs_f64();
+        self.rate = Some((self.rate.unwrap_or(seen).min(seen) * DECREASE).max(RATE_MIN));
         (self.cut, self.raised) = (Some(now), now);
     }
 
     fn rise(&mut self, now: Mono) {
         if let Some(rate) = self.rate {
-            let forgiven = now.saturating_sub(self.refused) >= FORGIVEN;
-            self.rate = (!forgiven).then(|| rate + RAISE * now.saturating_sub(self.raised).as_secs_f64());
+            let expired = now.saturating_sub(self.refused) >= RESET_AFTER;
+            self.rate = (!expired).then(|| rate + INCREASE * now.saturating_sub(self.raised).as_secs_f64());
             self.raised = now;
         }
     }
@@ -125,7 +125,7 @@ impl Pace {
     }
 
     /// Records that a request got a response, failed or was cancelled.
-    fn over(&mut self, now: Mono, answered: bool) {
+    fn finished(&mut self, now: Mono, answered: bool) {
         self.waiting -= 1;
         if answered {
             self.silent_since = now;
@@ -133,47 +133,47 @@ impl Pace {
     }
 
     /// Returns current statistics.
-    pub(super) fn told(&mut self, now: Mono) -> Throttled {
+    pub(super) fn stats(&mut self, now: Mono) -> Throttled {
         self.rise(now);
         let silent = if self.waiting > 0 { now.saturating_sub(self.silent_since) } else { Duration::ZERO };
-        Throttled { rate: self.rate, silent, ..self.told }
+        Throttled { rate: self.rate, silent, ..self.stats }
     }
 }
 
 /// An HTTP connector whose clients share one [`Throttle`].
 #[derive(Clone)]
-pub(super) struct Paced {
+pub(super) struct ThrottledConnector {
     to: Arc<dyn HttpConnector>,
-    pace: Arc<Mutex<Pace>>,
+    throttle: Arc<Mutex<Throttle>>,
     clock: Arc<dyn Clock>,
 }
 
 struct Service {
     inner: HttpClient,
-    paced: Paced,
+    connector: ThrottledConnector,
 }
 
-impl Paced {
+impl ThrottledConnector {
     /// Wraps the connector `to`.
     pub(super) fn new(clock: Arc<dyn Clock>, to: Arc<dyn HttpConnector>) -> Self {
-        Self { to, pace: Arc::default(), clock }
+        Self { to, throttle: Arc::default(), clock }
     }
 
-    pub(super) fn told(&self) -> Throttled {
-        self.pace.lock().told(self.clock.mono())
+    pub(super) fn stats(&self) -> Throttled {
+        self.throttle.lock().stats(self.clock.mono())
     }
 }
 
 /// Counts a request as outstanding until dropped, which also covers cancellation.
 struct Sent<'a> {
-    paced: &'a Paced,
+    connector: &'a ThrottledConnector,
     answered: bool,
 }
 
 impl<'a> Sent<'a> {
-    fn new(paced: &'a Paced) -> Self {
-        paced.pace.lock().sent(paced.clock.mono());
-        Self { paced, answered: false }
+    fn new(connector: &'a ThrottledConnector) -> Self {
+        connector.throttle.lock().sent(connector.clock.mono());
+        Self { connector, answered: false }
     }
 
     async fn answered<T, E>(mut self, answer: impl Future<Output = Result<T, E>>) -> Result<T, E> {
@@ -185,26 +185,26 @@ impl<'a> Sent<'a> {
 
 impl Drop for Sent<'_> {
     fn drop(&mut self) {
-        self.paced.pace.lock().over(self.paced.clock.mono(), self.answered);
+        self.connector.throttle.lock().finished(self.connector.clock.mono(), self.answered);
     }
 }
 
-impl std::fmt::Debug for Paced {
+impl std::fmt::Debug for ThrottledConnector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.pace.lock().fmt(f)
+        self.throttle.lock().fmt(f)
     }
 }
 
 impl std::fmt::Debug for Service {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.paced.fmt(f)
+        self.connector.fmt(f)
     }
 }
 
-impl HttpConnector for Paced {
+impl HttpConnector for ThrottledConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let inner = self.to.connect(options)?;
-        Ok(HttpClient::new(Service { inner, paced: self.clone() }))
+        Ok(HttpClient::new(Service { inner, connector: self.clone() }))
     }
 }
 
@@ -218,16 +218,16 @@ impl HttpService for Service {
         Self: 'b,
     {
         Box::pin(async move {
-            let Paced { pace, clock, .. } = &self.paced;
-            let wait = pace.lock().turn(clock.mono());
+            let ThrottledConnector { throttle, clock, .. } = &self.connector;
+            let wait = throttle.lock().reserve(clock.mono());
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
             }
-            let answer = Sent::new(&self.paced).answered(self.inner.execute(request)).await?;
+            let answer = Sent::new(&self.connector).answered(self.inner.execute(request)).await?;
             if matches!(answer.status().as_u16(), 429 | 503) {
                 let after = answer.headers().get("retry-after");
-                let after = after.and_then(|says| retry_after(says.as_bytes(), clock.wall_ms()));
-                pace.lock().refused(clock.mono(), after);
+                let after = after.and_then(|value| retry_after(value.as_bytes(), clock.wall_ms()));
+                throttle.lock().refused(clock.mono(), after);
             }
             Ok(answer)
         })
@@ -235,8 +235,8 @@ impl HttpService for Service {
 }
 
 /// Parses `Retry-After`, which is either seconds or an HTTP date.
-fn retry_after(says: &[u8], now_ms: u64) -> Option<Duration> {
-    let text = std::str::from_utf8(says).ok()?.trim();
+fn retry_after(value: &[u8], now_ms: u64) -> Option<Duration> {
+    let text = std::str::from_utf8(value).ok()?.trim();
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
@@ -253,77 +253,82 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_before_something_was_refused() {
-        let mut pace = Pace::default();
-        assert!((0..1000).all(|ms| pace.turn(at(ms)).is_zero()));
-        assert_eq!(pace.told(at(1000)), Throttled::default());
+    fn there_is_no_limit_before_a_throttling_response() {
+        let mut throttle = Throttle::default();
+        assert!((0..1000).all(|ms| throttle.reserve(at(ms)).is_zero()));
+        assert_eq!(throttle.stats(at(1000)), Throttled::default());
     }
 
     #[test]
-    fn a_refusal_cuts_what_was_sent_and_the_rate_rises_until_it_is_forgiven() {
-        let mut pace = Pace::default();
+    fn throttling_cuts_the_rate_which_then_recovers() {
+        let mut throttle = Throttle::default();
         for ms in (0..1000).step_by(10) {
-            pace.turn(at(ms));
+            throttle.reserve(at(ms));
         }
-        pace.refused(at(1000), None);
-        pace.refused(at(1001), None);
-        assert_eq!(pace.told(at(1001)).rate.map(f64::round), Some(70.0), "one cut for answers of one second");
-        let waits: Vec<_> = (0..10).map(|_| pace.turn(at(1001))).collect();
+        throttle.refused(at(1000), None);
+        throttle.refused(at(1001), None);
+        assert_eq!(
+            throttle.stats(at(1001)).rate.map(f64::round),
+            Some(70.0),
+            "one cut for answers of one second"
+        );
+        let waits: Vec<_> = (0..10).map(|_| throttle.reserve(at(1001))).collect();
         assert!(waits.windows(2).all(|two| two[0] < two[1]), "{waits:?}");
         assert!((100..150).contains(&waits[9].as_millis()), "{waits:?}");
-        assert_eq!(pace.told(at(11_000)).rate.map(f64::round), Some(90.0));
-        let told = pace.told(at(61_002));
-        assert_eq!((told.rate, told.refused, told.held), (None, 2, 9));
-        assert!(pace.turn(at(61_002)).is_zero());
+        assert_eq!(throttle.stats(at(11_000)).rate.map(f64::round), Some(90.0));
+        let stats = throttle.stats(at(61_002));
+        assert_eq!((stats.rate, stats.refused, stats.held), (None, 2, 9));
+        assert!(throttle.reserve(at(61_002)).is_zero());
     }
 
     #[test]
-    fn a_store_that_refuses_everything_is_still_asked() {
-        let mut pace = Pace::default();
+    fn the_rate_has_a_lower_bound() {
+        let mut throttle = Throttle::default();
         let (mut now, mut asked) = (0, 0);
         while now < 60_000 {
-            now += 1 + pace.turn(at(now)).as_millis() as u64;
-            pace.refused(at(now), None);
+            now += 1 + throttle.reserve(at(now)).as_millis() as u64;
+            throttle.refused(at(now), None);
             asked += 1;
         }
         assert!((200..500).contains(&asked), "{asked} requests in a minute");
     }
 
     #[test]
-    fn a_store_is_left_alone_for_as_long_as_it_says_and_no_longer_than_the_bound() {
+    fn retry_after_is_honoured_up_to_the_cap() {
         let seconds = Duration::from_secs;
-        for (says, waits) in [(seconds(3), seconds(3)), (seconds(3_600), REST_MAX), (seconds(0), seconds(0))]
+        for (value, waits) in
+            [(seconds(3), seconds(3)), (seconds(3_600), RETRY_AFTER_MAX), (seconds(0), seconds(0))]
         {
-            let mut pace = Pace::default();
-            assert!((0..100).all(|_| pace.turn(at(0)).is_zero()));
-            pace.refused(at(0), Some(says));
-            let first = pace.turn(at(0));
-            assert!((waits..waits + seconds(1)).contains(&first), "{says:?}: {first:?}");
-            assert!(pace.turn(at(0)) > first, "requests are still spaced out after the pause");
-            assert_eq!(pace.told(at(0)).rests, u64::from(!says.is_zero()));
+            let mut throttle = Throttle::default();
+            assert!((0..100).all(|_| throttle.reserve(at(0)).is_zero()));
+            throttle.refused(at(0), Some(value));
+            let first = throttle.reserve(at(0));
+            assert!((waits..waits + seconds(1)).contains(&first), "{value:?}: {first:?}");
+            assert!(throttle.reserve(at(0)) > first, "requests are still spaced out after the pause");
+            assert_eq!(throttle.stats(at(0)).rests, u64::from(!value.is_zero()));
         }
-        let mut pace = Pace::default();
-        pace.refused(at(0), Some(seconds(5)));
-        pace.refused(at(100), Some(seconds(1)));
-        assert!(pace.turn(at(200)) >= seconds(4), "a later answer does not shorten it");
-        assert!(pace.turn(at(6_000)) < seconds(1), "it is over");
+        let mut throttle = Throttle::default();
+        throttle.refused(at(0), Some(seconds(5)));
+        throttle.refused(at(100), Some(seconds(1)));
+        assert!(throttle.reserve(at(200)) >= seconds(4), "a later answer does not shorten it");
+        assert!(throttle.reserve(at(6_000)) < seconds(1), "it is over");
     }
 
     #[test]
     fn a_store_is_silent_while_requests_wait_and_none_is_answered() {
-        let mut pace = Pace::default();
-        let silent = |pace: &mut Pace, ms| pace.told(at(ms)).silent.as_millis();
-        assert_eq!(silent(&mut pace, 9_000), 0, "nothing was asked");
-        pace.sent(at(10_000));
-        pace.sent(at(12_000));
-        assert_eq!(silent(&mut pace, 13_000), 3_000);
-        pace.over(at(14_000), true);
-        assert_eq!(silent(&mut pace, 15_000), 1_000, "one of two was answered");
-        pace.sent(at(16_000));
-        pace.over(at(20_000), false);
-        assert_eq!(silent(&mut pace, 20_000), 6_000, "a cancelled request is not a response");
-        pace.over(at(21_000), false);
-        assert_eq!(silent(&mut pace, 30_000), 0);
+        let mut throttle = Throttle::default();
+        let silent = |throttle: &mut Throttle, ms| throttle.stats(at(ms)).silent.as_millis();
+        assert_eq!(silent(&mut throttle, 9_000), 0, "nothing was asked");
+        throttle.sent(at(10_000));
+        throttle.sent(at(12_000));
+        assert_eq!(silent(&mut throttle, 13_000), 3_000);
+        throttle.finished(at(14_000), true);
+        assert_eq!(silent(&mut throttle, 15_000), 1_000, "one of two was answered");
+        throttle.sent(at(16_000));
+        throttle.finished(at(20_000), false);
+        assert_eq!(silent(&mut throttle, 20_000), 6_000, "a cancelled request is not a response");
+        throttle.finished(at(21_000), false);
+        assert_eq!(silent(&mut throttle, 30_000), 0);
     }
 
     #[test]
@@ -357,14 +362,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_store_says_holds_for_the_next_request() {
+    async fn retry_after_delays_the_next_request() {
         let clock = Arc::new(geminga_common::clock::ManualClock::at_wall_ms(0));
         let to = Arc::new(object_store::client::ReqwestConnector::default());
-        let paced = Paced { to, pace: Arc::default(), clock };
-        let service = Service { inner: HttpClient::new(Refuses), paced };
+        let connector = ThrottledConnector { to, throttle: Arc::default(), clock };
+        let service = Service { inner: HttpClient::new(Refuses), connector };
         service.call(HttpRequest::new(Vec::new().into())).await.unwrap();
-        let wait = service.paced.pace.lock().turn(Mono::ZERO);
+        let wait = service.connector.throttle.lock().reserve(Mono::ZERO);
         assert!(wait >= Duration::from_secs(7), "{wait:?}");
-        assert_eq!(service.paced.told().rests, 1);
+        assert_eq!(service.connector.stats().rests, 1);
     }
 }

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 
 /// Buffers that have not been sent yet.
 #[derive(Debug, Default)]
-pub(crate) struct Parts {
+pub(crate) struct PartBuffer {
     pieces: VecDeque<Bytes>,
     bytes: usize,
 }
 
-impl Parts {
+impl PartBuffer {
     pub(crate) fn push(&mut self, piece: Bytes) {
         self.bytes += piece.len();
         self.pieces.push_back(piece);
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn parts_have_one_size_and_keep_the_order() {
-        let mut parts = Parts::default();
+        let mut parts = PartBuffer::default();
         for piece in ["abc", "d", "efghij"] {
             parts.push(Bytes::from(piece));
         }

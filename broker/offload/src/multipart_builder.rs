@@ -7,7 +7,7 @@
 use crate::config::Config;
 use crate::format::directory::{Directory, Row};
 use crate::job::{Job, OffloadError, Source};
-use crate::parts::Parts;
+use crate::part_buffer::PartBuffer;
 use crate::verify::ObjectError;
 use crate::writer::{ObjectWriter, Shape, WriteError};
 use bytes::Bytes;
@@ -19,13 +19,13 @@ const SOURCE_BYTES: usize = 4 << 20;
 
 /// The location of an encoded ledger in the object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct LedgerLocation {
     pub(crate) offset: u64,
     pub(crate) shape: Shape,
 }
 
 /// Reads and encodes ledgers incrementally.
-pub(crate) struct Gathering<'a, S> {
+pub(crate) struct MultipartBuilder<'a, S> {
     ledgers: &'a [(Job, S)],
     config: &'a Config,
     lane: &'a Lane,
@@ -34,14 +34,14 @@ pub(crate) struct Gathering<'a, S> {
     writer: Option<ObjectWriter>,
     next: EntryId,
     /// Locations of the finished ledgers.
-    placed: Vec<Placed>,
-    parts: Parts,
+    placed: Vec<LedgerLocation>,
+    parts: PartBuffer,
     /// Bytes written so far.
     bytes: u64,
     is_ended: bool,
 }
 
-impl<'a, S: Source> Gathering<'a, S> {
+impl<'a, S: Source> MultipartBuilder<'a, S> {
     pub(crate) fn new(
         ledgers: &'a [(Job, S)],
         config: &'a Config,
@@ -56,7 +56,7 @@ impl<'a, S: Source> Gathering<'a, S> {
             writer: None,
             next: EntryId(0),
             placed: Vec::with_capacity(ledgers.len()),
-            parts: Parts::default(),
+            parts: PartBuffer::default(),
             bytes: 0,
             is_ended: false,
         }
@@ -115,7 +115,7 @@ impl<'a, S: Source> Gathering<'a, S> {
         let finished = finished.await.map_err(ObjectError::from)?;
         let (last, shape) = finished.map_err(|error| OffloadError::Write(ledger, error))?;
         self.push(last);
-        self.placed.push(Placed { offset: self.bytes - shape.size, shape });
+        self.placed.push(LedgerLocation { offset: self.bytes - shape.size, shape });
         self.next = EntryId(0);
         Ok(())
     }
@@ -124,7 +124,7 @@ impl<'a, S: Source> Gathering<'a, S> {
     fn end(&mut self) {
         self.is_ended = true;
         if self.ledgers.len() > 1 {
-            let row = |(placed, (job, _)): (&Placed, &(Job, S))| Row {
+            let row = |(placed, (job, _)): (&LedgerLocation, &(Job, S))| Row {
                 ledger: job.attributes.ledger,
                 offset: placed.offset,
                 shape: placed.shape,
@@ -153,7 +153,7 @@ impl<'a, S: Source> Gathering<'a, S> {
     }
 
     /// Returns the location of each ledger and the total size of the object.
-    pub(crate) fn placed(&self) -> (&[Placed], u64) {
+    pub(crate) fn placed(&self) -> (&[LedgerLocation], u64) {
         (&self.placed, self.bytes)
     }
 }
@@ -189,9 +189,9 @@ mod tests {
         }
     }
 
-    struct Telling(Threads);
+    struct TrackingSource(Threads);
 
-    impl Source for Telling {
+    impl Source for TrackingSource {
         fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
             let payload = Bytes::from_owner(Payload(self.0.clone()));
             let entry = Entry { id: first, crc: 0, header: [0; 32], payload };
@@ -201,10 +201,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn entries_are_worked_on_by_no_thread_but_the_lanes() {
+    async fn entries_are_encoded_on_the_low_priority_pool() {
         let tasks = TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
-        let theirs = lane.run(async { std::thread::current().id() }).await.unwrap();
+        let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
         let threads = Threads::default();
         let attributes = Attributes {
             cluster: "c".to_owned(),
@@ -218,12 +218,12 @@ mod tests {
             record: Bytes::new(),
         };
         let closed = Closed { entries: 20, length: 20 * 1032 };
-        let ledgers = [(Job { attributes, closed }, Telling(threads.clone()))];
+        let ledgers = [(Job { attributes, closed }, TrackingSource(threads.clone()))];
         let config = Config::default();
-        let mut gathering = Gathering::new(&ledgers, &config, &lane, 1 << 20);
-        gathering.fill(1 << 20).await.unwrap();
-        assert!(gathering.fits_one_part() && gathering.placed().1 > 20_000);
-        assert_eq!(*threads.lock(), [theirs].into());
+        let mut builder = MultipartBuilder::new(&ledgers, &config, &lane, 1 << 20);
+        builder.fill(1 << 20).await.unwrap();
+        assert!(builder.fits_one_part() && builder.placed().1 > 20_000);
+        assert_eq!(*threads.lock(), [pool_thread].into());
         tasks.stop();
     }
 }

@@ -5,35 +5,35 @@ pub use geminga_common::museum::active;
 
 /// A bug that a test can inject. Some were reported against other systems.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mutant {
+pub enum InjectedBug {
     /// The uploader deletes its object after a commit with an unknown outcome, although the topic record may
     /// reference it (Pulsar #17512).
-    RemoveAfterDoubt,
+    DeleteAfterUnknownCommit,
     /// A repeated commit replaces the object with itself and marks it as garbage (Redpanda #9597).
     CommitTwice,
     /// Bookie copies are released once an upload has started, without verification (Redpanda #29674).
     ReleaseUnverified,
     /// A multipart upload starts before the topic record has its key, so a crash in between leaks it.
-    BeginUnnamed,
+    UploadBeforePrepare,
     /// Write requests never expire, so a paused broker's request can arrive after the sweep.
-    WriteForever,
+    WritesNeverExpire,
     /// The sweep runs as soon as the attempt times out, while its requests may still be in flight.
     SweepUnsettled,
     /// Incomplete multipart uploads are not listed, so one whose start response was lost is leaked.
     ForgetUploads,
     /// The store's identity is checked only once, so a later swap of the store goes unnoticed.
-    TrustFirstLook,
+    CheckIdentityOnce,
     /// Bookie copies are released without checking that the object still exists.
-    ReleaseUnseen,
+    ReleaseUnchecked,
     /// The sweep deletes every object that a stale metadata listing does not reference (NATS #7556).
     RemoveUnlisted,
     /// The reference to a missing object is dropped although the bookie copies are already deleted.
     ReturnReleased,
     /// An unfinished attempt is abandoned without any check. After metadata was restored from a backup, its
     /// object may be the only copy.
-    GiveUpUnseen,
+    AbandonUnchecked,
     /// A compound object is deleted as soon as one of its ledgers leaves the topic.
-    RemoveNamed,
+    DeleteReferenced,
 }
 
-impl Exhibit for Mutant {}
+impl Exhibit for InjectedBug {}

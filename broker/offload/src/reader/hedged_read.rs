@@ -4,7 +4,7 @@
 //! Both requests keep running, and the first is dropped only after the second has overtaken it. Hedging
 //! therefore never delays a read. Duplicate bytes are discarded.
 
-use super::Shared;
+use super::ReaderInner;
 use super::hedge::Progress;
 use crate::blob::{Arriving, BlobError};
 use crate::format::footer::Row;
@@ -34,8 +34,8 @@ enum Next {
 }
 
 /// A range read in progress.
-pub(super) struct Arrival<'a> {
-    shared: &'a Shared,
+pub(super) struct HedgedRead<'a> {
+    shared: &'a ReaderInner,
     topic: TopicId,
     key: &'a str,
     begun: Mono,
@@ -46,9 +46,9 @@ pub(super) struct Arrival<'a> {
     second: Option<Request<'a>>,
 }
 
-impl<'a> Arrival<'a> {
+impl<'a> HedgedRead<'a> {
     /// Sends the request.
-    pub(super) fn new(shared: &'a Shared, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
+    pub(super) fn new(shared: &'a ReaderInner, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
         let first = Request::send(shared, key, range.clone());
         Self { shared, topic, key, begun: first.sent, at: range.start, range, first, second: None }
     }
@@ -60,12 +60,12 @@ impl<'a> Arrival<'a> {
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BlobError> {
         loop {
             if self.at >= self.range.end {
-                self.told(true);
+                self.record_result(true);
                 return Ok(None);
             }
             let next = self.step().await;
             match next {
-                Next::Late => self.ask_again(),
+                Next::Late => self.hedge(),
                 Next::Piece(by_second, Some(Ok(piece))) => {
                     if let Some(piece) = self.accept(by_second, piece) {
                         return Ok(Some(piece));
@@ -100,19 +100,19 @@ impl<'a> Arrival<'a> {
         if self.second.is_some() || (self.first.first_byte.is_none() && is_throttled()) {
             return None;
         }
-        let patience = self.shared.hedge.lock().patience(self.first.at - self.first.from)?;
+        let threshold = self.shared.hedge.lock().threshold(self.first.at - self.first.from)?;
         // If the request is already slow but was not hedged, check again after a short delay.
         Some(
-            patience
+            threshold
                 .saturating_sub(self.first.elapsed(self.shared.meters.now()))
                 .max(Duration::from_millis(5)),
         )
     }
 
-    fn ask_again(&mut self) {
-        let progress = Progress { came: self.first.at - self.first.from, left: self.range.end - self.at };
+    fn hedge(&mut self) {
+        let progress = Progress { received: self.first.at - self.first.from, left: self.range.end - self.at };
         let took = self.first.elapsed(self.shared.meters.now());
-        if self.shared.hedge.lock().again(progress, took) {
+        if self.shared.hedge.lock().should_hedge(progress, took) {
             self.shared.asked_again.fetch_add(1, Ordering::Relaxed);
             self.second = Some(Request::send(self.shared, self.key, self.at..self.range.end));
         }
@@ -145,7 +145,7 @@ impl<'a> Arrival<'a> {
     fn failed(&mut self, by_second: bool, error: Option<BlobError>) -> Result<(), BlobError> {
         self.shared.failed.fetch_add(1, Ordering::Relaxed);
         let Some(second) = self.second.take() else {
-            self.told(false);
+            self.record_result(false);
             let short = || BlobError::Failed {
                 key: self.key.to_owned(),
                 reason: format!("response ended {} bytes early", self.range.end - self.at),
@@ -158,7 +158,7 @@ impl<'a> Arrival<'a> {
         Ok(())
     }
 
-    fn told(&mut self, good: bool) {
+    fn record_result(&mut self, good: bool) {
         let bytes = self.range.end - self.range.start;
         self.first.record_speed(self.shared);
         self.shared.meters.read_back(self.topic, self.begun, false, good.then_some(bytes));
@@ -166,14 +166,14 @@ impl<'a> Arrival<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn send(shared: &'a Shared, key: &'a str, range: Range<u64>) -> Self {
+    fn send(shared: &'a ReaderInner, key: &'a str, range: Range<u64>) -> Self {
         shared.requests.fetch_add(1, Ordering::Relaxed);
         shared.hedge.lock().sent();
         let (at, sent) = (range.start, shared.meters.now());
         Self { pieces: shared.blobs.arriving(key, range), at, from: at, sent, first_byte: None }
     }
 
-    fn record_speed(&self, shared: &Shared) {
+    fn record_speed(&self, shared: &ReaderInner) {
         shared.hedge.lock().ended(self.at - self.from, self.elapsed(shared.meters.now()));
     }
 
@@ -185,13 +185,13 @@ impl<'a> Request<'a> {
 
 /// Reassembles blocks from response chunks. Each block is copied once into its own allocation, so that a
 /// retained entry pins one block and not the whole response.
-pub(super) struct Cutter<'a> {
+pub(super) struct BlockAssembler<'a> {
     rows: std::slice::Iter<'a, Row>,
     row: Option<&'a Row>,
     block: BytesMut,
 }
 
-impl<'a> Cutter<'a> {
+impl<'a> BlockAssembler<'a> {
     /// The first chunk must start at the first of `rows`.
     pub(super) fn new(rows: &'a [Row]) -> Self {
         let mut rows = rows.iter();

@@ -11,7 +11,7 @@ async fn offloaded(part_bytes: u64, ledgers: u64, released: bool) -> World {
     } else {
         world.owner(None).await;
     }
-    world.look("offloaded");
+    world.check_invariants("offloaded");
     world.lose_objects().await;
     world
 }
@@ -19,19 +19,19 @@ async fn offloaded(part_bytes: u64, ledgers: u64, released: bool) -> World {
 /// Deletes the objects, injects each fault at each step of the repair, and lets a second owner finish.
 /// Returns the number of schedules run and the first violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
-    let calm = offloaded(part_bytes, ledgers, false).await;
-    let steps = calm.mend(None).await;
+    let fault_free = offloaded(part_bytes, ledgers, false).await;
+    let steps = fault_free.repair(None).await;
     let mut schedules = 0;
     for fault in FAULTS {
         for step in 0..steps {
             let world = offloaded(part_bytes, ledgers, false).await;
-            world.mend(Some((step, fault))).await;
-            world.mend(None).await;
-            world.look("mended");
-            world.afterwards(None).await;
+            world.repair(Some((step, fault))).await;
+            world.repair(None).await;
+            world.check_invariants("mended");
+            world.run_lifecycle(None).await;
             schedules += 1;
-            if let Some(broken) = world.broken() {
-                return (schedules, Some(format!("{fault:?} at step {step}: {broken}")));
+            if let Some(violation) = world.violation() {
+                return (schedules, Some(format!("{fault:?} at step {step}: {violation}")));
             }
         }
     }
@@ -39,10 +39,10 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
 }
 
 #[tokio::test]
-async fn what_bookies_still_have_is_uploaded_anew_whatever_fails_on_the_way() {
+async fn a_missing_object_is_uploaded_again_despite_faults() {
     for (part_bytes, ledgers) in [(1 << 20, 1), (700, 1), (1 << 20, 3)] {
-        let (schedules, broken) = explore(part_bytes, ledgers).await;
-        assert_eq!(broken, None);
+        let (schedules, violation) = explore(part_bytes, ledgers).await;
+        assert_eq!(violation, None);
         assert!(schedules > 50, "{schedules} schedules");
         println!("{ledgers} ledgers, parts of {part_bytes}: {schedules} schedules");
     }
@@ -52,34 +52,34 @@ async fn what_bookies_still_have_is_uploaded_anew_whatever_fails_on_the_way() {
 async fn released() -> Option<String> {
     let world = offloaded(1 << 20, 1, true).await;
     let object = world.state().object().copied();
-    world.mend(None).await;
+    world.repair(None).await;
     let kept = world.state().object().copied() == object && !world.state().on_bookies();
     (!kept).then(|| format!("the reference to a restorable object was dropped: {:?}", world.state()))
 }
 
 #[tokio::test]
-async fn an_object_that_is_the_only_copy_stays_named() {
+async fn a_released_ledger_keeps_its_reference_to_a_missing_object() {
     assert_eq!(released().await, None);
 }
 
 #[tokio::test]
-async fn an_object_that_is_there_is_not_given_up() {
+async fn an_existing_object_keeps_its_reference() {
     let world = World::new(1 << 20, 1);
     world.owner(None).await;
     let object = world.state().object().copied();
-    world.mend(None).await;
+    world.repair(None).await;
     assert!(object.is_some() && world.state().object().copied() == object);
-    world.mend(Some((0, Fault::FailAfter))).await;
+    world.repair(Some((0, Fault::FailAfter))).await;
     assert_eq!(world.state().object().copied(), object);
 }
 
 #[cfg(feature = "museum")]
 #[tokio::test]
-async fn the_museum_of_objects_that_are_gone_is_caught() {
-    use crate::mutant::Mutant;
-    let back = geminga_common::museum::bring_back(Mutant::ReturnReleased);
-    let broken = released().await;
+async fn museum_bugs_with_missing_objects_are_caught() {
+    use crate::injected_bugs::InjectedBug;
+    let back = geminga_common::museum::bring_back(InjectedBug::ReturnReleased);
+    let violation = released().await;
     drop(back);
-    println!("{:?}: caught: {broken:?}", Mutant::ReturnReleased);
-    assert!(broken.is_some());
+    println!("{:?}: caught: {violation:?}", InjectedBug::ReturnReleased);
+    assert!(violation.is_some());
 }

@@ -14,61 +14,61 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Minimum time between reloads. A reload happens only when a request needs keys.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request waits for a reload before it uses the previous keys.
-const PATIENCE: Duration = Duration::from_millis(100);
+const RELOAD_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Reads the profile from disk.
-type Look = dyn Fn() -> Result<Option<Profile>, String> + Send + Sync;
+type Reload = dyn Fn() -> Result<Option<Profile>, String> + Send + Sync;
 
 /// A credential provider that follows changes to a profile.
-pub(super) struct Renewed {
-    look: Arc<Look>,
-    known: Arc<Mutex<Known>>,
+pub(super) struct RefreshingCredentials {
+    reload: Arc<Reload>,
+    current: Arc<Mutex<Current>>,
     clock: Arc<dyn Clock>,
     lane: Lane,
 }
 
-struct Known {
+struct Current {
     keys: Arc<AwsCredential>,
     /// Time of the next reload; `Mono::MAX` while one is running.
     next: Mono,
     /// The error of the last reload, so that it is logged only once.
-    trouble: Option<String>,
+    error: Option<String>,
 }
 
-impl Renewed {
+impl RefreshingCredentials {
     /// Starts with keys that were just read.
-    pub(super) fn new(keys: AwsCredential, look: Arc<Look>, clock: Arc<dyn Clock>, lane: Lane) -> Self {
-        let known = Known { keys: Arc::new(keys), next: clock.mono() + LOOK_AGAIN, trouble: None };
-        Self { look, known: Arc::new(Mutex::new(known)), clock, lane }
+    pub(super) fn new(keys: AwsCredential, reload: Arc<Reload>, clock: Arc<dyn Clock>, lane: Lane) -> Self {
+        let current = Current { keys: Arc::new(keys), next: clock.mono() + RELOAD_INTERVAL, error: None };
+        Self { reload, current: Arc::new(Mutex::new(current)), clock, lane }
     }
 
     /// Returns whether a reload is due. Only one concurrent caller gets `true`.
     fn is_due(&self) -> bool {
-        let mut known = self.known.lock();
-        let due = self.clock.mono() >= known.next;
+        let mut current = self.current.lock();
+        let due = self.clock.mono() >= current.next;
         if due {
-            known.next = Mono::MAX;
+            current.next = Mono::MAX;
         }
         due
     }
 
-    async fn look(&self) {
-        let (look, known, clock) = (self.look.clone(), self.known.clone(), self.clock.clone());
-        let looked = self.lane.blocking(move || {
-            let found = look();
-            known.lock().take(found, clock.mono());
+    async fn reload(&self) {
+        let (reload, current, clock) = (self.reload.clone(), self.current.clone(), self.clock.clone());
+        let reloaded = self.lane.blocking(move || {
+            let found = reload();
+            current.lock().take(found, clock.mono());
         });
         // A hung file system blocks the reload but not the request.
-        let _ = tokio::time::timeout(PATIENCE, looked).await;
+        let _ = tokio::time::timeout(RELOAD_TIMEOUT, reloaded).await;
     }
 }
 
-impl Known {
+impl Current {
     fn take(&mut self, found: Result<Option<Profile>, String>, now: Mono) {
-        self.next = now + LOOK_AGAIN;
-        let trouble = match found {
+        self.next = now + RELOAD_INTERVAL;
+        let error = match found {
             Ok(Some(profile)) if profile.keys == *self.keys => None,
             Ok(Some(profile)) => {
                 tracing::info!("reloaded object store keys from the AWS profile");
@@ -78,14 +78,14 @@ impl Known {
             Ok(None) => Some("the profile no longer has keys".to_owned()),
             Err(why) => Some(why),
         };
-        if let Some(reason) = trouble.as_ref().filter(|_| trouble != self.trouble) {
+        if let Some(reason) = error.as_ref().filter(|_| error != self.error) {
             tracing::warn!(%reason, "cannot reload object store keys; keeping the previous ones");
         }
-        self.trouble = trouble;
+        self.error = error;
     }
 }
 
-impl CredentialProvider for Renewed {
+impl CredentialProvider for RefreshingCredentials {
     type Credential = AwsCredential;
 
     fn get_credential<'a, 'b>(&'a self) -> BoxFuture<'b, object_store::Result<Arc<AwsCredential>>>
@@ -95,15 +95,15 @@ impl CredentialProvider for Renewed {
     {
         async move {
             if self.is_due() {
-                self.look().await;
+                self.reload().await;
             }
-            Ok(self.known.lock().keys.clone())
+            Ok(self.current.lock().keys.clone())
         }
         .boxed()
     }
 }
 
-impl fmt::Debug for Renewed {
+impl fmt::Debug for RefreshingCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("keys of a profile")
     }
@@ -122,23 +122,23 @@ mod tests {
     async fn new_keys_are_found_and_bad_files_change_nothing() {
         let file = Arc::new(Mutex::new(Ok(Some("old"))));
         let (clock, seen) = (Arc::new(ManualClock::at_wall_ms(0)), file.clone());
-        let look = move || {
+        let reload = move || {
             let found: Result<Option<&str>, String> = seen.lock().clone();
             found.map(|secret| secret.map(|secret| Profile { keys: keys(secret), region: None }))
         };
-        let renewed = Renewed::new(keys("old"), Arc::new(look), clock.clone(), Lane::here());
-        let secret = async || renewed.get_credential().await.unwrap().secret_key.clone();
+        let provider = RefreshingCredentials::new(keys("old"), Arc::new(reload), clock.clone(), Lane::here());
+        let secret = async || provider.get_credential().await.unwrap().secret_key.clone();
         *file.lock() = Ok(Some("new"));
         assert_eq!(secret().await, "old", "files are not read for every request");
-        clock.advance(LOOK_AGAIN);
+        clock.advance(RELOAD_INTERVAL);
         assert_eq!(secret().await, "new");
         for bad in [Ok(None), Err("half written".to_owned())] {
             *file.lock() = bad;
-            clock.advance(LOOK_AGAIN);
+            clock.advance(RELOAD_INTERVAL);
             assert_eq!(secret().await, "new");
         }
         *file.lock() = Ok(Some("newer"));
-        clock.advance(LOOK_AGAIN);
+        clock.advance(RELOAD_INTERVAL);
         assert_eq!(secret().await, "newer");
     }
 }
