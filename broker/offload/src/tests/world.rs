@@ -534,7 +534,7 @@ impl World {
         for (ledger, state) in self.states() {
             let Some(object) = state.object().copied() else { continue };
             let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
-            let Ok(seen) = release::check_invariants(&*self.store, "c", &held).await else { continue };
+            let Ok(seen) = release::look(&*self.store, "c", &held).await else { continue };
             let release = Change::Release { seen, now_ms: self.clock.wall_ms(), lag_ms: 600_000 };
             let _unknown_outcome = handle.change_one(ledger, release).await;
         }
