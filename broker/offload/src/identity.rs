@@ -1,19 +1,24 @@
-//! Whose object store this is. A cluster's objects lie in one store; its identity is a random number that an object there and the
-//! metadata both hold, so that another bucket or prefix than the one in use is noticed before anything is read, written or removed
-//! there. The identity decides, not the URL: a store whose content was moved is the same store.
+//! Ties a cluster to one object store.
 //!
-//! Metadata goes first, with what is intended; then the bucket, by a write that never replaces anything; then metadata confirms.
-//! [`decide`] says what comes next of any two observations, so that whatever was interrupted is gone on with:
+//! The store's identity is a random id that is kept both in an object in the bucket and in the metadata.
+//! Comparing the two detects a wrong bucket or prefix before anything is read, written or deleted. The URL
+//! does not matter: content that was moved together with the identity object is the same store.
 //!
-//! | metadata \ bucket | nothing | this id | another id | unreadable |
+//! Claiming a store takes three steps: record a pending id in metadata, write it to the bucket with a
+//! create-only request, and confirm it in metadata. [`decide`] derives the next step from both sides, so an
+//! interrupted claim is resumed:
+//!
+//! | Metadata \ bucket | no identity | same id | other id | unreadable |
 //! |---|---|---|---|---|
-//! | nothing | intend a new id | – | refused | refused |
-//! | intended, here | write it | confirm | refused | refused |
-//! | intended, elsewhere | intend a new id | confirm | refused | refused |
-//! | confirmed | refused | good | refused | refused |
+//! | no record | record a pending id | – | refuse | refuse |
+//! | pending, this location | write the id | confirm | refuse | refuse |
+//! | pending, other location | record a new pending id | confirm | refuse | refuse |
+//! | confirmed | refuse | use the store | refuse | refuse |
 //!
-//! Invariants: an object is written, read or removed in the confirmed store alone ([`guard`]); what is confirmed never changes; an
-//! identity in a bucket is never replaced; of several that claim at the same time, with whatever URLs, one store is confirmed.
+//! Invariants:
+//! - Ledger objects are read, written and deleted only in the confirmed store ([`guard`]).
+//! - A confirmed id never changes, and an identity object is never overwritten.
+//! - If several brokers claim at once, even with different URLs, exactly one store is confirmed.
 
 pub mod guard;
 mod stored;
@@ -21,12 +26,12 @@ mod stored;
 mod tests;
 
 use crate::blob::{BlobError, Blobs};
+pub use crate::identity_error::{Refusal, TagError};
 use crate::key;
-use geminga_common::error::{Code, Coded};
 use std::fmt;
-pub use stored::{Recorded, Tag, TagError};
+pub use stored::{Recorded, Tag};
 
-/// A random number that names one object store of one cluster, for ever.
+/// The permanent random id of a cluster's object store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct StoreId(pub u128);
 
@@ -42,101 +47,33 @@ impl fmt::Debug for StoreId {
     }
 }
 
-/// What the bucket says.
+/// The result of reading the bucket's identity object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum InBucket {
     /// No identity.
     Nothing,
-    /// This one.
+    /// A valid identity.
     Is(Tag),
-    /// Something that cannot be read.
+    /// An identity object that cannot be decoded.
     Unreadable(TagError),
 }
 
-/// What comes next.
+/// The next step of the claim protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// It is the cluster's store.
+    /// The store is confirmed; use it.
     Good,
-    /// The metadata is to name a new id for this place.
+    /// Record a new pending id for this location in metadata.
     Intend,
-    /// This id is to be written to the bucket, which has none.
+    /// Write this id to the bucket, which has none.
     Write(StoreId),
-    /// The metadata is to say that the bucket has it.
+    /// Mark the id as confirmed in metadata.
     Confirm,
-    /// It is not the cluster's store.
+    /// The store is not this cluster's.
     Refuse(Refusal),
 }
 
-/// Why an object store is not used.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
-    /// The metadata names a store, and this one has no identity.
-    #[error(
-        "the object store {here} is not the one in use: it carries no identity, and this cluster's offloaded ledgers lie in {there}; \
-         {}set offload.url and offload.endpoint back, or to where all of that was copied to (with {key})",
-        mounted(.here)
-    )]
-    Empty {
-        /// The store that is configured.
-        here: String,
-        /// The one in use, as it was called last.
-        there: String,
-        /// The identity's object.
-        key: String,
-    },
-    /// The metadata names a store, and this is another one.
-    #[error(
-        "the object store {here} is that of another cluster ({owner}), and this cluster's offloaded ledgers lie in {there}; set \
-         offload.url and offload.endpoint back"
-    )]
-    Foreign {
-        /// The store that is configured.
-        here: String,
-        /// The one in use, as it was called last.
-        there: String,
-        /// Whom it belongs to.
-        owner: String,
-    },
-    /// The metadata names none, and this one belongs to somebody.
-    #[error(
-        "the object store {here} is in use by {owner}, of which this cluster's metadata knows nothing; set offload.url to a prefix of \
-         its own, or put back the metadata that belongs to it; where that is lost, see `geminga admin storage rebuild`"
-    )]
-    Taken {
-        /// The store that is configured.
-        here: String,
-        /// Whom it belongs to.
-        owner: String,
-    },
-    /// Its identity cannot be read.
-    #[error("the identity {key} of the object store {here} cannot be read: {why}; {}", why.help())]
-    Unreadable {
-        /// The store that is configured.
-        here: String,
-        /// The identity's object.
-        key: String,
-        /// What is wrong.
-        why: TagError,
-    },
-}
-
-fn mounted(here: &str) -> &'static str {
-    if here.starts_with("file:") { "look whether its file system is mounted there; else " } else { "" }
-}
-
-impl Coded for Refusal {
-    fn code(&self) -> Code {
-        match self {
-            Refusal::Empty { .. } => Code::OBJECT_STORE_EMPTY,
-            Refusal::Foreign { .. } | Refusal::Taken { .. } => Code::OBJECT_STORE_FOREIGN,
-            Refusal::Unreadable { why: TagError::Version(_), .. } => Code::FORMAT_TOO_NEW,
-            Refusal::Unreadable { .. } => Code::DATA_LOSS,
-        }
-    }
-}
-
-/// What comes next, of what the metadata and the bucket at `here` say.
+/// Returns the next step, given the metadata record and the identity in the bucket at `here`.
 #[must_use]
 pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &InBucket) -> Step {
     let (here_is, key) = (here.to_owned(), key::identity(cluster));
@@ -160,16 +97,16 @@ pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &I
         (Some(recorded), InBucket::Nothing) if recorded.confirmed => {
             refuse(Refusal::Empty { here: here_is, there: recorded.place.clone(), key })
         }
-        // What was intended for another place may still arrive there.
+        // Reuse a pending id only at its own location: a delayed write may still put it there.
         (Some(recorded), InBucket::Nothing) if recorded.place == here => Step::Write(recorded.id),
         (_, InBucket::Nothing) => Step::Intend,
     }
 }
 
-/// Looks at the bucket's identity.
+/// Reads the bucket's identity.
 ///
 /// # Errors
-/// The store does not answer, or refuses.
+/// The store is unreachable or refuses the request.
 pub async fn look(blobs: &dyn Blobs, cluster: &str) -> Result<InBucket, BlobError> {
     let key = key::identity(cluster);
     match blobs.small(&key).await {

@@ -1,24 +1,26 @@
-//! The way of one ledger, or of several small ones that go as one object, into the store: prepare, upload, verify, commit. Whose store
-//! it is is looked at before and behind the upload. Each step is safe to die after: what is left is named by the topic record, and
-//! whoever owns the topic next gives it up. Of several ledgers each step is taken for all of them in one transaction.
+//! The upload protocol for one ledger or one compound object: prepare, upload, verify, commit.
 //!
-//! Whatever fails, nothing is removed here once a commit was sent: an outcome that is not known may be a commit.
+//! The broker may crash after any step. The topic record has the key before anything is uploaded, so the next
+//! owner can commit or abandon the attempt. For a compound object, each step changes all its ledgers in one
+//! transaction. The store identity is checked before and after the upload.
+//!
+//! Nothing is deleted after a commit has been sent, even on an error: the commit may have succeeded.
 
 use crate::blob::{self, BlobError, Blobs, Part, UploadId};
 use crate::config::Config;
-use crate::format::attributes::Attributes;
-use crate::gathering::{Gathering, Placed};
+use crate::injected_bugs::{InjectedBug, active};
+pub use crate::job::{ChangeError, Job, OffloadError, Source, TopicRecord};
 use crate::key::{self, AttemptId};
 use crate::meters::Meters;
-use crate::mutant::{Mutant, active};
-use crate::state::{Attempt, Change, ObjectRef, Part as OfObject, Refused};
+use crate::multipart_builder::{LedgerLocation, MultipartBuilder};
+use crate::state::{Attempt, Change, ObjectRef, Part as CompoundPart};
 use crate::verify::{self, ObjectError};
-use crate::writer::{Closed, Sourced, WriteError};
+use crate::writer::Sourced;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::{Clock, Mono};
-use geminga_common::ids::{EntryId, LedgerId, TopicId};
+use geminga_common::ids::{EntryId, TopicId};
 use geminga_common::lane::Lane;
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
@@ -27,88 +29,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Most parts of an upload that stores take, with room to spare.
+/// Maximum parts per upload. S3 allows 10 000; the margin covers format overhead.
 const PARTS_MAX: u64 = 9_000;
 
-/// Why a change of the topic record was not made.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ChangeError {
-    /// The record does not allow it; nothing was written.
-    #[error(transparent)]
-    Refused(Refused),
-    /// Nothing was written.
-    #[error("topic record was not written: {0}")]
-    NotWritten(String),
-    /// The topic is not ours any more, or the outcome is not known.
-    #[error("whether the topic record was written is not known: {0}")]
-    Unknown(String),
-}
-
-/// The topic record, as an offload changes it. Implemented by the topic's owner, in one transaction with what becomes garbage.
-pub trait TopicRecord: Send + Sync {
-    /// Changes the offload states of ledgers, all or none; answered when the outcome is durable.
-    fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>>;
-}
-
-/// Where the entries of a closed ledger come from, checked against their own checksums.
-pub trait Source: Send + Sync {
-    /// A run of entries from `first` on, at least one; about so many bytes.
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>>;
-}
-
-impl<S: Source + ?Sized> Source for &S {
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
-        (**self).read(first, bytes_max)
-    }
-}
-
-/// Why a ledger was not offloaded. It is where it was.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum OffloadError {
-    /// The topic record.
-    #[error(transparent)]
-    Record(#[from] ChangeError),
-    /// This ledger cannot be read now.
-    #[error("ledger {0} cannot be read: {1}")]
-    Source(LedgerId, String),
-    /// This ledger is not what its record says.
-    #[error("ledger {0}: {1}")]
-    Write(LedgerId, WriteError),
-    /// The store, or what it gave back.
-    #[error(transparent)]
-    Object(#[from] ObjectError),
-    /// It took longer than an attempt may.
-    #[error("the attempt took too long")]
-    TooLate,
-}
-
-impl OffloadError {
-    /// The ledger that is the reason, whatever the store does: others can go meanwhile.
-    #[must_use]
-    pub fn ledger(&self) -> Option<LedgerId> {
-        match self {
-            OffloadError::Source(ledger, _) | OffloadError::Write(ledger, _) => Some(*ledger),
-            OffloadError::Record(_) | OffloadError::Object(_) | OffloadError::TooLate => None,
-        }
-    }
-}
-
-impl From<BlobError> for OffloadError {
-    fn from(error: BlobError) -> Self {
-        OffloadError::Object(error.into())
-    }
-}
-
-/// What is to be offloaded.
-#[derive(Clone, Debug)]
-pub struct Job {
-    /// What the object tells of the ledger; the attempt is filled in.
-    pub attributes: Attributes,
-    /// What the ledger holds.
-    pub closed: Closed,
-}
-
-/// Offloads ledgers, so many at a time.
+/// Runs up to `uploads_max` uploads at a time.
 pub struct Offloader {
     blobs: Arc<dyn Blobs>,
     clock: Arc<dyn Clock>,
@@ -121,17 +45,17 @@ pub struct Offloader {
     lane: Lane,
 }
 
-/// A topic that waits.
-struct Waiting<'a>(&'a Mutex<HashSet<TopicId>>, TopicId);
+/// Removes a topic from the waiting set when dropped.
+struct WaitGuard<'a>(&'a Mutex<HashSet<TopicId>>, TopicId);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().remove(&self.1);
     }
 }
 
 impl Offloader {
-    /// An offloader that builds and reads back what it sends in `lane`.
+    /// Creates an offloader that encodes and verifies objects on the low-priority pool `lane`.
     #[must_use]
     pub fn new(
         blobs: Arc<dyn Blobs>,
@@ -145,24 +69,25 @@ impl Offloader {
         Self { blobs, clock, rng: Mutex::new(rng), config, permits, waiting: Mutex::default(), meters, lane }
     }
 
-    /// Offloads ledgers of one topic as one object, in the order of their ids; waits for its turn. Answers what each became.
+    /// Offloads ledgers of one topic as one object, after waiting for an upload slot. `ledgers` must be
+    /// sorted by id. Returns one object reference per ledger.
     ///
     /// # Errors
     /// See [`OffloadError`].
     ///
     /// # Panics
-    /// Without a ledger.
+    /// If `ledgers` is empty.
     pub async fn offload<S: Source>(
         &self,
         ledgers: Vec<(Job, S)>,
         record: &dyn TopicRecord,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let (topic, count) = (ledgers[0].0.attributes.topic_id, ledgers.len() as u64);
-        let measured = |(job, source)| (job, Measured { source, meters: &self.meters, topic });
+        let measured = |(job, source)| (job, TimedSource { source, meters: &self.meters, topic });
         let offloaded = self.attempt(ledgers.into_iter().map(measured).collect(), record).await;
         match &offloaded {
             Ok(objects) => self.meters.uploaded(topic, objects[0].whole(), count),
-            // What was to go has left the topic, or is another attempt's.
+            // Not a failure: the ledger has left the topic, or another attempt has taken over.
             Err(OffloadError::Record(ChangeError::Refused(_))) => {}
             Err(error) => {
                 let by_store = matches!(error, OffloadError::Object(_) | OffloadError::TooLate);
@@ -172,18 +97,18 @@ impl Offloader {
         offloaded
     }
 
-    /// Whether an upload of this topic waits because there are as many as may be.
+    /// Returns whether this topic is waiting for an upload slot.
     #[must_use]
     pub fn waits(&self, topic: TopicId) -> bool {
         self.waiting.lock().contains(&topic)
     }
 
-    pub(crate) async fn turn(&self, topic: TopicId) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn acquire_slot(&self, topic: TopicId) -> Option<SemaphorePermit<'_>> {
         if let Ok(permit) = self.permits.try_acquire() {
             return Some(permit);
         }
         self.waiting.lock().insert(topic);
-        let _waiting = Waiting(&self.waiting, topic);
+        let _waiting = WaitGuard(&self.waiting, topic);
         self.permits.acquire().await.ok()
     }
 
@@ -192,34 +117,34 @@ impl Offloader {
         mut ledgers: Vec<(Job, S)>,
         record: &dyn TopicRecord,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
-        let _permit = self.turn(ledgers[0].0.attributes.topic_id).await;
+        let _permit = self.acquire_slot(ledgers[0].0.attributes.topic_id).await;
         let id = AttemptId(self.rng.lock().next_u64());
         ledgers.iter_mut().for_each(|(job, _)| job.attributes.attempt = id.0);
         let ids: Vec<_> = ledgers.iter().map(|(job, _)| job.attributes.ledger).collect();
-        let told = &ledgers[0].0.attributes;
-        let together = (ids.len() > 1).then_some(told.ledger);
+        let attributes = &ledgers[0].0.attributes;
+        let together = (ids.len() > 1).then_some(attributes.ledger);
         let (begun_ms, timeout_ms) = (self.clock.wall_ms(), self.config.attempt_timeout_s * 1000);
-        let key = key::object(&told.cluster, begun_ms, told.topic_id, told.ledger, id);
-        let ends = Ends {
+        let key = key::object(&attributes.cluster, begun_ms, attributes.topic_id, attributes.ledger, id);
+        let deadline = Deadline {
             mono: self.clock.mono() + Duration::from_millis(timeout_ms),
             wall_ms: begun_ms + timeout_ms,
         };
-        let settle_ms = if active(Mutant::SweepUnsettled) { 0 } else { self.config.settle_s * 1000 };
-        let settled_ms = ends.wall_ms + settle_ms;
-        let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: told.owner_epoch, together };
-        if active(Mutant::BeginUnnamed) {
-            self.blobs.begin(&key, ends.wall_ms).await?;
+        let settle_ms = if active(InjectedBug::SweepUnsettled) { 0 } else { self.config.settle_s * 1000 };
+        let settled_ms = deadline.wall_ms + settle_ms;
+        let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: attributes.owner_epoch, together };
+        if active(InjectedBug::UploadBeforePrepare) {
+            self.blobs.begin(&key, deadline.wall_ms).await?;
         }
-        // Nothing is recorded about a store that may be another's.
+        // Do not record an attempt unless the store is this cluster's.
         self.blobs.ready().await?;
-        let of_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
-        // The record names the key before anything is sent there.
-        record.change(of_all(Change::Prepare(attempt.clone()))).await?;
-        let objects = match self.upload(&ledgers, &key, &attempt, ends).await {
+        let for_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
+        // Record the key before uploading anything, so that a crash cannot leak the object.
+        record.change(for_all(Change::Prepare(attempt.clone()))).await?;
+        let objects = match self.upload(&ledgers, &key, &attempt, deadline).await {
             Ok(objects) => objects,
             Err(error) => {
-                // It fails when the topic has gone to another owner, who then sees to it.
-                if record.change(of_all(Change::Abandon(id))).await.is_ok() {
+                // This fails if the topic has a new owner, which then resolves the attempt.
+                if record.change(for_all(Change::Abandon(id))).await.is_ok() {
                     self.discard(&key).await;
                 }
                 return Err(error);
@@ -228,68 +153,70 @@ impl Offloader {
         let at_ms = self.clock.wall_ms();
         let commit = |object: &ObjectRef| Change::Commit(id, object.shape, object.part, at_ms);
         let committed = record.change(ids.iter().copied().zip(objects.iter().map(commit)).collect()).await;
-        // Whatever the answer, the object may be referenced; where it is refused the record has made garbage of it.
-        if committed.is_err() && active(Mutant::RemoveAfterDoubt) {
+        // Never delete here: after an error the commit may still have succeeded. If it was refused, the
+        // transaction that drops the attempt from the topic record lists the key as garbage.
+        if committed.is_err() && active(InjectedBug::DeleteAfterUnknownCommit) {
             self.discard(&key).await;
         }
         committed?;
         Ok(objects)
     }
 
-    /// Bytes of a part of an upload of so many bytes.
+    /// Returns the part size for an upload of `bytes` bytes.
     fn part_bytes(&self, bytes: u64) -> usize {
         self.config.part_size.0.max(bytes.div_ceil(PARTS_MAX)) as usize
     }
 
     async fn discard(&self, key: &str) {
         if let Err(error) = blob::discard(&*self.blobs, key).await {
-            tracing::debug!(%error, "an attempt's own removal failed; the sweep does it");
+            tracing::debug!(%error, "cannot delete an abandoned upload; leaving it to the sweep");
         }
     }
 
-    fn on_time(&self, ends: Ends) -> Result<(), OffloadError> {
-        if self.clock.mono() < ends.mono { Ok(()) } else { Err(OffloadError::TooLate) }
+    fn check_deadline(&self, deadline: Deadline) -> Result<(), OffloadError> {
+        if self.clock.mono() < deadline.mono { Ok(()) } else { Err(OffloadError::TooLate) }
     }
 
-    /// Uploads and reads back; answers where each ledger lies.
+    /// Uploads and verifies the object. Returns the location of each ledger.
     async fn upload<S: Source>(
         &self,
         ledgers: &[(Job, S)],
         key: &str,
         attempt: &Attempt,
-        ends: Ends,
+        deadline: Deadline,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let part_bytes = self.part_bytes(ledgers.iter().map(|(job, _)| job.closed.length).sum());
-        let mut gathering = Gathering::new(ledgers, &self.config, &self.lane, part_bytes);
-        gathering.fill(part_bytes).await?;
-        let in_parts = !gathering.fits_one_part();
+        let mut builder = MultipartBuilder::new(ledgers, &self.config, &self.lane, part_bytes);
+        builder.fill(part_bytes).await?;
+        let in_parts = !builder.fits_one_part();
         let sent = if in_parts {
-            self.send_parts(key, &mut gathering, part_bytes, ends).await?
+            self.send_parts(key, &mut builder, part_bytes, deadline).await?
         } else {
-            self.on_time(ends)?;
-            self.blobs.put(key, gathering.rest(), ends.until_ms()).await
+            self.check_deadline(deadline)?;
+            self.blobs.put(key, builder.rest(), deadline.until_ms()).await
         };
-        self.on_time(ends)?;
-        let (placed, whole) = gathering.placed();
-        let object = |placed: &Placed| ObjectRef {
+        self.check_deadline(deadline)?;
+        let (placed, whole) = builder.placed();
+        let object = |placed: &LedgerLocation| ObjectRef {
             attempt: attempt.id,
             begun_ms: attempt.begun_ms,
             shape: placed.shape,
-            part: attempt.together.map(|first| OfObject { first, offset: placed.offset, whole }),
+            part: attempt.together.map(|first| CompoundPart { first, offset: placed.offset, whole }),
         };
         let objects: Vec<_> = placed.iter().map(object).collect();
-        // An answer that was lost is settled by what is there. A store that never gives it back must not hold up other topics' uploads; a
-        // ledger that took long to send takes as long again.
-        let most = Duration::from_secs(self.config.attempt_timeout_s);
-        let verified = tokio::time::timeout(most, self.verified(ledgers, key, &objects)).await;
+        // Verify even if the last request failed: only its response may have been lost. The timeout keeps a
+        // stalled store from holding the upload slot. It starts afresh, because reading a large ledger back
+        // takes about as long as sending it.
+        let timeout = Duration::from_secs(self.config.attempt_timeout_s);
+        let verified = tokio::time::timeout(timeout, self.verified(ledgers, key, &objects)).await;
         let verified = verified.map_err(|_| OffloadError::TooLate)?;
         match (sent, verified) {
             (_, Ok(())) => {
-                // A begin that was repeated may have left another upload beside ours.
+                // A retried start request may have left a second multipart upload.
                 if in_parts {
                     blob::end_uploads(&*self.blobs, key).await?;
                 }
-                // What was read back may have come from what has taken the store's place.
+                // The store may have been swapped, so that the object was verified in the wrong one.
                 self.blobs.ready().await?;
                 Ok(objects)
             }
@@ -317,29 +244,31 @@ impl Offloader {
         verified.await?
     }
 
-    /// Sends part after part, reading the next while one is on its way. The answer's inner part is that of the last request.
+    /// Sends the parts in order, building the next while one is in flight. The inner result is that of the
+    /// final "complete" request.
     async fn send_parts<S: Source>(
         &self,
         key: &str,
-        gathering: &mut Gathering<'_, S>,
+        builder: &mut MultipartBuilder<'_, S>,
         part_bytes: usize,
-        ends: Ends,
+        deadline: Deadline,
     ) -> Result<Result<(), BlobError>, OffloadError> {
-        self.on_time(ends)?;
-        let upload = self.blobs.begin(key, ends.until_ms()).await?;
+        self.check_deadline(deadline)?;
+        let upload = self.blobs.begin(key, deadline.until_ms()).await?;
         let mut parts: Vec<Part> = Vec::new();
-        while let Some(bytes) = gathering.next_part() {
-            self.on_time(ends)?;
+        while let Some(bytes) = builder.next_part() {
+            self.check_deadline(deadline)?;
             let sending = self.send_part(key, &upload, parts.len(), bytes);
-            let (sent, filled) = futures::join!(sending, gathering.fill(part_bytes));
+            let (sent, filled) = futures::join!(sending, builder.fill(part_bytes));
             parts.push(sent?);
             filled?;
         }
-        self.on_time(ends)?;
+        self.check_deadline(deadline)?;
         Ok(self.blobs.complete(key, &upload, parts).await)
     }
 
-    /// Sends a part from the lane: the store's client hashes all of it for the signature, and a connection is reached only after that.
+    /// Sends a part from the low-priority pool, because the client hashes the whole part on the calling
+    /// thread.
     async fn send_part(
         &self,
         key: &str,
@@ -353,14 +282,14 @@ impl Offloader {
     }
 }
 
-/// A ledger whose reads are timed.
-struct Measured<'a, S> {
+/// Records the latency of ledger reads.
+struct TimedSource<'a, S> {
     source: S,
     meters: &'a Meters,
     topic: TopicId,
 }
 
-impl<S: Source> Source for Measured<'_, S> {
+impl<S: Source> Source for TimedSource<'_, S> {
     fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
         async move {
             let begun = self.meters.now();
@@ -372,16 +301,17 @@ impl<S: Source> Source for Measured<'_, S> {
     }
 }
 
-/// When an attempt ends, by both clocks: its author stops by the one, the store refuses by the other.
+/// An attempt's deadline. The uploader stops by the monotonic clock; the store rejects requests by the wall
+/// clock.
 #[derive(Clone, Copy, Debug)]
-struct Ends {
+struct Deadline {
     mono: Mono,
     wall_ms: u64,
 }
 
-impl Ends {
-    /// Until when the store is to take what makes something new, ms since 1970.
+impl Deadline {
+    /// The expiry time for requests that create an object or upload, in ms since 1970.
     fn until_ms(self) -> u64 {
-        if active(Mutant::WriteForever) { u64::MAX } else { self.wall_ms }
+        if active(InjectedBug::WritesNeverExpire) { u64::MAX } else { self.wall_ms }
     }
 }

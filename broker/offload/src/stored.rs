@@ -1,5 +1,5 @@
-//! Stored forms: the offload state inside a topic record, and a record of garbage. Protobuf; this file owns both. Field numbers
-//! are never reused.
+//! Protobuf encoding of the offload state in a topic record, and of garbage records. Never reuse a field
+//! number.
 
 use crate::key::AttemptId;
 use crate::state::{Attempt, Garbage, ObjectRef, Offload, Part};
@@ -11,26 +11,26 @@ use prost::Message;
 /// Version of a garbage record.
 const VERSION: u32 = 1;
 
-/// A stored form that cannot be taken as it is.
+/// A stored record cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoredError {
-    /// Not protobuf of this shape.
-    #[error("offload state does not decode: {0}")]
+    /// Invalid protobuf.
+    #[error("offload state cannot be decoded: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// Written by a newer version.
-    #[error("version {0} of an object's removal is not known")]
+    #[error("unknown garbage record version {0}")]
     Version(u32),
     /// A state this build does not know.
     #[error("offload state {0} is not known")]
     State(u32),
-    /// A part that its object cannot hold.
-    #[error("a part of an object lies outside of it")]
+    /// The ledger's byte range exceeds its compound object.
+    #[error("ledger range exceeds its compound object")]
     Part,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredOffload {
-    /// 1 prepared, 2 committed, 3 released; 4, 5, 6 the same, together with other ledgers.
+    /// 1 prepared, 2 committed, 3 released; 4, 5 and 6 are the same states for a compound object.
     #[prost(uint32, tag = "1")]
     state: u32,
     #[prost(fixed64, tag = "2")]
@@ -41,7 +41,7 @@ struct StoredOffload {
     settled_ms: u64,
     #[prost(uint64, tag = "5")]
     owner_epoch: u64,
-    // 6 was the store's name for an upload in parts, before the first release.
+    // Field 6 is reserved; it held a multipart upload id.
     #[prost(uint64, tag = "7")]
     size: u64,
     #[prost(uint64, tag = "8")]
@@ -50,10 +50,10 @@ struct StoredOffload {
     footer_crc: u32,
     #[prost(uint64, tag = "10")]
     committed_ms: u64,
-    /// From here on for what goes together with other ledgers: the first of them, which names the object.
+    /// The first ledger of a compound object. This field and the following ones are unused for other objects.
     #[prost(uint64, tag = "11")]
     first: u64,
-    /// Where the part begins.
+    /// Offset of the ledger in the compound object.
     #[prost(uint64, tag = "12")]
     offset: u64,
     /// Bytes of the whole object.
@@ -61,8 +61,9 @@ struct StoredOffload {
     whole: u64,
 }
 
-/// What is added to a state's number where ledgers go together.
-const TOGETHER: u32 = 3;
+/// Added to the state number for a compound object, so that builds without compound objects reject the
+/// record.
+const COMPOUND_STATE_OFFSET: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredGarbage {
@@ -76,17 +77,17 @@ struct StoredGarbage {
     attempt: u64,
     #[prost(uint64, tag = "5")]
     begun_ms: u64,
-    // 6 was an upload in parts, before the first release.
+    // Field 6 is reserved; it held a multipart upload id.
     #[prost(uint64, tag = "7")]
     not_before_ms: u64,
 }
 
 impl Offload {
-    /// The stored form; `None` for a ledger that is on bookies alone, which costs nothing.
+    /// Encodes the state. Returns `None` for a ledger that is only on bookies, which needs no stored state.
     #[must_use]
     pub fn encode(&self) -> Option<Bytes> {
         let object = |state, object: &ObjectRef| StoredOffload {
-            state: state + object.part.map_or(0, |_| TOGETHER),
+            state: state + object.part.map_or(0, |_| COMPOUND_STATE_OFFSET),
             first: object.part.map_or(0, |part| part.first.0),
             offset: object.part.map_or(0, |part| part.offset),
             whole: object.part.map_or(0, |part| part.whole),
@@ -100,7 +101,7 @@ impl Offload {
         let stored = match self {
             Offload::Bookies => return None,
             Offload::Prepared(attempt) => StoredOffload {
-                state: 1 + attempt.together.map_or(0, |_| TOGETHER),
+                state: 1 + attempt.together.map_or(0, |_| COMPOUND_STATE_OFFSET),
                 first: attempt.together.map_or(0, |first| first.0),
                 attempt: attempt.id.0,
                 begun_ms: attempt.begun_ms,
@@ -116,17 +117,17 @@ impl Offload {
         Some(stored.encode_to_vec().into())
     }
 
-    /// Reads the stored form.
+    /// Decodes the state.
     ///
     /// # Errors
-    /// It is damaged, or of a state this build does not know.
+    /// The bytes are corrupt, or the state number is unknown.
     pub fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
         let stored = StoredOffload::decode(bytes)?;
         let (attempt, begun_ms) = (AttemptId(stored.attempt), stored.begun_ms);
         let shape =
             Shape { size: stored.size, footer_offset: stored.footer_offset, footer_crc: stored.footer_crc };
         let (state, first) = match stored.state {
-            4..=6 => (stored.state - TOGETHER, Some(LedgerId(stored.first))),
+            4..=6 => (stored.state - COMPOUND_STATE_OFFSET, Some(LedgerId(stored.first))),
             alone => (alone, None),
         };
         let part = first.map(|first| Part { first, offset: stored.offset, whole: stored.whole });
@@ -151,7 +152,7 @@ impl Offload {
 }
 
 impl Garbage {
-    /// The stored form.
+    /// Encodes the garbage record.
     #[must_use]
     pub fn encode(&self, topic: TopicId, ledger: LedgerId) -> Bytes {
         StoredGarbage {
@@ -166,10 +167,10 @@ impl Garbage {
         .into()
     }
 
-    /// Reads the stored form.
+    /// Decodes a garbage record.
     ///
     /// # Errors
-    /// It is damaged or newer than this build.
+    /// The record is corrupt or of an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<(Self, TopicId, LedgerId), StoredError> {
         let stored = StoredGarbage::decode(bytes)?;
         if stored.version != VERSION {
@@ -203,15 +204,15 @@ mod tests {
         let shape = Shape { size: 12, footer_offset: 13, footer_crc: 14 };
         let object = ObjectRef { attempt: attempt.id, begun_ms: 9, shape, part: None };
         let part = Some(Part { first: LedgerId(16), offset: 17, whole: 29 });
-        let of_several = ObjectRef { part, ..object };
+        let compound = ObjectRef { part, ..object };
         let together = Attempt { together: Some(LedgerId(16)), ..attempt.clone() };
         vec![
             Offload::Prepared(attempt),
             Offload::Committed(object, 15),
             Offload::Released(object),
             Offload::Prepared(together),
-            Offload::Committed(of_several, 15),
-            Offload::Released(of_several),
+            Offload::Committed(compound, 15),
+            Offload::Released(compound),
         ]
     }
 
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_outside_of_its_object_is_refused() {
+    fn a_ledger_range_outside_its_object_is_rejected() {
         let shape = Shape { size: 12, footer_offset: 1, footer_crc: 0 };
         for (offset, whole) in [(18, 29), (u64::MAX, 29), (0, 11)] {
             let part = Some(Part { first: LedgerId(1), offset, whole });
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_read_back_and_newer_garbage_refused() {
+    fn garbage_records_round_trip_and_newer_versions_are_rejected() {
         let garbage = Garbage { attempt: AttemptId(1), begun_ms: 2, not_before_ms: 3 };
         let stored = garbage.encode(TopicId(4), LedgerId(5));
         assert_eq!(hex(&stored), "08011004180521010000000000000028023803");

@@ -1,32 +1,33 @@
-//! Removes from the store what the metadata lists as garbage, and nothing else, ever. What a listing of the bucket shows beyond
-//! that is a matter for a report and a person.
+//! Garbage collection of the object store. The sweep deletes only the keys that metadata lists as garbage. It
+//! never deletes an object because a bucket listing shows it; `fsck` reports such objects to the operator.
 
 use crate::blob::{BlobError, Blobs, discard};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
 use crate::meters::Meters;
-use crate::mutant::{Mutant, active};
 use crate::state::Garbage;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, list_all};
 
-/// Records read at a time.
+/// Page size for listing garbage records.
 const PAGE: usize = 256;
 
-/// What one sweep did.
+/// The result of one sweep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Swept {
-    /// Objects and uploads removed.
+pub struct SweepReport {
+    /// Garbage records whose object and uploads were deleted.
     pub removed: usize,
-    /// Garbage whose time has not come.
+    /// Garbage records that are not due yet.
     pub waiting: usize,
-    /// Removals that failed, or records that cannot be read: they are kept.
+    /// Garbage records that are unreadable or whose deletion failed. They are kept.
     pub failed: usize,
 }
 
-/// Removes what is due. Any broker may: a record of garbage stands for itself, and removing twice does no harm.
+/// Deletes all garbage that is due. Any broker may run this: each record is self-contained, and deletion is
+/// idempotent.
 ///
 /// # Errors
-/// The garbage cannot be listed.
+/// The garbage records cannot be listed.
 pub async fn sweep(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -34,12 +35,12 @@ pub async fn sweep(
     cluster: &str,
     meters: &Meters,
     now_ms: u64,
-) -> Result<Swept, MetaError> {
+) -> Result<SweepReport, MetaError> {
     let prefix = keys.object_garbage_prefix();
-    let (mut swept, mut after) = (Swept::default(), None::<String>);
-    // Asked once, and only when something is due.
+    let (mut swept, mut after) = (SweepReport::default(), None::<String>);
+    // Checked at most once, and only if some garbage is due.
     let mut usable = None;
-    if active(Mutant::RemoveUnlisted) {
+    if active(InjectedBug::RemoveUnlisted) {
         remove_unlisted(meta, keys, blobs, cluster).await?;
     }
     loop {
@@ -49,7 +50,7 @@ pub async fn sweep(
         for stored in &page {
             match Garbage::decode(&stored.value) {
                 Ok((garbage, ..)) if garbage.not_before_ms > now_ms => swept.waiting += 1,
-                Ok(_) if !usable_once(&mut usable, blobs).await => swept.failed += 1,
+                Ok(_) if !store_is_usable(&mut usable, blobs).await => swept.failed += 1,
                 Ok((garbage, topic, ledger)) => {
                     let object = key::object(cluster, garbage.begun_ms, topic, ledger, garbage.attempt);
                     let done = remove(meta, blobs, &stored.key, &object).await;
@@ -57,7 +58,7 @@ pub async fn sweep(
                     if done { swept.removed += 1 } else { swept.failed += 1 }
                 }
                 Err(error) => {
-                    tracing::error!(key = %stored.key, %error, "a removal cannot be read and is kept");
+                    tracing::error!(key = %stored.key, %error, "cannot decode a garbage record; keeping it");
                     swept.failed += 1;
                 }
             }
@@ -65,22 +66,23 @@ pub async fn sweep(
     }
 }
 
-/// Whether this is the store that the garbage lies in: in another one it would be missed, and its records struck off.
-async fn usable_once(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
+/// Checks the store's identity. In the wrong store a deletion would appear to succeed, and the garbage record
+/// would be dropped while the real object remains.
+async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
     match known {
         Some(usable) => *usable,
         None => *known.insert(match blobs.ready().await {
             Ok(()) => true,
             Err(error) => {
-                tracing::debug!(%error, "nothing is removed from the object store now");
+                tracing::debug!(%error, "object store identity not confirmed; skipping deletions");
                 false
             }
         }),
     }
 }
 
-/// First the object, then the record of it: what is interrupted is done again. In between the store is looked at: what is missing in
-/// another one was not removed.
+/// Deletes the object and then its garbage record, so that an interrupted deletion is repeated. The store's
+/// identity is checked in between, because a deletion in the wrong store does not count.
 async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, object: &str) -> bool {
     let discarded = async {
         discard(blobs, object).await?;
@@ -89,9 +91,9 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
     if let Err(error) = discarded.await {
         match error {
             BlobError::Refused { .. } | BlobError::Wrong(_) => {
-                tracing::warn!(%error, "an object cannot be removed; tried again")
+                tracing::warn!(%error, "cannot delete an unreferenced object; will retry")
             }
-            _ => tracing::debug!(%error, "an object is not removed yet; tried again"),
+            _ => tracing::debug!(%error, "cannot delete an unreferenced object yet; will retry"),
         }
         return false;
     }
@@ -99,13 +101,13 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
     match meta.txn(gone).await {
         Ok(_) => true,
         Err(error) => {
-            tracing::debug!(%object, %error, "a removal stays for the next sweep");
+            tracing::debug!(%object, %error, "cannot delete a garbage record; will retry");
             false
         }
     }
 }
 
-/// What must never be done, for the museum.
+/// The injected bug [`InjectedBug::RemoveUnlisted`].
 async fn remove_unlisted(
     meta: &dyn MetadataStore,
     keys: &Keys,

@@ -1,17 +1,17 @@
-//! Everything a broker needs of the object store, in one place.
+//! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
 use crate::blob::{BlobError, Blobs, Throttled};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
 use crate::identity::Refusal;
-use crate::identity::guard::{Guarded, Place};
+use crate::identity::guard::{GuardedStore, StoreLocation};
 use crate::meters::Meters;
 use crate::offloader::Offloader;
-use crate::reader::{Reader, Room};
+use crate::reader::{Reader, ReaderLimits};
 use crate::release::{self, Held};
 use crate::state::{Change, Gone, Seen};
-use crate::sweep::{Swept, sweep};
+use crate::sweep::{SweepReport, sweep};
 use crate::unfinished::{Stays, Unfinished};
 use crate::verify::ObjectError;
 use geminga_common::clock::Clock;
@@ -28,20 +28,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Longest that a start waits for the object store.
+/// Timeout of the store identity check at startup.
 pub const CHECK_MAX: Duration = Duration::from_secs(3);
 
-/// Why there is no tier although one is configured.
+/// The configured object store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The configuration.
+    /// The settings or credentials are invalid.
     #[error(transparent)]
     SetUp(#[from] SetUpError),
-    /// It is not the cluster's store.
+    /// The store is not this cluster's.
     #[error(transparent)]
     Wrong(Refusal),
-    /// Its threads.
-    #[error("the system refuses the threads for the object store: {0}")]
+    /// The thread pool cannot be started.
+    #[error("cannot start the object store threads: {0}")]
     Threads(#[source] std::io::Error),
 }
 
@@ -55,21 +55,22 @@ impl Coded for OpenError {
     }
 }
 
-/// Objects that are looked at at a time before bookie copies go.
-const LOOKS_MAX: usize = 8;
+/// Maximum concurrent object checks, for releases and unfinished uploads.
+const CONCURRENT_CHECKS_MAX: usize = 8;
 
-/// A store that answers nothing for so long is why its readers and uploads wait. The part of an upload may take some seconds to be sent.
-const SILENT: Duration = Duration::from_secs(10);
+/// After this long without any response, topic stats report the store as unavailable. Sending one part can
+/// legitimately take several seconds.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 
 /// The object store of a cluster, as one broker uses it.
 pub struct Tier {
-    /// Sends ledgers there.
+    /// Uploads ledgers.
     pub offloader: Offloader,
-    /// Reads them back.
+    /// Reads offloaded ledgers.
     pub reader: Reader,
-    /// What both have done and cost.
+    /// Metrics and cost counters.
     pub meters: Meters,
-    /// Where what is sent to the store, and what comes back, is worked on.
+    /// The low-priority thread pool for all object store work.
     pub lane: Lane,
     /// Settings.
     pub config: Config,
@@ -77,10 +78,10 @@ pub struct Tier {
     pub cluster: String,
     blobs: Arc<dyn Blobs>,
     clock: Arc<dyn Clock>,
-    looks: Semaphore,
+    check_slots: Semaphore,
 }
 
-/// The disk cache of a configuration. One that cannot be opened is told of and done without: it is no reason not to serve.
+/// Opens the disk cache, if one is configured. On failure, logs a warning and continues without it.
 async fn disk_cache(
     config: &Config,
     clock: &Arc<dyn Clock>,
@@ -100,7 +101,7 @@ async fn disk_cache(
             tracing::warn!(
                 code = %Code::DISK_CACHE_FAILED,
                 dir = %dir.display(),
-                "the disk cache of the object store cannot be opened: {}; this process does without",
+                "cannot open the offload disk cache: {}; continuing without it",
                 why(error)
             );
         })
@@ -108,11 +109,12 @@ async fn disk_cache(
 }
 
 impl Tier {
-    /// The tier of a configuration; `None` while it is off. The store is held against the metadata, for [`CHECK_MAX`] at most: one
-    /// that does not answer, or refuses its credentials, is looked at again before it is used, and is no reason not to start.
+    /// Opens the configured store, or returns `None` if offloading is disabled. Checks the store identity for
+    /// at most [`CHECK_MAX`]. A store that is unreachable or rejects the credentials does not prevent
+    /// startup; the check is repeated before first use.
     ///
     /// # Errors
-    /// The URL or the settings cannot be used, or it is not the cluster's store.
+    /// The settings are invalid, or the store is not this cluster's.
     pub async fn open(
         config: &Config,
         cluster: &str,
@@ -126,9 +128,9 @@ impl Tier {
         let meters = Meters::new(clock.clone());
         let lane = Lane::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
         let store = store::open(config, clock.clone(), &meters, lane.clone())?;
-        let place = Place { cluster: cluster.to_owned(), here: config.place() };
-        let guarded = Guarded::new(store, meta, clock.clone(), Rng::from_system(), place);
-        let late = BlobError::Failed { key: config.place(), reason: "it takes long to answer".to_owned() };
+        let place = StoreLocation { cluster: cluster.to_owned(), here: config.place() };
+        let guarded = GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place);
+        let late = BlobError::Failed { key: config.place(), reason: "timed out".to_owned() };
         match tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)) {
             Ok(_) => {}
             Err(BlobError::Wrong(refusal)) => return Err(OpenError::Wrong(*refusal)),
@@ -136,16 +138,17 @@ impl Tier {
                 code = %error.code(),
                 store = config.place(),
                 %error,
-                "whether the object store is this cluster's cannot be checked now; it is before it is used{}",
-                store::wanting_credentials(config).unwrap_or_default()
+                "cannot check the object store identity now; will check it before first use{}",
+                store::credentials_hint(config).unwrap_or_default()
             ),
         }
         let disk = disk_cache(config, &clock, tasks, &lane).await;
         let (rng, running) = (Rng::from_system(), (tasks.clone(), lane, disk));
-        Ok(Some(Self::counted(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
+        Ok(Some(Self::assemble(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
     }
 
-    /// A tier over a given store, all of it on the caller's runtime: what a simulator has is in one order.
+    /// Creates a tier over `blobs` that runs entirely on the caller's runtime, which keeps simulations
+    /// deterministic.
     #[must_use]
     pub fn over(
         blobs: Arc<dyn Blobs>,
@@ -156,10 +159,10 @@ impl Tier {
         tasks: &TaskGroup,
     ) -> Arc<Self> {
         let meters = Meters::new(clock.clone());
-        Self::counted(blobs, config, cluster, clock, rng, (tasks.clone(), Lane::here(), None), meters)
+        Self::assemble(blobs, config, cluster, clock, rng, (tasks.clone(), Lane::here(), None), meters)
     }
 
-    fn counted(
+    fn assemble(
         blobs: Arc<dyn Blobs>,
         config: Config,
         cluster: &str,
@@ -168,8 +171,10 @@ impl Tier {
         (tasks, lane, disk): (TaskGroup, Lane, Option<DiskCache>),
         meters: Meters,
     ) -> Arc<Self> {
-        let room =
-            Room { cache_bytes: config.cache.0 as usize, in_flight_bytes: config.read_in_flight_max.0 };
+        let limits = ReaderLimits {
+            cache_bytes: config.cache.0 as usize,
+            in_flight_bytes: config.read_in_flight_max.0,
+        };
         Arc::new(Self {
             offloader: Offloader::new(
                 blobs.clone(),
@@ -179,18 +184,18 @@ impl Tier {
                 meters.clone(),
                 lane.clone(),
             ),
-            reader: Reader::new(blobs.clone(), cluster, room, tasks, lane.clone(), meters.clone(), disk),
+            reader: Reader::new(blobs.clone(), cluster, limits, tasks, lane.clone(), meters.clone(), disk),
             lane,
             meters,
             config,
             cluster: cluster.to_owned(),
             blobs,
             clock,
-            looks: Semaphore::new(LOOKS_MAX),
+            check_slots: Semaphore::new(CONCURRENT_CHECKS_MAX),
         })
     }
 
-    /// The kind of store, as Pulsar's policies call it.
+    /// Returns the Pulsar offload driver name for this kind of store.
     #[must_use]
     pub fn driver(&self) -> &'static str {
         match self.config.url.split(':').next() {
@@ -201,7 +206,8 @@ impl Tier {
         }
     }
 
-    /// The bucket or container, and the endpoint that was set; both empty for a directory.
+    /// Returns the bucket or container, and the configured endpoint. The bucket is empty for a `file://`
+    /// store.
     #[must_use]
     pub fn bucket(&self) -> (&str, &str) {
         let place = self.config.url.split_once("://").filter(|(scheme, _)| *scheme != "file");
@@ -209,33 +215,31 @@ impl Tier {
         (bucket, self.config.endpoint.trim_end_matches('/'))
     }
 
-    /// Whether and how the store is asked less because it said that it was too much.
+    /// Returns the throttling statistics of the store.
     #[must_use]
     pub fn throttled(&self) -> Throttled {
         self.blobs.throttled()
     }
 
-    /// What holds back everything that goes to the store, in words with its code; `None` while nothing does.
+    /// Returns a wait reason, with its error code, if the store is unresponsive or throttling requests.
     #[must_use]
     pub fn throttled_reason(&self) -> Option<String> {
         let Throttled { rate, silent, .. } = self.throttled();
-        if silent >= SILENT {
+        if silent >= UNRESPONSIVE_AFTER {
             let code = Code::OBJECT_STORE_UNAVAILABLE;
-            return Some(format!("{code}: the object store has not answered for {} s", silent.as_secs()));
+            return Some(format!("{code}: the object store has not responded for {} s", silent.as_secs()));
         }
         let rate = rate?;
         let code = Code::OBJECT_STORE_SLOW_DOWN;
-        Some(format!("{code}: the object store asks for fewer requests; {rate:.0} a second are sent at most"))
+        Some(format!("{code}: the object store is throttling; limited to {rate:.0} requests per second"))
     }
 
-    /// Why a topic waits for its turn at the object store, in words; `None` while it is the store itself that takes its time.
+    /// Returns a wait reason if a topic is blocked by this broker's own read or upload limit.
     #[must_use]
     pub fn waiting_reason(&self, topic: TopicId) -> Option<String> {
         let upload = || {
-            let most = self.config.uploads_max;
-            format!(
-                "as many uploads as may be are under way; this topic's waits for its turn (offload.uploads_max, {most})"
-            )
+            let limit = self.config.uploads_max;
+            format!("waiting for a free upload slot (offload.uploads_max, {limit})")
         };
         self.reads_wait(topic).or_else(|| self.offloader.waits(topic).then(upload))
     }
@@ -244,47 +248,47 @@ impl Tier {
         let limit = ByteSize(self.reader.waits_for(topic)?);
         let code = Code::OBJECT_READS_WAIT;
         Some(format!(
-            "{code}: all readers together have asked the object store for {limit}; this topic's wait for their turn \
+            "{code}: waiting because object store reads are at the in-flight limit of {limit} \
              (offload.read_in_flight_max)"
         ))
     }
 
-    /// Looks at an object whose ledger's bookie copies are to go; waits for its turn.
+    /// Checks an object before its bookie copies are released. Waits for a free slot.
     ///
     /// # Errors
-    /// The copies are still needed: see [`release::look`].
+    /// The bookie copies must be kept; see [`release::look`].
     pub async fn look(&self, held: &Held) -> Result<Seen, ObjectError> {
-        let _permit = self.looks.acquire().await;
+        let _permit = self.check_slots.acquire().await;
         release::look(&*self.blobs, &self.cluster, held).await
     }
 
-    /// What becomes of an upload that was left under way; waits for its turn.
+    /// Decides whether to commit or abandon an unfinished upload. Waits for a free slot.
     ///
     /// # Errors
-    /// It stays as it is for now: see [`Unfinished::end`].
+    /// The attempt must stay `Prepared` for now; see [`Unfinished::end`].
     pub async fn end(
         &self,
         unfinished: Unfinished,
         copies: impl Future<Output = Result<(), String>>,
     ) -> Result<Vec<(LedgerId, Change)>, Stays> {
-        let _permit = self.looks.acquire().await;
+        let _permit = self.check_slots.acquire().await;
         unfinished.end((&self.blobs, &self.lane), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
-    /// Makes sure that an object is gone; waits for its turn.
+    /// Confirms that an object is missing. Waits for a free slot.
     ///
     /// # Errors
     /// See [`release::gone`].
     pub async fn gone(&self, held: &Held) -> Result<Gone, ObjectError> {
-        let _permit = self.looks.acquire().await;
+        let _permit = self.check_slots.acquire().await;
         release::gone(&*self.blobs, &self.cluster, held).await
     }
 
-    /// Removes what is due from the store.
+    /// Deletes all garbage that is due.
     ///
     /// # Errors
-    /// What is due cannot be listed.
-    pub async fn sweep(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<Swept, MetaError> {
+    /// The garbage records cannot be listed.
+    pub async fn sweep(&self, meta: &dyn MetadataStore, keys: &Keys) -> Result<SweepReport, MetaError> {
         sweep(meta, keys, &*self.blobs, &self.cluster, &self.meters, self.clock.wall_ms()).await
     }
 }

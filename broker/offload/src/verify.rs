@@ -1,11 +1,12 @@
-//! Reading an object back: whole, before bookie copies may go for it.
+//! Reads objects back and checks them against the ledger metadata. A ledger is verified in full before its
+//! commit.
 
 use crate::blob::{BlobError, Blobs};
 use crate::format::directory::{self, Directory, End};
 use crate::format::footer::{Footer, Row, Trailer};
 use crate::format::{FormatError, HEADER_LEN, TRAILER_LEN, block, check_header};
 use crate::key::Named;
-use crate::ranges::{Ranges, Stretches};
+use crate::range_source::{BufferedObject, RangeSource};
 use crate::state::{ObjectRef, Part};
 use crate::writer::{Closed, Shape};
 use geminga_common::error::{Code, Coded};
@@ -13,32 +14,32 @@ use geminga_common::ids::{EntryId, LedgerId, TopicId};
 use geminga_common::lane::Stopped;
 use std::ops::Range;
 
-/// Bytes of one request while an object is read whole.
+/// Request size for reading a whole object.
 pub(crate) const RUN_BYTES: u64 = 8 << 20;
 
-/// Why an object is not what it should be.
+/// An object cannot be read, or is not the expected one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ObjectError {
-    /// The store.
+    /// The store request failed.
     #[error(transparent)]
     Blob(#[from] BlobError),
-    /// Its bytes.
-    #[error("object {key} is damaged: {error}")]
+    /// The object is corrupt.
+    #[error("object {key} is corrupt: {error}")]
     Format {
-        /// The object.
+        /// The object key.
         key: String,
-        /// What is wrong.
+        /// The decoding error.
         error: FormatError,
     },
-    /// It is a whole object, but not the one that belongs here.
-    #[error("object {key} holds something else: {what}")]
+    /// The object differs from what the metadata describes.
+    #[error("object {key} is not the expected object: {what}")]
     Other {
-        /// The object.
+        /// The object key.
         key: String,
-        /// What differs.
+        /// The property that differs.
         what: &'static str,
     },
-    /// It was not read: the process stops.
+    /// The process is shutting down.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
@@ -54,10 +55,10 @@ impl Coded for ObjectError {
     }
 }
 
-/// Reads the index of what an object holds of a ledger: one request.
+/// Reads a ledger's footer with one request.
 ///
 /// # Errors
-/// The store does not answer, or the object is damaged or another one.
+/// The request fails, or the object is corrupt or does not match.
 pub async fn footer(
     blobs: &dyn Blobs,
     key: &str,
@@ -68,7 +69,7 @@ pub async fn footer(
 }
 
 async fn footer_from(
-    ranges: &impl Ranges,
+    ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
     object: &ObjectRef,
@@ -78,7 +79,7 @@ async fn footer_from(
     footer_of(key, ledger, shape, &tail)
 }
 
-/// The index at the end of an object, or of its part, whose bytes from there on are at hand.
+/// Decodes and checks a footer. `tail` holds the ledger's footer and trailer.
 pub(crate) fn footer_of(
     key: &str,
     ledger: LedgerId,
@@ -89,22 +90,22 @@ pub(crate) fn footer_of(
     let trailer = Trailer::open(tail).map_err(damaged)?;
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
     if trailer.object_length() != shape.size || trailer.footer_offset != shape.footer_offset {
-        return Err(other("its size"));
+        return Err(other("size mismatch"));
     }
     if trailer.footer_crc != shape.footer_crc {
-        return Err(other("its checksum"));
+        return Err(other("footer checksum mismatch"));
     }
     if trailer.ledger != ledger {
-        return Err(other("its ledger"));
+        return Err(other("ledger id mismatch"));
     }
     Footer::open(&tail[..tail.len() - TRAILER_LEN], &trailer).map_err(damaged)
 }
 
-/// What an object holds of which only name and size are known: its ledgers, each where it lies. One request, two where there are
-/// several ledgers. Their indexes are not looked at.
+/// Lists the ledgers in an object, given only its key and size. Takes one request, or two for a compound
+/// object. Does not read the footers.
 ///
 /// # Errors
-/// The store does not answer, or the object is damaged.
+/// A request fails, or the object is corrupt.
 pub async fn discover(
     blobs: &dyn Blobs,
     key: &str,
@@ -113,22 +114,22 @@ pub async fn discover(
 ) -> Result<Vec<(LedgerId, ObjectRef)>, ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("less than a trailer"))?;
+    let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("shorter than a trailer"))?;
     let last = blobs.range(key, from..size).await?;
     let (attempt, begun_ms) = (named.attempt, named.begun_ms);
     let Some(end) = End::open(&last).map_err(damaged)? else {
         let trailer = Trailer::open(&last).map_err(damaged)?;
         if trailer.object_length() != size {
-            return Err(other("its size"));
+            return Err(other("size mismatch"));
         }
         let shape = Shape { size, footer_offset: trailer.footer_offset, footer_crc: trailer.footer_crc };
         return Ok(vec![(trailer.ledger, ObjectRef { attempt, begun_ms, shape, part: None })]);
     };
     if end.object_length() != size {
-        return Err(other("its size"));
+        return Err(other("size mismatch"));
     }
     if end.first != named.ledger {
-        return Err(other("other ledgers than its name says"));
+        return Err(other("first ledger differs from the key"));
     }
     let directory = Directory::open(&blobs.range(key, end.offset..from).await?, &end).map_err(damaged)?;
     let place = |row: &directory::Row| {
@@ -138,28 +139,28 @@ pub async fn discover(
     Ok(directory.rows.iter().map(place).collect())
 }
 
-/// Looks at an object's size and the ledger's index, and holds them against what the ledger's record says: two requests.
+/// Checks the object's size and the ledger's footer against the metadata. Takes two requests.
 ///
 /// # Errors
-/// It is not there, or not as it was written.
-pub async fn ends(
+/// The object is missing, unreadable or does not match.
+pub async fn size_and_footer(
     blobs: &dyn Blobs,
     key: &str,
     ledger: LedgerId,
     closed: Closed,
     object: &ObjectRef,
 ) -> Result<Footer, ObjectError> {
-    sized(blobs, key, object).await?;
-    index(&blobs, key, ledger, closed, object).await
+    check_size(blobs, key, object).await?;
+    checked_footer(&blobs, key, ledger, closed, object).await
 }
 
-async fn sized(blobs: &dyn Blobs, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
+async fn check_size(blobs: &dyn Blobs, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
     let good = blobs.size(key).await? == object.whole();
-    if good { Ok(()) } else { Err(ObjectError::Other { key: key.to_owned(), what: "its size" }) }
+    if good { Ok(()) } else { Err(ObjectError::Other { key: key.to_owned(), what: "size mismatch" }) }
 }
 
-async fn index(
-    ranges: &impl Ranges,
+async fn checked_footer(
+    ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
     closed: Closed,
@@ -167,15 +168,15 @@ async fn index(
 ) -> Result<Footer, ObjectError> {
     let footer = footer_from(ranges, key, ledger, object).await?;
     if (footer.entries, footer.length) != (closed.entries, closed.length) {
-        return Err(ObjectError::Other { key: key.to_owned(), what: "its entries" });
+        return Err(ObjectError::Other { key: key.to_owned(), what: "entry count or length mismatch" });
     }
     Ok(footer)
 }
 
-/// Reads all that an object holds of a ledger back and holds it against what the ledger's record says.
+/// Reads every byte of a ledger from its object and checks it against the metadata.
 ///
 /// # Errors
-/// Whatever is not as it was written.
+/// The object is missing, unreadable, corrupt or does not match.
 pub async fn whole(
     blobs: &dyn Blobs,
     key: &str,
@@ -183,38 +184,39 @@ pub async fn whole(
     closed: Closed,
     object: &ObjectRef,
 ) -> Result<(), ObjectError> {
-    sized(blobs, key, object).await?;
-    every_byte(&blobs, key, ledger, closed, object).await
+    check_size(blobs, key, object).await?;
+    verify_blocks(&blobs, key, ledger, closed, object).await
 }
 
-/// Reads an object of several ledgers back whole, its directory as well: their bytes come in stretches, because each is small.
+/// Verifies a compound object in full, including its directory. Reads in large chunks, because the ledgers
+/// are small.
 ///
 /// # Errors
-/// Whatever is not as it was written.
+/// The object is missing, unreadable, corrupt or does not match.
 pub async fn together(
     blobs: &dyn Blobs,
     key: &str,
     ledgers: &[(LedgerId, Closed, ObjectRef)],
 ) -> Result<(), ObjectError> {
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let Some((first, _, object)) = ledgers.first() else { return Err(other("no ledger")) };
-    sized(blobs, key, object).await?;
+    let Some((first, _, object)) = ledgers.first() else { return Err(other("no ledgers to verify")) };
+    check_size(blobs, key, object).await?;
     let named =
         Named { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
-    let told = discover(blobs, key, object.whole(), &named).await?;
-    if !told.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
-        return Err(other("its directory"));
+    let listed = discover(blobs, key, object.whole(), &named).await?;
+    if !listed.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
+        return Err(other("directory mismatch"));
     }
-    let stretches = Stretches::new(blobs, object.whole(), RUN_BYTES);
+    let buffered = BufferedObject::new(blobs, object.whole(), RUN_BYTES);
     for (ledger, closed, object) in ledgers {
-        stretches.fetch(key, object.base()..object.base() + object.shape.size).await?;
-        every_byte(&stretches, key, *ledger, *closed, object).await?;
+        buffered.fetch(key, object.base()..object.base() + object.shape.size).await?;
+        verify_blocks(&buffered, key, *ledger, *closed, object).await?;
     }
     Ok(())
 }
 
-async fn every_byte(
-    ranges: &impl Ranges,
+async fn verify_blocks(
+    ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
     closed: Closed,
@@ -222,7 +224,7 @@ async fn every_byte(
 ) -> Result<(), ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let (footer, base) = (index(ranges, key, ledger, closed, object).await?, object.base());
+    let (footer, base) = (checked_footer(ranges, key, ledger, closed, object).await?, object.base());
     check_header(&ranges.read(key, base..base + HEADER_LEN as u64).await?).map_err(damaged)?;
     let (mut entries, mut length) = (0, 0);
     for run in runs(&footer.rows, RUN_BYTES) {
@@ -234,23 +236,27 @@ async fn every_byte(
             let block = bytes.slice(at..at + row.length as usize);
             for entry in block::open_at(block, row).map_err(damaged)? {
                 if entry.id != EntryId(entries) {
-                    return Err(other("the order of its entries"));
+                    return Err(other("entries out of order"));
                 }
                 entries += 1;
                 length += entry.size() as u64;
             }
         }
     }
-    if (entries, length) == (closed.entries, closed.length) { Ok(()) } else { Err(other("its entries")) }
+    if (entries, length) == (closed.entries, closed.length) {
+        Ok(())
+    } else {
+        Err(other("entry count or length mismatch"))
+    }
 }
 
-/// The bytes that consecutive rows cover.
+/// Returns the byte range that consecutive rows cover.
 pub(crate) fn span(rows: &[Row]) -> Range<u64> {
     let start = rows.first().map_or(0, |row| row.offset);
     start..rows.last().map_or(start, |row| row.range().end)
 }
 
-/// Rows in runs of at most so many bytes, at least one row each.
+/// Groups rows into runs of at most `bytes_max` bytes. Each run has at least one row.
 pub(crate) fn runs(rows: &[Row], bytes_max: u64) -> Vec<Range<usize>> {
     let mut found: Vec<Range<usize>> = Vec::new();
     for (nth, row) in rows.iter().enumerate() {

@@ -1,21 +1,22 @@
 //! Azure Blob Storage: block blobs in a container.
 //!
-//! Azure has no uploads in parts that could be listed or ended; it has blocks that lie under a name for a week. So an upload is begun
-//! with a mark, an empty blob, which is no object to anybody here:
+//! Azure has no multipart uploads that can be listed or aborted; uncommitted blocks just expire after a week.
+//! An upload therefore starts by creating a *marker*: an empty blob, which `size` and `list` treat as absent.
 //!
-//! | step | request | refused |
+//! | Step | Request | Rejected |
 //! |---|---|---|
-//! | begin | an empty blob where there is none (`If-None-Match: *`); its tag names the upload | once the attempt has ended |
-//! | part | a block | once the attempt has ended |
-//! | complete | the list of blocks, in place of the mark (`If-Match`) | without that very mark; once the attempt has ended |
-//! | uploads | blobs that are empty | |
-//! | abort | the mark is deleted (`If-Match`); its blocks never become a blob, and Azure drops them within a week | when it is another's |
+//! | begin | create the marker (`If-None-Match: *`); its ETag is the upload id | after the deadline |
+//! | part | Put Block | after the deadline |
+//! | complete | Put Block List over the marker (`If-Match`) | without that marker; after the deadline |
+//! | uploads | list empty blobs | |
+//! | abort | delete the marker (`If-Match`), so its blocks can never be committed | if the ETag differs |
 //!
-//! A second begin under a key finds the mark and goes on with it: there is one upload under a key at most.
+//! A second `begin` finds the marker and resumes that upload, so a key has at most one.
 
-use super::pace::{Paced, Throttled};
-use super::signed::{Call, Denied, Query, Sender, connecting, repeating};
-use super::store::{self, SetUpError, absent_is_fine, below, blob_error, failed, payload};
+use super::requests::{self, blob_error, failed, ignore_not_found, payload};
+use super::setup::{SetUpError, below};
+use super::signed::{Call, Query, RequestError, Sender, client_options, retry_config};
+use super::throttle::{Throttled, ThrottledConnector};
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
 use crate::config::Config;
 use bytes::Bytes;
@@ -29,29 +30,29 @@ use object_store::{ObjectMeta, ObjectStoreExt as _};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What a whole blob is, in the header that says so.
+/// The header that selects the block blob type.
 const BLOCKS: (&str, &str) = ("x-ms-blob-type", "BlockBlob");
 
-/// A container, below a prefix.
+/// The backend for a prefix in an Azure container.
 pub(super) struct Azure {
     store: MicrosoftAzure,
     pub(super) sender: Sender,
-    paced: Paced,
-    /// With its slash, or empty.
+    connector: ThrottledConnector,
+    /// Empty, or ends with a slash.
     prefix: String,
 }
 
-/// What a store waits for to which the environment gives no credentials; `None` when something there does.
-pub(super) fn wanting_credentials() -> Option<String> {
-    without_credentials(&from_machine())
+/// Returns a hint for error messages if the environment has no credentials.
+pub(super) fn credentials_hint() -> Option<String> {
+    without_credentials(&from_environment())
 }
 
-/// The environment's settings, by the names of `object_store` and of Azure's own tools.
-fn from_machine() -> MicrosoftAzureBuilder {
-    as_tools_say(MicrosoftAzureBuilder::from_env(), &|name| std::env::var(name).ok())
+/// Reads settings from the environment, under the names of both `object_store` and the Azure CLI.
+fn from_environment() -> MicrosoftAzureBuilder {
+    with_cli_variables(MicrosoftAzureBuilder::from_env(), &|name| std::env::var(name).ok())
 }
 
-fn as_tools_say(
+fn with_cli_variables(
     mut builder: MicrosoftAzureBuilder,
     environment: &dyn Fn(&str) -> Option<String>,
 ) -> MicrosoftAzureBuilder {
@@ -71,25 +72,24 @@ fn without_credentials(builder: &MicrosoftAzureBuilder) -> Option<String> {
     let by_cli = builder.get_config_value(&Key::UseAzureCli).is_some_and(|by_cli| by_cli == "true");
     let given = by_cli || ways.iter().any(|key| builder.get_config_value(key).is_some());
     (!given).then(|| {
-        ". No credentials are given, so the machine's managed identity is asked for, at 169.254.169.254. On a machine without one set \
-         AZURE_STORAGE_ACCOUNT_KEY, or AZURE_TENANT_ID and AZURE_CLIENT_ID with AZURE_CLIENT_SECRET or AZURE_FEDERATED_TOKEN_FILE, in the \
-         server's environment"
+        ". No credentials are given, so the machine's managed identity is requested from 169.254.169.254. \
+         If it has none, set AZURE_STORAGE_ACCOUNT_KEY in the server's environment, or AZURE_TENANT_ID and \
+         AZURE_CLIENT_ID with AZURE_CLIENT_SECRET or AZURE_FEDERATED_TOKEN_FILE"
             .to_owned()
     })
 }
 
-/// Why what the environment gives cannot be used.
+/// Returns why the settings from the environment cannot be used, if so.
 fn refused(builder: &MicrosoftAzureBuilder) -> Option<&'static str> {
     let has = |key: AzureConfigKey| builder.get_config_value(&key).is_some();
     if !has(AzureConfigKey::AccountName) {
-        return Some(
-            "AZURE_STORAGE_ACCOUNT_NAME is not set; it names the storage account, in the server's environment",
-        );
+        return Some("AZURE_STORAGE_ACCOUNT_NAME is not set; set it to the name of the storage account");
     }
     let shared = has(AzureConfigKey::SasKey) && without_credentials(builder).is_some();
     shared.then_some(
-        "a shared access signature (AZURE_STORAGE_SAS_TOKEN) is not enough, because each write is signed with a time of its own; give \
-         the account's key, a service principal, a workload identity or a managed identity",
+        "a shared access signature (AZURE_STORAGE_SAS_TOKEN) is not supported, because each write is signed \
+         with its own expiry; use the account key, a service principal, a workload identity or a managed \
+         identity",
     )
 }
 
@@ -98,19 +98,19 @@ impl Azure {
         config: &Config,
         (container, prefix): (&str, &str),
         clock: Arc<dyn Clock>,
-        paced: Paced,
+        connector: ThrottledConnector,
     ) -> Result<Self, SetUpError> {
-        let options = connecting(&config.endpoint);
-        let mut builder = from_machine();
+        let options = client_options(&config.endpoint);
+        let mut builder = from_environment();
         if let Some(why) = refused(&builder) {
             return Err(SetUpError::Credentials(why.to_owned()));
         }
         builder = builder
-            .with_http_connector(paced.clone())
+            .with_http_connector(connector.clone())
             .with_container_name(container)
             .with_client_options(options.clone())
-            .with_retry(repeating())
-            // An emulator is an endpoint as any other.
+            .with_retry(retry_config())
+            // An emulator is configured like any other endpoint.
             .with_use_emulator(false);
         if !config.endpoint.is_empty() {
             builder = builder.with_endpoint(config.endpoint.trim_end_matches('/').to_owned());
@@ -118,36 +118,37 @@ impl Azure {
         let refused = |error| SetUpError::Client(config.place(), error);
         let store = builder.build().map_err(refused)?;
         let signer = Arc::new(store.clone());
-        let sender = Sender::new(signer, (&paced, &options), clock, Query::Added).map_err(refused)?;
-        Ok(Self { store, sender, paced, prefix: below(prefix) })
+        let sender = Sender::new(signer, (&connector, &options), clock, Query::Added).map_err(refused)?;
+        Ok(Self { store, sender, connector, prefix: below(prefix) })
     }
 
     pub(super) fn path(&self, key: &str) -> Path {
         Path::from(format!("{}{key}", self.prefix))
     }
 
-    /// The tag of the mark that is there.
-    async fn mark(&self, key: &str) -> Result<String, BlobError> {
+    /// Returns the ETag of the existing marker.
+    async fn marker(&self, key: &str) -> Result<String, BlobError> {
         let found = self.store.head(&self.path(key)).await.map_err(|error| blob_error(key, error))?;
         match found.e_tag {
             Some(tag) if found.size == 0 => Ok(tag),
-            _ => Err(failed(key, "an object is there already")),
+            _ => Err(failed(key, "the object already exists")),
         }
     }
 
-    /// Deletes a blob, or only one of this tag.
+    /// Deletes a blob. With `tag`, deletes it only if its ETag matches.
     async fn delete(&self, key: &str, tag: Option<&str>) -> Result<(), BlobError> {
         let mut call = Call::new(Method::DELETE, key, self.path(key), self.sender.soon_ms());
         call.headers = tag.map(|tag| ("if-match", quoted(tag))).into_iter().collect();
         match self.sender.call(call).await {
-            // It is gone, or has become an object.
-            Err(Denied { status: 412, .. }) if tag.is_some() => Ok(()),
-            deleted => absent_is_fine(deleted.map(drop).map_err(BlobError::from)),
+            // The marker is gone, or has been replaced by the object.
+            Err(RequestError { status: 412, .. }) if tag.is_some() => Ok(()),
+            deleted => ignore_not_found(deleted.map(drop).map_err(BlobError::from)),
         }
     }
 }
 
-/// What names an upload to its author: until when it may go on, and its mark's tag. To others it has only the tag.
+/// Builds the uploader's upload id from the deadline and the marker's ETag. Ids from a listing have only the
+/// ETag.
 fn named(until_ms: u64, tag: &str) -> UploadId {
     UploadId(format!("{until_ms}:{}", tag.trim_matches('"')))
 }
@@ -158,29 +159,29 @@ fn tag(upload: &UploadId) -> &str {
 
 fn until_ms(key: &str, upload: &UploadId) -> Result<u64, BlobError> {
     let until_ms = upload.0.split_once(':').and_then(|(until_ms, _)| until_ms.parse().ok());
-    until_ms.ok_or_else(|| failed(key, "its upload is another's"))
+    until_ms.ok_or_else(|| failed(key, "the upload was started by another process"))
 }
 
 fn quoted(tag: &str) -> String {
     format!("\"{tag}\"")
 }
 
-/// Names of blocks are base64 of the same length, which digits are.
+/// Block ids must be base64 strings of equal length. Eight digits qualify.
 fn block(number: usize) -> String {
     format!("{number:08}")
 }
 
 impl Blobs for Azure {
     fn throttled(&self) -> Throttled {
-        self.paced.told()
+        self.connector.stats()
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
-        store::create(&self.store, self.path(key), key, bytes)
+        requests::create(&self.store, self.path(key), key, bytes)
     }
 
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        store::small(&self.store, self.path(key), key)
+        requests::small(&self.store, self.path(key), key)
     }
 
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
@@ -199,13 +200,14 @@ impl Blobs for Azure {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = vec![(BLOCKS.0, BLOCKS.1.to_owned()), ("if-none-match", "*".to_owned())];
             let tag = match self.sender.call(call).await {
-                Ok(granted) => {
-                    let tag = granted.headers.get("etag").and_then(|tag| tag.to_str().ok());
-                    tag.ok_or_else(|| failed(key, "its mark has no tag"))?.to_owned()
+                Ok(response) => {
+                    let tag = response.headers.get("etag").and_then(|tag| tag.to_str().ok());
+                    tag.ok_or_else(|| failed(key, "the response to the upload marker has no ETag"))?
+                        .to_owned()
                 }
-                // The answer to an earlier begin was lost.
-                Err(Denied { status: 409 | 412, .. }) => self.mark(key).await?,
-                Err(denied) => return Err(denied.into()),
+                // The response to an earlier begin was lost.
+                Err(RequestError { status: 409 | 412, .. }) => self.marker(key).await?,
+                Err(failure) => return Err(failure.into()),
             };
             Ok(named(until_ms, &tag))
         }
@@ -244,10 +246,10 @@ impl Blobs for Azure {
         .boxed()
     }
 
-    /// A mark has no bytes, and an object always has some.
+    /// An empty blob is a marker, because objects are never empty.
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
         async move {
-            match store::size(&self.store, self.path(key), key).await? {
+            match requests::size(&self.store, self.path(key), key).await? {
                 0 => Err(BlobError::Absent(key.to_owned())),
                 size => Ok(size),
             }
@@ -256,24 +258,24 @@ impl Blobs for Azure {
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        store::range(&self.store, self.path(key), key, range)
+        requests::range(&self.store, self.path(key), key, range)
     }
 
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
-        store::arriving(&self.store, self.path(key), key, range)
+        requests::arriving(&self.store, self.path(key), key, range)
     }
 
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
         async move {
             let below = format!("{}{prefix}", self.prefix);
-            // `object_store` leaves out a blob that is called as the prefix is.
+            // `object_store` omits a blob whose name equals the prefix, so list with a shorter one.
             let shorter = below.strip_suffix(|last| last != '/').unwrap_or(&below);
             let (mut found, mut options) = (Vec::new(), PaginatedListOptions::default());
             loop {
                 let page = self.store.list_paginated(Some(shorter), options).await;
                 let page = page.map_err(|error| blob_error(prefix, error))?;
-                let marks = page.result.objects.into_iter().filter(|found| found.size == 0);
-                for ObjectMeta { location, e_tag, .. } in marks {
+                let markers = page.result.objects.into_iter().filter(|found| found.size == 0);
+                for ObjectMeta { location, e_tag, .. } in markers {
                     let Some(key) = location.as_ref().strip_prefix(&self.prefix) else { continue };
                     if key.starts_with(prefix) {
                         let tag = e_tag.unwrap_or_default();
@@ -298,12 +300,12 @@ impl Blobs for Azure {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
-        // Azurite does not know from where on to list.
+        // Azurite ignores the start offset, so filter here too.
         let behind = after.map(|after| self.path(after));
         let is_object = move |found: &ObjectMeta| {
             found.size > 0 && behind.as_ref().is_none_or(|behind| found.location > *behind)
         };
-        store::list(&self.store, (&self.prefix, prefix), after, limit, is_object)
+        requests::list(&self.store, (&self.prefix, prefix), after, limit, is_object)
     }
 }
 
@@ -312,14 +314,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_have_the_names_of_both_and_a_shared_signature_is_none() {
+    fn both_variable_names_work_and_a_sas_token_is_rejected() {
         let environment = |name: &str| name.strip_prefix("AZURE_STORAGE_").map(str::to_lowercase);
-        let builder = as_tools_say(MicrosoftAzureBuilder::new(), &environment);
-        let told = |key| builder.get_config_value(&key);
-        assert_eq!(told(AzureConfigKey::AccountName).as_deref(), Some("account"));
-        assert_eq!(told(AzureConfigKey::AccessKey).as_deref(), Some("key"));
+        let builder = with_cli_variables(MicrosoftAzureBuilder::new(), &environment);
+        let value = |key| builder.get_config_value(&key);
+        assert_eq!(value(AzureConfigKey::AccountName).as_deref(), Some("account"));
+        assert_eq!(value(AzureConfigKey::AccessKey).as_deref(), Some("key"));
         assert_eq!((refused(&builder), without_credentials(&builder)), (None, None));
-        let own = as_tools_say(MicrosoftAzureBuilder::new().with_account("own"), &environment);
+        let own = with_cli_variables(MicrosoftAzureBuilder::new().with_account("own"), &environment);
         assert_eq!(own.get_config_value(&AzureConfigKey::AccountName).as_deref(), Some("own"));
 
         let nothing = MicrosoftAzureBuilder::new();
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_its_authors_until_its_time_and_others_know_its_tag() {
+    fn only_the_uploaders_id_carries_the_deadline() {
         let upload = named(5, "\"0x8D\"");
         assert_eq!((tag(&upload), until_ms("k", &upload)), ("0x8D", Ok(5)));
         let listed = UploadId("0x8D".to_owned());

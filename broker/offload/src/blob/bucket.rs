@@ -1,14 +1,14 @@
-//! A bucket whose uploads in parts are those of S3: Amazon's, what speaks like it, and Google's. `object_store` does most; what it
-//! leaves out is here:
+//! The backend for stores with S3-style multipart uploads: S3, compatible stores and Google. `object_store`
+//! does most of the work. This module adds:
 //!
-//! - A whole object and the begin of an upload are sent by ourselves, so that they expire (`signed`).
-//! - To S3, every request with a body carries a checksum header (`checksummed`).
-//! - Uploads in parts under a key, which a begin whose answer was lost leaves unnamed.
+//! - Presigned put and multipart start requests, so that they expire (`signed`).
+//! - A checksum header on S3 uploads (`checksummed`).
+//! - Listing of multipart uploads, to find those whose start response was lost.
 
 use super::checksummed;
-use super::pace::{Paced, Throttled};
-use super::signed::{Call, Sender, opened};
-use super::store::{self, absent_is_fine, blob_error, payload};
+use super::requests::{self, blob_error, ignore_not_found, payload};
+use super::signed::{Call, Sender, parse_xml};
+use super::throttle::{Throttled, ThrottledConnector};
 use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -19,22 +19,22 @@ use object_store::signer::Method;
 use serde::Deserialize;
 use std::ops::Range;
 
-/// A bucket, below a prefix.
+/// The backend for a prefix in a bucket.
 pub(super) struct Bucket<S> {
     pub(super) store: S,
     pub(super) sender: Sender,
-    pub(super) paced: Paced,
-    /// With its slash, or empty.
+    pub(super) connector: ThrottledConnector,
+    /// Empty, or ends with a slash.
     pub(super) prefix: String,
-    /// Sent with what makes an object, signed.
-    pub(super) of_new: Vec<(&'static str, String)>,
+    /// Signed headers for requests that create an object, such as server-side encryption.
+    pub(super) create_headers: Vec<(&'static str, String)>,
     /// Whether uploads carry `Content-MD5`.
     pub(super) checksums: bool,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Begun {
+struct InitiateResponse {
     upload_id: String,
 }
 
@@ -42,7 +42,7 @@ struct Begun {
 #[serde(rename_all = "PascalCase")]
 struct Uploads {
     #[serde(default)]
-    upload: Vec<UnderWay>,
+    upload: Vec<UploadListing>,
     #[serde(default)]
     is_truncated: bool,
     #[serde(default)]
@@ -53,7 +53,7 @@ struct Uploads {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct UnderWay {
+struct UploadListing {
     key: String,
     upload_id: String,
 }
@@ -69,7 +69,7 @@ impl<S> Bucket<S> {
         Call { body: payload(bytes), ..Call::new(Method::PUT, key, self.path(key), until_ms) }
     }
 
-    /// A page of the uploads in parts under a path, behind a place.
+    /// Lists one page of multipart uploads under `prefix`. `after` is the key and upload id to continue from.
     async fn uploads_page(&self, prefix: &str, after: &(String, String)) -> Result<Uploads, BlobError> {
         let mut call = Call::new(Method::GET, prefix, Path::default(), self.sender.soon_ms());
         call.query = vec![("uploads", String::new()), ("prefix", format!("{}{prefix}", self.prefix))];
@@ -77,31 +77,31 @@ impl<S> Bucket<S> {
             call.query.push(("key-marker", after.0.clone()));
             call.query.push(("upload-id-marker", after.1.clone()));
         }
-        opened(prefix, &self.sender.call(call).await?.body)
+        parse_xml(prefix, &self.sender.call(call).await?.body)
     }
 }
 
 impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     fn throttled(&self) -> Throttled {
-        self.paced.told()
+        self.connector.stats()
     }
 
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
         if self.checksums {
-            let call = Call { headers: self.of_new.clone(), ..self.upload(key, vec![bytes]) };
+            let call = Call { headers: self.create_headers.clone(), ..self.upload(key, vec![bytes]) };
             return checksummed::create(&self.sender, call).boxed();
         }
-        store::create(&self.store, self.path(key), key, bytes)
+        requests::create(&self.store, self.path(key), key, bytes)
     }
 
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        store::small(&self.store, self.path(key), key)
+        requests::small(&self.store, self.path(key), key)
     }
 
     fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
-            call.headers = self.of_new.clone();
+            call.headers = self.create_headers.clone();
             call.body = payload(bytes);
             if self.checksums {
                 checksummed::add_checksum(&mut call);
@@ -116,8 +116,8 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         async move {
             let mut call = Call::new(Method::POST, key, self.path(key), until_ms);
             call.query = vec![("uploads", String::new())];
-            call.headers = self.of_new.clone();
-            Ok(UploadId(opened::<Begun>(key, &self.sender.call(call).await?.body)?.upload_id))
+            call.headers = self.create_headers.clone();
+            Ok(UploadId(parse_xml::<InitiateResponse>(key, &self.sender.call(call).await?.body)?.upload_id))
         }
         .boxed()
     }
@@ -149,15 +149,15 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     }
 
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
-        store::size(&self.store, self.path(key), key)
+        requests::size(&self.store, self.path(key), key)
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        store::range(&self.store, self.path(key), key, range)
+        requests::range(&self.store, self.path(key), key, range)
     }
 
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
-        store::arriving(&self.store, self.path(key), key, range)
+        requests::arriving(&self.store, self.path(key), key, range)
     }
 
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
@@ -182,17 +182,17 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
     fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
         async move {
             let aborted = self.store.abort_multipart(&self.path(key), &upload.0).await;
-            absent_is_fine(aborted.map_err(|error| blob_error(key, error)))
+            ignore_not_found(aborted.map_err(|error| blob_error(key, error)))
         }
         .boxed()
     }
 
     fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
-        store::remove(&self.store, self.path(key), key)
+        requests::remove(&self.store, self.path(key), key)
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
-        store::list(&self.store, (&self.prefix, prefix), after, limit, |_| true)
+        requests::list(&self.store, (&self.prefix, prefix), after, limit, |_| true)
     }
 }
 
@@ -201,18 +201,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read() {
+    fn upload_listings_are_parsed() {
         let page = "<?xml version=\"1.0\"?><ListMultipartUploadsResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
             <Bucket>b</Bucket><KeyMarker/><NextKeyMarker>k2</NextKeyMarker><NextUploadIdMarker>u2</NextUploadIdMarker>\
             <IsTruncated>true</IsTruncated><Upload><Key>k1</Key><UploadId>u1</UploadId><Initiator><ID>i</ID></Initiator></Upload>\
             <Upload><Key>k2</Key><UploadId>u2</UploadId></Upload></ListMultipartUploadsResult>";
-        let page: Uploads = opened("k", page.as_bytes()).unwrap();
+        let page: Uploads = parse_xml("k", page.as_bytes()).unwrap();
         let found: Vec<_> =
             page.upload.iter().map(|upload| (&upload.key[..], &upload.upload_id[..])).collect();
         assert_eq!(found, [("k1", "u1"), ("k2", "u2")]);
         assert_eq!((page.is_truncated, &page.next_key_marker[..]), (true, "k2"));
         let none: Uploads =
-            opened("k", b"<ListMultipartUploadsResult></ListMultipartUploadsResult>").unwrap();
+            parse_xml("k", b"<ListMultipartUploadsResult></ListMultipartUploadsResult>").unwrap();
         assert!(none.upload.is_empty() && !none.is_truncated);
     }
 }

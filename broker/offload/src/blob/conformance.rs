@@ -1,11 +1,11 @@
-//! What every store must do, run on each: the simulated one, a directory, a real S3 server where `tests/s3 with` has one, and what
-//! speaks Azure's and Google's languages where `tests/clouds with` has it.
+//! Conformance tests for every backend. The simulated store and a directory always run. An S3 server runs
+//! under `tests/s3 with`, and the Azure and Google emulators under `tests/clouds with`.
 
 use super::azure::Azure;
 use super::metered::Metered;
-use super::pace::Paced;
 use super::signed::{Call, Sender};
 use super::sim::{Faults, SimBlobs};
+use super::throttle::ThrottledConnector;
 use super::{BlobError, Blobs, discard, end_uploads, gcs, s3, store};
 use crate::config::Config;
 use crate::meters::Meters;
@@ -18,7 +18,7 @@ use object_store::signer::Method;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Parts of uploads, but the last, have this size: the least that S3 takes.
+/// The minimum part size that S3 accepts.
 const PART: usize = 5 << 20;
 
 fn later() -> u64 {
@@ -56,16 +56,16 @@ async fn objects_are_kept(blobs: &dyn Blobs) {
     assert_eq!(blobs.list("c", None, 10).await, Ok(vec![]));
 }
 
-/// What a second begin under a key makes.
+/// The effect of a second `begin` for the same key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Second {
-    /// An upload of its own, which stays when the first is completed.
+    /// It starts a separate upload, which remains when the first is completed.
     Upload,
-    /// Nothing: it goes on with the first.
+    /// It resumes the first upload.
     Nothing,
 }
 
-async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
+async fn uploads_are_completed_or_aborted(blobs: &dyn Blobs, second: Second) {
     let (a, b) = ("c/202611/bb/1/1-000000000000000a", "c/202611/bb/1/2-000000000000000b");
     let part = |byte: u8, bytes: usize| vec![Bytes::from(vec![byte; bytes])];
     let upload = blobs.begin(a, later()).await.unwrap();
@@ -75,7 +75,7 @@ async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
     ];
     assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))), "no object before it is completed");
     assert_eq!(blobs.list("c", None, 10).await, Ok(vec![]));
-    // One whose answer was lost lies beside it, and one under another key.
+    // Start a second upload whose response is "lost", and one under another key.
     let _lost = blobs.begin(a, later()).await.unwrap();
     let other = blobs.begin(b, later()).await.unwrap();
     let under_way =
@@ -89,10 +89,10 @@ async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
     assert_eq!(blobs.uploads(a).await, Ok(vec![]));
     assert_eq!(blobs.size(a).await, Ok(PART as u64 + 9), "the object stays");
     assert_eq!(&blobs.range(a, PART as u64 - 1..PART as u64 + 1).await.unwrap()[..], [1, 2]);
-    // An upload that was ended makes no object any more, whatever its author still sends.
+    // An aborted upload can never become an object, whatever its uploader still sends.
     let stored = blobs.part(b, &other, 0, part(3, 9)).await.unwrap();
     discard(blobs, b).await.unwrap();
-    // S3 refuses such a part; S3Proxy takes it, and keeps it for nobody.
+    // S3 rejects such a part; S3Proxy accepts it but never uses it.
     let _either_way = blobs.part(b, &other, 1, part(3, 9)).await;
     assert!(blobs.complete(b, &other, vec![stored]).await.is_err());
     assert_eq!((blobs.uploads("c").await, blobs.size(b).await.is_err()), (Ok(vec![]), true));
@@ -100,7 +100,7 @@ async fn uploads_are_completed_or_ended(blobs: &dyn Blobs, second: Second) {
     assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))));
 }
 
-async fn what_has_expired_is_not_written(blobs: &dyn Blobs) {
+async fn expired_writes_are_rejected(blobs: &dyn Blobs) {
     let key = "c/202611/cc/1/1-000000000000000a";
     let past = SystemClock::shared().wall_ms() - 1;
     assert!(blobs.put(key, vec![Bytes::from_static(b"x")], past).await.is_err());
@@ -108,7 +108,7 @@ async fn what_has_expired_is_not_written(blobs: &dyn Blobs) {
     assert_eq!((blobs.size(key).await.is_err(), blobs.uploads(key).await), (true, Ok(vec![])));
 }
 
-async fn what_is_created_is_never_replaced(blobs: &dyn Blobs) {
+async fn create_never_overwrites(blobs: &dyn Blobs) {
     let key = "c/geminga.id";
     assert!(matches!(blobs.small(key).await, Err(BlobError::Absent(_))));
     assert_eq!(blobs.create(key, Bytes::from_static(b"first")).await, Ok(true));
@@ -117,7 +117,7 @@ async fn what_is_created_is_never_replaced(blobs: &dyn Blobs) {
         assert_eq!(blobs.small(key).await, Ok(Bytes::from_static(b"first")));
     }
     blobs.remove(key).await.unwrap();
-    // Of many at once one is first, and its bytes are there.
+    // Exactly one of many concurrent creates wins, and its bytes are stored.
     let texts: Vec<String> = (0..16).map(|n| format!("of {n}")).collect();
     let made = texts.iter().map(|text| blobs.create(key, Bytes::from(text.clone())));
     let made: Vec<bool> = futures::future::join_all(made).await.into_iter().map(Result::unwrap).collect();
@@ -131,14 +131,14 @@ async fn what_is_created_is_never_replaced(blobs: &dyn Blobs) {
 }
 
 async fn conforms(blobs: &dyn Blobs, second: Second) {
-    what_is_created_is_never_replaced(blobs).await;
+    create_never_overwrites(blobs).await;
     objects_are_kept(blobs).await;
-    uploads_are_completed_or_ended(blobs, second).await;
+    uploads_are_completed_or_aborted(blobs, second).await;
 }
 
 #[tokio::test]
 async fn the_simulated_store_conforms() {
-    // It has no clock: that it refuses what has expired is shown by the stories.
+    // It has no clock. The fault simulations in `tests.rs` cover expiry.
     conforms(&SimBlobs::new(Faults::default()), Second::Upload).await;
 }
 
@@ -153,8 +153,8 @@ async fn a_directory_conforms() {
     let config = Config { url: format!("file://{}", directory.path().display()), ..Config::default() };
     let blobs = opened(&config);
     conforms(&*blobs, Second::Upload).await;
-    what_has_expired_is_not_written(&*blobs).await;
-    // A process that died left an unfinished file; another ends it.
+    expired_writes_are_rejected(&*blobs).await;
+    // A second process aborts the upload that a crashed one left.
     let key = "c/202611/dd/1/1-000000000000000a";
     let upload = blobs.begin(key, later()).await.unwrap();
     blobs.part(key, &upload, 0, vec![Bytes::from_static(b"x")]).await.unwrap();
@@ -165,8 +165,8 @@ async fn a_directory_conforms() {
 }
 
 #[tokio::test]
-#[allow(clippy::disallowed_methods)] // it plays the one who mounts
-async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
+#[allow(clippy::disallowed_methods)] // simulates mounting and unmounting
+async fn a_replaced_directory_is_neither_written_nor_recreated() {
     let parent = tempfile::tempdir().unwrap();
     let (root, aside) = (parent.path().join("store"), parent.path().join("aside"));
     let config = Config { url: format!("file://{}", root.display()), ..Config::default() };
@@ -175,13 +175,13 @@ async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
     let bytes = || vec![Bytes::from_static(b"x")];
     assert!(matches!(blobs.small(id).await, Err(BlobError::Absent(_))));
     assert!(blobs.put(key, bytes(), later()).await.is_err());
-    assert!(!root.exists(), "what does not say whose it is makes no directory");
+    assert!(!root.exists(), "only the identity object creates the directory");
     blobs.create(id, Bytes::from_static(b"ours")).await.unwrap();
     blobs.small(id).await.unwrap();
     blobs.put(key, bytes(), later()).await.unwrap();
     let upload = blobs.begin(key, later()).await.unwrap();
     let part = blobs.part(key, &upload, 0, bytes()).await.unwrap();
-    // The file system goes, and leaves an empty directory or none.
+    // Simulate an unmount, which leaves an empty directory or none.
     std::fs::rename(&root, &aside).unwrap();
     for empty in [true, false] {
         if empty {
@@ -204,10 +204,10 @@ async fn a_directory_that_is_another_by_now_takes_nothing_and_is_not_made() {
     assert_eq!(blobs.size(key).await, Ok(1));
 }
 
-/// A bucket that a script made, if the test runs beside it: `tests/s3 with`, `tests/clouds with`.
+/// Returns the settings of the test server that `tests/s3 with` or `tests/clouds with` started, if any.
 fn real(scheme: &str, variable: &str, prefix: &str) -> Option<Config> {
     let Ok(endpoint) = std::env::var(variable) else {
-        println!("no server beside this test: {variable} is not set; see tests/s3 and tests/clouds");
+        println!("no test server: {variable} is not set; see tests/s3 and tests/clouds");
         return None;
     };
     Some(Config { url: format!("{scheme}://conformance/{prefix}"), endpoint, ..Config::default() })
@@ -218,21 +218,21 @@ async fn a_real_store_conforms(scheme: &str, variable: &str, second: Second) {
     let (Some(one), Some(two)) = (at("one"), at("two")) else { return };
     let blobs = opened(&one);
     conforms(&*blobs, second).await;
-    what_has_expired_is_not_written(&*blobs).await;
+    expired_writes_are_rejected(&*blobs).await;
     // Another prefix of the same bucket is another store.
     let other = opened(&two);
     other.put("c/x", vec![Bytes::from_static(b"x")], later()).await.unwrap();
     other.begin("c/y", later()).await.unwrap();
     assert_eq!((blobs.list("c", None, 9).await, blobs.uploads("c").await), (Ok(vec![]), Ok(vec![])));
-    // A bucket that does not exist is not one without objects.
+    // A missing bucket must not look like an empty one.
     let nowhere = opened(&Config { url: format!("{scheme}://nobody/x"), ..one });
     let refused = nowhere.small("c/geminga.id").await;
     assert!(matches!(refused, Err(BlobError::Refused { .. })), "{refused:?}");
 }
 
-/// What a broker that is paused between signing and sending does. `Sender::call` itself looks at the time before it signs, so the
-/// requests are held here by hand.
-async fn what_was_signed_in_time_is_refused_late(blobs: &dyn Blobs, sender: &Sender, calls: Vec<Call<'_>>) {
+/// Simulates a broker that pauses between signing and sending. `Sender::call` checks the deadline, so this
+/// signs and sends separately.
+async fn late_presigned_requests_are_rejected(blobs: &dyn Blobs, sender: &Sender, calls: Vec<Call<'_>>) {
     let mut held = Vec::new();
     for mut call in calls {
         call.until_ms = SystemClock::shared().wall_ms() + 2_000;
@@ -248,14 +248,14 @@ async fn what_was_signed_in_time_is_refused_late(blobs: &dyn Blobs, sender: &Sen
     assert_eq!(blobs.uploads("k").await, Ok(vec![]));
 }
 
-/// A client whose requests nobody else counts.
-fn paced(config: &Config) -> Paced {
+/// A connector with its own meters.
+fn connector(config: &Config) -> ThrottledConnector {
     let clock = SystemClock::shared();
     let counted = Metered::new(Meters::new(clock.clone()), "conformance", &config.endpoint, Lane::here());
-    Paced::new(clock, Arc::new(counted))
+    ThrottledConnector::new(clock, Arc::new(counted))
 }
 
-/// A whole object, and the begin of an upload, as S3 and Google take them.
+/// A put and a multipart start request, as S3 and Google expect them.
 fn of_buckets(path: &Path) -> Vec<Call<'static>> {
     let mut begin = Call::new(Method::POST, "k", path.clone(), 0);
     begin.query = vec![("uploads", String::new())];
@@ -268,11 +268,12 @@ async fn real_s3_conforms() {
 }
 
 #[tokio::test]
-async fn real_s3_refuses_what_was_signed_in_time_and_arrives_late() {
+async fn real_s3_rejects_late_presigned_requests() {
     let Some(config) = real("s3", "GEMINGA_TEST_S3", "late") else { return };
-    let s3 = s3::open(&config, ("conformance", "late"), SystemClock::shared(), paced(&config), Lane::here())
-        .unwrap();
-    what_was_signed_in_time_is_refused_late(&s3, &s3.sender, of_buckets(&s3.path("k"))).await;
+    let s3 =
+        s3::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config), Lane::here())
+            .unwrap();
+    late_presigned_requests_are_rejected(&s3, &s3.sender, of_buckets(&s3.path("k"))).await;
 }
 
 #[tokio::test]
@@ -281,10 +282,10 @@ async fn real_google_conforms() {
 }
 
 #[tokio::test]
-async fn real_google_refuses_what_was_signed_in_time_and_arrives_late() {
+async fn real_google_rejects_late_presigned_requests() {
     let Some(config) = real("gs", "GEMINGA_TEST_GOOGLE", "late") else { return };
-    let gcs = gcs::open(&config, ("conformance", "late"), SystemClock::shared(), paced(&config)).unwrap();
-    what_was_signed_in_time_is_refused_late(&gcs, &gcs.sender, of_buckets(&gcs.path("k"))).await;
+    let gcs = gcs::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config)).unwrap();
+    late_presigned_requests_are_rejected(&gcs, &gcs.sender, of_buckets(&gcs.path("k"))).await;
 }
 
 #[tokio::test]
@@ -293,20 +294,22 @@ async fn real_azure_conforms() {
 }
 
 #[tokio::test]
-async fn real_azure_refuses_what_was_signed_in_time_and_arrives_late() {
+async fn real_azure_rejects_late_presigned_requests() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "late") else { return };
-    let azure = Azure::open(&config, ("conformance", "late"), SystemClock::shared(), paced(&config)).unwrap();
+    let azure =
+        Azure::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config)).unwrap();
     let call = |query, headers| Call { query, headers, ..Call::new(Method::PUT, "k", azure.path("k"), 0) };
     let whole = call(vec![], vec![("x-ms-blob-type", "BlockBlob".to_owned())]);
     let block = call(vec![("comp", "block".to_owned()), ("blockid", "00000000".to_owned())], vec![]);
-    what_was_signed_in_time_is_refused_late(&azure, &azure.sender, vec![whole, block]).await;
+    late_presigned_requests_are_rejected(&azure, &azure.sender, vec![whole, block]).await;
 }
 
-/// What came too late for an upload that was ended makes no blob, whoever sends it and whatever is left of its blocks.
+/// Late requests of an aborted upload never create a blob, even if its blocks still exist.
 #[tokio::test]
-async fn real_azure_completes_no_upload_but_that_of_its_mark() {
+async fn real_azure_completes_an_upload_only_over_its_own_marker() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "mark") else { return };
-    let azure = Azure::open(&config, ("conformance", "mark"), SystemClock::shared(), paced(&config)).unwrap();
+    let azure =
+        Azure::open(&config, ("conformance", "mark"), SystemClock::shared(), connector(&config)).unwrap();
     let part = || vec![Bytes::from_static(b"x")];
     let ended = azure.begin("k", later()).await.unwrap();
     let parts = vec![azure.part("k", &ended, 0, part()).await.unwrap()];
@@ -314,7 +317,7 @@ async fn real_azure_completes_no_upload_but_that_of_its_mark() {
     let again = azure.part("k", &ended, 0, part()).await;
     assert!(azure.complete("k", &ended, parts.clone()).await.is_err(), "{again:?}");
     assert!(matches!(azure.size("k").await, Err(BlobError::Absent(_))));
-    // A begin that arrives once more finds an object, and leaves it; so does the end of its upload.
+    // Neither a repeated begin nor an abort harms a completed object.
     let upload = azure.begin("m", later()).await.unwrap();
     azure.part("m", &upload, 0, part()).await.unwrap();
     assert!(azure.complete("m", &ended, parts.clone()).await.is_err(), "another mark");

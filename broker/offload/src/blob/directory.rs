@@ -1,13 +1,15 @@
-//! A local directory as a store: for one machine, and for tests. Written with fsync of files and directories.
+//! The `file://` backend: a local directory, for single machines and tests. Files and directories are
+//! fsynced.
 //!
-//! A file that is not finished has the key and `#n` for a name; it is what an upload in parts is here. Nobody but us refuses a
-//! write whose time is up, so it is looked at before the file is begun: a process that sleeps right behind that look, for longer
-//! than the sweep waits, may leave a file. Its sweep sleeps with it in a process that does all.
+//! A multipart upload is a temporary file named `{key}#{n}`. No server enforces write deadlines here, so the
+//! deadline is checked just before the file is created. A process that stalls right after that check, until
+//! after the sweep, can leave a file behind. In a standalone the sweep stalls with it.
 //!
-//! The directory may be where a file system is mounted, or lie in one. Only what says whose store it is makes it, and once that was
-//! read objects are written to that very directory alone: what lies there while the file system is away is another one.
+//! The directory may be on a file system that gets unmounted. Only writing the identity object creates the
+//! directory. After the identity is read, objects are written only to the same device and inode, so nothing
+//! lands under an empty mount point.
 
-use super::store::{self, blob_error, expired, failed, payload};
+use super::requests::{self, blob_error, expired, failed, payload};
 use super::{Answer, BlobError, Blobs, Listed, Part, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -23,35 +25,35 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Files of a directory's uploads are looked for this deep below it at most.
+/// Maximum directory depth when searching for temporary files.
 const DEPTH_MAX: usize = 16;
 
 type Staged = Arc<tokio::sync::Mutex<Box<dyn MultipartUpload>>>;
 
-/// Tells a directory from any other that is there at the same time: device and inode.
-type Which = (u64, u64);
+/// Device and inode of a directory.
+type DirectoryId = (u64, u64);
 
-/// A directory.
+/// The backend for a local directory.
 pub(super) struct Directory {
-    /// The files, once the directory was found.
+    /// Set once the directory is known to exist.
     files: Mutex<Option<LocalFileSystem>>,
     root: PathBuf,
-    /// Where a small object (what says whose store it is) was found last.
-    found: Mutex<Option<Which>>,
+    /// The directory in which the identity object was last read.
+    found: Mutex<Option<DirectoryId>>,
     clock: Arc<dyn Clock>,
     next: AtomicU64,
-    /// Uploads under way live in this process, by key and id: after a crash only their unfinished files are left.
-    under_way: Mutex<HashMap<(String, String), Staged>>,
+    /// This process's multipart uploads, by key and id. After a crash only their temporary files remain.
+    uploads: Mutex<HashMap<(String, String), Staged>>,
 }
 
 impl Directory {
     pub(super) fn open(path: &str, clock: Arc<dyn Clock>) -> Self {
-        let (files, found, under_way) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { files, root: PathBuf::from(path), found, clock, next: AtomicU64::new(0), under_way }
+        let (files, found, uploads) = (Mutex::default(), Mutex::default(), Mutex::default());
+        Self { files, root: PathBuf::from(path), found, clock, next: AtomicU64::new(0), uploads }
     }
 
-    /// The files of the directory, which has to be there.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    /// Opens the directory. Fails with `Absent` if it does not exist.
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
         if let Some(files) = &*self.files.lock() {
             return Ok(files.clone());
@@ -67,9 +69,9 @@ impl Directory {
         Ok(self.files.lock().get_or_insert(files).clone())
     }
 
-    /// Which directory is there now.
-    #[allow(clippy::disallowed_methods)] // this is the seam
-    async fn which(&self, key: &str) -> Result<Option<Which>, BlobError> {
+    /// Returns the device and inode of the directory now at the root path, if any.
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
+    async fn directory_id(&self, key: &str) -> Result<Option<DirectoryId>, BlobError> {
         let root = self.root.clone();
         Self::blocking(key, move || match std::fs::metadata(&root) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -78,53 +80,53 @@ impl Directory {
         .await
     }
 
-    /// The files, if they are in the directory that was found to be the store.
-    async fn files_of_the_store(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
-        let (now, found) = (self.which(key).await?, *self.found.lock());
+    /// Like `files`, but fails if the directory is no longer the one that held the identity object.
+    async fn verified_files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
+        let (now, found) = (self.directory_id(key).await?, *self.found.lock());
         if found.is_some() && now != found {
             let root = self.root.display();
             return Err(failed(
                 key,
-                format!("{root} is another directory than before; is its file system mounted?"),
+                format!("{root} was replaced by another directory; is its file system mounted?"),
             ));
         }
         self.files(key).await
     }
 
     fn staged(&self, key: &str, upload: &UploadId) -> Result<Staged, BlobError> {
-        let staged = self.under_way.lock().get(&(key.to_owned(), upload.0.clone())).cloned();
-        staged.ok_or_else(|| failed(key, "its upload was ended"))
+        let staged = self.uploads.lock().get(&(key.to_owned(), upload.0.clone())).cloned();
+        staged.ok_or_else(|| failed(key, "the upload was aborted"))
     }
 
-    /// Has file system calls done in the pool that the directory's store uses itself.
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    /// Runs file system calls on tokio's blocking pool, as `LocalFileSystem` does.
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     async fn blocking<T: Send + 'static>(
         key: &str,
-        deed: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+        operation: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, BlobError> {
-        let done = tokio::task::spawn_blocking(deed).await;
+        let done = tokio::task::spawn_blocking(operation).await;
         done.map_err(|error| failed(key, error.to_string()))?.map_err(|error| failed(key, error.to_string()))
     }
 }
 
 impl Blobs for Directory {
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
         async move {
             let root = self.root.clone();
             Self::blocking(key, move || std::fs::create_dir_all(root)).await?;
-            store::create(&self.files(key).await?, Path::from(key), key, bytes).await
+            requests::create(&self.files(key).await?, Path::from(key), key, bytes).await
         }
         .boxed()
     }
 
     fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
         async move {
-            let before = self.which(key).await?;
-            let small = store::small(&self.files(key).await?, Path::from(key), key).await?;
-            // What changes hands meanwhile is looked at again.
-            if before.is_none() || self.which(key).await? != before {
-                return Err(failed(key, "its directory was changed for another while it was read"));
+            let before = self.directory_id(key).await?;
+            let small = requests::small(&self.files(key).await?, Path::from(key), key).await?;
+            // Fail if the directory was swapped during the read; the caller retries.
+            if before.is_none() || self.directory_id(key).await? != before {
+                return Err(failed(key, "the directory was replaced during the read"));
             }
             *self.found.lock() = before;
             Ok(small)
@@ -137,7 +139,7 @@ impl Blobs for Directory {
             if self.clock.wall_ms() > until_ms {
                 return Err(expired(key));
             }
-            let files = self.files_of_the_store(key).await?;
+            let files = self.verified_files(key).await?;
             let put = files.put_opts(&Path::from(key), payload(bytes), Default::default()).await;
             put.map(drop).map_err(|error| blob_error(key, error))
         }
@@ -149,12 +151,12 @@ impl Blobs for Directory {
             if self.clock.wall_ms() > until_ms {
                 return Err(expired(key));
             }
-            let files = self.files_of_the_store(key).await?;
+            let files = self.verified_files(key).await?;
             let begun = files.put_multipart_opts(&Path::from(key), Default::default()).await;
             let upload = begun.map_err(|error| blob_error(key, error))?;
             let id = self.next.fetch_add(1, Ordering::Relaxed).to_string();
             let staged = Arc::new(tokio::sync::Mutex::new(upload));
-            self.under_way.lock().insert((key.to_owned(), id.clone()), staged);
+            self.uploads.lock().insert((key.to_owned(), id.clone()), staged);
             Ok(UploadId(id))
         }
         .boxed()
@@ -179,28 +181,28 @@ impl Blobs for Directory {
     fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, _parts: Vec<Part>) -> Answer<'a, ()> {
         async move {
             let staged = self.staged(key, upload)?;
-            self.files_of_the_store(key).await?;
+            self.verified_files(key).await?;
             let completed = staged.lock().await.complete().await;
-            self.under_way.lock().remove(&(key.to_owned(), upload.0.clone()));
+            self.uploads.lock().remove(&(key.to_owned(), upload.0.clone()));
             completed.map(drop).map_err(|error| blob_error(key, error))
         }
         .boxed()
     }
 
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
-        async move { store::size(&self.files(key).await?, Path::from(key), key).await }.boxed()
+        async move { requests::size(&self.files(key).await?, Path::from(key), key).await }.boxed()
     }
 
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        async move { store::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
+        async move { requests::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
     }
 
-    /// Told by the files: what this process has under way has one as well.
+    /// Scans for temporary files, which also finds this process's uploads.
     fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
         async move {
             let (root, below) = (self.root.clone(), prefix.to_owned());
             Self::blocking(prefix, move || {
-                // Only the directory that the prefix lies in has to be looked at.
+                // Only the directory that contains the prefix needs scanning.
                 let from =
                     below.rsplit_once('/').map_or(String::new(), |(directory, _)| directory.to_owned());
                 let mut found = Vec::new();
@@ -214,10 +216,10 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    #[allow(clippy::disallowed_methods)] // this is the seam
+    #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
     fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
         async move {
-            self.under_way.lock().retain(|(of, _), _| of != key);
+            self.uploads.lock().retain(|(of, _), _| of != key);
             let Some(suffix) = upload.0.strip_prefix('#') else { return Ok(()) };
             let file = self.root.join(format!("{key}#{suffix}"));
             Self::blocking(key, move || match std::fs::remove_file(file) {
@@ -232,8 +234,8 @@ impl Blobs for Directory {
     fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
         async move {
             match self.files(key).await {
-                Ok(files) => store::remove(&files, Path::from(key), key).await,
-                Err(error) => store::absent_is_fine(Err(error)),
+                Ok(files) => requests::remove(&files, Path::from(key), key).await,
+                Err(error) => requests::ignore_not_found(Err(error)),
             }
         }
         .boxed()
@@ -241,12 +243,12 @@ impl Blobs for Directory {
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
         async move {
-            // A directory is read in no order: all of it, then the first.
+            // Directory listings are unordered, so list everything, sort, and truncate.
             let files = match self.files(prefix).await {
                 Err(BlobError::Absent(_)) => return Ok(Vec::new()),
                 files => files?,
             };
-            let mut found = store::list(&files, ("", prefix), after, usize::MAX, |_| true).await?;
+            let mut found = requests::list(&files, ("", prefix), after, usize::MAX, |_| true).await?;
             found.truncate(limit);
             Ok(found)
         }
@@ -254,7 +256,7 @@ impl Blobs for Directory {
     }
 }
 
-/// Unfinished files below a directory of the store: their keys, and what is behind them as the upload's name.
+/// Collects the temporary files under `directory`. The `#n` suffix becomes the upload id.
 fn unfinished(
     root: &std::path::Path,
     directory: &str,

@@ -1,25 +1,25 @@
-//! Amazon's S3, and what speaks like it: where it is and who asks. The rest is `bucket`.
+//! Endpoint and credential setup for Amazon S3 and compatible stores. `bucket.rs` implements the operations.
 //!
-//! Credentials come the way the ecosystem gives them: environment, web identity, container or instance role; they are never
-//! configuration of ours and never logged.
+//! Credentials come from the standard AWS sources: environment, web identity, container role, profile or
+//! instance role. They are never part of Geminga's configuration and never logged.
 
 use super::bucket::Bucket;
 use super::environment::{self, encryption};
-use super::pace::Paced;
 use super::profile::{self, Profile};
-use super::renewed::Renewed;
-use super::signed::{Query, Sender, connecting, repeating};
-use super::store::{SetUpError, below, endpoint};
-use crate::config::{Config, shown};
+use super::profile_refresh::RefreshingCredentials;
+use super::setup::{SetUpError, below, endpoint};
+use super::signed::{Query, Sender, client_options, retry_config};
+use super::throttle::ThrottledConnector;
+use crate::config::{Config, redact_url};
 use geminga_common::clock::Clock;
 use geminga_common::lane::Lane;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::signer::Url;
 use std::sync::Arc;
 
-/// What a store waits for to which the environment gives no credentials; `None` when something there does.
-pub(super) fn wanting_credentials() -> Option<String> {
-    let (settings, profile) = from_machine().ok()?;
+/// Returns a hint for error messages if neither the environment nor a profile has credentials.
+pub(super) fn credentials_hint() -> Option<String> {
+    let (settings, profile) = from_environment().ok()?;
     without_credentials(&settings).filter(|_| profile.is_none())
 }
 
@@ -27,11 +27,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// The environment's settings, and the profile that counts where the environment has no credentials.
+/// Reads settings from the environment, and the AWS profile if the environment has no credentials.
 ///
 /// # Errors
 /// See [`environment::settings`] and [`profile::read`].
-fn from_machine() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
+fn from_environment() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
     let variables = std::env::vars_os();
     let texts =
         variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -79,8 +79,9 @@ fn check_machine_role(
     }
     if environment("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
     {
-        return Err("none are given, and AWS_EC2_METADATA_DISABLED forbids using the machine's role. Set AWS_ACCESS_KEY_ID and \
-                    AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or unset AWS_EC2_METADATA_DISABLED"
+        return Err("none are given, and AWS_EC2_METADATA_DISABLED forbids using the machine's role. Set \
+             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or unset \
+             AWS_EC2_METADATA_DISABLED"
             .to_owned());
     }
     Ok(())
@@ -94,62 +95,70 @@ fn without_credentials(builder: &AmazonS3Builder) -> Option<String> {
         .any(has)
         || (has(Key::ContainerCredentialsFullUri) && has(Key::ContainerAuthorizationTokenFile));
     (!given).then(|| {
-        ". No credentials are given, so the machine's own role is asked for, at 169.254.169.254. On a machine without one set \
-         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, in the server's environment"
+        ". No credentials are given, so the machine's role is requested from 169.254.169.254. If it has \
+         none, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE, or AWS_WEB_IDENTITY_TOKEN_FILE \
+         and AWS_ROLE_ARN in the server's environment"
             .to_owned()
     })
 }
 
-/// A bucket, below a prefix.
+/// Opens a prefix in an S3 bucket.
 ///
 /// # Errors
-/// The settings name no bucket, or cannot be used.
+/// The settings or credentials are invalid.
 pub(super) fn open(
     config: &Config,
     (bucket, prefix): (&str, &str),
     clock: Arc<dyn Clock>,
-    paced: Paced,
+    connector: ThrottledConnector,
     lane: Lane,
 ) -> Result<Bucket<AmazonS3>, SetUpError> {
-    let (builder, profile) = from_machine()?;
-    let of_new = encryption(&builder);
-    // The machine's environment may name one too, for S3 alone or for all of Amazon's services.
+    let (builder, profile) = from_environment()?;
+    let create_headers = encryption(&builder);
+    // The environment may also set an endpoint, for S3 or for all AWS services.
     let named = |key| builder.get_config_value(&key);
     let configured = Some(config.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
     let place = configured
         .or_else(|| named(AmazonS3ConfigKey::S3Endpoint))
         .or_else(|| named(AmazonS3ConfigKey::Endpoint));
-    let options = connecting(place.as_deref().unwrap_or_default());
+    let options = client_options(place.as_deref().unwrap_or_default());
     let mut builder = builder
-        .with_http_connector(paced.clone())
+        .with_http_connector(connector.clone())
         .with_bucket_name(bucket)
         .with_client_options(options.clone())
-        .with_retry(repeating())
+        .with_retry(retry_config())
         .with_virtual_hosted_style_request(!config.path_style);
     if let Some(place) = place {
         let url = endpoint(&place)?;
         let place = if config.path_style { place } else { with_bucket(url, bucket)? };
-        // By the key that wins in the client.
+        // This key takes precedence over the generic endpoint in the client.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, place);
     }
     if !config.region.is_empty() {
         builder = builder.with_region(&config.region);
     }
     if let Some(profile) = profile {
-        let look = Arc::new(|| profile::read(&variable));
-        builder = builder.with_credentials(Arc::new(Renewed::new(profile.keys, look, clock.clone(), lane)));
+        let reload = Arc::new(|| profile::read(&variable));
+        builder = builder.with_credentials(Arc::new(RefreshingCredentials::new(
+            profile.keys,
+            reload,
+            clock.clone(),
+            lane,
+        )));
     }
     let refused = |error| SetUpError::Client(config.place(), error);
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
-    let sender = Sender::new(signer, (&paced, &options), clock, Query::Signed).map_err(refused)?;
-    Ok(Bucket { store, sender, paced, prefix: below(prefix), of_new, checksums: true })
+    let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;
+    Ok(Bucket { store, sender, connector, prefix: below(prefix), create_headers, checksums: true })
 }
 
-/// An endpoint with the bucket in its host's name. The client takes one as it is then, and would use the first name of the path as the bucket.
+/// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the client uses a custom
+/// endpoint unchanged, and the store would take the first path segment as the bucket.
 fn with_bucket(mut endpoint: Url, bucket: &str) -> Result<String, SetUpError> {
-    let why = "; the name of the bucket goes before the host's where offload.path_style is false, which an address in numbers does not allow: set it to true";
-    let refused = |at: &Url| SetUpError::Endpoint(shown(at.as_str()), why);
+    let why = ". With offload.path_style = false the host must be a DNS name, not an IP address; \
+         use a name or set it to true";
+    let refused = |at: &Url| SetUpError::Endpoint(redact_url(at.as_str()), why);
     let host = endpoint.domain().ok_or_else(|| refused(&endpoint))?;
     if !host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.')) {
         let host = format!("{bucket}.{host}");
@@ -163,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_counts_where_the_environment_has_no_credentials() {
+    fn a_profile_is_used_if_the_environment_has_no_credentials() {
         use AmazonS3ConfigKey as Key;
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("keys");
@@ -221,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_no_credentials_is_told_what_is_waited_for_and_how_to_give_them() {
+    fn missing_credentials_produce_a_hint() {
         let said = without_credentials(&AmazonS3Builder::new()).unwrap();
         for word in ["169.254.169.254", "AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"] {
             assert!(said.contains(word), "`{word}` is missing in {said}");

@@ -1,13 +1,15 @@
-//! Requests that make something new under a key: signed in their URL with the time at which they expire, so that the *store* refuses
-//! one that was signed in time and arrives late. The signature is looked at once more after it was made: a process that slept while
-//! it signed signs again, one that sleeps later sends what has expired. Where signing is a request by itself (Google without a key) it may
-//! take long because the store is asked less: the next signature then ends as much earlier.
+//! Presigned requests. The signature in the URL has an expiry time, so the *store* rejects a request that was
+//! signed in time but arrives late.
+//!
+//! The clock is read again after signing. If the process stalled while signing, it signs again; if it stalls
+//! later, the request simply expires. Signing can itself be a slow request (Google without a key, while
+//! throttled). The next signature's validity is then shortened to allow for that delay.
 //!
 //! URLs that carry a signature are not logged.
 
 use super::BlobError;
-use super::pace::Paced;
-use super::store::{blob_error, expired, failed, remedy};
+use super::requests::{blob_error, expired, failed, remedy};
+use super::throttle::ThrottledConnector;
 use bytes::Bytes;
 use geminga_common::clock::{Clock, Mono};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody};
@@ -18,43 +20,44 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Longest one request may take; a slower one is tried again.
+/// Timeout of one request. A request that times out is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest a connection may take to be made.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Attempts for one call, and how long they may take together: answers 429, 5xx and broken connections are tried again with
-/// growing pauses.
+/// Maximum retries of one call, and their total time. 429, 5xx and broken connections are retried with
+/// backoff.
 pub(super) const RETRIES: (usize, Duration) = (6, Duration::from_secs(60));
-/// First pause before a request is tried again; doubled from one to the next.
+/// Delay before the first retry. Doubles with each retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Longest a signature may take to be made that ends with its call: it counts from its own moment, its time from the moment before.
+/// Tolerated signing delay. The validity is computed before signing but counts from the moment of signing, so
+/// a signature outlives the deadline by this delay.
 const SIGNING_MS: u64 = 1_000;
-/// Longest a signature is good for, by the rules of all three stores.
+/// Maximum validity of a signature on all three providers.
 const SIGNED_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How a store's clients connect. What is not encrypted is asked for by its own scheme, in the endpoint.
-pub(super) fn connecting(endpoint: &str) -> ClientOptions {
+/// Returns the connection options. Plain HTTP is allowed only if the endpoint starts with `http://`.
+pub(super) fn client_options(endpoint: &str) -> ClientOptions {
     ClientOptions::new()
         .with_timeout(REQUEST_TIMEOUT)
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_allow_http(endpoint.starts_with("http://"))
 }
 
-/// How a store's client repeats its own requests.
-pub(super) fn repeating() -> RetryConfig {
+/// Returns the retry policy for requests that the `object_store` client sends.
+pub(super) fn retry_config() -> RetryConfig {
     RetryConfig { max_retries: RETRIES.0, retry_timeout: RETRIES.1, ..RetryConfig::default() }
 }
 
-/// Where a request's query and headers belong.
+/// Whether the signature covers a request's query and headers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Query {
-    /// They are signed with the rest.
+    /// They are signed (S3, Google).
     Signed,
-    /// Signed is who may do what to which object until when; the query is added behind.
+    /// Only the permission, object and expiry are signed; the query is appended afterwards (Azure).
     Added,
 }
 
-/// Sends such requests to one store.
+/// Signs and sends requests to one store.
 pub(super) struct Sender {
     signer: Arc<dyn Signer>,
     http: HttpClient,
@@ -75,42 +78,42 @@ pub(super) struct Call<'a> {
     pub(super) until_ms: u64,
 }
 
-/// A URL that the store takes from one time until another.
+/// A presigned URL and the time at which it became valid.
 pub(super) struct Signed {
     url: Url,
     from_ms: u64,
 }
 
-/// An answer that grants what was asked for.
+/// A successful response.
 #[derive(Debug)]
-pub(super) struct Granted {
+pub(super) struct Response {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-/// Why a request brought nothing.
+/// A failed request.
 #[derive(Debug)]
-pub(super) struct Denied {
+pub(super) struct RequestError {
     pub(super) error: BlobError,
-    /// What the store answered; 0 without an answer.
+    /// The HTTP status; 0 if there was no response.
     pub(super) status: u16,
-    /// When, by the store's clock: ms since 1970, in whole seconds.
+    /// The response's `Date` header, in ms since 1970, with a resolution of one second.
     at_ms: Option<u64>,
 }
 
-impl From<Denied> for BlobError {
-    fn from(denied: Denied) -> Self {
-        denied.error
+impl From<RequestError> for BlobError {
+    fn from(failure: RequestError) -> Self {
+        failure.error
     }
 }
 
-impl Denied {
+impl RequestError {
     fn unanswered(error: BlobError) -> Self {
         Self { error, status: 0, at_ms: None }
     }
 
-    /// Whether the same may be granted a moment later.
-    fn may_pass(&self) -> bool {
+    /// Returns whether a retry may succeed.
+    fn is_transient(&self) -> bool {
         matches!(self.status, 0 | 408 | 429 | 500..)
     }
 }
@@ -124,24 +127,24 @@ impl<'a> Call<'a> {
 }
 
 impl Sender {
-    /// Connects as the store's own client does, at the same rate.
+    /// Creates a sender that shares the connection options and the throttle of the `object_store` client.
     pub(super) fn new(
         signer: Arc<dyn Signer>,
-        connect: (&Paced, &ClientOptions),
+        connect: (&ThrottledConnector, &ClientOptions),
         clock: Arc<dyn Clock>,
         query: Query,
     ) -> object_store::Result<Self> {
-        let (paced, options) = connect;
-        Ok(Self { signer, http: paced.connect(options)?, clock, query, headers: HeaderMap::new() })
+        let (connector, options) = connect;
+        Ok(Self { signer, http: connector.connect(options)?, clock, query, headers: HeaderMap::new() })
     }
 
-    /// With a header that goes with every request.
+    /// Adds a header to every request.
     pub(super) fn with_header(mut self, name: &'static str, value: &'static str) -> Self {
         self.headers.insert(name, HeaderValue::from_static(value));
         self
     }
 
-    /// Until when a request is good that makes nothing new, ms since 1970.
+    /// Returns a deadline for a request that creates nothing, in ms since 1970.
     pub(super) fn soon_ms(&self) -> u64 {
         self.clock.wall_ms() + RETRIES.1.as_millis() as u64
     }
@@ -151,7 +154,7 @@ impl Sender {
         self.clock.wall_ms()
     }
 
-    /// A signature that ends with the call's time, or before.
+    /// Signs a request so that it expires at or before its deadline.
     pub(super) async fn signed(&self, call: &Call<'_>) -> Result<Signed, BlobError> {
         let (of_query, added) = match self.query {
             Query::Signed => (call.query.clone(), &[][..]),
@@ -160,14 +163,15 @@ impl Sender {
         let mut options = SignedUrlOptions::default().with_query(of_query);
         if self.query == Query::Signed {
             for (name, value) in &call.headers {
-                let value = HeaderValue::from_str(value).map_err(|_| failed(call.key, "not a header"))?;
+                let value =
+                    HeaderValue::from_str(value).map_err(|_| failed(call.key, "invalid header value"))?;
                 options.signed_headers.insert(*name, value);
             }
         }
         let mut slack_ms = 0;
         loop {
             let now_ms = self.clock.wall_ms();
-            // Whole seconds, rounded down: one that is not left is not signed for.
+            // Round down to whole seconds, so that the validity does not pass the deadline.
             let left_ms = call.until_ms.saturating_sub(now_ms + slack_ms);
             let left = Duration::from_secs(left_ms / 1000).min(SIGNED_MAX);
             if left.is_zero() {
@@ -175,7 +179,7 @@ impl Sender {
             }
             let signed = self.signer.signed_url_opts(call.method.clone(), &call.path, left, &options).await;
             let mut url = signed.map_err(|error| blob_error(call.key, error))?;
-            // Fetching credentials takes its time once; a process that slept looks at what is left again.
+            // If signing was slow (fetching credentials, or a paused process), sign again with a fresh time.
             let from_ms = self.clock.wall_ms();
             if from_ms <= now_ms + slack_ms.max(SIGNING_MS) {
                 if !added.is_empty() {
@@ -183,30 +187,30 @@ impl Sender {
                 }
                 return Ok(Signed { url, from_ms });
             }
-            // The next may take twice as long, but no more than half of the time that is left.
+            // Allow twice that delay next time, but at most half of the remaining time.
             let took_ms = from_ms - now_ms;
             slack_ms = (took_ms * 2).min(call.until_ms.saturating_sub(from_ms) / 2);
         }
     }
 
-    /// Sends a request once, whatever the time is.
-    pub(super) async fn send(&self, call: &Call<'_>, signed: &Signed) -> Result<Granted, Denied> {
+    /// Sends a request once, without checking the deadline.
+    pub(super) async fn send(&self, call: &Call<'_>, signed: &Signed) -> Result<Response, RequestError> {
         let unanswered =
-            |error: &dyn std::fmt::Display| Denied::unanswered(failed(call.key, error.to_string()));
+            |error: &dyn std::fmt::Display| RequestError::unanswered(failed(call.key, error.to_string()));
         let mut request = HttpRequest::new(HttpRequestBody::from(call.body.clone()));
         *request.method_mut() = call.method.clone();
-        *request.uri_mut() = signed.url.as_str().parse().map_err(|_| unanswered(&"not a URL"))?;
+        *request.uri_mut() = signed.url.as_str().parse().map_err(|_| unanswered(&"invalid URL"))?;
         *request.headers_mut() = self.headers.clone();
         request.headers_mut().insert("content-length", (call.body.content_length() as u64).into());
         for (name, value) in &call.headers {
-            let value = HeaderValue::from_str(value).map_err(|_| unanswered(&"not a header"))?;
+            let value = HeaderValue::from_str(value).map_err(|_| unanswered(&"invalid header value"))?;
             request.headers_mut().insert(*name, value);
         }
         let answer = self.http.execute(request).await.map_err(|error| unanswered(&error))?;
         let (head, body) = answer.into_parts();
         let body = body.bytes().await.map_err(|error| unanswered(&error))?;
         if head.status.is_success() {
-            return Ok(Granted { headers: head.headers, body });
+            return Ok(Response { headers: head.headers, body });
         }
         let (status, key) = (head.status.as_u16(), call.key.to_owned());
         let code = code(&body);
@@ -216,34 +220,39 @@ impl Sender {
             (401 | 403, _) => BlobError::Refused { key, reason: format!("{status} {code}") },
             _ => BlobError::Failed { key, reason: format!("{status} {code}") },
         };
-        Err(Denied { error, status, at_ms: head.headers.get("date").and_then(wall_ms) })
+        Err(RequestError { error, status, at_ms: head.headers.get("date").and_then(wall_ms) })
     }
 
-    /// Sends a request when the store's clock has come to the signature's first second. Azure refuses it before; where its clock is
-    /// behind ours a new signature would be early as well.
-    async fn send_in_time(&self, call: &Call<'_>, signed: &Signed, end: Mono) -> Result<Granted, Denied> {
-        let denied = match self.send(call, signed).await {
-            Err(denied) if denied.status == 403 => denied,
+    /// Sends a request. If the store rejects it because the signature is not valid yet, waits and resends the
+    /// same URL. Azure does this when its clock is behind ours; a fresh signature would be early again.
+    async fn send_in_time(
+        &self,
+        call: &Call<'_>,
+        signed: &Signed,
+        end: Mono,
+    ) -> Result<Response, RequestError> {
+        let failure = match self.send(call, signed).await {
+            Err(failure) if failure.status == 403 => failure,
             answer => return answer,
         };
         let from_ms = signed.from_ms / 1000 * 1000;
-        let early = Duration::from_millis(denied.at_ms.map_or(0, |at_ms| from_ms.saturating_sub(at_ms)));
+        let early = Duration::from_millis(failure.at_ms.map_or(0, |at_ms| from_ms.saturating_sub(at_ms)));
         if early.is_zero() || self.clock.mono() + early >= end {
-            return Err(denied);
+            return Err(failure);
         }
         tokio::time::sleep(early).await;
         self.send(call, signed).await
     }
 
-    /// Sends a request until it is answered, with growing pauses.
-    pub(super) async fn call(&self, call: Call<'_>) -> Result<Granted, Denied> {
+    /// Signs and sends a request, retrying transient failures with backoff.
+    pub(super) async fn call(&self, call: Call<'_>) -> Result<Response, RequestError> {
         let end = self.clock.mono() + RETRIES.1;
         let (mut again, mut pause) = (RETRIES.0, FIRST_PAUSE);
         loop {
-            let signed = self.signed(&call).await.map_err(Denied::unanswered)?;
+            let signed = self.signed(&call).await.map_err(RequestError::unanswered)?;
             match self.send_in_time(&call, &signed, end).await {
-                Err(denied) if again > 0 && denied.may_pass() && self.clock.mono() < end => {
-                    tracing::debug!(error = %denied.error, "tried again");
+                Err(failure) if again > 0 && failure.is_transient() && self.clock.mono() < end => {
+                    tracing::debug!(error = %failure.error, "retrying an object store request");
                 }
                 answer => return answer,
             }
@@ -259,22 +268,22 @@ fn wall_ms(date: &HeaderValue) -> Option<u64> {
     Some(at.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis() as u64)
 }
 
-/// Reads what a store wrote.
-pub(super) fn opened<'a, T: Deserialize<'a>>(key: &str, answer: &'a [u8]) -> Result<T, BlobError> {
+/// Parses an XML response body.
+pub(super) fn parse_xml<'a, T: Deserialize<'a>>(key: &str, answer: &'a [u8]) -> Result<T, BlobError> {
     let text = std::str::from_utf8(answer).map_err(|error| failed(key, error.to_string()))?;
-    // Azure begins with a byte order mark.
+    // Azure's responses start with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
-    quick_xml::de::from_str(text).map_err(|error| failed(key, format!("an answer that is none: {error}")))
+    quick_xml::de::from_str(text).map_err(|error| failed(key, format!("invalid XML response: {error}")))
 }
 
-/// What the store calls an error.
+/// Extracts the error code from an XML error response.
 fn code(body: &[u8]) -> String {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Error {
         code: String,
     }
-    opened::<Error>("", body).map(|error| error.code).unwrap_or_default()
+    parse_xml::<Error>("", body).map(|error| error.code).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -287,7 +296,7 @@ mod tests {
     use std::pin::Pin;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// Keeps the rule for signatures that are not in force yet, by a clock that is behind, and counts what it was sent.
+    /// A store whose clock is behind. It rejects signatures that are not valid yet, and counts requests.
     #[derive(Debug)]
     struct Behind(Duration, Arc<AtomicU64>);
 
@@ -305,7 +314,7 @@ mod tests {
             let date = httpdate::fmt_http_date(now);
             let (_, from) = request.uri().query().unwrap().split_once("st=").unwrap();
             let from = from.split('&').next().unwrap().replace("%3A", ":");
-            // Both tell the day's time in the same letters; a day may end in between.
+            // Compare times of day, modulo one day in case midnight lies between them.
             let seconds =
                 |time: &str| time.split(':').fold(0, |sum, part| sum * 60 + part.parse::<i32>().unwrap());
             let ahead = seconds(&from[11..19]) - seconds(&date[17..25]);
@@ -318,7 +327,7 @@ mod tests {
         }
     }
 
-    /// Signs by a request that takes its time, and notes until when each signature holds at the latest.
+    /// A slow signer. It takes the given delays and records when each signature expires.
     #[derive(Debug)]
     struct Slow(Arc<ManualClock>, Mutex<(Vec<u64>, Vec<u64>)>);
 
@@ -342,8 +351,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_takes_long_to_sign_is_signed_to_end_earlier_not_for_ever() {
-        // A store that is asked less; a process that slept for an hour while it signed.
+    async fn slow_signing_shortens_the_validity_instead_of_looping() {
+        // A throttled signing service, and a process that is paused for an hour while signing.
         for mut takes in [vec![3_000, 4_000], vec![3_600_000, 500]] {
             takes.reverse();
             let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));
@@ -361,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_store_whose_clock_is_behind_is_asked_again_when_the_signature_holds() {
+    async fn a_request_is_resent_once_its_signature_is_valid_at_the_store() {
         let builder = MicrosoftAzureBuilder::new().with_account("a").with_container_name("c");
         let signer = Arc::new(builder.with_access_key("a2V5").build().unwrap());
         let (clock, asked) = (SystemClock::shared(), Arc::new(AtomicU64::new(0)));

@@ -1,78 +1,35 @@
-//! Real stores, chosen by URL: `s3://`, `gs://` and `az://bucket/prefix`, and `file:///directory`; and what they have in common.
+//! Opens the backend for a store URL: `s3://`, `gs://`, `az://` or `file://`.
 
 use super::azure::{self, Azure};
 use super::directory::Directory;
 use super::metered::Metered;
-use super::pace::Paced;
-use super::{Answer, Arriving, BlobError, Blobs, Listed, SMALL_MAX, gcs, s3};
-use crate::config::{Config, shown};
+pub use super::setup::SetUpError;
+use super::setup::endpoint;
+use super::throttle::ThrottledConnector;
+use super::{Blobs, gcs, s3};
+use crate::config::{Config, redact_url};
 use crate::meters::Meters;
-use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use geminga_common::clock::Clock;
 use geminga_common::lane::Lane;
 use object_store::path::Path;
-use object_store::signer::Url;
-use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
-use std::ops::Range;
 use std::sync::Arc;
 
-/// Why no store could be made of a configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum SetUpError {
-    /// The URL is none, or of a kind that is not supported.
-    #[error(
-        "offload url '{0}' is not supported; it is s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///directory"
-    )]
-    Url(String),
-    /// An address holds more than where the store is: who asks, or a query. Nothing of it would be used.
-    #[error(
-        "offload.{key} holds more than an address; write it as '{plain}', and give credentials by the environment ({by}), a web \
-         identity or a role, the region by offload.region"
-    )]
-    More {
-        /// The setting.
-        key: &'static str,
-        /// What it is without the rest.
-        plain: String,
-        /// Variables that hold credentials of this kind of store.
-        by: &'static str,
-    },
-    /// What stands for the address is none, or has nothing to put the bucket's name before.
-    #[error("offload.endpoint '{0}' cannot be used; it is http://host:port or https://host:port{1}")]
-    Endpoint(String, &'static str),
-    /// The client would write other names than these: what is listed by them would not be found.
-    #[error(
-        "offload.url: the prefix '{0}' cannot be used; it may hold letters and digits of ASCII, spaces and -_.,:;=+@&$!'(), and single slashes between names other than . and .."
-    )]
-    Prefix(String),
-    /// What the machine has of credentials cannot be used.
-    #[error("credentials of the object store: {0}")]
-    Credentials(String),
-    /// A variable of the server's environment that would be ignored: its name, and what to do.
-    #[error("{0} in the server's environment cannot be obeyed: {1}")]
-    Environment(String, String),
-    /// The store's client refuses the settings.
-    #[error("object store {0} cannot be used: {1}")]
-    Client(String, object_store::Error),
-}
-
-/// The store of a configuration whose URL is not empty. What a bucket is asked for is counted in `meters`, and its connections are
-/// served in `lane`; a directory costs nothing and has no connections.
+/// Opens the configured store without contacting it. Requests to a bucket are counted in `meters`, and
+/// connections run on the low-priority pool `lane`. A `file://` store uses neither.
 ///
 /// # Errors
-/// See [`SetUpError`]. Whether the store answers is not tried.
+/// See [`SetUpError`].
 pub fn open(
     config: &Config,
     clock: Arc<dyn Clock>,
     meters: &Meters,
     lane: Lane,
 ) -> Result<Arc<dyn Blobs>, SetUpError> {
-    addresses_only(config)?;
+    reject_secrets(config)?;
     if !config.endpoint.is_empty() {
         endpoint(&config.endpoint)?;
     }
-    let unsupported = || SetUpError::Url(shown(&config.url));
+    let unsupported = || SetUpError::Url(redact_url(&config.url));
     let (scheme, rest) = config.url.split_once("://").ok_or_else(unsupported)?;
     if scheme == "file" && rest.starts_with('/') {
         return Ok(Arc::new(Directory::open(rest, clock)));
@@ -83,20 +40,21 @@ pub fn open(
         return Err(unsupported());
     }
     if Path::from(at.1).as_ref() != at.1 {
-        return Err(SetUpError::Prefix(shown(at.1)));
+        return Err(SetUpError::Prefix(redact_url(at.1)));
     }
     let counted = Metered::new(meters.clone(), bucket, &config.endpoint, lane.clone());
-    let paced = Paced::new(clock.clone(), Arc::new(counted));
+    let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted));
     let store: Arc<dyn Blobs> = match scheme {
-        "s3" => Arc::new(s3::open(config, at, clock, paced, lane)?),
-        "gs" => Arc::new(gcs::open(config, at, clock, paced)?),
-        _ => Arc::new(Azure::open(config, at, clock, paced)?),
+        "s3" => Arc::new(s3::open(config, at, clock, connector, lane)?),
+        "gs" => Arc::new(gcs::open(config, at, clock, connector)?),
+        _ => Arc::new(Azure::open(config, at, clock, connector)?),
     };
     Ok(store)
 }
 
-/// Refuses who asks, queries and fragments in what says where the store is. A directory's name may hold any of these letters.
-fn addresses_only(config: &Config) -> Result<(), SetUpError> {
+/// Rejects user info, queries and fragments in the URL and the endpoint. A `file://` path may contain these
+/// characters.
+fn reject_secrets(config: &Config) -> Result<(), SetUpError> {
     for (key, url) in [("url", &config.url), ("endpoint", &config.endpoint)] {
         let Some((scheme, rest)) = url.split_once("://") else { continue };
         let host = rest.split('/').next().unwrap_or_default();
@@ -106,216 +64,20 @@ fn addresses_only(config: &Config) -> Result<(), SetUpError> {
                 Some("az") => "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
                 _ => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE",
             };
-            return Err(SetUpError::More { key, plain: shown(url), by });
+            return Err(SetUpError::CredentialsInUrl { key, plain: redact_url(url), by });
         }
     }
     Ok(())
 }
 
-/// Reads an endpoint; the clients of stores end the process over one that they cannot read.
-pub(super) fn endpoint(text: &str) -> Result<Url, SetUpError> {
-    let plain = !text.contains(|c: char| c.is_whitespace() || c.is_control());
-    let url = Url::parse(text).ok().filter(|url| plain && url.has_host());
-    url.filter(|url| matches!(url.scheme(), "http" | "https"))
-        .ok_or_else(|| SetUpError::Endpoint(shown(text), ""))
-}
-
-/// What to add when a store does not answer, if its credentials may be the reason; goes on after the text.
-pub(crate) fn wanting_credentials(config: &Config) -> Option<String> {
+/// Returns a hint to append to a connection error if no credentials are configured.
+pub(crate) fn credentials_hint(config: &Config) -> Option<String> {
     match config.url.split_once("://")?.0 {
-        "s3" => s3::wanting_credentials(),
-        "gs" => gcs::wanting_credentials(),
-        "az" => azure::wanting_credentials(),
+        "s3" => s3::credentials_hint(),
+        "gs" => gcs::credentials_hint(),
+        "az" => azure::credentials_hint(),
         _ => None,
     }
-}
-
-/// What keys lie below, for the prefix of a URL.
-pub(super) fn below(prefix: &str) -> String {
-    if prefix.is_empty() { String::new() } else { format!("{prefix}/") }
-}
-
-pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
-    use object_store::Error as E;
-    let (key, text) = (key.to_owned(), error.to_string());
-    let reason = line(&text);
-    if let Some(remedy) = code(&text).and_then(remedy) {
-        return BlobError::Refused { key, reason: format!("{reason}; {remedy}") };
-    }
-    match error {
-        // Not the object is missing: a person has to act.
-        E::NotFound { .. } if reason.ends_with("NoSuchBucket") || reason.ends_with("ContainerNotFound") => {
-            BlobError::Refused { key, reason }
-        }
-        E::NotFound { .. } => BlobError::Absent(key),
-        // What a store says of a range that lies behind the object, and what the client says of one that it only begins in.
-        _ if code(&text) == Some("InvalidRange") || text.contains("Requested range was invalid") => {
-            BlobError::Short(key)
-        }
-        E::PermissionDenied { .. } | E::Unauthenticated { .. } | E::InvalidPath { .. } => {
-            BlobError::Refused { key, reason }
-        }
-        _ => BlobError::Failed { key, reason },
-    }
-}
-
-/// An error in one line. Of what a server wrote only its code is told: the rest may hold key ids and signatures, or lines of its own.
-fn line(text: &str) -> String {
-    let head = text.split(['<', '\n']).next().unwrap_or_default().trim();
-    let head: String = head.chars().filter(|c| !c.is_control()).take(240).collect();
-    match code(text) {
-        Some(code) => format!("{head} {code}"),
-        None => head,
-    }
-}
-
-/// What a server calls its error.
-fn code(text: &str) -> Option<&str> {
-    let (code, _) = text.split_once("<Code>")?.1.split_once("</Code>")?;
-    Some(code).filter(|code| code.len() <= 64 && code.bytes().all(|b| b.is_ascii_alphanumeric()))
-}
-
-/// What a person does about an answer that refuses who asks, though its status is that of a bad request; `None` of any other.
-pub(super) fn remedy(code: &str) -> Option<&'static str> {
-    match code {
-        "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken" => Some(
-            "the session token has expired or is not valid: renew it. A profile's file is read again by itself; keys in the environment need a \
-             restart",
-        ),
-        "ExpiredTokenException" | "InvalidIdentityToken" => Some(
-            "the web identity's token is not taken: look at AWS_WEB_IDENTITY_TOKEN_FILE and who renews it",
-        ),
-        "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError" => {
-            Some("the region may be another: set offload.region to the bucket's")
-        }
-        _ => None,
-    }
-}
-
-pub(super) fn failed(key: &str, reason: impl Into<String>) -> BlobError {
-    BlobError::Failed { key: key.to_owned(), reason: reason.into() }
-}
-
-/// An answer that a request's time is up, before it is sent.
-pub(super) fn expired(key: &str) -> BlobError {
-    failed(key, "its time was up before it was sent")
-}
-
-pub(super) fn payload(bytes: Vec<Bytes>) -> PutPayload {
-    bytes.into_iter().collect()
-}
-
-pub(super) fn absent_is_fine<T: Default>(done: Result<T, BlobError>) -> Result<T, BlobError> {
-    match done {
-        Err(BlobError::Absent(_)) => Ok(T::default()),
-        other => other,
-    }
-}
-
-/// Bytes of an object.
-pub(super) fn size<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, u64> {
-    async move {
-        let head = objects.head(&path).await;
-        head.map(|meta| meta.size).map_err(|error| blob_error(key, error))
-    }
-    .boxed()
-}
-
-/// Bytes of a range, all of them.
-pub(super) fn range<'a>(
-    objects: &'a dyn ObjectStore,
-    path: Path,
-    key: &'a str,
-    range: Range<u64>,
-) -> Answer<'a, Bytes> {
-    async move {
-        let wanted = range.end - range.start;
-        let got = objects.get_range(&path, range).await.map_err(|error| blob_error(key, error))?;
-        if got.len() as u64 == wanted {
-            return Ok(got);
-        }
-        Err(failed(key, format!("{} of {wanted} bytes came", got.len())))
-    }
-    .boxed()
-}
-
-/// Bytes of a range as they arrive. A connection that breaks is gone on with from there, by `object_store`.
-pub(super) fn arriving<'a>(
-    objects: &'a dyn ObjectStore,
-    path: Path,
-    key: &'a str,
-    range: Range<u64>,
-) -> Arriving<'a> {
-    async move {
-        let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
-        let got = objects.get_opts(&path, options).await.map_err(|error| blob_error(key, error))?;
-        Ok::<_, BlobError>(got.into_stream().map_err(move |error| blob_error(key, error)))
-    }
-    .try_flatten_stream()
-    .boxed()
-}
-
-/// Stores an object where there is none.
-pub(super) fn create<'a>(
-    objects: &'a dyn ObjectStore,
-    path: Path,
-    key: &'a str,
-    bytes: Bytes,
-) -> Answer<'a, bool> {
-    async move {
-        match objects.put_opts(&path, bytes.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
-                Ok(false)
-            }
-            Err(error) => Err(blob_error(key, error)),
-        }
-    }
-    .boxed()
-}
-
-/// A whole small object. Asked by GET: of a bucket that does not exist, S3 says so in an answer's body alone.
-pub(super) fn small<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, Bytes> {
-    async move {
-        let found = objects.get(&path).await.map_err(|error| blob_error(key, error))?;
-        if found.meta.size > SMALL_MAX {
-            return Err(failed(key, format!("it has {} bytes", found.meta.size)));
-        }
-        found.bytes().await.map_err(|error| blob_error(key, error))
-    }
-    .boxed()
-}
-
-/// Removes an object.
-pub(super) fn remove<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, ()> {
-    async move { absent_is_fine(objects.delete(&path).await.map_err(|error| blob_error(key, error))) }.boxed()
-}
-
-/// Objects below a root and a prefix that `counts` grants, as [`Blobs::list`] tells of them: keys are told without the root.
-pub(super) fn list<'a>(
-    objects: &'a dyn ObjectStore,
-    (root, prefix): (&'a str, &'a str),
-    after: Option<&'a str>,
-    limit: usize,
-    counts: impl Fn(&ObjectMeta) -> bool + Send + 'a,
-) -> Answer<'a, Vec<Listed>> {
-    async move {
-        let below = Path::from(format!("{root}{prefix}"));
-        let found = match after {
-            Some(after) => objects.list_with_offset(Some(&below), &Path::from(format!("{root}{after}"))),
-            None => objects.list(Some(&below)),
-        };
-        let listed = |meta: ObjectMeta| {
-            let key = meta.location.as_ref();
-            Listed { key: key.strip_prefix(root).unwrap_or(key).to_owned(), size: meta.size }
-        };
-        let found = found.try_filter(move |meta| std::future::ready(counts(meta))).map_ok(listed);
-        let found = found.take(limit).try_collect::<Vec<_>>().await;
-        let mut found = found.map_err(|error| blob_error(prefix, error))?;
-        found.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(found)
-    }
-    .boxed()
 }
 
 #[cfg(test)]
@@ -323,34 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_what_a_server_writes_only_the_code_is_told() {
-        let text = "refused: <?xml?>\n<Error><Code>SignatureDoesNotMatch</Code>\n<AWSAccessKeyId>AKID</AWSAccessKeyId></Error>";
-        assert_eq!(line(text), "refused: SignatureDoesNotMatch");
-        assert_eq!(line("a\u{1b}[1mb\nc"), "a[1mb");
-        assert_eq!(line("x <Code>a b\n</Code>"), "x");
-    }
-
-    #[test]
-    fn an_expired_token_is_a_refusal_whatever_the_status() {
-        let answer = |code: &str| {
-            let text = format!("400 Bad Request: <Error><Code>{code}</Code></Error>");
-            blob_error("k", object_store::Error::Generic { store: "S3", source: text.into() })
-        };
-        assert!(
-            matches!(answer("ExpiredToken"), BlobError::Refused { reason, .. } if reason.contains("ExpiredToken; the session token has expired"))
-        );
-        assert!(matches!(answer("RequestTimeout"), BlobError::Failed { .. }));
-        assert_eq!(answer("InvalidRange"), BlobError::Short("k".to_owned()));
-    }
-
-    #[test]
-    fn what_is_no_store_is_told_with_what_there_is() {
+    fn an_unsupported_url_lists_the_supported_schemes() {
         let clock: Arc<dyn Clock> = Arc::new(geminga_common::clock::ManualClock::at_wall_ms(0));
         for url in ["ftp://x/y", "gs://", "s3:///x", "file://x", "az:/x", "x"] {
             let config = Config { url: url.into(), ..Config::default() };
             let opened = open(&config, clock.clone(), &Meters::new(clock.clone()), Lane::here());
-            let told = opened.map(drop).unwrap_err().to_string();
-            assert!(told.contains("is not supported; it is s3://bucket/prefix, gs://"), "{url}: {told}");
+            let message = opened.map(drop).unwrap_err().to_string();
+            assert!(message.contains("is not supported; use s3://bucket/prefix, gs://"), "{url}: {message}");
         }
     }
 
@@ -366,8 +107,11 @@ mod tests {
         };
         for prefix in ["a~b", "a*", "{a}", "a[1]", "a^", "a|b", "50%", "a//b", "a/../b", "é"] {
             for scheme in ["s3", "gs", "az"] {
-                let told = refused(format!("{scheme}://bucket/{prefix}/"));
-                assert!(told.is_some_and(|told| told.contains(&format!("'{prefix}'"))), "{scheme} {prefix}");
+                let message = refused(format!("{scheme}://bucket/{prefix}/"));
+                assert!(
+                    message.is_some_and(|message| message.contains(&format!("'{prefix}'"))),
+                    "{scheme} {prefix}"
+                );
             }
         }
         for prefix in ["", "a", "a/b.c/d-e_f/", "a b,:;=+@&$!'()"] {
@@ -376,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_is_no_address_is_refused_before_a_client_sees_it() {
+    fn an_invalid_endpoint_is_rejected_before_the_client_sees_it() {
         for bad in ["localhost:9000", "http://h:1 ", "http://", "http://h:99999", "ftp://h", "h", "http:// h"]
         {
             let refused = endpoint(bad).unwrap_err().to_string();
@@ -388,14 +132,16 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_holds_more_is_refused_without_its_secrets() {
+    fn credentials_in_a_url_are_rejected_without_being_shown() {
         let with = |url: &str, endpoint: &str| {
-            addresses_only(&Config { url: url.into(), endpoint: endpoint.into(), ..Config::default() })
+            reject_secrets(&Config { url: url.into(), endpoint: endpoint.into(), ..Config::default() })
                 .map_err(|error| error.to_string())
         };
         let refused = with("s3://AKID:secret@bucket/a", "").unwrap_err();
         assert!(
-            refused.starts_with("offload.url holds more than an address; write it as 's3://bucket/a', "),
+            refused.starts_with(
+                "offload.url must not contain credentials or a query; write it as 's3://bucket/a'. "
+            ),
             "{refused}"
         );
         assert!(!refused.contains("secret") && !refused.contains("AKID"), "{refused}");

@@ -1,21 +1,21 @@
-//! Blocks of offloaded ledgers on a disk of the broker's own, so that what was read once need not be asked for again: not by
-//! the next reader, not by the next process. Off unless a directory is configured; then there is no thread, no file and no lock of it.
+//! An optional cache of offloaded blocks on the broker's local disk. It survives restarts. Without a
+//! configured directory it uses no threads, files or locks.
 //!
-//! It is a cache and nothing else. Whatever happens to it, a reader gets the object's own bytes: blocks are named by the attempt that
-//! made their object, which is never made twice, and each is held against the checksum that the object's index has of it, as is
-//! what comes from the store. A file that is damaged, cut short or gone, a disk that is full or broken costs requests, a figure with its
-//! reason, and one line in the log; a crash at any time costs what was not written yet.
+//! The cache is never trusted. Blocks are keyed by the attempt id, which is never reused, and each is
+//! verified against the checksum in the object's index. A corrupt, truncated or missing file, or a full or
+//! failing disk, never fails a read: the error is counted and logged, and the reader uses the store. A crash
+//! loses only the blocks that were not written yet.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `format.rs` | bytes of a file; pure |
-//! | `shelf.rs` | what lies where, which file goes; pure |
-//! | `writer.rs` | what is written, and when not |
+//! | `format.rs` | the file format; no I/O |
+//! | `index.rs` | block locations and the eviction order; no I/O |
+//! | `writer.rs` | the background writer and disk space limits |
 //!
-//! All of it runs in the [`Lane`]: files are read and written by threads of low priority, which are gone while nothing is read.
+//! All file I/O runs on blocking threads of the low-priority pool, which exit when idle.
 
 mod format;
-mod shelf;
+mod index;
 mod writer;
 
 use crate::state::PartId;
@@ -26,8 +26,8 @@ use geminga_common::disk::{Disk, DiskFile, OpenMode};
 use geminga_common::error::Code;
 use geminga_common::lane::Lane;
 use geminga_common::tasks::{OnFailure, TaskGroup};
+use index::{BlockLocation, CacheIndex, Key};
 use parking_lot::Mutex;
-use shelf::{Key, Place, Shelf};
 use std::any::Any;
 use std::fmt::Display;
 use std::io;
@@ -38,77 +38,77 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 #[cfg(test)]
 pub(crate) use writer::QUEUE_MAX;
-use writer::{Out, Queue};
+use writer::{Output, Queue};
 
-/// Name of the file whose lock says that a directory is in use.
+/// The lock file that reserves the directory for one process.
 const LOCK: &str = "LOCK";
-/// What the names of its files begin with.
+/// Name prefix of cache files.
 const PREFIX: &str = "blocks-";
-/// Files it has at most, about: so much of it goes at a time.
+/// Target number of files. Eviction deletes one whole file, so a file is at most this fraction of the cache.
 const FILES: u64 = 16;
-/// Longest that a start waits for what lies in the files.
-const LOOK_MAX: Duration = Duration::from_millis(500);
-/// Reads of files at a time. More would not make a disk faster, and each holds a thread.
+/// How long startup waits for the scan of existing files.
+const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum concurrent file reads. Each holds a thread, and more would not make the disk faster.
 const READS_MAX: usize = 4;
-/// How long it is left alone after an error: a disk that is full or broken is not asked all the time.
-pub(crate) const REST: Duration = Duration::from_secs(60);
+/// How long reads or writes pause after an error, so that a full or failing disk is not retried constantly.
+pub(crate) const ERROR_PAUSE: Duration = Duration::from_secs(60);
 
-/// Where it is and how large it may be.
+/// Disk cache settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Its directory, which nobody else uses.
+    /// A directory that nothing else uses.
     pub dir: PathBuf,
-    /// Bytes of all its files.
+    /// Maximum total size of the cache files.
     pub bytes: u64,
-    /// Percent of the file system that it leaves free.
+    /// Percentage of the file system to leave free.
     pub free_percent: u64,
-    /// Longest that a reader waits for it: one that hangs must not hold what the store has.
-    pub patience: Duration,
+    /// How long a reader waits for the disk before it falls back to the store.
+    pub read_timeout: Duration,
 }
 
-/// Why something of it was of no use.
+/// The kind of a disk cache error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// What was read is not what was written.
+    /// Cached data is corrupt.
     Damaged,
     /// A file cannot be read.
     Read,
-    /// A file cannot be written, made or removed.
+    /// A file cannot be written, created or deleted.
     Write,
-    /// The file system has no room to spare.
-    Room,
+    /// The file system is full, or below the free-space limit.
+    ReaderLimits,
 }
 
 impl Reason {
-    /// All of them.
-    pub const ALL: [Reason; 4] = [Reason::Damaged, Reason::Read, Reason::Write, Reason::Room];
+    /// All kinds.
+    pub const ALL: [Reason; 4] = [Reason::Damaged, Reason::Read, Reason::Write, Reason::ReaderLimits];
 
-    /// As the metric names it.
+    /// The value of the `reason` metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Reason::Damaged => "damaged",
             Reason::Read => "read",
             Reason::Write => "write",
-            Reason::Room => "room",
+            Reason::ReaderLimits => "room",
         }
     }
 }
 
-/// What it has done so far.
+/// Disk cache statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// Blocks and indexes that were read here instead of from the store.
     pub hits: u64,
-    /// Those that were not here, or of no use.
+    /// Blocks and indexes that were missing or unusable.
     pub misses: u64,
-    /// Bytes of what was.
+    /// Bytes served from the cache.
     pub read_bytes: u64,
     /// Bytes written.
     pub written_bytes: u64,
-    /// Blocks and indexes that were not written, because writing was behind or rests after an error.
+    /// Blocks and indexes that were not written because the write queue was full or writes were paused.
     pub left_out: u64,
-    /// Bytes of its files.
+    /// Current total size of the cache files.
     pub bytes: u64,
     /// Errors, in the order of [`Reason::ALL`].
     pub errors: [u64; Reason::ALL.len()],
@@ -124,33 +124,33 @@ struct Counts {
     errors: [AtomicU64; Reason::ALL.len()],
 }
 
-struct Shared {
+struct CacheInner {
     settings: Settings,
     file_bytes: u64,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     tasks: TaskGroup,
     lane: Lane,
-    /// Kept for as long as the directory is used.
+    /// The directory lock, held for the life of the cache.
     _lock: Box<dyn Any + Send + Sync>,
-    shelf: Mutex<Shelf>,
+    index: Mutex<CacheIndex>,
     queue: Mutex<Queue>,
     reads: Arc<Semaphore>,
-    /// Until then nothing is read, because a read took too long.
-    reads_rest_until: Mutex<Mono>,
+    /// Reads are paused until this time, after a read timed out.
+    reads_paused_until: Mutex<Mono>,
     counts: Counts,
 }
 
 /// The disk cache of a process. Cloning shares it.
 #[derive(Clone)]
-pub struct DiskCache(Arc<Shared>);
+pub struct DiskCache(Arc<CacheInner>);
 
 impl DiskCache {
-    /// Opens the directory, which is made if it is not there. What lies in its files is looked up, behind the caller's back where it
-    /// takes longer than [`LOOK_MAX`]: until then it counts as missing.
+    /// Opens the cache, creating the directory if needed, and scans existing files. A scan that takes more
+    /// than half a second continues in the background; blocks that it has not reached yet count as misses.
     ///
     /// # Errors
-    /// The directory cannot be made, read or locked.
+    /// The directory cannot be created, listed or locked.
     pub async fn open(
         settings: Settings,
         disk: Arc<dyn Disk>,
@@ -161,11 +161,11 @@ impl DiskCache {
         let (group, own) = (tasks.clone(), lane.clone());
         let opened = lane.blocking(move || Self::opened(settings, disk, clock, group, own)).await;
         let (cache, numbers) = opened.map_err(io::Error::other)??;
-        let looking = cache.clone();
-        let mut looking = Box::pin(async move { looking.look_through(numbers).await });
-        // The first readers are those that come right behind the start.
-        if tokio::time::timeout(LOOK_MAX, &mut looking).await.is_err() {
-            tasks.spawn("disk cache", OnFailure::Log, looking);
+        let scan = cache.clone();
+        let mut scan = Box::pin(async move { scan.scan_files(numbers).await });
+        // Wait briefly, because many readers arrive right after startup.
+        if tokio::time::timeout(SCAN_TIMEOUT, &mut scan).await.is_err() {
+            tasks.spawn("disk cache", OnFailure::Log, scan);
         }
         Ok(cache)
     }
@@ -180,9 +180,9 @@ impl DiskCache {
         disk.create_dir_all(&settings.dir)?;
         let lock = disk.lock(&settings.dir.join(LOCK))?;
         let names = disk.list(&settings.dir)?;
-        let numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
+        let numbers: Vec<u64> = names.iter().filter_map(|name| parse_file_name(name)).collect();
         let next = numbers.last().map_or(0, |last| last + 1);
-        let shared = Shared {
+        let shared = CacheInner {
             file_bytes: (settings.bytes / FILES).min(1 << 30),
             settings,
             disk,
@@ -190,10 +190,10 @@ impl DiskCache {
             tasks,
             lane,
             _lock: lock,
-            shelf: Mutex::default(),
-            queue: Mutex::new(Queue::new(Out::new(next))),
+            index: Mutex::default(),
+            queue: Mutex::new(Queue::new(Output::new(next))),
             reads: Arc::new(Semaphore::new(READS_MAX)),
-            reads_rest_until: Mutex::default(),
+            reads_paused_until: Mutex::default(),
             counts: Counts::default(),
         };
         for number in &numbers {
@@ -203,17 +203,17 @@ impl DiskCache {
         Ok((Self(Arc::new(shared)), numbers))
     }
 
-    /// Finds what lies in files of an earlier process, the newest first.
-    async fn look_through(&self, numbers: Vec<u64>) {
+    /// Indexes the files of an earlier process, newest first.
+    async fn scan_files(&self, numbers: Vec<u64>) {
         for number in numbers.into_iter().rev() {
             let shared = self.0.clone();
-            if self.0.lane.blocking(move || shared.look_at(number)).await.is_err() {
+            if self.0.lane.blocking(move || shared.scan_file(number)).await.is_err() {
                 return;
             }
         }
     }
 
-    /// What it has done so far.
+    /// Returns current statistics.
     #[must_use]
     pub fn figures(&self) -> Figures {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -224,19 +224,20 @@ impl DiskCache {
             read_bytes: get(&counts.read_bytes),
             written_bytes: get(&counts.written_bytes),
             left_out: get(&counts.left_out),
-            bytes: self.0.shelf.lock().bytes(),
+            bytes: self.0.index.lock().bytes(),
             errors: [0, 1, 2, 3].map(|nth| get(&counts.errors[nth])),
         }
     }
 
-    /// Whether all that was offered is written or left out.
+    /// Returns whether the write queue is drained.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         self.0.queue.lock().is_idle()
     }
 
-    /// Reads blocks, or the index, of a ledger in an object, each with the bytes it must have: what `open` makes of those that are here,
-    /// by their place among those wanted. What `open` refuses is damage and forgotten.
+    /// Reads cached blocks of one ledger. `wanted` lists block numbers (or [`INDEX`]) with their expected
+    /// lengths. `open` gets the position in `wanted` and the bytes, and decodes them; if it returns `None`,
+    /// the block is treated as corrupt and dropped. Returns one result per wanted block.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         part: PartId,
@@ -244,14 +245,14 @@ impl DiskCache {
         open: impl Fn(usize, Bytes) -> Option<T> + Send + 'static,
     ) -> Vec<Option<T>> {
         let found: Vec<_> = {
-            let mut shelf = self.0.shelf.lock();
-            wanted.iter().map(|(nth, _)| shelf.find((part, *nth))).collect()
+            let mut index = self.0.index.lock();
+            wanted.iter().map(|(nth, _)| index.find((part, *nth))).collect()
         };
-        let rests = self.0.clock.mono() < *self.0.reads_rest_until.lock();
-        let read = if rests || found.iter().all(Option::is_none) {
+        let paused = self.0.clock.mono() < *self.0.reads_paused_until.lock();
+        let read = if paused || found.iter().all(Option::is_none) {
             None
         } else {
-            self.read_of(part, &wanted, found, open).await
+            self.read_located(part, &wanted, found, open).await
         };
         let read = read.unwrap_or_else(|| wanted.iter().map(|_| None).collect());
         let hits = read.iter().flatten().count() as u64;
@@ -263,52 +264,54 @@ impl DiskCache {
         read
     }
 
-    /// The same of blocks whose places were found; `None` when it takes too long, or the process stops.
-    async fn read_of<T: Send + 'static>(
+    /// Reads the blocks that the index has located. Returns `None` on timeout or shutdown.
+    async fn read_located<T: Send + 'static>(
         &self,
         part: PartId,
         wanted: &[(u32, u32)],
-        found: Vec<Option<(Place, Arc<dyn DiskFile>)>>,
+        found: Vec<Option<(BlockLocation, Arc<dyn DiskFile>)>>,
         open: impl Fn(usize, Bytes) -> Option<T> + Send + 'static,
     ) -> Option<Vec<Option<T>>> {
         let (shared, wanted) = (self.0.clone(), wanted.to_vec());
         let work = move || {
             let each = found.into_iter().zip(&wanted).enumerate();
             each.map(|(at, (found, (nth, length)))| {
-                let (place, file) = found?;
-                let other = || (Reason::Damaged, "it is not what the object's index tells".to_owned());
+                let (location, file) = found?;
+                let other = || (Reason::Damaged, "block does not match the object's index".to_owned());
                 let opened =
-                    fetched(&*file, place, *length).and_then(|bytes| open(at, bytes).ok_or_else(other));
-                opened.map_err(|(reason, what)| shared.useless((part, *nth), place, reason, &what)).ok()
+                    read_block(&*file, location, *length).and_then(|bytes| open(at, bytes).ok_or_else(other));
+                opened
+                    .map_err(|(reason, what)| shared.discard_block((part, *nth), location, reason, &what))
+                    .ok()
             })
             .collect::<Vec<_>>()
         };
         let reading = async {
-            // It is never closed; if it were, more would be read at a time. A read that hangs keeps its turn, and its thread.
-            let turn = self.0.reads.clone().acquire_owned().await;
+            // The semaphore is never closed. The permit moves into the closure, so a hung read keeps it.
+            let permit = self.0.reads.clone().acquire_owned().await;
             let work = move || {
-                let _turn = turn;
+                let _permit = permit;
                 work()
             };
             self.0.lane.blocking(work).await.ok()
         };
-        match tokio::time::timeout(self.0.settings.patience, reading).await {
+        match tokio::time::timeout(self.0.settings.read_timeout, reading).await {
             Ok(read) => read,
             Err(_) => {
-                *self.0.reads_rest_until.lock() = self.0.clock.mono() + REST;
-                self.0.tell(Reason::Read, &"a read takes too long", "nothing is read there for a minute");
+                *self.0.reads_paused_until.lock() = self.0.clock.mono() + ERROR_PAUSE;
+                self.0.report(Reason::Read, &"read timed out", "pausing reads for a minute");
                 None
             }
         }
     }
 }
 
-fn fetched(file: &dyn DiskFile, place: Place, length: u32) -> Result<Bytes, (Reason, String)> {
-    if place.length != length {
-        return Err((Reason::Damaged, format!("{} bytes instead of {length}", place.length)));
+fn read_block(file: &dyn DiskFile, location: BlockLocation, length: u32) -> Result<Bytes, (Reason, String)> {
+    if location.length != length {
+        return Err((Reason::Damaged, format!("{} bytes instead of {length}", location.length)));
     }
     let mut bytes = vec![0; length as usize];
-    match file.read_exact_at(&mut bytes, place.at) {
+    match file.read_exact_at(&mut bytes, location.at) {
         Ok(()) => Ok(bytes.into()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err((Reason::Damaged, error.to_string()))
@@ -317,67 +320,67 @@ fn fetched(file: &dyn DiskFile, place: Place, length: u32) -> Result<Bytes, (Rea
     }
 }
 
-/// The number of a file of the cache; `None` for what is none, which is never touched.
-fn number_of(name: &str) -> Option<u64> {
+/// Parses the number from a cache file name. Returns `None` for other files, which are left alone.
+fn parse_file_name(name: &str) -> Option<u64> {
     let number = name.strip_prefix(PREFIX).filter(|number| number.len() == 16)?;
-    // Numbers that were never given would leave none for the next.
-    u64::from_str_radix(number, 16).ok().filter(|number| name_of(*number) == name && *number < u64::MAX)
+    // Ignore `u64::MAX`, because the next file number would overflow.
+    u64::from_str_radix(number, 16).ok().filter(|number| file_name(*number) == name && *number < u64::MAX)
 }
 
-fn name_of(number: u64) -> String {
+fn file_name(number: u64) -> String {
     format!("{PREFIX}{number:016x}")
 }
 
-impl Shared {
+impl CacheInner {
     fn path(&self, number: u64) -> PathBuf {
-        self.settings.dir.join(name_of(number))
+        self.settings.dir.join(file_name(number))
     }
 
     fn count(&self, reason: Reason) {
         self.counts.errors[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts and tells what cost a file, or a rest of writing.
-    fn tell(&self, reason: Reason, what: &dyn Display, so: &str) {
+    /// Counts and logs an error and its consequence.
+    fn report(&self, reason: Reason, what: &dyn Display, consequence: &str) {
         self.count(reason);
         tracing::warn!(
             code = %Code::DISK_CACHE_FAILED,
             dir = %self.settings.dir.display(),
             reason = reason.name(),
-            "the disk cache of the object store: {what}; {so}"
+            "offload disk cache: {what}; {consequence}"
         );
     }
 
-    /// A block cannot be taken from its place: the store has it. Each file is told of once.
-    fn useless(&self, key: Key, place: Place, reason: Reason, what: &str) {
-        if self.shelf.lock().forget(key, place) {
-            let what = format_args!("{} at {}: {what}", name_of(place.file), place.at).to_string();
-            self.tell(reason, &what, "what cannot be used of this file is asked of the store");
+    /// Drops an unusable block from the index. Logs only the first error of each file.
+    fn discard_block(&self, key: Key, location: BlockLocation, reason: Reason, what: &str) {
+        if self.index.lock().forget(key, location) {
+            let what = format_args!("{} at {}: {what}", file_name(location.file), location.at).to_string();
+            self.report(reason, &what, "fetching the affected blocks from the object store");
         } else {
             self.count(reason);
         }
     }
 
-    /// Takes a file of an earlier process in; one that cannot be opened is removed.
+    /// Registers a file of an earlier process, or deletes it if it cannot be opened.
     fn adopt(&self, number: u64) {
         let opened = self.disk.open(&self.path(number), OpenMode::Read);
         match opened.and_then(|file| file.len().map(|bytes| (file, bytes))) {
-            Ok((file, bytes)) => self.shelf.lock().add(number, file, bytes),
+            Ok((file, bytes)) => self.index.lock().add(number, file, bytes),
             Err(error) => {
-                self.tell(Reason::Read, &error, "it is removed");
+                self.report(Reason::Read, &error, "deleting the file");
                 self.remove(number);
             }
         }
     }
 
-    /// Finds what lies in a file.
-    fn look_at(&self, number: u64) {
-        let Some((file, bytes)) = self.shelf.lock().file(number) else { return };
+    /// Adds the extents of a file to the index.
+    fn scan_file(&self, number: u64) {
+        let Some((file, bytes)) = self.index.lock().file(number) else { return };
         let mut page = vec![0; format::PAGE];
         let mut at = 0;
         while at + format::PAGE as u64 <= bytes {
             if let Err(error) = file.read_exact_at(&mut page, at) {
-                return self.tell(Reason::Read, &error, "the rest of this file is not used");
+                return self.report(Reason::Read, &error, "ignoring the rest of the file");
             }
             if at == 0 {
                 if !format::is_known(&page) {
@@ -386,38 +389,38 @@ impl Shared {
                 at = format::PAGE as u64;
                 continue;
             }
-            // What a crash left half, at the end of a file.
+            // An invalid header is a torn write at the end of the file.
             let Some(extent) = format::open(&page) else { return };
             if at + u64::from(extent.bytes) > bytes {
                 return;
             }
-            self.shelf.lock().holds(number, at, &extent);
+            self.index.lock().add_extent(number, at, &extent);
             at += u64::from(extent.bytes);
         }
         if at == 0 {
-            self.shelf.lock().remove(number);
+            self.index.lock().remove(number);
             // A crash may leave a file without its first page.
             if bytes >= format::PAGE as u64 {
-                let what = format!("{} is no file of this version", name_of(number));
-                self.tell(Reason::Damaged, &what, "it is removed");
+                let what = format!("{} has an invalid header or unknown version", file_name(number));
+                self.report(Reason::Damaged, &what, "deleting the file");
             }
             self.remove(number);
         }
     }
 
-    /// Removes files until the rest fits.
+    /// Evicts files until the cache is within its size limit.
     fn shrink(&self) {
-        while self.shelf.lock().bytes() > self.settings.bytes {
-            let Some(number) = self.shelf.lock().evict() else { return };
+        while self.index.lock().bytes() > self.settings.bytes {
+            let Some(number) = self.index.lock().evict() else { return };
             self.remove(number);
         }
     }
 
-    /// Removes a file that is on the shelf no more.
+    /// Deletes a file that is no longer in the index.
     fn remove(&self, number: u64) {
         match self.disk.remove(&self.path(number)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.tell(Reason::Write, &error, "the next start tries again");
+                self.report(Reason::Write, &error, "will retry at the next start");
             }
             _ => {}
         }

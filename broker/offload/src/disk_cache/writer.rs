@@ -1,11 +1,14 @@
-//! What is written to the disk cache. Whatever is fetched is offered once and written behind everybody's back, by one task that ends
-//! when there is nothing left, in direct writes: no sync, and no burst of write-back beside the journal. The size of a block does
-//! not matter: small ones share the pages of their extent, and a small ledger that is not kept costs as many requests as a large block.
+//! The background writer of the disk cache.
 //!
-//! Nobody waits for it. What comes while it is behind by [`QUEUE_MAX`], or while it rests after an error, is left out: the store has it.
+//! Every fetched block is offered once. One task writes the queue and exits when it is empty. It uses direct
+//! I/O without sync, so that page cache write-back does not compete with a bookie's journal. Small blocks are
+//! cached too: they share the pages of their extent, and a miss costs a request whatever the size.
+//!
+//! Readers never wait for the writer. Blocks are dropped if the queue exceeds [`QUEUE_MAX`] or writes are
+//! paused after an error.
 
 use super::format;
-use super::{DiskCache, REST, Reason, Shared};
+use super::{CacheInner, DiskCache, ERROR_PAUSE, Reason};
 use crate::state::PartId;
 use bytes::Bytes;
 use geminga_common::clock::Mono;
@@ -16,40 +19,40 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Bytes of answers that may wait in memory to be written: two of the largest.
+/// Maximum bytes of memory that queued writes may hold: about two of the largest responses.
 pub(crate) const QUEUE_MAX: usize = 32 << 20;
-/// Blocks of an answer of the store.
+/// Blocks from one store response.
 pub(super) struct Offer {
     part: PartId,
     blocks: Vec<(u32, Bytes)>,
-    /// Bytes that this keeps in memory: the whole answer.
+    /// Memory held by this offer. The blocks pin the whole response buffer.
     held: usize,
 }
 
-/// What waits to be written.
+/// The write queue.
 pub(super) struct Queue {
     offers: VecDeque<Offer>,
     held: usize,
-    /// Where the next goes; while it is written, the task that does so has it.
-    out: Option<Out>,
-    rests_until: Mono,
+    /// The output state. `None` while the writer task is running and owns it.
+    out: Option<Output>,
+    paused_until: Mono,
 }
 
-/// The file that grows.
-pub(super) struct Out {
+/// The file being appended to, and the number of the next file.
+pub(super) struct Output {
     next: u64,
-    file: Option<Growing>,
+    file: Option<OpenFile>,
 }
 
-struct Growing {
+struct OpenFile {
     number: u64,
     handle: Arc<dyn DiskFile>,
     end: u64,
 }
 
 impl Queue {
-    pub(super) fn new(out: Out) -> Self {
-        Self { offers: VecDeque::new(), held: 0, out: Some(out), rests_until: Mono::ZERO }
+    pub(super) fn new(out: Output) -> Self {
+        Self { offers: VecDeque::new(), held: 0, out: Some(out), paused_until: Mono::ZERO }
     }
 
     #[cfg(test)]
@@ -57,30 +60,30 @@ impl Queue {
         self.out.is_some()
     }
 
-    /// Nothing is written until then, what waits included; the blocks of that.
-    fn rest(&mut self, until: Mono) -> usize {
-        self.rests_until = until;
+    /// Pauses writes until `until` and drops the queue. Returns the number of blocks dropped.
+    fn pause(&mut self, until: Mono) -> usize {
+        self.paused_until = until;
         self.held -= self.offers.iter().map(|offer| offer.held).sum::<usize>();
         self.offers.drain(..).map(|offer| offer.blocks.len()).sum()
     }
 }
 
-impl Out {
-    /// Files are never gone on with: what lies at the end of one may be half.
+impl Output {
+    /// Always starts a new file, because an existing one may end in a torn write.
     pub(super) fn new(next: u64) -> Self {
         Self { next, file: None }
     }
 }
 
 impl DiskCache {
-    /// Offers blocks, which lie in an answer of so many bytes.
+    /// Queues blocks for writing. `held` is the size of the buffers that they keep alive.
     pub(crate) fn offer(&self, part: PartId, blocks: Vec<(u32, Bytes)>, held: usize) {
         if blocks.is_empty() {
             return;
         }
         let mut queue = self.0.queue.lock();
         let behind = queue.held > 0 && queue.held + held > QUEUE_MAX;
-        if behind || self.0.clock.mono() < queue.rests_until {
+        if behind || self.0.clock.mono() < queue.paused_until {
             self.0.counts.left_out.fetch_add(blocks.len() as u64, Ordering::Relaxed);
             return;
         }
@@ -92,7 +95,7 @@ impl DiskCache {
         }
     }
 
-    async fn write_all(&self, mut out: Out) {
+    async fn write_all(&self, mut out: Output) {
         loop {
             let offer = {
                 let mut queue = self.0.queue.lock();
@@ -111,30 +114,30 @@ impl DiskCache {
             self.0.queue.lock().held -= held;
             match written {
                 Ok(back) => out = back,
-                // The process stops.
+                // The process is shutting down.
                 Err(_) => return,
             }
         }
     }
 }
 
-impl Shared {
-    fn write(&self, out: &mut Out, offer: Offer) {
+impl CacheInner {
+    fn write(&self, out: &mut Output, offer: Offer) {
         let mut blocks = offer.blocks;
         {
-            let shelf = self.shelf.lock();
-            blocks.retain(|(nth, _)| !shelf.knows((offer.part, *nth)));
+            let index = self.index.lock();
+            blocks.retain(|(nth, _)| !index.contains((offer.part, *nth)));
         }
         let mut left = &blocks[..];
         while !left.is_empty() {
-            let (now, later) = left.split_at(format::taken(left));
+            let (now, later) = left.split_at(format::blocks_in_next_extent(left));
             let (buffer, extent) = format::seal(offer.part, now);
             if let Err((reason, error)) = self.append(out, buffer.as_slice(), &extent) {
-                // What was written of this file stays; the next is another.
+                // Keep what the file already holds, and continue in a new file.
                 out.file = None;
-                let waiting = self.queue.lock().rest(self.clock.mono() + REST);
+                let waiting = self.queue.lock().pause(self.clock.mono() + ERROR_PAUSE);
                 self.counts.left_out.fetch_add((left.len() + waiting) as u64, Ordering::Relaxed);
-                return self.tell(reason, &error, "nothing is written for a minute");
+                return self.report(reason, &error, "pausing writes for a minute");
             }
             left = later;
         }
@@ -142,7 +145,7 @@ impl Shared {
 
     fn append(
         &self,
-        out: &mut Out,
+        out: &mut Output,
         bytes: &[u8],
         extent: &format::Extent,
     ) -> Result<(), (Reason, io::Error)> {
@@ -156,22 +159,22 @@ impl Shared {
             None => self.begin(out)?,
         };
         if let Err(error) = file.handle.write_all_at(bytes, file.end) {
-            // What was written of it is of no use; if it stays, it ends what is found in the file.
+            // Truncate the partial write. If that fails too, readers detect the torn extent.
             let _stays = file.handle.set_len(file.end);
             return Err(fault(error));
         }
         let at = file.end;
         file.end += length;
-        let mut shelf = self.shelf.lock();
-        shelf.grown(file.number, file.end);
-        shelf.holds(file.number, at, extent);
-        drop(shelf);
+        let mut index = self.index.lock();
+        index.set_size(file.number, file.end);
+        index.add_extent(file.number, at, extent);
+        drop(index);
         out.file = Some(file);
         self.counts.written_bytes.fetch_add(length, Ordering::Relaxed);
         Ok(())
     }
 
-    fn begin(&self, out: &mut Out) -> Result<Growing, (Reason, io::Error)> {
+    fn begin(&self, out: &mut Output) -> Result<OpenFile, (Reason, io::Error)> {
         let number = out.next;
         out.next += 1;
         let path = self.path(number);
@@ -185,21 +188,24 @@ impl Shared {
             fault(error)
         })?;
         let end = format::PAGE as u64;
-        self.shelf.lock().add(number, reading, end);
-        Ok(Growing { number, handle, end })
+        self.index.lock().add(number, reading, end);
+        Ok(OpenFile { number, handle, end })
     }
 
-    /// Removes files until so much more fits the cache's size and what the file system has to spare. A disk that fills up with other
-    /// things gets back all of it.
-    fn make_room(&self, out: &mut Out, length: u64) -> Result<(), (Reason, io::Error)> {
+    /// Evicts files until `length` more bytes fit within both the size limit and the free-space limit. If
+    /// other data fills the disk, this evicts the whole cache.
+    fn make_room(&self, out: &mut Output, length: u64) -> Result<(), (Reason, io::Error)> {
         loop {
             let length = length + if out.file.is_none() { format::PAGE as u64 } else { 0 };
-            let within = self.shelf.lock().bytes() + length <= self.settings.bytes;
-            if within && self.is_spare(length) {
+            let within = self.index.lock().bytes() + length <= self.settings.bytes;
+            if within && self.has_free_space(length) {
                 return Ok(());
             }
-            let Some(number) = self.shelf.lock().evict() else {
-                return Err((Reason::Room, io::Error::new(io::ErrorKind::StorageFull, self.wanting())));
+            let Some(number) = self.index.lock().evict() else {
+                return Err((
+                    Reason::ReaderLimits,
+                    io::Error::new(io::ErrorKind::StorageFull, self.low_space_message()),
+                ));
             };
             if out.file.as_ref().is_some_and(|file| file.number == number) {
                 out.file = None;
@@ -208,13 +214,13 @@ impl Shared {
         }
     }
 
-    /// Whether the file system has so many bytes to spare. One that does not tell has them until a write fails.
-    fn is_spare(&self, length: u64) -> bool {
+    /// Returns whether writing `length` bytes leaves enough free space. Assumes so if free space is unknown.
+    fn has_free_space(&self, length: u64) -> bool {
         let Ok(space) = self.disk.space(&self.settings.dir) else { return true };
         space.available >= length.saturating_add(space.total / 100 * self.settings.free_percent)
     }
 
-    fn wanting(&self) -> String {
+    fn low_space_message(&self) -> String {
         format!("less than {} % of the file system would be left free", self.settings.free_percent)
     }
 }
@@ -224,5 +230,5 @@ fn fault(error: io::Error) -> (Reason, io::Error) {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
     );
-    (if full { Reason::Room } else { Reason::Write }, error)
+    (if full { Reason::ReaderLimits } else { Reason::Write }, error)
 }

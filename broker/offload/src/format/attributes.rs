@@ -1,36 +1,36 @@
-//! What an object tells about its ledger: enough to attach it to its topic again when all metadata is gone. Protobuf, so that
-//! fields can be added; checksummed with the footer that holds it.
+//! Ledger attributes stored in the footer. They are enough to reattach the ledger to its topic after all
+//! metadata is lost. Encoded as protobuf so that fields can be added; covered by the footer checksum.
 
 use super::FormatError;
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use prost::Message;
 
-/// Who the ledger of an object belongs to.
+/// Describes the ledger in an object and the topic that it belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attributes {
     /// Name of the cluster.
     pub cluster: String,
-    /// Name of the topic; `None` where names must not be in the bucket in clear.
+    /// Name of the topic; `None` if `hide_names` is set.
     pub topic: Option<String>,
     /// The topic's id.
     pub topic_id: TopicId,
     /// The ledger.
     pub ledger: LedgerId,
-    /// Index of its first message along the topic.
+    /// Topic-wide index of the ledger's first message.
     pub first_index: MessageIndex,
-    /// When it was closed, ms since 1970.
+    /// When the ledger was closed, in ms since 1970.
     pub closed_ms: u64,
-    /// Epoch of the owner that uploaded it.
+    /// Epoch of the topic owner that uploaded the ledger.
     pub owner_epoch: OwnerEpoch,
-    /// The attempt that uploaded it, as in its key.
+    /// Id of the upload attempt, as in the object key.
     pub attempt: u64,
-    /// The closed ledger's record in the ledger protocol's own stored form: quorum, fragments, term.
+    /// The encoded metadata of the closed ledger: quorum sizes, fragments and term.
     pub record: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Stored {
+struct StoredAttributes {
     #[prost(string, tag = "1")]
     cluster: String,
     #[prost(string, optional, tag = "2")]
@@ -53,7 +53,7 @@ struct Stored {
 
 impl Attributes {
     pub(super) fn encode(&self) -> Vec<u8> {
-        Stored {
+        StoredAttributes {
             cluster: self.cluster.clone(),
             topic: self.topic.clone(),
             topic_id: self.topic_id.0,
@@ -68,8 +68,8 @@ impl Attributes {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let stored =
-            Stored::decode(bytes).map_err(|_| FormatError::Inconsistent("attributes do not decode"))?;
+        let stored = StoredAttributes::decode(bytes)
+            .map_err(|_| FormatError::Inconsistent("attributes cannot be decoded"))?;
         Ok(Self {
             cluster: stored.cluster,
             topic: stored.topic,

@@ -1,60 +1,63 @@
-//! What an object holds that is made of several ledgers: their objects one behind the other, each as it would be by itself, so that
-//! every offset in one counts from its own begin; behind them the directory, and a trailer as long as that of a single ledger and
-//! with a magic of its own. The topic record has all that readers need: the directory is for whoever has the bucket alone.
+//! The directory of a compound object, which holds several ledgers.
+//!
+//! A compound object is a concatenation of complete single-ledger objects, each with offsets relative to its
+//! own start. The directory and a trailer follow. The trailer has the same length as a single-ledger trailer
+//! but a different magic number. Normal reads do not use the directory, because the topic record has the
+//! offsets. Recovery from the bucket needs it.
 
+use super::footer::Shape;
 use super::{FormatError, HEADER_LEN, TRAILER_LEN, VERSION, u32_at, u64_at};
-use crate::writer::Shape;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::LedgerId;
 
 const DIRECTORY_MAGIC: [u8; 4] = *b"GMDR";
 const END_MAGIC: [u8; 8] = *b"GMPARTED";
-const FIXED: usize = 16;
-const ROW: usize = 40;
+const FIXED_LEN: usize = 16;
+const ROW_LEN: usize = 40;
 
-/// One ledger of several.
+/// The directory row of one ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
     /// The ledger.
     pub ledger: LedgerId,
-    /// Where its object begins.
+    /// Offset of the ledger's object within the compound object.
     pub offset: u64,
-    /// What identifies that.
+    /// Size and footer location of the ledger's object.
     pub shape: Shape,
 }
 
 /// The ledgers of an object, in the order of their ids.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Directory {
-    /// At least two.
+    /// One row per ledger; at least two.
     pub rows: Vec<Row>,
 }
 
-/// What the last bytes of such an object tell.
+/// The trailer of a compound object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct End {
-    /// Where the directory begins: all ledgers lie before it.
+    /// Offset of the directory, which follows the last ledger.
     pub offset: u64,
     /// Bytes of the directory.
     pub length: u64,
-    /// The first ledger, which names the object.
+    /// The first ledger, whose id is in the object key.
     pub first: LedgerId,
-    /// How many there are.
+    /// Number of ledgers.
     pub ledgers: u32,
     /// Checksum of the directory.
     pub crc: u32,
 }
 
 impl Directory {
-    /// Directory and trailer.
+    /// Encodes the directory and the trailer.
     ///
     /// # Panics
-    /// Without a row.
+    /// If there are no rows.
     #[must_use]
     pub fn seal(&self) -> Bytes {
         let (first, last) = (self.rows[0], self.rows[self.rows.len() - 1]);
-        let mut out = BytesMut::with_capacity(FIXED + ROW * self.rows.len() + TRAILER_LEN);
+        let mut out = BytesMut::with_capacity(FIXED_LEN + ROW_LEN * self.rows.len() + TRAILER_LEN);
         out.put_slice(&DIRECTORY_MAGIC);
         out.put_u16_le(VERSION);
         out.put_u16_le(0);
@@ -82,12 +85,12 @@ impl Directory {
         out.freeze()
     }
 
-    /// Reads a directory whose place and checksum its trailer told.
+    /// Decodes the directory and validates it against the trailer.
     ///
     /// # Errors
-    /// It is damaged, newer, or says what cannot be.
+    /// The directory is corrupt, inconsistent or of an unknown version.
     pub fn open(bytes: &[u8], end: &End) -> Result<Self, FormatError> {
-        if bytes.len() as u64 != end.length || bytes.len() < FIXED {
+        if bytes.len() as u64 != end.length || bytes.len() < FIXED_LEN {
             return Err(FormatError::Length("the directory"));
         }
         if bytes[..4] != DIRECTORY_MAGIC {
@@ -101,7 +104,9 @@ impl Directory {
             return Err(FormatError::Version(version));
         }
         let count = u32_at(bytes, 8);
-        if (count as usize).checked_mul(ROW).and_then(|rows| rows.checked_add(FIXED)) != Some(bytes.len()) {
+        if (count as usize).checked_mul(ROW_LEN).and_then(|rows| rows.checked_add(FIXED_LEN))
+            != Some(bytes.len())
+        {
             return Err(FormatError::Length("the directory"));
         }
         let row = |at: &[u8]| Row {
@@ -110,16 +115,18 @@ impl Directory {
             shape: Shape { size: u64_at(at, 16), footer_offset: u64_at(at, 24), footer_crc: u32_at(at, 32) },
         };
         let reserved = |at: &[u8]| u32_at(at, 36) == 0;
-        if bytes[6..8] != [0; 2] || u32_at(bytes, 12) != 0 || !bytes[FIXED..].chunks_exact(ROW).all(reserved)
+        if bytes[6..8] != [0; 2]
+            || u32_at(bytes, 12) != 0
+            || !bytes[FIXED_LEN..].chunks_exact(ROW_LEN).all(reserved)
         {
             return Err(FormatError::Inconsistent("reserved bytes of the directory are not 0"));
         }
-        let directory = Self { rows: bytes[FIXED..].chunks_exact(ROW).map(row).collect() };
+        let directory = Self { rows: bytes[FIXED_LEN..].chunks_exact(ROW_LEN).map(row).collect() };
         directory.check(end)?;
         Ok(directory)
     }
 
-    /// Ledgers rise and fill the space before the directory without a gap.
+    /// Checks that ledger ids ascend and that the ledgers fill the space before the directory without gaps.
     fn check(&self, end: &End) -> Result<(), FormatError> {
         let (mut at, mut last) = (0_u64, None);
         for row in &self.rows {
@@ -127,9 +134,9 @@ impl Directory {
             let fits = shape.footer_offset > HEADER_LEN as u64
                 && shape.size.checked_sub(TRAILER_LEN as u64).is_some_and(|ends| shape.footer_offset < ends);
             if row.offset != at || last.is_some_and(|last| row.ledger <= last) || !fits {
-                return Err(FormatError::Inconsistent("rows of the directory do not follow each other"));
+                return Err(FormatError::Inconsistent("directory rows are out of order or out of bounds"));
             }
-            at = at.checked_add(shape.size).ok_or(FormatError::Length("a ledger of the directory"))?;
+            at = at.checked_add(shape.size).ok_or(FormatError::Length("a directory row"))?;
             last = Some(row.ledger);
         }
         let names = (self.rows.first().map(|row| row.ledger), self.rows.len());
@@ -141,10 +148,10 @@ impl Directory {
 }
 
 impl End {
-    /// Reads the last bytes of an object; `None` where they are not those of several ledgers.
+    /// Decodes the trailer from the last bytes of an object. Returns `None` if it is not a compound object.
     ///
     /// # Errors
-    /// They are, and damaged or newer.
+    /// The trailer is corrupt or of an unknown version.
     pub fn open(bytes: &[u8]) -> Result<Option<Self>, FormatError> {
         let Some(start) = bytes.len().checked_sub(TRAILER_LEN) else { return Ok(None) };
         let bytes = &bytes[start..];
@@ -214,7 +221,7 @@ mod tests {
         "474d50415254454401000000d868c43bf401000000000000600000000000000007000000000000000200000058e5824c",
     );
 
-    /// The directory with a change, and checksums that hold for it.
+    /// Applies `change`, encodes the directory with valid checksums, and decodes it again.
     fn with(change: impl FnOnce(&mut Directory)) -> Result<Option<Directory>, FormatError> {
         let mut changed = directory();
         change(&mut changed);
@@ -222,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_although_its_checksums_hold() {
+    fn inconsistent_directories_are_rejected_despite_valid_checksums() {
         assert!(with(|d| d.rows[1].offset = 301).is_err(), "a gap");
         assert!(with(|d| d.rows[1].ledger = LedgerId(7)).is_err(), "a ledger twice");
         assert!(with(|d| d.rows.truncate(1)).is_err(), "one ledger alone");
@@ -231,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_shows() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let bytes = directory().seal();
         for at in 0..bytes.len() * 8 {
             let mut changed = bytes.to_vec();
@@ -247,8 +254,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(
-            mut body in proptest::collection::vec(any::<u8>(), FIXED..200),
+        fn arbitrary_directories_do_not_panic(
+            mut body in proptest::collection::vec(any::<u8>(), FIXED_LEN..200),
             offset: u64,
             first: u64,
             ledgers in 0_u32..6,
@@ -260,7 +267,7 @@ mod tests {
         }
 
         #[test]
-        fn no_last_bytes_make_it_panic(mut last in proptest::collection::vec(any::<u8>(), TRAILER_LEN)) {
+        fn arbitrary_trailers_do_not_panic(mut last in proptest::collection::vec(any::<u8>(), TRAILER_LEN)) {
             last[..12].copy_from_slice(b"GMPARTED\x01\0\0\0");
             let crc = crc32c(&last[..44]).to_le_bytes();
             last[44..].copy_from_slice(&crc);

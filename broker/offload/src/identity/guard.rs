@@ -1,13 +1,16 @@
-//! A store that nobody gets at before it was found to be the cluster's: the one way from a broker to its bucket. A store may go away
-//! under a running broker, and something else may answer in its place (a file system that is unmounted leaves an empty directory).
-//! So [`Blobs::ready`] reads the bucket's identity each time: uploads, releases and removals ask it before and behind what they do.
-//! Other calls take what was found last. Once another answer was seen nothing is used: every use asks again, all who wait share
-//! one asking, and each gets the reason; the right store is used as soon as it is back.
+//! A [`Blobs`] wrapper that blocks access until the store is confirmed as this cluster's. Brokers reach the
+//! bucket only through it.
+//!
+//! The store can be swapped under a running broker; for example, an unmounted file system leaves an empty
+//! directory. [`Blobs::ready`] therefore reads the identity on every call, and uploads, releases and
+//! deletions call it before and after their work. Other calls rely on the last result. After a mismatch,
+//! every call checks again and fails with the reason until the right store is back. Concurrent callers share
+//! one check.
 
 use super::{InBucket, Recorded, Refusal, Step, StoreId, Tag, TagError, decide, look};
 use crate::blob::{Answer, Arriving, BlobError, Blobs, Listed, Part, Throttled, UploadId};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
-use crate::mutant::{Mutant, active};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use geminga_common::clock::Clock;
@@ -20,41 +23,41 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Steps of one asking: claiming takes four, each of which somebody else may undo once or twice.
+/// Step limit of one check. A claim takes four steps, and competing brokers may force each to be repeated.
 const STEPS_MAX: usize = 16;
 
-/// What an asking has found.
+/// The result of a successful identity check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
-    /// It is the cluster's store.
+pub enum Ownership {
+    /// The store belongs to this cluster.
     Confirmed,
-    /// It is nobody's, and the cluster has none: its first use makes it the cluster's.
+    /// The store is not claimed yet, and the cluster has no other. The first use claims it.
     Unclaimed,
 }
 
-/// Where a cluster's store is and what says so.
-pub struct Place {
+/// The cluster name and the configured store.
+pub struct StoreLocation {
     /// Name of the cluster.
     pub cluster: String,
-    /// What the store is called, without secrets.
+    /// The store's URL and endpoint, without secrets.
     pub here: String,
 }
 
-/// The guarded store.
-pub struct Guarded {
+/// An object store whose identity is checked before use.
+pub struct GuardedStore {
     blobs: Arc<dyn Blobs>,
     meta: Arc<dyn MetadataStore>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
-    place: Place,
-    /// The store's id, from when it was found to be the cluster's until something else is seen.
+    place: StoreLocation,
+    /// The confirmed store id. Cleared when a check finds a different identity or none.
     confirmed: Mutex<Option<StoreId>>,
-    /// Askings that have ended; whoever waited for one takes its outcome.
-    askings: AtomicU64,
-    last: tokio::sync::Mutex<Option<BlobError>>,
+    /// Number of finished checks. A caller that waited while one finished reuses its result.
+    checks_done: AtomicU64,
+    last_error: tokio::sync::Mutex<Option<BlobError>>,
 }
 
-impl Guarded {
+impl GuardedStore {
     /// Guards a store.
     #[must_use]
     pub fn new(
@@ -62,78 +65,83 @@ impl Guarded {
         meta: Arc<dyn MetadataStore>,
         clock: Arc<dyn Clock>,
         rng: Rng,
-        place: Place,
+        place: StoreLocation,
     ) -> Self {
-        let (confirmed, askings, last) = Default::default();
-        Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, askings, last }
+        let (confirmed, checks_done, last_error) = Default::default();
+        Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, checks_done, last_error }
     }
 
-    /// Looks at it without writing anything.
+    /// Checks the identity without claiming the store.
     ///
     /// # Errors
-    /// It is another one, or that is not known yet.
-    pub async fn check(&self) -> Result<Standing, BlobError> {
-        self.ask(false).await
+    /// The store is not this cluster's, or the check could not be completed.
+    pub async fn check(&self) -> Result<Ownership, BlobError> {
+        self.resolve(false).await
     }
 
-    /// Has it made the cluster's where it is nobody's.
-    async fn settled(&self) -> Result<(), BlobError> {
+    /// Returns once the store is confirmed, claiming it if necessary.
+    async fn ensure_confirmed(&self) -> Result<(), BlobError> {
         if self.confirmed.lock().is_some() {
             return Ok(());
         }
-        let before = self.askings.load(Ordering::Acquire);
-        let mut last = self.last.lock().await;
+        let before = self.checks_done.load(Ordering::Acquire);
+        let mut last_error = self.last_error.lock().await;
         if self.confirmed.lock().is_some() {
             return Ok(());
         }
-        if let (true, Some(error)) = (self.askings.load(Ordering::Acquire) > before, &*last) {
+        if let (true, Some(error)) = (self.checks_done.load(Ordering::Acquire) > before, &*last_error) {
             return Err(error.clone());
         }
-        let asked = self.ask(true).await;
-        self.askings.fetch_add(1, Ordering::AcqRel);
-        match asked {
+        let result = self.resolve(true).await;
+        self.checks_done.fetch_add(1, Ordering::AcqRel);
+        match result {
             Ok(_) => {
-                if last.take().is_some() {
-                    tracing::info!(store = self.place.here, "the object store is this cluster's and is used");
+                if last_error.take().is_some() {
+                    tracing::info!(store = self.place.here, "object store identity confirmed; resuming");
                 }
                 Ok(())
             }
             Err(error) => {
-                if last.as_ref() != Some(&error) {
-                    tracing::warn!(code = %error.code(), %error, "the object store is not used before that is settled");
+                if last_error.as_ref() != Some(&error) {
+                    tracing::warn!(
+                        code = %error.code(),
+                        %error,
+                        "object store identity not confirmed; suspending its use"
+                    );
                 }
-                *last = Some(error.clone());
+                *last_error = Some(error.clone());
                 Err(error)
             }
         }
     }
 
-    /// Has the bucket's identity read now, whatever was found before.
-    async fn looked_at(&self) -> Result<(), BlobError> {
+    /// Reads the bucket's identity again, even if it is already confirmed.
+    async fn recheck(&self) -> Result<(), BlobError> {
         let known = *self.confirmed.lock();
         if let Some(id) = known
-            && !active(Mutant::TrustFirstLook)
+            && !active(InjectedBug::CheckIdentityOnce)
         {
             match look(&*self.blobs, &self.place.cluster).await? {
                 InBucket::Is(tag) if tag.id == id => return Ok(()),
-                // Whoever finds out why drops or renews it.
+                // The full check below either confirms the store again or reports the mismatch.
                 _ => *self.confirmed.lock() = None,
             }
         }
-        self.settled().await
+        self.ensure_confirmed().await
     }
 
-    /// An object that is not there may be in the right store, while this is another one by now.
-    async fn or_another_store<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
+    /// Rechecks the identity on "not found": the object may exist, and the store may have been swapped.
+    async fn recheck_if_absent<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
         if matches!(found, Err(BlobError::Absent(_))) {
-            self.looked_at().await?;
+            self.recheck().await?;
         }
         found
     }
 
-    /// Goes on from whatever metadata and bucket say until the store is confirmed or refused.
-    async fn ask(&self, claim: bool) -> Result<Standing, BlobError> {
-        let Place { cluster, here } = &self.place;
+    /// Runs the claim protocol until the store is confirmed or refused. Without `claim`, stops before the
+    /// first claiming step.
+    async fn resolve(&self, claim: bool) -> Result<Ownership, BlobError> {
+        let StoreLocation { cluster, here } = &self.place;
         let record = Keys::new(cluster).object_store();
         for _ in 0..STEPS_MAX {
             let stored = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
@@ -143,7 +151,8 @@ impl Guarded {
             let step = decide(cluster, here, recorded.as_ref(), &bucket);
             match (step, recorded) {
                 (Step::Refuse(refusal), _) => {
-                    // Somebody may have claimed it between the two looks: what is refused holds of one moment.
+                    // A broker may have claimed it between our two reads. Refuse only if metadata is
+                    // unchanged.
                     let again = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
                     if again == stored {
                         return Err(BlobError::Wrong(Box::new(refusal)));
@@ -151,15 +160,15 @@ impl Guarded {
                 }
                 (Step::Good, Some(recorded)) => {
                     let id = recorded.id;
-                    self.remember(&record, stored, recorded).await;
+                    self.update_location(&record, stored, recorded).await;
                     *self.confirmed.lock() = Some(id);
-                    return Ok(Standing::Confirmed);
+                    return Ok(Ownership::Confirmed);
                 }
-                _ if !claim => return Ok(Standing::Unclaimed),
+                _ if !claim => return Ok(Ownership::Unclaimed),
                 (Step::Write(id), Some(recorded)) => {
                     let made_ms = recorded.made_ms;
                     let tag = Tag { id, cluster: cluster.clone(), made_ms };
-                    // Whoever was first is seen at the next look.
+                    // The next iteration shows whose write came first.
                     self.blobs.create(&key::identity(cluster), tag.encode()).await?;
                 }
                 (Step::Confirm, Some(recorded)) => {
@@ -174,17 +183,17 @@ impl Guarded {
                 }
             }
         }
-        Err(self.unknown(&"others claim it at the same time"))
+        Err(self.unknown(&"other brokers are claiming it concurrently"))
     }
 
     fn random(&self) -> u64 {
         self.rng.lock().next_u64()
     }
 
-    /// Writes the record if it is what was read. One that was written by somebody else meanwhile is read again.
+    /// Compare-and-swaps the record. On a conflict, the caller's next iteration reads it again.
     async fn record(&self, key: &str, was: Option<Record>, now: Recorded) -> Result<(), BlobError> {
         match self.replace(key, was, now).await {
-            // An outcome that is not known is seen at the next look.
+            // The next iteration resolves an unknown outcome.
             Ok(_) | Err(MetaError::Unknown(_)) => Ok(()),
             Err(error) => Err(self.unknown(&error)),
         }
@@ -198,24 +207,20 @@ impl Guarded {
         self.meta.txn(Txn { compares: vec![unchanged], ops: vec![Op::put(key, now.encode())] }).await
     }
 
-    /// The store may be called otherwise than it was: what refusals call it is kept up to date.
-    async fn remember(&self, key: &str, stored: Option<Record>, recorded: Recorded) {
+    /// Records the store's new location if it has moved, so that error messages name the right one.
+    async fn update_location(&self, key: &str, stored: Option<Record>, recorded: Recorded) {
         if recorded.place == self.place.here {
             return;
         }
-        tracing::info!(
-            was = recorded.place,
-            now = self.place.here,
-            "the object store is called otherwise now"
-        );
+        tracing::info!(was = recorded.place, now = self.place.here, "object store location changed");
         let now = Recorded { place: self.place.here.clone(), ..recorded };
         if let Err(error) = self.replace(key, stored, now).await {
-            tracing::debug!(%error, "what the object store is called is not recorded");
+            tracing::debug!(%error, "cannot record the new object store location");
         }
     }
 
     fn unknown(&self, why: &dyn std::fmt::Display) -> BlobError {
-        let reason = format!("whether it is this cluster's is not known: {why}");
+        let reason = format!("cannot check the store identity: {why}");
         BlobError::Failed { key: key::identity(&self.place.cluster), reason }
     }
 
@@ -225,20 +230,20 @@ impl Guarded {
     }
 }
 
-/// Each call waits until the store is known to be the cluster's.
+/// Runs a store call once the store is confirmed.
 macro_rules! guarded {
     ($self:ident, $call:expr) => {
         async move {
-            $self.settled().await?;
+            $self.ensure_confirmed().await?;
             $call.await
         }
         .boxed()
     };
 }
 
-impl Blobs for Guarded {
+impl Blobs for GuardedStore {
     fn ready(&self) -> Answer<'_, ()> {
-        self.looked_at().boxed()
+        self.recheck().boxed()
     }
     fn throttled(&self) -> Throttled {
         self.blobs.throttled()
@@ -268,16 +273,16 @@ impl Blobs for Guarded {
         guarded!(self, self.blobs.complete(key, upload, parts))
     }
     fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
-        guarded!(self, async { self.or_another_store(self.blobs.size(key).await).await })
+        guarded!(self, async { self.recheck_if_absent(self.blobs.size(key).await).await })
     }
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
-        guarded!(self, async { self.or_another_store(self.blobs.range(key, range).await).await })
+        guarded!(self, async { self.recheck_if_absent(self.blobs.range(key, range).await).await })
     }
     fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
         let begun = async move {
-            self.settled().await?;
+            self.ensure_confirmed().await?;
             let pieces = self.blobs.arriving(key, range);
-            Ok::<_, BlobError>(pieces.then(move |piece| self.or_another_store(piece)))
+            Ok::<_, BlobError>(pieces.then(move |piece| self.recheck_if_absent(piece)))
         };
         begun.try_flatten_stream().boxed()
     }

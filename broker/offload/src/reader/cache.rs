@@ -1,5 +1,5 @@
-//! Blocks in memory under one budget of bytes, and what is on its way into it. Pure but for the futures it keeps; nothing is
-//! awaited under its lock.
+//! The in-memory block cache, bounded in bytes, with second-chance eviction. It also tracks the blocks that
+//! are being fetched. Nothing is awaited under its lock.
 
 use crate::format::block::Entry;
 use crate::state::PartId;
@@ -10,17 +10,17 @@ use geminga_common::ids::EntryId;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Bytes that an entry costs in memory beside its payload.
+/// Memory used by an entry in addition to its payload.
 const ENTRY_BYTES: usize = size_of::<Entry>();
 
-/// A block of what an object holds of a ledger.
+/// A ledger's bytes in the store, and a block number in them.
 pub(super) type BlockKey = (PartId, usize);
 /// Entries of a block.
 pub(super) type Block = Arc<Vec<Entry>>;
-/// Copies what was taken of a block where the ids that were asked for end in it, and are less than a quarter of its bytes. A payload keeps its
-/// whole block in memory until its consumer has taken it, and of single entries each may lie in another one. Who reads on takes all of a
-/// block, and nothing is copied.
-pub(super) fn let_go(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
+/// Copies the payloads in `taken` out of their block if the requested range ends inside the block and covers
+/// less than a quarter of it. A payload pins its whole block until the consumer has received it, so scattered
+/// redeliveries could otherwise pin one block each. Sequential reads are not copied.
+pub(super) fn copy_if_sparse(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
     let bytes = |entries: &[Entry]| entries.iter().map(Entry::size).sum::<usize>();
     if block.last().is_some_and(|end| last < end.id) && bytes(taken) < bytes(block) / 4 {
         for entry in taken {
@@ -30,48 +30,48 @@ pub(super) fn let_go(block: &[Entry], last: EntryId, taken: &mut [Entry]) {
     }
 }
 
-/// Something on its way: all who want it wait for the same request.
-pub(super) type Flight<T> = Shared<BoxFuture<'static, Result<T, ObjectError>>>;
+/// A pending result that all interested readers can await.
+pub(super) type SharedFetch<T> = Shared<BoxFuture<'static, Result<T, ObjectError>>>;
 
 enum Slot {
-    Coming(u64, Flight<Block>),
-    Here { block: Block, bytes: usize, turn: Turn },
+    Pending(u64, SharedFetch<Block>),
+    Cached { block: Block, bytes: usize, priority: Priority },
 }
 
-/// Whether a block gets another turn before it is dropped.
+/// The eviction priority of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
-    /// Fetched and read by nobody yet: somebody is on the way to it. It has so many turns left.
-    Awaited(u8),
-    /// Read once, as a scan does, or its turn is over: the next to go.
-    Over,
-    /// Read again.
-    Wanted,
+enum Priority {
+    /// Fetched but not read yet. Survives this many eviction passes.
+    Unread(u8),
+    /// Read once, as in a scan, or out of chances. Evicted on the next pass.
+    Cold,
+    /// Read more than once. Survives one eviction pass.
+    Hot,
 }
 
-/// Turns of a block that nobody has read yet: who is on the way to it may be slower than those who fill the cache beside. They end, because
-/// whoever it was fetched for may have gone.
-const AWAITED_TURNS: u8 = 8;
+/// Eviction passes that an unread block survives. Its reader may be slower than others that fill the cache.
+/// The number is finite because that reader may have gone.
+const UNREAD_PASSES: u8 = 8;
 
-impl Turn {
-    fn is_awaited(self) -> bool {
-        matches!(self, Turn::Awaited(_))
+impl Priority {
+    fn is_unread(self) -> bool {
+        matches!(self, Priority::Unread(_))
     }
 }
 
-/// Where a block is.
+/// The result of a cache lookup.
 pub(super) enum Found {
-    Here(Block),
-    Coming(Flight<Block>),
+    Cached(Block),
+    Pending(SharedFetch<Block>),
 }
 
 /// The cache.
 pub(super) struct Cache {
     limit: usize,
     bytes: usize,
-    /// Bytes that are there and were read by nobody yet.
-    awaited_bytes: usize,
-    coming_bytes: usize,
+    /// Bytes of cached blocks that have not been read yet.
+    unread_bytes: usize,
+    pending_bytes: usize,
     slots: HashMap<BlockKey, Slot>,
     order: VecDeque<BlockKey>,
     next_flight: u64,
@@ -82,72 +82,73 @@ impl Cache {
         Self {
             limit,
             bytes: 0,
-            awaited_bytes: 0,
-            coming_bytes: 0,
+            unread_bytes: 0,
+            pending_bytes: 0,
             slots: HashMap::new(),
             order: VecDeque::new(),
             next_flight: 0,
         }
     }
 
-    /// The block, if it is there or coming.
+    /// Looks up a cached or pending block. A hit updates its eviction priority.
     pub(super) fn get(&mut self, key: BlockKey) -> Option<Found> {
         match self.slots.get_mut(&key)? {
-            Slot::Coming(_, flight) => Some(Found::Coming(flight.clone())),
-            Slot::Here { block, bytes, turn } => {
-                if turn.is_awaited() {
-                    (*turn, self.awaited_bytes) = (Turn::Over, self.awaited_bytes - *bytes);
+            Slot::Pending(_, flight) => Some(Found::Pending(flight.clone())),
+            Slot::Cached { block, bytes, priority } => {
+                if priority.is_unread() {
+                    (*priority, self.unread_bytes) = (Priority::Cold, self.unread_bytes - *bytes);
                 } else {
-                    *turn = Turn::Wanted;
+                    *priority = Priority::Hot;
                 }
-                Some(Found::Here(block.clone()))
+                Some(Found::Cached(block.clone()))
             }
         }
     }
 
-    pub(super) fn knows(&self, key: BlockKey) -> bool {
+    pub(super) fn contains(&self, key: BlockKey) -> bool {
         self.slots.contains_key(&key)
     }
 
-    /// Bytes in memory and on their way.
+    /// Returns the cached bytes and the pending bytes.
     pub(super) fn bytes(&self) -> (usize, usize) {
-        (self.bytes, self.coming_bytes)
+        (self.bytes, self.pending_bytes)
     }
 
-    /// Whether so many more bytes may be fetched for the future without driving out what others are on the way to. What is wanted now
-    /// always may.
-    pub(super) fn room_ahead(&self, bytes: usize) -> bool {
-        self.awaited_bytes + self.coming_bytes + bytes <= self.limit
+    /// Returns whether `bytes` more can be read ahead without evicting unread blocks. Blocks that a reader
+    /// needs now are fetched regardless.
+    pub(super) fn has_room_ahead(&self, bytes: usize) -> bool {
+        self.unread_bytes + self.pending_bytes + bytes <= self.limit
     }
 
-    /// Names a request that will be under way.
+    /// Allocates an id for a new fetch.
     pub(super) fn name(&mut self) -> u64 {
         self.next_flight += 1;
         self.next_flight
     }
 
-    /// A block of so many bytes is under way by a request. It may have come by another since it was looked for.
-    pub(super) fn coming(&mut self, key: BlockKey, bytes: usize, id: u64, flight: Flight<Block>) {
-        self.coming_bytes += bytes;
-        let replaced = self.slots.insert(key, Slot::Coming(id, flight));
-        if let Some(Slot::Here { bytes, turn, .. }) = replaced {
-            self.left(bytes, turn);
+    /// Marks a block as pending in fetch `id`. Replaces a copy that arrived after the caller's lookup.
+    pub(super) fn mark_pending(&mut self, key: BlockKey, bytes: usize, id: u64, flight: SharedFetch<Block>) {
+        self.pending_bytes += bytes;
+        let replaced = self.slots.insert(key, Slot::Pending(id, flight));
+        if let Some(Slot::Cached { bytes, priority, .. }) = replaced {
+            self.left(bytes, priority);
             self.order.retain(|other| *other != key);
         }
     }
 
-    /// A block is no longer there.
-    fn left(&mut self, bytes: usize, turn: Turn) {
+    /// Updates the byte counts for a removed block.
+    fn left(&mut self, bytes: usize, priority: Priority) {
         self.bytes -= bytes;
-        if turn.is_awaited() {
-            self.awaited_bytes -= bytes;
+        if priority.is_unread() {
+            self.unread_bytes -= bytes;
         }
     }
 
-    /// Such a block is there, or nowhere.
-    pub(super) fn landed(&mut self, key: BlockKey, bytes: usize, id: u64, block: Option<Block>) {
-        self.coming_bytes -= bytes;
-        if !matches!(self.slots.get(&key), Some(Slot::Coming(other, _)) if *other == id) {
+    /// Completes a pending block; `None` means that the fetch failed. Ignores the block if a newer fetch has
+    /// replaced this one.
+    pub(super) fn complete(&mut self, key: BlockKey, bytes: usize, id: u64, block: Option<Block>) {
+        self.pending_bytes -= bytes;
+        if !matches!(self.slots.get(&key), Some(Slot::Pending(other, _)) if *other == id) {
             return;
         }
         match block {
@@ -156,46 +157,46 @@ impl Cache {
         }
     }
 
-    /// A block that came by itself, unless it is there or coming.
+    /// Inserts a block that was not marked as pending, unless it is already cached or pending.
     pub(super) fn add(&mut self, key: BlockKey, block: Block) {
-        if !self.knows(key) {
+        if !self.contains(key) {
             self.put(key, block);
         }
     }
 
-    /// Drops what is there, as if memory had been needed.
+    /// Evicts all cached blocks.
     #[cfg(test)]
     pub(super) fn clear(&mut self) {
-        self.slots.retain(|_, slot| matches!(slot, Slot::Coming(..)));
-        (self.bytes, self.awaited_bytes, self.order) = (0, 0, VecDeque::new());
+        self.slots.retain(|_, slot| matches!(slot, Slot::Pending(..)));
+        (self.bytes, self.unread_bytes, self.order) = (0, 0, VecDeque::new());
     }
 
     fn put(&mut self, key: BlockKey, block: Block) {
         let bytes = block.iter().map(|entry| entry.payload.len() + ENTRY_BYTES).sum();
         self.bytes += bytes;
-        self.awaited_bytes += bytes;
-        self.slots.insert(key, Slot::Here { block, bytes, turn: Turn::Awaited(AWAITED_TURNS) });
+        self.unread_bytes += bytes;
+        self.slots.insert(key, Slot::Cached { block, bytes, priority: Priority::Unread(UNREAD_PASSES) });
         self.order.push_back(key);
         // The newest is never dropped.
-        let mut turns = self.order.len();
+        let mut chances = self.order.len();
         while self.bytes > self.limit && self.order.len() > 1 {
             let Some(oldest) = self.order.pop_front() else { return };
-            turns = turns.saturating_sub(1);
+            chances = chances.saturating_sub(1);
             match self.slots.get_mut(&oldest) {
-                Some(Slot::Here { turn, bytes, .. }) if *turn != Turn::Over && turns > 0 => {
-                    *turn = match *turn {
-                        Turn::Awaited(left) if left > 1 => Turn::Awaited(left - 1),
-                        Turn::Awaited(_) => {
-                            self.awaited_bytes -= *bytes;
-                            Turn::Over
+                Some(Slot::Cached { priority, bytes, .. }) if *priority != Priority::Cold && chances > 0 => {
+                    *priority = match *priority {
+                        Priority::Unread(left) if left > 1 => Priority::Unread(left - 1),
+                        Priority::Unread(_) => {
+                            self.unread_bytes -= *bytes;
+                            Priority::Cold
                         }
-                        _ => Turn::Over,
+                        _ => Priority::Cold,
                     };
                     self.order.push_back(oldest);
                 }
-                Some(Slot::Here { bytes, turn, .. }) => {
-                    let (bytes, turn) = (*bytes, *turn);
-                    self.left(bytes, turn);
+                Some(Slot::Cached { bytes, priority, .. }) => {
+                    let (bytes, priority) = (*bytes, *priority);
+                    self.left(bytes, priority);
                     self.slots.remove(&oldest);
                 }
                 _ => {}

@@ -1,9 +1,9 @@
-//! How much all readers of a broker together have asked the store for and not yet got. Each may ask for as much as its window
-//! allows; without a bound for all of them their number would decide how much memory and how many connections the broker needs.
+//! Bounds the bytes that all readers of a broker have requested from the store and not yet received. Without
+//! it, memory use and connections would grow with the number of readers.
 //!
-//! What a reader asks for now waits for its turn, in the order of asking, and its topic says so. What would only be fetched ahead
-//! is not fetched while there is no room: it is asked for again by the reader's next read. Small requests, which are those of readers
-//! that are new somewhere, have a share of their own: their first message does not stand behind megabytes of others.
+//! A read that is needed now waits in FIFO order, and its topic reports the wait. Read-ahead is skipped when
+//! there is no capacity, and tried again on the reader's next read. Part of the limit is reserved for small
+//! requests, so that a new reader's first message does not queue behind megabytes for other readers.
 
 use geminga_common::ids::TopicId;
 use parking_lot::Mutex;
@@ -12,41 +12,41 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What is counted: a permit for so many bytes.
+/// Bytes per semaphore permit.
 const UNIT: u64 = 1 << 10;
-/// Up to so many bytes a request is small.
+/// Maximum size of a small request.
 const SMALL_MAX: u64 = 2 << 20;
-/// Share of all that is for small requests alone.
+/// `1 / SMALL_SHARE` of the limit is reserved for small requests.
 const SMALL_SHARE: u32 = 8;
-/// Large requests that fit side by side.
-const BESIDE: u32 = 4;
+/// Number of maximum-size requests that fit in the limit at once.
+const CONCURRENT_LARGE: u32 = 4;
 
-/// Bytes under way, and who waits.
+/// The in-flight limiter.
 pub(super) struct InFlight {
-    large: Share,
-    small: Share,
+    large: Pool,
+    small: Pool,
     waiting: Mutex<HashMap<TopicId, u64>>,
     waited: AtomicU64,
 }
 
-struct Share {
+struct Pool {
     free: Arc<Semaphore>,
     units: u32,
 }
 
-impl Share {
+impl Pool {
     fn new(units: u32) -> Self {
         Self { free: Arc::new(Semaphore::new(units as usize)), units }
     }
 
-    /// A request larger than all that may be under way goes alone.
+    /// Returns the permits for a request. One that exceeds the pool takes all of it and runs alone.
     fn units(&self, bytes: u64) -> u32 {
         u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(self.units)
     }
 
-    fn try_turn(&self, bytes: u64) -> Option<Turn> {
+    fn try_acquire(&self, bytes: u64) -> Option<Permit> {
         let units = self.free.clone().try_acquire_many_owned(self.units(bytes)).ok()?;
-        Some(Turn { _units: Some(units) })
+        Some(Permit { _units: Some(units) })
     }
 
     fn used(&self) -> u32 {
@@ -54,16 +54,16 @@ impl Share {
     }
 }
 
-/// Bytes that may be asked for as long as this is kept.
+/// Reserved in-flight bytes, released on drop.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct Permit {
     _units: Option<OwnedSemaphorePermit>,
 }
 
-/// A reader that waits.
-struct Waiting<'a>(&'a InFlight, TopicId);
+/// Counts a request as waiting until dropped.
+struct WaitGuard<'a>(&'a InFlight, TopicId);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitGuard<'a> {
     fn begin(of: &'a InFlight, topic: TopicId) -> Self {
         *of.waiting.lock().entry(topic).or_default() += 1;
         of.waited.fetch_add(1, Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let mut waiting = self.0.waiting.lock();
         if let Some(count) = waiting.get_mut(&self.1) {
@@ -87,60 +87,60 @@ impl InFlight {
     pub(super) fn new(bytes_max: u64) -> Self {
         let units = u32::try_from(bytes_max / UNIT).unwrap_or(u32::MAX).max(1);
         let small = (units / SMALL_SHARE).max(1);
-        let (large, small) = (Share::new((units - small).max(1)), Share::new(small));
+        let (large, small) = (Pool::new((units - small).max(1)), Pool::new(small));
         Self { large, small, waiting: Mutex::default(), waited: AtomicU64::new(0) }
     }
 
-    /// Most bytes of a request, so that several readers get on side by side.
+    /// Returns the maximum request size, chosen so that several readers can proceed at once.
     pub(super) fn run_max(&self) -> u64 {
-        u64::from(self.large.units / BESIDE) * UNIT
+        u64::from(self.large.units / CONCURRENT_LARGE) * UNIT
     }
 
-    /// Waits until so many bytes may be asked for.
-    pub(super) async fn turn(&self, topic: TopicId, bytes: u64) -> Turn {
-        self.turn_of(if bytes <= SMALL_MAX { &self.small } else { &self.large }, topic, bytes).await
+    /// Waits until `bytes` can be reserved.
+    pub(super) async fn acquire(&self, topic: TopicId, bytes: u64) -> Permit {
+        self.acquire_from(if bytes <= SMALL_MAX { &self.small } else { &self.large }, topic, bytes).await
     }
 
-    /// The same for what a reader will want soon: however small, it takes no place of those who are new somewhere.
-    pub(super) async fn turn_ahead(&self, topic: TopicId, bytes: u64) -> Turn {
-        self.turn_of(&self.large, topic, bytes).await
+    /// Like [`Self::acquire`], for read-ahead. Never uses the pool for small requests.
+    pub(super) async fn acquire_ahead(&self, topic: TopicId, bytes: u64) -> Permit {
+        self.acquire_from(&self.large, topic, bytes).await
     }
 
-    async fn turn_of(&self, share: &Share, topic: TopicId, bytes: u64) -> Turn {
-        if let Some(turn) = share.try_turn(bytes).or_else(|| self.try_turn(bytes)) {
-            return turn;
+    async fn acquire_from(&self, pool: &Pool, topic: TopicId, bytes: u64) -> Permit {
+        if let Some(permit) = pool.try_acquire(bytes).or_else(|| self.try_acquire(bytes)) {
+            return permit;
         }
-        let _waiting = Waiting::begin(self, topic);
-        // It is never closed; if it were, nothing would have to wait.
-        Turn { _units: share.free.clone().acquire_many_owned(share.units(bytes)).await.ok() }
+        let _waiting = WaitGuard::begin(self, topic);
+        // The semaphore is never closed.
+        Permit { _units: pool.free.clone().acquire_many_owned(pool.units(bytes)).await.ok() }
     }
 
-    /// The same without waiting, for what nobody needs yet. Those who wait come first.
-    pub(super) fn try_turn(&self, bytes: u64) -> Option<Turn> {
-        self.large.try_turn(bytes)
+    /// Reserves `bytes` for read-ahead without waiting. Waiting requests have priority.
+    pub(super) fn try_acquire(&self, bytes: u64) -> Option<Permit> {
+        self.large.try_acquire(bytes)
     }
 
-    /// Whether what nobody needs yet would get a turn now.
+    /// Returns whether [`Self::try_acquire`] would succeed now.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.large.free.available_permits() >= self.large.units(bytes) as usize
     }
 
-    /// Bytes under way.
+    /// Returns the bytes in flight.
     pub(super) fn bytes(&self) -> u64 {
         (u64::from(self.large.used()) + u64::from(self.small.used())) * UNIT
     }
 
-    /// Bytes that may be.
+    /// Returns the limit in bytes.
     pub(super) fn limit(&self) -> u64 {
         (u64::from(self.large.units) + u64::from(self.small.units)) * UNIT
     }
 
-    /// Whether a reader of this topic waits for its turn.
+    /// Returns whether a read of this topic is waiting.
     pub(super) fn waits(&self, topic: TopicId) -> bool {
         self.waiting.lock().contains_key(&topic)
     }
 
-    /// Requests that wait, and those that ever did.
+    /// Returns the number of requests waiting now, and the total that have waited.
     pub(super) fn waiting(&self) -> (u64, u64) {
         (self.waiting.lock().values().sum(), self.waited.load(Ordering::Relaxed))
     }
@@ -154,41 +154,45 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn who_waits_is_named_and_comes_before_what_would_be_fetched_ahead() {
+    fn waiting_reads_are_reported_and_precede_read_ahead() {
         let all = InFlight::new(16 * MIB);
-        let first = all.turn(TopicId(1), 10 * MIB).now_or_never().unwrap();
+        let first = all.acquire(TopicId(1), 10 * MIB).now_or_never().unwrap();
         assert_eq!((all.bytes(), all.waiting()), (10 * MIB, (0, 0)));
-        let mut second = std::pin::pin!(all.turn(TopicId(2), 8 * MIB));
+        let mut second = std::pin::pin!(all.acquire(TopicId(2), 8 * MIB));
         assert!(second.as_mut().now_or_never().is_none());
         assert_eq!((all.waits(TopicId(2)), all.waits(TopicId(1)), all.waiting()), (true, false, (1, 1)));
-        assert!(all.try_turn(MIB).is_none(), "there is room, and somebody waits for it");
+        assert!(all.try_acquire(MIB).is_none(), "waiting requests have priority");
         drop(first);
         let second = second.as_mut().now_or_never().unwrap();
         assert_eq!((all.waits(TopicId(2)), all.waiting()), (false, (0, 1)));
-        assert!(all.try_turn(6 * MIB).is_some());
+        assert!(all.try_acquire(6 * MIB).is_some());
         drop(second);
         assert_eq!(all.bytes(), 0);
     }
 
     #[test]
-    fn one_that_is_new_somewhere_does_not_wait_for_those_that_read_on() {
+    fn small_requests_do_not_queue_behind_large_ones() {
         let all = InFlight::new(16 * MIB);
-        let _large = all.turn(TopicId(1), 14 * MIB).now_or_never().unwrap();
-        let mut next = std::pin::pin!(all.turn(TopicId(2), 14 * MIB));
+        let _large = all.acquire(TopicId(1), 14 * MIB).now_or_never().unwrap();
+        let mut next = std::pin::pin!(all.acquire(TopicId(2), 14 * MIB));
         assert!(next.as_mut().now_or_never().is_none());
-        let new = all.turn(TopicId(3), MIB).now_or_never();
-        assert!(new.is_some(), "it stands behind megabytes of others");
-        assert!(all.try_turn(1).is_none() && !all.has_room(1), "what is ahead never takes its place");
-        assert!(all.turn_ahead(TopicId(3), 1).now_or_never().is_none());
+        let new = all.acquire(TopicId(3), MIB).now_or_never();
+        assert!(new.is_some(), "a small request queued behind large ones");
+        assert!(all.try_acquire(1).is_none() && !all.has_room(1), "read-ahead never uses the small pool");
+        assert!(all.acquire_ahead(TopicId(3), 1).now_or_never().is_none());
         assert_eq!((all.bytes(), all.limit(), all.run_max()), (15 * MIB, 16 * MIB, 14 * MIB / 4));
     }
 
     #[test]
-    fn what_is_larger_than_everything_goes_alone() {
+    fn a_request_above_the_limit_runs_alone() {
         let all = InFlight::new(16 * MIB);
-        let huge = all.turn(TopicId(1), 100 * MIB).now_or_never().unwrap();
-        assert!(all.turn(TopicId(1), 3 * MIB).now_or_never().is_none());
+        let huge = all.acquire(TopicId(1), 100 * MIB).now_or_never().unwrap();
+        assert!(all.acquire(TopicId(1), 3 * MIB).now_or_never().is_none());
         drop(huge);
-        assert_eq!((all.bytes(), all.waiting()), (0, (0, 1)), "one that no longer waits is not counted");
+        assert_eq!(
+            (all.bytes(), all.waiting()),
+            (0, (0, 1)),
+            "a cancelled request is not counted as waiting"
+        );
     }
 }

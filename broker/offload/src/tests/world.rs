@@ -1,4 +1,5 @@
-//! One topic with one closed ledger, or several that go as one object, its record, its store, its bookies: small enough to be looked at after every step.
+//! A model of one topic for fault simulations: its closed ledgers, topic record, object store and bookie
+//! copies. It is small enough to check all invariants after every step.
 
 use crate::blob::sim::{Fault, Faults, SimBlobs};
 use crate::blob::{Answer, BlobError, Blobs, Listed, Part, UploadId};
@@ -10,7 +11,7 @@ use crate::meters::Meters;
 use crate::offloader::{ChangeError, Job, OffloadError, Offloader, Source, TopicRecord};
 use crate::release::{self, Held};
 use crate::state::chain::{Thrown, plan, unnamed};
-use crate::state::{Attempt, Change, ObjectRef, Offload, Part as OfObject, Seen};
+use crate::state::{Attempt, Change, ObjectRef, Offload, Part as CompoundPart, Seen};
 use crate::unfinished::Unfinished;
 use crate::verify;
 use crate::writer::{Closed, Shape, Sourced};
@@ -38,20 +39,21 @@ const LEDGER: LedgerId = LedgerId(7);
 const ENTRIES: u64 = 20;
 const TOPIC: TopicId = TopicId(3);
 const RECORD: &str = "/geminga/c/v1/t/topic";
-/// How far the store's clock is behind ours: as far as a store may be that takes our requests at all.
+/// How far the store's clock is behind ours: the largest skew that S3 accepts.
 const BEHIND_MS: u64 = 900_000;
-/// Time passes in such steps, with a sweep after each, and in so many of them every attempt, grace and lag here has passed.
+/// Size and number of clock steps, each followed by a sweep. Together they exceed every timeout, grace period
+/// and lag.
 const STEPS: (Duration, usize) = (Duration::from_secs(300), 30);
 
-/// Metadata whose transactions fail like the store's requests do, and whose listings are those of an old revision.
-pub(crate) struct DoubtfulMeta {
+/// A metadata store that injects the same faults as the object store, and returns stale listings.
+pub(crate) struct FaultyMeta {
     inner: Arc<MemoryStore>,
     faults: Faults,
     late: Mutex<Vec<Txn>>,
     asleep: Mutex<Vec<Txn>>,
 }
 
-impl DoubtfulMeta {
+impl FaultyMeta {
     pub(crate) fn new(inner: Arc<MemoryStore>, faults: Faults) -> Self {
         Self { inner, faults, late: Mutex::default(), asleep: Mutex::default() }
     }
@@ -71,7 +73,7 @@ impl DoubtfulMeta {
     }
 }
 
-impl MetadataStore for DoubtfulMeta {
+impl MetadataStore for FaultyMeta {
     geminga_common::pass_on!(inner: get watch leases);
 
     fn list<'a>(
@@ -82,7 +84,7 @@ impl MetadataStore for DoubtfulMeta {
     ) -> BoxFuture<'a, Result<Vec<Record>, MetaError>> {
         async move {
             let mut found = self.inner.list(prefix, after, limit).await?;
-            // A listing that lags: the topic's record is not in it yet.
+            // A stale listing, which lacks the topic record.
             found.retain(|record| record.key != RECORD);
             Ok(found)
         }
@@ -117,7 +119,7 @@ impl MetadataStore for DoubtfulMeta {
     }
 }
 
-/// A store whose every object is damaged on its way in, once switched on.
+/// A store that corrupts every uploaded object once switched on.
 struct Tampering {
     inner: SimBlobs,
     on: Arc<AtomicBool>,
@@ -175,16 +177,16 @@ impl Blobs for Tampering {
     }
 }
 
-/// What an owner knows of the record; dies with the first outcome it does not know.
+/// One owner's view of the topic record. Unusable after the first write with an unknown outcome.
 struct Handle {
-    meta: Arc<DoubtfulMeta>,
+    meta: Arc<FaultyMeta>,
     keys: Keys,
     known: Mutex<Option<(Ledgers, Revision)>>,
 }
 
 impl Handle {
-    /// The record as a new owner reads it.
-    async fn open(meta: &Arc<DoubtfulMeta>, keys: &Keys) -> Self {
+    /// Reads the record, as a new owner does.
+    async fn open(meta: &Arc<FaultyMeta>, keys: &Keys) -> Self {
         let record = meta.inner.get(RECORD).await.unwrap().expect("the topic is there");
         let known = Mutex::new(Some((decoded(&record), record.mod_revision)));
         Self { meta: meta.clone(), keys: keys.clone(), known }
@@ -195,7 +197,7 @@ impl Handle {
     }
 }
 
-/// The closed ledgers of the topic, and where each is.
+/// The offload state of each closed ledger.
 type Ledgers = BTreeMap<LedgerId, Offload>;
 
 fn decoded(record: &Record) -> Ledgers {
@@ -262,7 +264,7 @@ struct Entries(Vec<Sourced>);
 
 impl Source for Entries {
     fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
-        // A few at a time, as a bookie answers.
+        // Return a few entries at a time, as a bookie does.
         let run = self.0.iter().skip(first.0 as usize).take(3).cloned().collect();
         std::future::ready(Ok(run)).boxed()
     }
@@ -272,7 +274,7 @@ pub(super) struct World {
     faults: Faults,
     blobs: SimBlobs,
     tamper: Arc<AtomicBool>,
-    meta: Arc<DoubtfulMeta>,
+    meta: Arc<FaultyMeta>,
     keys: Keys,
     clock: Arc<ManualClock>,
     store: Arc<dyn Blobs>,
@@ -281,9 +283,9 @@ pub(super) struct World {
     closed: Closed,
     ledgers: u64,
     epoch: AtomicU64,
-    /// They had let go of the ledgers before the metadata were put back.
+    /// Bookies deleted their copies before the metadata was restored.
     bookies_lack: AtomicBool,
-    broken: Mutex<Option<String>>,
+    violation: Mutex<Option<String>>,
 }
 
 fn offloader(store: &Arc<dyn Blobs>, clock: &Arc<ManualClock>, part_bytes: u64, lane: Lane) -> Offloader {
@@ -293,28 +295,28 @@ fn offloader(store: &Arc<dyn Blobs>, clock: &Arc<ManualClock>, part_bytes: u64, 
 }
 
 impl World {
-    /// So many ledgers, which go as one object, over uploads in parts of so many bytes.
+    /// Creates a topic with `ledgers` ledgers, which are offloaded as one object in parts of `part_bytes`.
     pub(super) fn new(part_bytes: u64, ledgers: u64) -> Self {
         let tamper = Arc::new(AtomicBool::new(false));
         let on = tamper.clone();
         Self { tamper, ..Self::over(part_bytes, ledgers, |inner, _| Arc::new(Tampering { inner, on })) }
     }
 
-    /// A world whose store is reached in a way of its own.
+    /// Like `new`, with the store wrapped by `wrap`.
     pub(super) fn over(
         part_bytes: u64,
         ledgers: u64,
-        way: impl FnOnce(SimBlobs, Arc<DoubtfulMeta>) -> Arc<dyn Blobs>,
+        wrap: impl FnOnce(SimBlobs, Arc<FaultyMeta>) -> Arc<dyn Blobs>,
     ) -> Self {
         let faults = Faults::default();
         let clock = Arc::new(ManualClock::at_wall_ms(1_700_000_000_000));
         let blobs = SimBlobs::new(faults.clone());
         let inner = Arc::new(MemoryStore::new(clock.clone()));
-        let meta = Arc::new(DoubtfulMeta::new(inner.clone(), faults.clone()));
+        let meta = Arc::new(FaultyMeta::new(inner.clone(), faults.clone()));
         let fresh = (0..ledgers).map(|nth| (LedgerId(LEDGER.0 + nth), Offload::Bookies)).collect();
         let made = inner.txn(Txn { compares: Vec::new(), ops: vec![Op::put(RECORD, encoded(&fresh))] });
         made.now_or_never().expect("memory answers at once").unwrap();
-        let store = way(blobs.clone(), meta.clone());
+        let store = wrap(blobs.clone(), meta.clone());
         let offloader = offloader(&store, &clock, part_bytes, Lane::here());
         let source = Entries((0..ENTRIES).map(sourced).collect());
         let length = source.0.iter().map(|s| s.entry.size() as u64).sum();
@@ -332,17 +334,17 @@ impl World {
             source,
             epoch: AtomicU64::new(1),
             bookies_lack: AtomicBool::new(false),
-            broken: Mutex::default(),
+            violation: Mutex::default(),
         }
     }
 
-    /// The same, with threads of their own for what is sent and what comes back.
+    /// Moves the offloader's work to the given thread pool.
     pub(super) fn in_lane(mut self, lane: Lane) -> Self {
         self.offloader = offloader(&self.store, &self.clock, 700, lane);
         self
     }
 
-    /// Threads that sent parts of objects, and read them.
+    /// Threads that have sent parts or read ranges.
     pub(super) fn worked_on(&self) -> HashSet<ThreadId> {
         self.blobs.threads()
     }
@@ -366,7 +368,7 @@ impl World {
         Job { attributes, closed: self.closed }
     }
 
-    /// An owner opens the topic and offloads what ledgers there are, as one object.
+    /// A new owner opens the topic and offloads all ledgers as one object.
     pub(super) async fn offload_once(&self) -> Result<Vec<ObjectRef>, OffloadError> {
         self.epoch.fetch_add(1, Ordering::Relaxed);
         let handle = Handle::open(&self.meta, &self.keys).await;
@@ -374,13 +376,18 @@ impl World {
         self.offloader.offload(ledgers, &handle).await
     }
 
-    /// Runs something until it ends or the fault kills it; answers the steps it took. What was late happens then.
-    async fn under(&self, fault: Option<(usize, Fault)>, deed: impl Future<Output = ()>) -> usize {
+    /// Runs `operation` until it finishes or the fault crashes it, then applies delayed operations. Returns
+    /// the number of steps.
+    async fn run_with_fault(
+        &self,
+        fault: Option<(usize, Fault)>,
+        operation: impl Future<Output = ()>,
+    ) -> usize {
         let dead = self.faults.plan(fault);
         tokio::select! {
             biased;
             () = dead.cancelled() => {}
-            () = deed => {}
+            () = operation => {}
         }
         let steps = self.faults.steps();
         self.faults.plan(None);
@@ -389,23 +396,23 @@ impl World {
         steps
     }
 
-    /// One owner's whole offload under a fault.
+    /// Runs one owner's offload with a fault. Returns the number of steps.
     pub(super) async fn owner(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async { drop(self.offload_once().await) }).await
+        self.run_with_fault(fault, async { drop(self.offload_once().await) }).await
     }
 
-    /// A new owner: gives up what it finds under way, and offloads what is not. It also asks for what must be refused: a commit
-    /// told again, another offload of an offloaded ledger, a release that is not due.
+    /// A new owner resolves any unfinished attempt and offloads the remaining ledgers. It also tries changes
+    /// that must be refused: a repeated commit, a second offload and an early release.
     pub(super) async fn settle(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {
-            self.ask_what_is_refused(&handle, ledger, &state).await;
+            self.try_invalid_changes(&handle, ledger, &state).await;
         }
-        self.give_up(&handle).await;
+        self.resolve_unfinished(&handle).await;
         drop(self.offload_once().await);
     }
 
-    async fn ask_what_is_refused(&self, handle: &Handle, ledger: LedgerId, state: &Offload) {
+    async fn try_invalid_changes(&self, handle: &Handle, ledger: LedgerId, state: &Offload) {
         let nothing = Shape { size: 0, footer_offset: 0, footer_crc: 0 };
         let attempt = state.attempt().unwrap_or(AttemptId(0));
         let object = state.object().copied();
@@ -417,22 +424,24 @@ impl World {
             let again = Change::Commit(object.attempt, object.shape, object.part, self.clock.wall_ms());
             let _refused = handle.change_one(ledger, again).await;
         }
-        // What several share is not given up, or committed, for one of them.
+        // A shared attempt cannot be abandoned or committed for only one of its ledgers.
         if let Offload::Prepared(attempt) = state
             && let Some(first) = attempt.together
         {
-            let part = Some(OfObject { first, offset: 0, whole: 0 });
+            let part = Some(CompoundPart { first, offset: 0, whole: 0 });
             for change in [Change::Abandon(attempt.id), Change::Commit(attempt.id, nothing, part, 0)] {
                 let done = handle.change_one(ledger, change).await;
                 if self.ledgers > 1 && self.states().len() > 1 && done.is_ok() {
-                    self.breaks(format!("ledger {ledger} alone left what others share: {attempt:?}"));
+                    self.record_violation(format!(
+                        "ledger {ledger} left a shared attempt on its own: {attempt:?}"
+                    ));
                 }
             }
         }
     }
 
-    /// Ends what is under way, as a new owner does.
-    async fn give_up(&self, handle: &Handle) {
+    /// Commits or abandons an unfinished attempt, as a new owner does.
+    async fn resolve_unfinished(&self, handle: &Handle) {
         let mut ledgers = Vec::new();
         let mut under_way = None;
         for (ledger, state) in self.states() {
@@ -442,18 +451,19 @@ impl World {
         }
         let Some(attempt) = under_way else { return };
         let copies = match self.bookies_lack.load(Ordering::Relaxed) {
-            true => Err("they have let go of it".to_owned()),
+            true => Err("the bookie copies were deleted".to_owned()),
             false => Ok(()),
         };
-        let (copies, way) = (std::future::ready(copies), (&self.store, &Lane::here()));
+        let (copies, wrap) = (std::future::ready(copies), (&self.store, &Lane::here()));
         let unfinished = Unfinished { topic: TOPIC, attempt, ledgers };
-        if let Ok(changes) = unfinished.end(way, "c", copies, self.clock.wall_ms()).await {
-            let _doubt = handle.change(changes).await;
+        if let Ok(changes) = unfinished.end(wrap, "c", copies, self.clock.wall_ms()).await {
+            let _unknown_outcome = handle.change(changes).await;
         }
     }
 
-    /// The metadata are put back as they were while the object that the ledgers have now was on its way; bookies have let go since.
-    pub(super) async fn put_metadata_back(&self) {
+    /// Restores the metadata to its state during the upload, although the bookie copies have since been
+    /// deleted.
+    pub(super) async fn restore_old_metadata(&self) {
         let mut ledgers = self.states();
         for (ledger, state) in &mut ledgers {
             let object = *state.object().expect("it was offloaded");
@@ -470,44 +480,45 @@ impl World {
         self.bookies_lack.store(true, Ordering::Relaxed);
     }
 
-    /// An owner that ends what it finds under way, meeting a fault.
+    /// A new owner resolves an unfinished attempt, with a fault.
     pub(super) async fn take_over(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async {
+        self.run_with_fault(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
-            self.give_up(&handle).await;
+            self.resolve_unfinished(&handle).await;
         })
         .await
     }
 
-    /// Whether every ledger's object is in the store, whole, although what the record says of it may be old.
+    /// Lets all sweeps run, then returns whether the object is still in the store.
     pub(super) async fn has_every_object(&self) -> bool {
         self.pass_time().await;
         self.blobs.keys().len() == 1
     }
 
-    /// What a topic sees later: an offload that works, the release of bookie copies, sweeps, the removal of the topic, sweeps.
-    pub(super) async fn afterwards(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async {
+    /// Runs the rest of the topic's life: a successful offload, the release, trimming and deletion, with
+    /// sweeps in between.
+    pub(super) async fn run_lifecycle(&self, fault: Option<(usize, Fault)>) -> usize {
+        self.run_with_fault(fault, async {
             if self.there().await {
                 self.settle().await;
-                self.look("settled");
+                self.check_invariants("settled");
                 self.pass_time().await;
             }
-            // A removal that slept may have arrived meanwhile.
+            // A stalled deletion may have arrived in the meantime.
             if self.there().await {
                 self.release().await;
-                self.look("released");
+                self.check_invariants("released");
                 self.sweep().await;
-                self.look("swept");
+                self.check_invariants("swept");
                 if fault.is_none() {
-                    self.nothing_but_the_referenced();
+                    self.check_no_leaks();
                 }
-                // One after the other leaves the topic; the object goes with the last.
+                // Trim the ledgers one by one. The object must survive until the last one goes.
                 for _ in 1..self.ledgers {
                     self.trim().await;
-                    self.look("trimmed");
+                    self.check_invariants("trimmed");
                     self.pass_time().await;
-                    self.look("trimmed and swept");
+                    self.check_invariants("trimmed and swept");
                 }
                 self.remove_topic().await;
             }
@@ -517,7 +528,7 @@ impl World {
         .await
     }
 
-    /// Lets the bookie copies go of each ledger whose object is as it should be.
+    /// Releases the bookie copies of each ledger whose object passes the check.
     pub(super) async fn release(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {
@@ -525,28 +536,28 @@ impl World {
             let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
             let Ok(seen) = release::look(&*self.store, "c", &held).await else { continue };
             let release = Change::Release { seen, now_ms: self.clock.wall_ms(), lag_ms: 600_000 };
-            let _doubt = handle.change_one(ledger, release).await;
+            let _unknown_outcome = handle.change_one(ledger, release).await;
         }
     }
 
-    /// Somebody removes all objects from the store.
+    /// Deletes all objects from the store, as an operator might by mistake.
     pub(super) async fn lose_objects(&self) {
         for key in self.blobs.keys() {
             self.blobs.observer().remove(&key).await.unwrap();
         }
     }
 
-    /// An owner that finds objects gone: ledgers that bookies have go back to them, and are uploaded anew.
-    pub(super) async fn mend(&self, fault: Option<(usize, Fault)>) -> usize {
-        self.under(fault, async {
+    /// An owner returns ledgers with missing objects to the `Bookies` state and uploads them again.
+    pub(super) async fn repair(&self, fault: Option<(usize, Fault)>) -> usize {
+        self.run_with_fault(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
-            self.give_up(&handle).await;
+            self.resolve_unfinished(&handle).await;
             for (ledger, state) in self.states() {
                 let Some(object) = state.object().copied() else { continue };
                 let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
                 let Ok(gone) = release::gone(&*self.store, "c", &held).await else { continue };
                 let back = Change::Return { gone, now_ms: self.clock.wall_ms(), grace_ms: 600_000 };
-                let _doubt = handle.change_one(ledger, back).await;
+                let _unknown_outcome = handle.change_one(ledger, back).await;
             }
             if self.states().values().all(|state| state.object().is_none()) {
                 drop(self.offload_once().await);
@@ -555,15 +566,16 @@ impl World {
         .await
     }
 
-    /// Makes sure that the store may be used.
+    /// Checks the store identity, claiming the store if necessary.
     pub(super) async fn use_store(&self) -> Result<(), BlobError> {
         self.store.ready().await
     }
 
-    /// An owner that gives up what it finds under way, offloads the ledger if it is not, waits for the lag, and lets copies go.
+    /// An owner resolves any unfinished attempt, offloads, waits out the deletion lag and releases the bookie
+    /// copies.
     pub(super) async fn offload_and_release(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
-        self.give_up(&handle).await;
+        self.resolve_unfinished(&handle).await;
         drop(self.offload_once().await);
         self.clock.advance(STEPS.0 * STEPS.1 as u32);
         self.release().await;
@@ -573,19 +585,19 @@ impl World {
         object.key("c", TOPIC, LEDGER)
     }
 
-    /// Whether the object that the record names is not in the store.
+    /// Returns whether the referenced object is missing from the store.
     pub(super) fn lacks_its_object(&self) -> bool {
         self.state().object().is_some_and(|object| !self.blobs.keys().contains(&self.key_of(object)))
     }
 
-    /// What is lost, if bookies have no copy and the store has none.
+    /// Returns a violation if neither bookies nor the store have the ledger.
     pub(super) fn lost(&self, when: &str) -> Option<String> {
         let gone = !self.state().on_bookies() && self.lacks_its_object();
         gone.then(|| format!("{when}: neither bookies nor the store have the ledger"))
     }
 
-    /// A request takes effect within the time it may be on its way, or never. Once nothing waits to be swept, what slept arrives:
-    /// the worst moment there is.
+    /// Advances the clock and sweeps. Delayed requests apply first. Stalled requests arrive at the worst
+    /// moment: when no garbage is left to sweep.
     async fn pass_time(&self) {
         self.blobs.land();
         self.meta.land().await;
@@ -602,11 +614,11 @@ impl World {
         self.meta.inner.get(RECORD).await.unwrap().is_some()
     }
 
-    /// What still waits after a sweep; `None` where it was not done.
     fn meters(&self) -> Meters {
         Meters::new(self.clock.clone())
     }
 
+    /// Sweeps and returns the number of garbage records that are not due yet, or `None` if the sweep failed.
     async fn sweep(&self) -> Option<usize> {
         let now = self.clock.wall_ms();
         let swept =
@@ -623,7 +635,7 @@ impl World {
         self.leave(usize::MAX).await;
     }
 
-    /// The first ledgers leave the topic; with the last of them it goes itself.
+    /// Removes the first `count` ledgers, and deletes the topic if none remain.
     async fn leave(&self, count: usize) {
         let Some(record) = self.meta.inner.get(RECORD).await.unwrap() else { return };
         let mut ledgers = decoded(&record);
@@ -638,7 +650,7 @@ impl World {
         ops.push(if gone { Op::delete(RECORD) } else { Op::put(RECORD, encoded(&ledgers)) });
         ops.extend(garbage_ops(&self.keys, unnamed(thrown, ledgers.values())));
         let compares = vec![Compare::ModRevision(RECORD.to_owned(), record.mod_revision)];
-        let _doubt = self.meta.txn(Txn { compares, ops }).await;
+        let _unknown_outcome = self.meta.txn(Txn { compares, ops }).await;
     }
 
     fn stored(&self, key: &str) -> Option<Record> {
@@ -654,42 +666,44 @@ impl World {
         self.states().into_values().next().unwrap_or_default()
     }
 
-    fn breaks(&self, what: String) {
-        self.broken.lock().get_or_insert(what);
+    fn record_violation(&self, what: String) {
+        self.violation.lock().get_or_insert(what);
     }
 
-    /// Looks at everything at once: the ledger can be read from somewhere, and what is referenced is there, whole.
-    pub(super) fn look(&self, when: &str) {
+    /// Checks the invariants: every ledger is readable from some tier, and every referenced object is intact.
+    pub(super) fn check_invariants(&self, when: &str) {
         if self.stored(RECORD).is_none() {
             return;
         }
         for (ledger, state) in self.states() {
-            self.look_at(when, ledger, &state);
+            self.check_ledger(when, ledger, &state);
         }
-        // Ledgers that share an attempt have got equally far.
+        // Ledgers that share an attempt are all prepared or all committed.
         let mut stages: BTreeMap<AttemptId, bool> = BTreeMap::new();
         for state in self.states().values() {
             let Some(attempt) = state.attempt() else { continue };
             let is_prepared = matches!(state, Offload::Prepared(_));
             if *stages.entry(attempt).or_insert(is_prepared) != is_prepared {
-                self.breaks(format!("{when}: one ledger of {attempt:?} is committed, another is not"));
+                self.record_violation(format!(
+                    "{when}: one ledger of {attempt:?} is committed, another is not"
+                ));
             }
         }
     }
 
-    fn look_at(&self, when: &str, ledger: LedgerId, state: &Offload) {
+    fn check_ledger(&self, when: &str, ledger: LedgerId, state: &Offload) {
         let buried = self.stored(&self.keys.tombstone(ledger)).is_some();
         if state.on_bookies() == buried {
-            self.breaks(format!("{when}: {state:?}, but ledger {ledger} is tombstoned: {buried}"));
+            self.record_violation(format!("{when}: {state:?}, but ledger {ledger} is tombstoned: {buried}"));
         }
         if let Some(attempt) = state.attempt()
             && self.stored(&self.keys.object_garbage(attempt.0)).is_some()
         {
-            self.breaks(format!("{when}: what ledger {ledger} references counts as garbage"));
+            self.record_violation(format!("{when}: the object of ledger {ledger} is listed as garbage"));
         }
         if let Some(object) = state.object() {
             let key = object.key("c", TOPIC, ledger);
-            // The observer's reads are no steps of the protocol.
+            // The observer's reads do not count as protocol steps.
             let observer = self.blobs.observer();
             let whole = verify::whole(&observer, &key, ledger, self.closed, object);
             let mut whole = Box::pin(whole);
@@ -699,31 +713,36 @@ impl World {
                 }
             };
             if let Err(error) = read {
-                self.breaks(format!("{when}: what ledger {ledger} references cannot be read: {error}"));
+                self.record_violation(format!(
+                    "{when}: the object of ledger {ledger} is unreadable: {error}"
+                ));
             }
         }
     }
 
-    /// Past every deadline and a sweep: no object and no upload beyond what the record references.
-    fn nothing_but_the_referenced(&self) {
+    /// Checks that the store has no unreferenced object or upload. Valid only after all deadlines and a
+    /// sweep.
+    fn check_no_leaks(&self) {
         let key = |(ledger, state): (LedgerId, Offload)| Some(state.object()?.key("c", TOPIC, ledger));
         let referenced: Vec<_> = self.states().into_iter().filter_map(key).collect();
         let there = self.blobs.keys();
         if there.iter().any(|key| !referenced.contains(key)) || self.blobs.uploads_open() > 0 {
             let uploads = self.blobs.uploads_open();
-            self.breaks(format!("leaked: {there:?} and {uploads} uploads, referenced: {referenced:?}"));
+            self.record_violation(format!(
+                "leaked: {there:?} and {uploads} uploads, referenced: {referenced:?}"
+            ));
         }
     }
 
-    /// What was broken on the way, or is left in the end: nothing of the topic is in the store then.
-    pub(super) fn broken(&self) -> Option<String> {
+    /// Returns the first violation. If the topic was deleted, also checks that the store is empty.
+    pub(super) fn violation(&self) -> Option<String> {
         if self.stored(RECORD).is_none() {
-            self.nothing_but_the_referenced();
+            self.check_no_leaks();
             if self.blobs.keys().iter().any(|key| key.starts_with(&key::below("c"))) {
-                self.breaks("objects of a removed topic are left".to_owned());
+                self.record_violation("objects of a removed topic are left".to_owned());
             }
         }
-        self.broken.lock().clone()
+        self.violation.lock().clone()
     }
 }
 

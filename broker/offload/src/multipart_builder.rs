@@ -1,12 +1,13 @@
-//! Ledgers on their way into the parts of one upload: each becomes an object by itself, and where there are several, these lie one
-//! behind the other with a directory at the end. Holds what waits to be sent, one unfinished block and one index.
+//! Builds the parts of one upload from one or more ledgers. Several ledgers are concatenated and followed by
+//! a directory. Memory use is the unsent bytes, one unfinished block and one index.
 //!
-//! Entries are copied, checked and compressed in the lane: 4 MiB of them are milliseconds that publishers would wait.
+//! Entries are copied, checksummed and compressed on the low-priority pool. A batch of 4 MiB takes
+//! milliseconds, which would delay publishers.
 
 use crate::config::Config;
 use crate::format::directory::{Directory, Row};
-use crate::offloader::{Job, OffloadError, Source};
-use crate::parts::Parts;
+use crate::job::{Job, OffloadError, Source};
+use crate::part_buffer::PartBuffer;
 use crate::verify::ObjectError;
 use crate::writer::{ObjectWriter, Shape, WriteError};
 use bytes::Bytes;
@@ -16,31 +17,31 @@ use geminga_common::lane::Lane;
 /// Bytes read from a ledger at a time.
 const SOURCE_BYTES: usize = 4 << 20;
 
-/// Where a ledger has come to lie.
+/// The location of an encoded ledger in the object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct LedgerLocation {
     pub(crate) offset: u64,
     pub(crate) shape: Shape,
 }
 
-/// Ledgers and how far they are written.
-pub(crate) struct Gathering<'a, S> {
+/// Reads and encodes ledgers incrementally.
+pub(crate) struct MultipartBuilder<'a, S> {
     ledgers: &'a [(Job, S)],
     config: &'a Config,
     lane: &'a Lane,
     part_bytes: usize,
-    /// Of the ledger that is being written.
+    /// The writer of the current ledger.
     writer: Option<ObjectWriter>,
     next: EntryId,
-    /// Those that are written.
-    placed: Vec<Placed>,
-    parts: Parts,
+    /// Locations of the finished ledgers.
+    placed: Vec<LedgerLocation>,
+    parts: PartBuffer,
     /// Bytes written so far.
     bytes: u64,
     is_ended: bool,
 }
 
-impl<'a, S: Source> Gathering<'a, S> {
+impl<'a, S: Source> MultipartBuilder<'a, S> {
     pub(crate) fn new(
         ledgers: &'a [(Job, S)],
         config: &'a Config,
@@ -55,7 +56,7 @@ impl<'a, S: Source> Gathering<'a, S> {
             writer: None,
             next: EntryId(0),
             placed: Vec::with_capacity(ledgers.len()),
-            parts: Parts::default(),
+            parts: PartBuffer::default(),
             bytes: 0,
             is_ended: false,
         }
@@ -66,7 +67,7 @@ impl<'a, S: Source> Gathering<'a, S> {
         self.parts.push(piece);
     }
 
-    /// Reads on until there are so many bytes to be sent, or everything is written.
+    /// Reads and encodes until `bytes` bytes are buffered or all ledgers are done.
     pub(crate) async fn fill(&mut self, bytes: usize) -> Result<(), OffloadError> {
         while self.parts.len() < bytes && !self.is_ended {
             let Some((job, source)) = self.ledgers.get(self.placed.len()) else {
@@ -87,7 +88,7 @@ impl<'a, S: Source> Gathering<'a, S> {
             let unreadable = |why| OffloadError::Source(ledger, why);
             let run = source.read(self.next, SOURCE_BYTES).await.map_err(unreadable)?;
             if run.is_empty() {
-                return Err(unreadable("nothing came".to_owned()));
+                return Err(unreadable("the read returned no entries".to_owned()));
             }
             let mut writer = self.writer.take().expect("made above");
             let written = self.lane.run(async move {
@@ -101,29 +102,29 @@ impl<'a, S: Source> Gathering<'a, S> {
             let (writer, blocks, entries) = written.map_err(|error| OffloadError::Write(ledger, error))?;
             self.writer = Some(writer);
             blocks.into_iter().for_each(|block| self.push(block));
-            // The writer takes them in order only.
+            // The writer has checked that the entries are consecutive.
             self.next = EntryId(self.next.0 + entries);
         }
         Ok(())
     }
 
-    /// The ledger has been read to its end.
+    /// Writes the current ledger's last block, footer and trailer.
     async fn finish(&mut self, ledger: LedgerId) -> Result<(), OffloadError> {
         let writer = self.writer.take().expect("a ledger is finished once");
         let finished = self.lane.run(async move { writer.finish() });
         let finished = finished.await.map_err(ObjectError::from)?;
         let (last, shape) = finished.map_err(|error| OffloadError::Write(ledger, error))?;
         self.push(last);
-        self.placed.push(Placed { offset: self.bytes - shape.size, shape });
+        self.placed.push(LedgerLocation { offset: self.bytes - shape.size, shape });
         self.next = EntryId(0);
         Ok(())
     }
 
-    /// All ledgers are written.
+    /// Ends the object. A compound object gets its directory.
     fn end(&mut self) {
         self.is_ended = true;
         if self.ledgers.len() > 1 {
-            let row = |(placed, (job, _)): (&Placed, &(Job, S))| Row {
+            let row = |(placed, (job, _)): (&LedgerLocation, &(Job, S))| Row {
                 ledger: job.attributes.ledger,
                 offset: placed.offset,
                 shape: placed.shape,
@@ -133,12 +134,12 @@ impl<'a, S: Source> Gathering<'a, S> {
         }
     }
 
-    /// Whether all there is has been written and fits one part.
+    /// Returns whether the object is complete and fits in one part.
     pub(crate) fn fits_one_part(&self) -> bool {
         self.is_ended && self.parts.len() <= self.part_bytes
     }
 
-    /// A whole part; at the end what is left.
+    /// Takes the next full part, or the remainder once the object is complete.
     pub(crate) fn next_part(&mut self) -> Option<Vec<Bytes>> {
         if self.parts.len() >= self.part_bytes {
             return Some(self.parts.take(self.part_bytes));
@@ -146,13 +147,13 @@ impl<'a, S: Source> Gathering<'a, S> {
         Some(self.parts.rest()).filter(|rest| self.is_ended && !rest.is_empty())
     }
 
-    /// All that waits.
+    /// Takes all buffered bytes.
     pub(crate) fn rest(&mut self) -> Vec<Bytes> {
         self.parts.rest()
     }
 
-    /// Where the ledgers lie, and how many bytes there are in all.
-    pub(crate) fn placed(&self) -> (&[Placed], u64) {
+    /// Returns the location of each ledger and the total size of the object.
+    pub(crate) fn placed(&self) -> (&[LedgerLocation], u64) {
         (&self.placed, self.bytes)
     }
 }
@@ -173,7 +174,7 @@ mod tests {
 
     type Threads = Arc<Mutex<HashSet<ThreadId>>>;
 
-    /// A payload that tells who was done with it.
+    /// A payload that records the thread on which it is dropped.
     struct Payload(Threads);
 
     impl AsRef<[u8]> for Payload {
@@ -188,9 +189,9 @@ mod tests {
         }
     }
 
-    struct Telling(Threads);
+    struct TrackingSource(Threads);
 
-    impl Source for Telling {
+    impl Source for TrackingSource {
         fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
             let payload = Bytes::from_owner(Payload(self.0.clone()));
             let entry = Entry { id: first, crc: 0, header: [0; 32], payload };
@@ -200,10 +201,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn entries_are_worked_on_by_no_thread_but_the_lanes() {
+    async fn entries_are_encoded_on_the_low_priority_pool() {
         let tasks = TaskGroup::new();
         let lane = Lane::new(&tasks, "lane", 1).unwrap();
-        let theirs = lane.run(async { std::thread::current().id() }).await.unwrap();
+        let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
         let threads = Threads::default();
         let attributes = Attributes {
             cluster: "c".to_owned(),
@@ -217,12 +218,12 @@ mod tests {
             record: Bytes::new(),
         };
         let closed = Closed { entries: 20, length: 20 * 1032 };
-        let ledgers = [(Job { attributes, closed }, Telling(threads.clone()))];
+        let ledgers = [(Job { attributes, closed }, TrackingSource(threads.clone()))];
         let config = Config::default();
-        let mut gathering = Gathering::new(&ledgers, &config, &lane, 1 << 20);
-        gathering.fill(1 << 20).await.unwrap();
-        assert!(gathering.fits_one_part() && gathering.placed().1 > 20_000);
-        assert_eq!(*threads.lock(), [theirs].into());
+        let mut builder = MultipartBuilder::new(&ledgers, &config, &lane, 1 << 20);
+        builder.fill(1 << 20).await.unwrap();
+        assert!(builder.fits_one_part() && builder.placed().1 > 20_000);
+        assert_eq!(*threads.lock(), [pool_thread].into());
         tasks.stop();
     }
 }

@@ -1,9 +1,10 @@
-//! A range of an object on its way: one request, and a second one for what is left where the first is late (`hedge.rs`).
+//! Streams one byte range of an object. If the request is slow, a second (hedged) request is sent for the
+//! remainder; `hedge.rs` decides when.
 //!
-//! Both go on until one is ahead of the other at the reader's place: the second has to overtake the first before that is given up, so
-//! that asking twice never makes anything later. Nothing is kept of what comes twice.
+//! Both requests keep running, and the first is dropped only after the second has overtaken it. Hedging
+//! therefore never delays a read. Duplicate bytes are discarded.
 
-use super::Shared;
+use super::ReaderInner;
 use super::hedge::Progress;
 use crate::blob::{Arriving, BlobError};
 use crate::format::footer::Row;
@@ -18,55 +19,55 @@ use std::time::Duration;
 /// One request.
 struct Request<'a> {
     pieces: Arriving<'a>,
-    /// Where in the object the next piece begins.
+    /// Object offset of this request's next chunk.
     at: u64,
     from: u64,
     sent: Mono,
     first_byte: Option<Mono>,
 }
 
-/// What happened first.
+/// The next event of a read.
 enum Next {
-    /// A piece, or the end, of the first request or of the second.
+    /// A chunk or the end of a stream. The flag is `true` for the hedged request.
     Piece(bool, Option<Result<Bytes, BlobError>>),
     Late,
 }
 
-/// A range on its way.
-pub(super) struct Arrival<'a> {
-    shared: &'a Shared,
+/// A range read in progress.
+pub(super) struct HedgedRead<'a> {
+    shared: &'a ReaderInner,
     topic: TopicId,
     key: &'a str,
     begun: Mono,
     range: Range<u64>,
-    /// Where the next piece begins that nobody has got yet.
+    /// Object offset of the next byte to return to the caller.
     at: u64,
     first: Request<'a>,
     second: Option<Request<'a>>,
 }
 
-impl<'a> Arrival<'a> {
+impl<'a> HedgedRead<'a> {
     /// Sends the request.
-    pub(super) fn new(shared: &'a Shared, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
-        let first = shared.ask(key, range.clone());
+    pub(super) fn new(shared: &'a ReaderInner, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
+        let first = Request::send(shared, key, range.clone());
         Self { shared, topic, key, begun: first.sent, at: range.start, range, first, second: None }
     }
 
-    /// The next piece, in order; `None` at the end of the range.
+    /// Returns the next chunk, or `None` at the end of the range.
     ///
     /// # Errors
-    /// No request brings any more.
+    /// All requests failed or ended early.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BlobError> {
         loop {
             if self.at >= self.range.end {
-                self.told(true);
+                self.record_result(true);
                 return Ok(None);
             }
             let next = self.step().await;
             match next {
-                Next::Late => self.ask_again(),
+                Next::Late => self.hedge(),
                 Next::Piece(by_second, Some(Ok(piece))) => {
-                    if let Some(piece) = self.took(by_second, piece) {
+                    if let Some(piece) = self.accept(by_second, piece) {
                         return Ok(Some(piece));
                     }
                 }
@@ -92,28 +93,33 @@ impl<'a> Arrival<'a> {
         }
     }
 
-    /// How long the first request may still take, where another could be sent. Before its first byte a store that asks for fewer requests
-    /// holds it back, and would hold the second as well.
+    /// Returns the time until the first request counts as slow, or `None` if hedging is not possible. While
+    /// the store is throttled, a request without a first byte is not hedged: the second would be delayed too.
     fn late_in(&self) -> Option<Duration> {
-        if self.second.is_some() || (self.first.first_byte.is_none() && self.shared.is_held_back()) {
+        let is_throttled = || self.shared.blobs.throttled().rate.is_some();
+        if self.second.is_some() || (self.first.first_byte.is_none() && is_throttled()) {
             return None;
         }
-        let patience = self.shared.hedge.lock().patience(self.first.at - self.first.from)?;
-        // One that is late and was not sent again is looked at a little later.
-        Some(patience.saturating_sub(self.first.took(self.shared.meters.now())).max(Duration::from_millis(5)))
+        let threshold = self.shared.hedge.lock().threshold(self.first.at - self.first.from)?;
+        // If the request is already slow but was not hedged, check again after a short delay.
+        Some(
+            threshold
+                .saturating_sub(self.first.elapsed(self.shared.meters.now()))
+                .max(Duration::from_millis(5)),
+        )
     }
 
-    fn ask_again(&mut self) {
-        let progress = Progress { came: self.first.at - self.first.from, left: self.range.end - self.at };
-        let took = self.first.took(self.shared.meters.now());
-        if self.shared.hedge.lock().again(progress, took) {
+    fn hedge(&mut self) {
+        let progress = Progress { received: self.first.at - self.first.from, left: self.range.end - self.at };
+        let took = self.first.elapsed(self.shared.meters.now());
+        if self.shared.hedge.lock().should_hedge(progress, took) {
             self.shared.asked_again.fetch_add(1, Ordering::Relaxed);
-            self.second = Some(self.shared.ask(self.key, self.at..self.range.end));
+            self.second = Some(Request::send(self.shared, self.key, self.at..self.range.end));
         }
     }
 
-    /// What is new of a piece. A second request that gets ahead takes the first one's place.
-    fn took(&mut self, by_second: bool, mut piece: Bytes) -> Option<Bytes> {
+    /// Returns the new bytes of a chunk. If the hedged request gets ahead, it replaces the first.
+    fn accept(&mut self, by_second: bool, mut piece: Bytes) -> Option<Bytes> {
         let now = self.shared.meters.now();
         let request = if by_second { self.second.as_mut()? } else { &mut self.first };
         if request.first_byte.is_none() {
@@ -130,19 +136,19 @@ impl<'a> Arrival<'a> {
         self.at = request.at;
         if let Some(second) = self.second.take_if(|_| by_second) {
             let overtaken = std::mem::replace(&mut self.first, second);
-            self.shared.ended(&overtaken);
+            overtaken.record_speed(self.shared);
         }
         Some(piece)
     }
 
-    /// A request has ended before the range did. What the other one brings is waited for, if there is one.
+    /// Handles a request that ended before the end of the range. Continues with the other request, if any.
     fn failed(&mut self, by_second: bool, error: Option<BlobError>) -> Result<(), BlobError> {
         self.shared.failed.fetch_add(1, Ordering::Relaxed);
         let Some(second) = self.second.take() else {
-            self.told(false);
+            self.record_result(false);
             let short = || BlobError::Failed {
                 key: self.key.to_owned(),
-                reason: format!("{} bytes of a range did not come", self.range.end - self.at),
+                reason: format!("response ended {} bytes early", self.range.end - self.at),
             };
             return Err(error.unwrap_or_else(short));
         };
@@ -152,53 +158,47 @@ impl<'a> Arrival<'a> {
         Ok(())
     }
 
-    fn told(&mut self, good: bool) {
+    fn record_result(&mut self, good: bool) {
         let bytes = self.range.end - self.range.start;
-        self.shared.ended(&self.first);
+        self.first.record_speed(self.shared);
         self.shared.meters.read_back(self.topic, self.begun, false, good.then_some(bytes));
     }
 }
 
-impl Request<'_> {
-    /// Since it was sent, or since its first byte.
-    fn took(&self, now: Mono) -> Duration {
+impl<'a> Request<'a> {
+    fn send(shared: &'a ReaderInner, key: &'a str, range: Range<u64>) -> Self {
+        shared.requests.fetch_add(1, Ordering::Relaxed);
+        shared.hedge.lock().sent();
+        let (at, sent) = (range.start, shared.meters.now());
+        Self { pieces: shared.blobs.arriving(key, range), at, from: at, sent, first_byte: None }
+    }
+
+    fn record_speed(&self, shared: &ReaderInner) {
+        shared.hedge.lock().ended(self.at - self.from, self.elapsed(shared.meters.now()));
+    }
+
+    /// Time since the first byte, or since the request was sent if no byte has arrived.
+    fn elapsed(&self, now: Mono) -> Duration {
         now.saturating_sub(self.first_byte.unwrap_or(self.sent))
     }
 }
 
-impl Shared {
-    fn ask<'a>(&'a self, key: &'a str, range: Range<u64>) -> Request<'a> {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        self.hedge.lock().sent();
-        let (at, sent) = (range.start, self.meters.now());
-        Request { pieces: self.blobs.arriving(key, range), at, from: at, sent, first_byte: None }
-    }
-
-    fn ended(&self, request: &Request<'_>) {
-        self.hedge.lock().ended(request.at - request.from, request.took(self.meters.now()));
-    }
-
-    fn is_held_back(&self) -> bool {
-        self.blobs.throttled().rate.is_some()
-    }
-}
-
-/// Cuts blocks out of pieces. Each has memory of its own, because an entry that is kept somewhere must not keep a whole answer; what came
-/// is copied there, once.
-pub(super) struct Cutter<'a> {
+/// Reassembles blocks from response chunks. Each block is copied once into its own allocation, so that a
+/// retained entry pins one block and not the whole response.
+pub(super) struct BlockAssembler<'a> {
     rows: std::slice::Iter<'a, Row>,
     row: Option<&'a Row>,
     block: BytesMut,
 }
 
-impl<'a> Cutter<'a> {
-    /// Of pieces that begin with the first of these blocks.
+impl<'a> BlockAssembler<'a> {
+    /// The first chunk must start at the first of `rows`.
     pub(super) fn new(rows: &'a [Row]) -> Self {
         let mut rows = rows.iter();
         Self { row: rows.next(), rows, block: BytesMut::new() }
     }
 
-    /// Takes from a piece what the next block lacks; the block, if it is whole.
+    /// Consumes bytes from `piece`. Returns the next block once it is complete.
     pub(super) fn cut(&mut self, piece: &mut Bytes) -> Option<(&'a Row, Bytes)> {
         let row = self.row?;
         let lacks = row.length as usize - self.block.len();

@@ -1,0 +1,61 @@
+//! Sources of byte ranges for verification: the store itself, or a buffer that serves many small reads from
+//! one large request.
+
+use crate::blob::{Answer, BlobError, Blobs};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use std::ops::Range;
+
+/// Reads byte ranges of objects.
+pub(crate) trait RangeSource: Sync {
+    /// Reads a range, which must lie within the object.
+    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
+}
+
+impl RangeSource for &dyn Blobs {
+    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        self.range(key, range)
+    }
+}
+
+/// Reads one object of `size` bytes through a buffer.
+pub(crate) struct BufferedObject<'b> {
+    blobs: &'b dyn Blobs,
+    size: u64,
+    chunk_bytes: u64,
+    buffered: Mutex<(u64, Bytes)>,
+}
+
+impl<'b> BufferedObject<'b> {
+    pub(crate) fn new(blobs: &'b dyn Blobs, size: u64, chunk_bytes: u64) -> Self {
+        Self { blobs, size, chunk_bytes, buffered: Mutex::new((0, Bytes::new())) }
+    }
+
+    fn buffered(&self, range: &Range<u64>) -> Option<Bytes> {
+        let buffered = self.buffered.lock();
+        let (start, bytes) = (buffered.0, &buffered.1);
+        let within = start <= range.start && range.end <= start + bytes.len() as u64;
+        within.then(|| bytes.slice((range.start - start) as usize..(range.end - start) as usize))
+    }
+
+    /// Makes sure that `range` is buffered. On a miss, fetches up to `chunk_bytes` from its start, or the
+    /// whole range if that is larger.
+    pub(crate) async fn fetch(&self, key: &str, range: Range<u64>) -> Result<(), BlobError> {
+        if self.buffered(&range).is_none() {
+            let end = (range.start + self.chunk_bytes).min(self.size).max(range.end);
+            let bytes = self.blobs.range(key, range.start..end).await?;
+            *self.buffered.lock() = (range.start, bytes);
+        }
+        Ok(())
+    }
+}
+
+impl RangeSource for BufferedObject<'_> {
+    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        match self.buffered(&range) {
+            Some(bytes) => std::future::ready(Ok(bytes)).boxed(),
+            None => self.blobs.range(key, range),
+        }
+    }
+}
