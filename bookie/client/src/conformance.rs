@@ -1,6 +1,6 @@
-//! What every [`BookieRpc`] must do, as named cases: run against the in-memory bookies here, against the engine and the network
-//! elsewhere. Each case uses ledgers of its own, so that the suite may run on a store that already holds others (ids from
-//! [`FIRST_LEDGER`] on must be unused).
+//! The conformance suite for [`BookieRpc`]. This crate runs it against the in-memory bookies, and the bookie
+//! crate against the storage engine and the gRPC transport. Each case uses its own ledgers, so the store may
+//! already hold others, as long as ids from [`FIRST_LEDGER`] on are unused.
 
 use crate::entry::{Entry, Header, Kind};
 use crate::record::{LedgerAttributes, LedgerKind};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// First ledger id the suite uses.
 pub const FIRST_LEDGER: u64 = 7_000_000;
 
-/// One case's view: a bookie and a ledger of its own.
+/// The bookie and ledger of one test case.
 struct Case {
     rpc: Arc<dyn BookieRpc>,
     me: BookieRef,
@@ -81,7 +81,7 @@ impl Case {
 /// Runs every case.
 ///
 /// # Panics
-/// When the bookie breaks a rule; the message names it.
+/// If the bookie violates a rule. The panic message names the rule.
 pub async fn bookie_rpc(rpc: Arc<dyn BookieRpc>, me: BookieRef) {
     let case = |n: u64| Case { rpc: rpc.clone(), me: me.clone(), ledger: LedgerId(FIRST_LEDGER + n) };
     what_was_added_reads_back(case(0)).await;
@@ -248,7 +248,7 @@ async fn an_add_without_entries_carries_term_and_bounds(c: Case) {
 
 async fn pipelined_adds_arrive_in_call_order(c: Case) {
     let adds: Vec<_> = (0..64).map(|n| c.adding(1, c.of(&[n]))).collect();
-    // Polled together: every add is called before any answer is awaited.
+    // Poll the futures together, so that all adds are sent before any response is awaited.
     let sent = futures::future::join_all(adds.into_iter().map(|add| c.send(&c.me, add))).await;
     assert!(sent.iter().all(Result::is_ok), "{sent:?}");
     let tail = c.fence(2, 0).await.expect("a fence");

@@ -1,7 +1,8 @@
-//! An entry: its id, a fixed header, an opaque payload, and one checksum over all of it.
+//! A ledger entry: an id, a fixed header, an opaque payload and one checksum over all three.
 //!
-//! The checksum binds the bytes to their ledger and id, so that a misdirected write shows. Term, LAC and LAFR travel *beside*
-//! an entry, never under its checksum: a recovery's write-back is byte-identical to the first write.
+//! The checksum also covers the ledger id, so a misdirected write is detected. Term, LAC and LAFR are sent
+//! beside an entry and are not covered by its checksum, so a recovery write-back is byte-identical to the
+//! original write.
 //!
 //! # Header, 32 bytes, little endian
 //! | offset | size | field |
@@ -10,26 +11,27 @@
 //! | 1 | 1 | kind: 1 messages, 2 cursor log |
 //! | 2 | 2 | flags, 0 |
 //! | 4 | 4 | messages in this entry, ≥ 1 for kind 1 |
-//! | 8 | 8 | index of the first message along the topic (kind 1) |
-//! | 16 | 8 | broker time stamp, ms since 1970 |
-//! | 24 | 6 | bytes of this ledger before this entry: headers and payloads of all lower ids |
+//! | 8 | 8 | topic-wide index of the first message (kind 1) |
+//! | 16 | 8 | broker timestamp, ms since the Unix epoch |
+//! | 24 | 6 | total header and payload bytes of all earlier entries in the ledger |
 //! | 30 | 2 | reserved, 0 |
 //!
-//! The broker-entry metadata of the Pulsar wire (time stamp, index of the last message) is made of this header at dispatch.
-//! The bytes before an entry let a recovery tell the length of a ledger from its last entry alone; the writer fills them in.
-//! An unknown version or kind is an error, never skipped.
+//! The broker uses the timestamp and message index for seeks, expiry and statistics. It does not send them to
+//! consumers as Pulsar broker-entry metadata. The writer fills in the byte offset, which lets recovery
+//! compute the ledger's length from the last entry alone. An unknown version or kind is an error; such an
+//! entry is never skipped.
 
 use bytes::Bytes;
 use geminga_common::checksum::Crc32c;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 
-/// Bytes of an encoded [`Header`].
+/// Size of an encoded [`Header`] in bytes.
 pub const HEADER_LEN: usize = 32;
 
-/// Payloads of fewer bytes are summed rather than reckoned with.
+/// For payloads shorter than this, computing the CRC is cheaper than combining it from a cached value.
 const PASS_BELOW: usize = 8 << 10;
 
-/// What an entry holds.
+/// The type of an entry's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Kind {
     /// Messages as a producer framed them: magic, CRC, metadata, payload.
@@ -41,25 +43,26 @@ pub enum Kind {
 /// The fixed header of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Header {
-    /// What the payload is.
+    /// Payload type.
     pub kind: Kind,
     /// How many messages the payload holds.
     pub messages: u32,
-    /// Index of its first message along the topic.
+    /// Topic-wide index of the first message.
     pub first_index: MessageIndex,
-    /// When the broker took it, ms since 1970.
+    /// Time at which the broker accepted the entry, in ms since the Unix epoch.
     pub timestamp_ms: u64,
-    /// Bytes of headers and payloads of all lower ids of the ledger, below 2^48. Filled in by the writer; leave it 0.
+    /// Total header and payload bytes of all earlier entries in the ledger; below 2^48. Callers pass 0 and
+    /// the writer fills it in.
     pub bytes_before: u64,
 }
 
-/// A header that cannot be read.
+/// Error from decoding an entry header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
     /// Written by a newer version.
     #[error("entry header version {0} is not known")]
     Version(u8),
-    /// Of a kind this version does not know.
+    /// The entry kind is unknown to this version.
     #[error("entry kind {0} is not known")]
     Kind(u8),
     /// Flags or reserved bytes that this version does not know.
@@ -68,7 +71,7 @@ pub enum HeaderError {
 }
 
 impl Header {
-    /// The bytes of the header.
+    /// Encodes the header.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
@@ -85,7 +88,7 @@ impl Header {
         out
     }
 
-    /// Reads a header back.
+    /// Decodes a header.
     ///
     /// # Errors
     /// A version, kind or flag that this build does not know.
@@ -110,7 +113,8 @@ impl Header {
     }
 }
 
-/// Payload of an entry, and its checksum where a pass over these very bytes has found it. Equal by its bytes; cloning shares them.
+/// An entry's payload, with its CRC32C cached if it has already been computed over these bytes. Equality
+/// compares only the bytes. Cloning shares the buffer.
 #[derive(Clone, Default)]
 pub struct Payload {
     bytes: Bytes,
@@ -118,15 +122,15 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// Bytes whose CRC32C, which `crc` tells, is known from a pass over them. It is not asked about short ones: they cost less to sum than to
-    /// reckon with.
+    /// Wraps bytes whose CRC32C is already known; `crc` returns it. `crc` is not called for short payloads,
+    /// where recomputing the checksum is cheaper than combining it.
     #[must_use]
     pub fn summed(bytes: Bytes, crc: impl FnOnce() -> u32) -> Self {
         let crc = (bytes.len() >= PASS_BELOW).then(crc);
         Self { bytes, crc }
     }
 
-    /// The bytes alone.
+    /// Returns the bytes and drops the cached checksum.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.bytes
@@ -180,7 +184,7 @@ impl std::fmt::Debug for Payload {
     }
 }
 
-/// An entry as it travels and is stored. Cloning shares the payload.
+/// An entry as it is sent and stored. Cloning shares the payload.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
     /// Its id in the ledger.
@@ -194,26 +198,27 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// An entry with its checksum computed.
+    /// Creates an entry and computes its checksum.
     #[must_use]
     pub fn new(ledger: LedgerId, id: EntryId, header: Header, payload: impl Into<Payload>) -> Self {
         let payload = payload.into();
         let head = head(ledger, id, &header);
         let crc = payload.add_to(head).value();
-        // The pass was just made.
+        // Cache the payload's CRC, derived from the entry CRC that was just computed.
         let len = payload.len() as u32;
         let payload = Payload::summed(payload.bytes, || head.tail_of(crc, len));
         Self { id, crc, header, payload }
     }
 
-    /// Whether the checksum holds for this ledger and id.
+    /// Returns whether the checksum matches, given the ledger that the entry should belong to.
     #[must_use]
     pub fn verify(&self, ledger: LedgerId) -> bool {
         self.crc == self.payload.add_to(head(ledger, self.id, &self.header)).value()
     }
 
-    /// Checksum of the payload, where it costs less than a pass over it: of what [`Entry::verify`] has found good it follows from the
-    /// entry's own. A copy that then differs from what was checked shows as damage.
+    /// Derives the payload's CRC32C from the entry's CRC without reading the payload. Returns `None` for
+    /// short payloads, where reading is cheaper. Call it only after [`Entry::verify`] has succeeded. If a
+    /// copy of the payload later differs from the verified bytes, it fails this checksum.
     #[must_use]
     pub fn payload_crc(&self, ledger: LedgerId) -> Option<u32> {
         let len = self.payload.len();
@@ -227,13 +232,13 @@ impl Entry {
     }
 }
 
-/// The checksum of an entry.
+/// Computes the checksum of an entry.
 #[must_use]
 pub fn checksum(ledger: LedgerId, id: EntryId, header: &Header, payload: &[u8]) -> u32 {
     head(ledger, id, header).update(payload).value()
 }
 
-/// Checksum of what comes before the payload: ledger, id and header.
+/// CRC state after the bytes that precede the payload: ledger id, entry id and header.
 fn head(ledger: LedgerId, id: EntryId, header: &Header) -> Crc32c {
     let mut head = [0_u8; 16 + HEADER_LEN];
     head[..8].copy_from_slice(&ledger.0.to_le_bytes());
@@ -266,7 +271,7 @@ mod tests {
             let known = entry(Payload::summed(bytes.clone(), || crc32c(&bytes)));
             assert_eq!(passed, known);
             assert!(passed.verify(LedgerId(1)) && !passed.verify(LedgerId(2)));
-            // As it comes from elsewhere: nothing is known of its bytes.
+            // An entry received from a peer has no cached payload CRC.
             let read = Entry { payload: bytes.clone().into(), ..passed };
             assert!(read.verify(LedgerId(1)) && !read.verify(LedgerId(2)));
             let sum = (len >= PASS_BELOW).then(|| crc32c(&bytes));

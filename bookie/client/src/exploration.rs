@@ -1,7 +1,9 @@
-//! Randomized exploration: the real writer, recovery and store machines over a network that delays, reorders and loses, driven by a
-//! seed. An omniscient observer checks I1–I6 after every step; a failing seed is printed and replays identically.
+//! The randomized explorer. It runs the real writer and recovery state machines against in-memory stores,
+//! over a simulated network that delays, reorders and drops messages. An observer with access to all state
+//! checks invariants I1 to I4, I10, I15 and I20. A failing seed is printed and replays identically.
 //!
-//! Adds of one sender to one bookie stay in order (the seam promises it); everything else may overtake.
+//! Adds from one sender to one bookie stay in order, as `BookieRpc` guarantees. All other messages may be
+//! reordered.
 
 mod exhaustive;
 mod world;
@@ -11,11 +13,11 @@ use geminga_common::ids::EntryId;
 use geminga_common::rng::Rng;
 use world::World;
 
-/// (E, Qw, Qa) explored, by turns.
+/// The (E, Qw, Qa) settings, which successive seeds use in turn.
 const QUORUMS: [(u32, u32, u32); 7] =
     [(1, 1, 1), (2, 2, 1), (2, 2, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (5, 3, 2)];
 
-/// One schedule; the error names the broken invariant.
+/// Runs one random schedule. The error names the violated invariant.
 fn schedule(seed: u64) -> Result<World, String> {
     let mut rng = Rng::seeded(seed);
     let (e, w, a) = QUORUMS[(seed % QUORUMS.len() as u64) as usize];
@@ -63,7 +65,7 @@ fn twenty_thousand_schedules_keep_every_invariant() {
     }
 }
 
-/// "0 violations" proves something only if the schedules reach the interesting places.
+/// Checks that the schedules reach the rare paths. Without that, finding no violation would prove little.
 #[test]
 fn the_schedules_reach_the_rare_paths() {
     let mut seen = world::Seen::default();
@@ -85,7 +87,7 @@ fn a_seed_replays_identically() {
     }
 }
 
-/// T1 (BookKeeper #2614), as a story: an entry on Qa−1 bookies, recovery that never heard of it, the old writer going on.
+/// BookKeeper #2614: an entry is on Qa−1 bookies, recovery does not see it, and the old writer continues.
 #[test]
 fn t1_an_entry_below_its_ack_quorum_never_completes_after_the_close() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);
@@ -105,7 +107,8 @@ fn t1_an_entry_below_its_ack_quorum_never_completes_after_the_close() {
     w.check().unwrap();
 }
 
-/// T2 (BookKeeper #2615): a fresh fragment whose bookies know no LAC; recovery must not reach into the fragment before.
+/// BookKeeper #2615: the bookies of a new fragment have no LAC. Recovery must not modify the previous
+/// fragment.
 #[test]
 fn t2_recovery_of_a_fresh_fragment_leaves_the_one_before_alone() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 6);
@@ -125,7 +128,7 @@ fn t2_recovery_of_a_fresh_fragment_leaves_the_one_before_alone() {
     assert!(w.fragments().is_sorted_by(|a, b| a.first < b.first));
 }
 
-/// T5 (BookKeeper #4701): an add admitted before the fence is in the tail, one after it is refused, whatever the interleaving.
+/// BookKeeper #4701: an add accepted before the fence is in the fence response, and a later add is rejected.
 #[test]
 fn t5_an_add_is_either_in_the_tail_or_refused() {
     for add_first in [true, false] {
@@ -146,8 +149,8 @@ fn t5_an_add_is_either_in_the_tail_or_refused() {
     }
 }
 
-/// T6 (BookKeeper #4812): the ensemble is replaced by empty bookies at the same addresses after the close; the old writer must not
-/// gather acks there.
+/// BookKeeper #4812: after the close, empty bookies replace the ensemble at the same addresses. The old
+/// writer must not get acks from them.
 #[test]
 fn t6_empty_bookies_at_the_same_addresses_take_nothing_from_the_old_writer() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);
@@ -162,7 +165,7 @@ fn t6_empty_bookies_at_the_same_addresses_take_nothing_from_the_old_writer() {
     assert_eq!(w.acked(), Some(EntryId(0)), "entry 1 never completes");
 }
 
-/// The rule of R5: a write-back tells the base, never its own progress.
+/// R5: a write-back carries the base as its LAC, never the recovery's own progress.
 #[test]
 fn a_crash_amid_write_backs_leaves_no_entry_below_its_quorum() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);
@@ -186,7 +189,7 @@ mod museum {
     use crate::mutant::Mutant;
     use geminga_common::museum::bring_back;
 
-    /// Every bug of the museum turns the exploration red within this many seeds.
+    /// The explorer detects each of these injected bugs within 20 000 seeds.
     #[test]
     fn every_mutant_is_caught() {
         for mutant in [Mutant::FenceWithoutTerm, Mutant::TrustAmnesiac, Mutant::ProgressAsLac] {
@@ -194,7 +197,8 @@ mod museum {
             let caught = first_failure(0..20_000);
             drop(back);
             let (seed, error) = caught.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
-            // A liveness failure alone would be no proof that acknowledged data is at stake.
+            // Require a safety violation. A liveness failure would not show that acknowledged data is at
+            // risk.
             assert!(
                 error.starts_with("I1") || error.starts_with("I2:"),
                 "{mutant:?} at seed {seed}: {error}"

@@ -1,5 +1,7 @@
-//! [`Ledgers`]: what a managed ledger sees of the replication protocol. Metadata changes come as *plans* (conditions and
-//! writes), so that the owner commits them together with its own topic record in one transaction.
+//! [`Ledgers`]: the interface that a managed ledger uses to create, write, read, recover and delete ledgers.
+//!
+//! Metadata changes are returned as *plans* (conditions and writes). The ledger's owner commits a plan in the
+//! same transaction as its own topic record.
 
 pub(crate) mod client;
 pub(crate) mod hedge;
@@ -30,7 +32,7 @@ pub struct NewEntry {
     pub payload: Payload,
 }
 
-/// A ledger about to be created: commit `compares` and `ops`, then open its writer.
+/// The plan for creating a ledger. Commit `compares` and `ops`, then call [`Ledgers::writer`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreatePlan {
     /// The ledger.
@@ -47,14 +49,14 @@ pub struct CreatePlan {
     pub ops: Vec<Op>,
 }
 
-/// A writer about to close: commit `compares` and `ops` (which remove the open record), and keep `closed`.
+/// The plan for closing a ledger. Commit `compares` and `ops`, and store `closed` in the same transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClosePlan {
-    /// What is to be kept of the ledger in its owner's record.
+    /// The summary that the owner stores in its own record.
     pub closed: ClosedLedger,
-    /// Conditions: the record is still open at this writer's term.
+    /// Condition: the ledger record is unchanged since this writer last wrote or read it.
     pub compares: Vec<Compare>,
-    /// Writes: the open record goes (or stays Closed with `repair` when some id is below its write quorum).
+    /// Deletes the ledger record, or stores it as closed if some entries need repair.
     pub ops: Vec<Op>,
 }
 
@@ -64,23 +66,23 @@ pub enum CreateError {
     /// Too few writable bookies.
     #[error("{available} writable bookies, {needed} needed")]
     NotEnoughBookies {
-        /// Writable now.
+        /// Number of writable bookies.
         available: usize,
-        /// Needed by the ack quorum.
+        /// The ack quorum.
         needed: usize,
     },
 }
 
-/// Why appends failed; every one told by [`Progress`] is final for the writer.
+/// Why an append failed. An error reported in [`Progress::failed`] is permanent for that writer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum AppendError {
-    /// A recoverer took over: outcomes of pending appends are decided by recovery.
+    /// Another owner has started recovery, which decides the outcome of pending appends.
     #[error("fenced: another owner recovers this ledger")]
     Fenced,
-    /// Too few bookies take writes; pending outcomes are unknown.
+    /// Too few bookies accept writes. The outcome of pending appends is unknown.
     #[error("ack quorum not reachable")]
     NotEnoughBookies,
-    /// This entry can never be stored.
+    /// The entry exceeds the size limit; a retry cannot succeed.
     #[error("entry of {size} bytes is above the limit of {limit}")]
     TooLarge {
         /// Size in bytes.
@@ -88,7 +90,7 @@ pub enum AppendError {
         /// Limit in bytes.
         limit: usize,
     },
-    /// The store is full.
+    /// A bookie's disk is full, and no other bookie can replace it.
     #[error("disk is full")]
     DiskFull,
     /// The writer was closed.
@@ -96,23 +98,25 @@ pub enum AppendError {
     Closed,
 }
 
-/// What to do about damage of the only copy there is.
+/// Advice appended to errors about an unreplicated ledger that is corrupt.
 const ONLY_COPY_DAMAGED: &str = "this is the only copy. Stop the server and put the file back from a copy, or run `geminga admin accept-loss`, \
      which tells what is lost and goes on without it";
 
 /// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// A quorum proves that the entry does not exist. For an id at or below the LAC this is an incident.
+    /// Enough bookies reported the entry absent to prove that it does not exist. At or below the LAC, this
+    /// means data loss.
     #[error("entry {0} does not exist")]
     NoSuchEntry(EntryId),
-    /// No holder could answer now; retry.
+    /// No bookie returned the entry. Retry later.
     #[error("entry {0} cannot be read now")]
     Unavailable(EntryId),
-    /// It cannot be read, and neither can the only copy of it heal: what is damaged, in words.
+    /// The only copy is corrupt, so it cannot be repaired. The string describes the location of the
+    /// corruption.
     #[error("entry {0} cannot be read: {1}; {ONLY_COPY_DAMAGED}")]
     Damaged(EntryId, String),
-    /// The only copy lost these entries, and that was accepted: they are gone for good.
+    /// The only copy of these entries was lost, and an operator has accepted the loss.
     #[error("entries {} to {} are lost for good", .0.first, .0.last)]
     Lost(IdRange),
 }
@@ -120,46 +124,48 @@ pub enum ReadError {
 /// Why a recovery did not close its ledger.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// No record of the ledger: it was closed and folded, or deleted.
+    /// The ledger has no record: it was closed and merged into its owner's record, or it was deleted.
     #[error("ledger {0} has no record")]
     NoRecord(LedgerId),
-    /// Undecided for now (too few answers), with the bookies that were asked in vain, in words: the ledger stays Recovering; retry with backoff.
+    /// Too few bookies answered to determine the last entry. The string lists the bookies that failed. The
+    /// ledger stays in the `Recovering` state; retry with backoff.
     #[error("tail of ledger {0} cannot be decided yet: {1}; see to these bookies, their logs tell more")]
     Undecided(LedgerId, String),
-    /// Undecided, and for good: the only copy of it is damaged, where, in words.
+    /// The last entry cannot be determined because the only copy is corrupt, and retrying does not help. The
+    /// string describes the location of the corruption.
     #[error("tail of ledger {0} cannot be decided: {1}; {ONLY_COPY_DAMAGED}")]
     Damaged(LedgerId, String),
-    /// Another recoverer is ahead.
+    /// Other recoveries kept changing the ledger record or fencing this one.
     #[error("another recovery of ledger {0} is ahead")]
     Superseded(LedgerId),
-    /// Metadata failed.
+    /// The metadata store returned an error.
     #[error(transparent)]
     Metadata(#[from] MetaError),
 }
 
-/// Where a ledger's entries are.
+/// The information needed to locate a ledger's entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerView {
     /// The ledger.
     pub id: LedgerId,
     /// Its quorum.
     pub quorum: QuorumSpec,
-    /// Its fragments, first ids rising.
+    /// Its fragments, ordered by first entry id.
     pub fragments: Vec<Fragment>,
 }
 
 impl ClosedLedger {
-    /// Where the entries of a closed ledger are.
+    /// Returns the information needed to read this ledger.
     #[must_use]
     pub fn view(&self) -> LedgerView {
         LedgerView { id: self.id, quorum: self.quorum, fragments: self.fragments.clone() }
     }
 }
 
-/// Something a writer waits for has happened. Opaque: hand it back to [`Writer::on_event`] on the owner's task.
+/// An opaque completion or timer event for a writer. Pass it to [`Writer::on_event`] on the owner's task.
 #[derive(Debug)]
 pub struct WriterEvent {
-    /// Which ledger's writer it is for.
+    /// The ledger whose writer must receive the event.
     pub ledger: LedgerId,
     pub(crate) kind: crate::writer::EventKind,
 }
@@ -167,37 +173,40 @@ pub struct WriterEvent {
 /// Called from any thread; must only queue the event for the owner's task.
 pub type WriterEvents = Arc<dyn Fn(WriterEvent) + Send + Sync>;
 
-/// Whether what an open ledger has acknowledged has all its copies.
+/// Replication status of the acknowledged entries of an open ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Copies {
-    /// It has.
+    /// No copies are known to be missing.
     Full,
-    /// A slot is vacant: entries lack copies, and so will the next ones until a bookie is found for it.
+    /// A slot is vacant. Entries stay under-replicated, including new ones, until a bookie fills the slot.
     Vacant,
-    /// Entries may lack copies, and there is a place for them: repair makes up for them once the ledger is closed.
+    /// Entries may be under-replicated, and a bookie can take the copies. Repair starts once the ledger is
+    /// closed.
     RepairDue,
 }
 
-/// How far a writer has come.
+/// A snapshot of a writer's progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// Last acknowledged entry: everything up to it is durable on its ack quorum.
+    /// Last add confirmed: this entry and all earlier ones are durable on an ack quorum.
     pub lac: Option<EntryId>,
-    /// Last entry that is on all of its write quorum, or recorded as due for repair. Before closing, give it up to 1 s to reach
-    /// `lac`: what is missing then is recorded for repair.
+    /// Last add fully replicated: this entry and all earlier ones are on their whole write quorum or are
+    /// recorded for repair. Before closing, wait up to 1 s for it to reach `lac`. The close records any
+    /// remaining gap for repair.
     pub lafr: Option<EntryId>,
-    /// Last entry handed out by `append`.
+    /// Last entry id assigned by `append`.
     pub last_sent: Option<EntryId>,
-    /// A change of the ensemble is being committed: acks wait for it, and a close planned now would race with it.
+    /// An ensemble change is being committed. Acknowledgements wait for it. Do not plan a close now: both are
+    /// conditional on the record's revision, so one of them would fail.
     pub changing: bool,
-    /// Whether all copies are there, as far as the record says and the writer was told.
+    /// Replication status, based on the ledger record and on the suspects passed to [`Writer::probe`].
     pub copies: Copies,
-    /// Set once the writer can go no further.
+    /// Set once the writer has failed permanently.
     pub failed: Option<AppendError>,
 }
 
 impl Progress {
-    /// Whether nothing is in flight: neither an append nor a change of the ensemble.
+    /// Returns whether no append and no ensemble change is in flight.
     #[must_use]
     pub fn drained(&self) -> bool {
         self.lac == self.last_sent && !self.changing
@@ -208,35 +217,37 @@ impl Progress {
 pub trait Writer: Send {
     /// The ledger.
     fn ledger(&self) -> LedgerId;
-    /// Its fragments so far, for reading back.
+    /// Returns the current fragments, for reading the open ledger.
     fn view(&self) -> LedgerView;
-    /// Sends entries with the next ids; the answer is the first of them. Acknowledged when [`Progress::lac`] reaches them.
+    /// Assigns consecutive ids to the entries, sends them and returns the first id. An entry is acknowledged
+    /// when [`Progress::lac`] reaches its id.
     ///
     /// # Errors
-    /// The writer has failed or is closed: nothing was sent.
+    /// The writer has failed or is closed, or an entry is too large. Nothing was sent.
     fn append(&mut self, entries: Vec<NewEntry>) -> Result<EntryId, AppendError>;
-    /// Takes an event in; tells the progress after it.
+    /// Handles an event and returns the resulting progress.
     fn on_event(&mut self, event: WriterEvent) -> Progress;
-    /// The progress now.
+    /// Returns the current progress.
     fn progress(&self) -> Progress;
-    /// These are said to be dead or to have lost something: asks the members among them, and replaces those who do not
-    /// answer as who they were, without waiting for the next append. What comes of it are events. Where any fragment names one whose
-    /// copies may be lost, [`Progress::copies`] says that repair is due.
+    /// Sends an empty add to each suspect in the current ensemble, and replaces those that fail, without
+    /// waiting for the next append. The results arrive as events. If any fragment contains a suspect whose
+    /// copies may be lost, [`Progress::copies`] reports that repair is due.
     fn probe(&mut self, suspects: &[Suspect]);
-    /// Stops intake and tells how to close at the LAC. Call it when drained or failed for lack of bookies; after `Fenced` the
-    /// ledger is its recoverer's.
+    /// Stops accepting appends and returns the plan that closes the ledger at the LAC. Call it when the
+    /// writer is drained or has failed for lack of bookies. Only recovery may close a fenced ledger.
     ///
     /// # Errors
-    /// [`AppendError::Fenced`] when this writer may not close.
+    /// [`AppendError::Fenced`] if the writer was fenced.
     fn plan_close(&mut self) -> Result<ClosePlan, AppendError>;
 }
 
-/// A recovered ledger: closed, its record at `revision`.
+/// The result of recovery: a closed ledger whose record is stored at `revision`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// What is to be kept of it in its owner's record.
+    /// The summary that the owner stores in its own record.
     pub closed: ClosedLedger,
-    /// Conditions and writes that fold the closed record into its owner's (they remove `l/{id}` unless repair is due).
+    /// Conditions and writes to commit together with the owner's record. They delete `l/{id}` unless repair
+    /// is due.
     pub compares: Vec<Compare>,
     /// See `compares`.
     pub ops: Vec<Op>,
@@ -244,28 +255,31 @@ pub struct Recovered {
     pub revision: Revision,
     /// The term that closed it.
     pub term: Term,
-    /// Header of the last entry, if there is one: the message index runs on from here.
+    /// Header of the last entry, if any. The topic's message index continues from it.
     pub last_header: Option<Header>,
-    /// Attributes as the bookies hold them.
+    /// The attributes stored on the bookies, or those in the ledger record if no bookie returned any.
     pub attributes: Option<Arc<LedgerAttributes>>,
-    /// Entries that were acknowledged, as far as is known, and are gone for good, rising; also such beyond the end.
+    /// Ranges of entries that are known to have been acknowledged and are permanently lost, ascending. They
+    /// may extend beyond the last entry.
     pub lost: Vec<IdRange>,
 }
 
-/// The ledger protocol as seen by an owner of ledgers.
+/// The ledger operations available to an owner of ledgers.
 pub trait Ledgers: Send + Sync + 'static {
-    /// A fresh id above `above`, from this process's leased block; to be used within [`ID_LIFE`].
+    /// Returns an unused id greater than `above`, from this process's leased block. Use it within
+    /// [`ID_LIFE`].
     fn allocate_id(&self, above: Option<LedgerId>) -> BoxFuture<'static, Result<LedgerId, MetaError>>;
     /// Chooses an ensemble. Nothing is written.
     ///
     /// # Errors
     /// Too few writable bookies.
     fn plan_create(&self, id: LedgerId, attributes: LedgerAttributes) -> Result<CreatePlan, CreateError>;
-    /// The writer of a ledger whose plan was committed at `revision`.
+    /// Returns the writer for a ledger whose plan was committed at `revision`.
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer>;
     /// Fences, recovers and closes a ledger. Idempotent; safe against a live writer and other recoverers.
     fn recover(&self, id: LedgerId) -> BoxFuture<'static, Result<Recovered, RecoverError>>;
-    /// Reads a contiguous run from `first` up to `last`, checksums verified, at least one entry.
+    /// Reads consecutive entries from `first` up to at most `last` and verifies their checksums. Returns at
+    /// least one entry.
     fn read(
         &self,
         view: &LedgerView,
@@ -274,12 +288,13 @@ pub trait Ledgers: Send + Sync + 'static {
         bytes_max: usize,
         class: ReadClass,
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>>;
-    /// Whether entries of this ledger were lost, or may have been, and that was accepted for good: what is left of it need not be all.
+    /// Returns whether an operator has accepted a loss that may affect this ledger, so that it may be
+    /// incomplete.
     fn may_lack(&self, _view: &LedgerView) -> bool {
         false
     }
-    /// Deletes a tombstoned ledger from every bookie of its fragments, and from those that repair replaced there; true once all have
-    /// confirmed, or are given up for good.
-    /// A bookie that merely cannot be reached has not.
+    /// Deletes a ledger whose tombstone is committed from all bookies in its fragments and from its former
+    /// holders. Returns true once each of them has confirmed the deletion or has been permanently removed. An
+    /// unreachable bookie does not count as confirmed.
     fn delete(&self, view: &LedgerView) -> BoxFuture<'static, bool>;
 }

@@ -1,23 +1,24 @@
-//! The replication protocol: everything that turns single bookies into ledgers that cannot lose an acknowledged entry.
+//! The ledger client: the replication protocol that stores ledgers on bookies without losing an acknowledged
+//! entry. `docs/ledger-protocol.md` specifies the protocol, its terms and its invariants (I1 to I20).
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
 //! | [`entry`] | an entry, its fixed header and its checksum |
-//! | [`rpc`] | [`rpc::BookieRpc`], the seam to bookies, and its messages |
-//! | [`record`] | the ledger record in metadata: state, term, fragments, repair |
-//! | [`placement`] | which bookies a ledger goes to |
-//! | [`registry`] | which bookies there are, followed through metadata |
-//! | [`quorum`] | ensemble ≥ write quorum ≥ ack quorum; write sets, coverage (pure) |
-//! | [`writer`] | the writer machine and the shell that drives it |
-//! | [`recovery`] | FenceTail recovery: machine and shell |
-//! | [`repair`] | closed ledgers back to their write quorum: plan, driver, the destination's side |
-//! | [`ledgers`] | [`ledgers::Ledgers`], what a managed ledger sees, and [`ledgers::LedgerClient`] |
-//! | [`grpc`] | [`grpc::GrpcBookies`]: bookies that are processes of their own |
-//! | [`older`] | bookies, after metadata were accepted that are older than what they had seen |
-//! | [`watermark`] | raising the dead-id watermark: creators first, bookies last |
-//! | `conformance` (feature `test-util`) | what every [`rpc::BookieRpc`] must do |
-//! | [`mutant`] | known bugs that tests can bring back |
-//! | `memory` (feature `test-util`) | bookies in memory, for tests |
+//! | [`rpc`] | [`rpc::BookieRpc`], the interface to bookies, and its messages |
+//! | [`record`] | the ledger record in metadata: state, term, fragments, repair ranges |
+//! | [`placement`] | choice of bookies for an ensemble |
+//! | [`registry`] | the registered bookies, watched in the metadata store |
+//! | [`quorum`] | quorum sizes, write sets and fencing coverage |
+//! | [`writer`] | the writer state machine and its driver |
+//! | [`recovery`] | the recovery state machine and its driver |
+//! | [`repair`] | re-replication of closed ledgers |
+//! | [`ledgers`] | [`ledgers::Ledgers`], the interface for managed ledgers, and [`ledgers::LedgerClient`] |
+//! | [`grpc`] | [`grpc::GrpcBookies`], the transport to remote bookies |
+//! | [`older`] | access to bookies after an accepted metadata rollback |
+//! | [`watermark`] | the dead-id watermark, below which bookies reject adds |
+//! | [`mutant`] | bugs that tests can inject |
+//! | `conformance` (feature `test-util`) | tests that every [`rpc::BookieRpc`] must pass |
+//! | `memory` (feature `test-util`) | in-memory bookies for tests |
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;

@@ -1,7 +1,8 @@
-//! Bookies in memory, for tests: several [`store::Store`]s behind one [`BookieRpc`], with faults that are switched per bookie and
-//! a stepping mode in which nothing arrives until the test says so.
+//! In-memory bookies for tests: several [`store::Store`]s behind one [`BookieRpc`]. Faults can be set per
+//! bookie. In stepping mode, a call is delivered only when the test says so.
 //!
-//! Calls are carried out under one lock and answered outside of it, on the caller's thread; a callback may call back in.
+//! Calls run under one lock. Their callbacks run on the caller's thread after the lock is released, so they
+//! may re-enter.
 
 pub mod store;
 #[cfg(test)]
@@ -27,23 +28,24 @@ use store::Store;
 /// Faults of one bookie. All off by default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Faults {
-    /// Calls fail at once, unexecuted; their callers learn nothing.
+    /// Calls fail immediately with an unknown outcome and are not executed.
     pub down: bool,
-    /// Calls are carried out, their answers kept until [`MemoryBookies::release`].
+    /// Calls are executed, but their responses are held until [`MemoryBookies::release`].
     pub hold_answers: bool,
-    /// Calls are carried out, their answers lost: callers are told "unknown".
+    /// Calls are executed, but the caller sees an unknown outcome.
     pub lose_answers: bool,
-    /// Adds are refused with this.
+    /// Adds fail with this error.
     pub refuse_adds: Option<AddError>,
-    /// Answers take this long. Needs a tokio runtime.
+    /// Delay of each response. Requires a Tokio runtime.
     pub delay: Duration,
 }
 
-/// What a call got to: a store, or nothing.
+/// The store that a call reached, or `None` if the bookie is down.
 type Reached<'a> = Option<&'a mut Store>;
-/// Tells the caller; made by carrying a call out.
+/// Delivers the result of an executed call to its caller.
 type Answer = Box<dyn FnOnce() + Send>;
-/// Carries a call out at a store (`None`: not reached). The flag asks for the answer "unknown" all the same.
+/// Executes a call on a store. If the flag is set, the caller sees an unknown outcome regardless of the
+/// result.
 type Call = Box<dyn FnOnce(Reached<'_>, bool) -> Answer + Send>;
 
 struct Bookie {
@@ -52,7 +54,7 @@ struct Bookie {
     held: VecDeque<Answer>,
 }
 
-/// A call on its way, in stepping mode.
+/// A call that waits for delivery in stepping mode.
 struct Underway {
     to: BookieId,
     what: String,
@@ -88,25 +90,26 @@ impl MemoryBookies {
         bookies
     }
 
-    /// All bookies as they are now.
+    /// Returns the id and current incarnation of every bookie.
     #[must_use]
     pub fn refs(&self) -> Vec<BookieRef> {
         self.world.lock().bookies.values().map(|b| b.store.me().clone()).collect()
     }
 
-    /// Switches faults of a bookie.
+    /// Changes a bookie's faults.
     pub fn faults(&self, id: &BookieId, change: impl FnOnce(&mut Faults)) {
         if let Some(bookie) = self.world.lock().bookies.get_mut(id) {
             change(&mut bookie.faults);
         }
     }
 
-    /// Looks into or changes a store, behind the protocol's back.
+    /// Inspects or modifies a store directly.
     pub fn with_store<T>(&self, id: &BookieId, look: impl FnOnce(&mut Store) -> T) -> Option<T> {
         self.world.lock().bookies.get_mut(id).map(|bookie| look(&mut bookie.store))
     }
 
-    /// Loses a bookie's data. With `tells` it comes back as another incarnation; without, it lies.
+    /// Erases a bookie's data. With `new_incarnation` it gets a new incarnation, as a real bookie must.
+    /// Without it, the bookie hides the loss.
     pub fn wipe(&self, id: &BookieId, tells: bool) {
         self.with_store(id, |store| store.wipe(tells));
     }
@@ -117,7 +120,7 @@ impl MemoryBookies {
         self.world.lock().adds
     }
 
-    /// Gives the answers a bookie holds, and stops holding them.
+    /// Delivers a bookie's held responses and stops holding new ones.
     pub fn release(&self, id: &BookieId) {
         let held = match self.world.lock().bookies.get_mut(id) {
             Some(bookie) => {
@@ -129,30 +132,31 @@ impl MemoryBookies {
         held.into_iter().for_each(|answer| answer());
     }
 
-    /// From now on calls wait for [`Self::deliver`], or no longer (those that wait stay until delivered).
+    /// Turns stepping mode on or off. While it is on, calls wait for [`Self::deliver`]. Turning it off does
+    /// not deliver the waiting calls.
     pub fn stepping(&self, on: bool) {
         self.world.lock().stepping = on;
     }
 
-    /// The calls that wait, in call order: where to, and what.
+    /// Returns the destination and description of each waiting call, in call order.
     #[must_use]
     pub fn underway(&self) -> Vec<(BookieId, String)> {
         self.world.lock().underway.iter().map(|u| (u.to.clone(), u.what.clone())).collect()
     }
 
-    /// Lets the `index`th waiting call arrive.
+    /// Delivers the waiting call at `index`.
     ///
     /// # Panics
-    /// When there is none.
+    /// If `index` is out of range.
     pub fn deliver(&self, index: usize) {
         let Underway { to, call, .. } = self.world.lock().underway.remove(index);
         self.arrive(&to, call);
     }
 
-    /// Loses the `index`th waiting call: its caller is told "unknown".
+    /// Drops the waiting call at `index`. Its caller sees an unknown outcome.
     ///
     /// # Panics
-    /// When there is none.
+    /// If `index` is out of range.
     pub fn lose(&self, index: usize) {
         let Underway { call, .. } = self.world.lock().underway.remove(index);
         call(None, false)();
@@ -203,7 +207,7 @@ impl MemoryBookies {
         let me = to.clone();
         let call: Call = Box::new(move |reached, lost| {
             let result = reached.map(|store| run(store, &me)).filter(|_| !lost).unwrap_or_else(unknown);
-            // Whoever asked may have gone.
+            // The caller may have dropped its future.
             Box::new(move || drop(told.send(result)))
         });
         self.submit(to, what, call);

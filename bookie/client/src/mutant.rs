@@ -1,44 +1,50 @@
-//! The room's list of known bugs that tests bring back, to show that the simulations would catch them.
+//! Bugs that tests can inject into this crate, to show that the simulations detect them.
+//!
+//! Without the `museum` feature, [`active`] is always false and the compiler removes the injected code.
 
 use geminga_common::museum::Exhibit;
 pub use geminga_common::museum::active;
 
-/// A bug that can be brought back. Numbers are those of the reliability brief.
+/// An injectable bug. The numbers identify the bugs in test names and in the simulators' documentation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Mutant {
-    /// 1: a fence that answers without refusing the old writer (BookKeeper #2614).
+    /// 1: a bookie answers a fence request but keeps accepting the old writer's adds (BookKeeper #2614).
     FenceWithoutTerm,
     /// 2: recovery starts below the last fragment when its bookies know no LAC (BookKeeper #2615).
     RecoverFromBelow,
-    /// 3: "nothing here" of a bookie that lost its store is believed (BookKeeper #2612, #4812).
+    /// 3: recovery trusts "not found" from a bookie that lost its data (BookKeeper #2612, #4812).
     TrustAmnesiac,
     /// 4: a recovery waits for every bookie, however long one hangs (BookKeeper #1067).
     WaitForAll,
-    /// 7: a ledger's record is written over whatever is there (BOOKKEEPER-584).
+    /// 7: a ledger record is overwritten without checking its revision (BOOKKEEPER-584).
     StaleWriter,
-    /// 10: what a listing lacks is deleted (BookKeeper #870).
+    /// 10: garbage collection deletes ledgers that are missing from a metadata listing (BookKeeper #870).
     GcByListing,
-    /// 13: a checksum that fails ends a read instead of asking another holder (BookKeeper #4789).
+    /// 13: a checksum mismatch fails the read instead of trying another bookie (BookKeeper #4789).
     DamageEndsRead,
-    /// 26: what a slow slot lacks is kept for it without bound (Pulsar #12169).
+    /// 26: the writer buffers entries for a slow bookie without limit (Pulsar #12169).
     LagUnbounded,
-    /// 40: what is sent again was drained by the first sending (BookKeeper #4829).
+    /// 40: a resent entry is empty because the first send consumed its buffer (BookKeeper #4829).
     ResendDrained,
-    /// One dead-id watermark for creators and bookies: raised after the scan, not before it (storage.md 1.4).
+    /// Ledger creation and bookies share one dead-id watermark, which is raised after the scan for open
+    /// ledgers.
     OneWatermark,
-    /// The owner's epoch is the revision at which it took over, which goes back when metadata is restored.
+    /// The owner epoch is the metadata revision of the takeover, which decreases when metadata is restored
+    /// from a backup.
     EpochOfRevision,
-    /// Recovery's write-backs tell the recoverer's own progress as LAC (storage.md 1.5 R5).
+    /// Recovery write-backs carry the recovery's own progress as their LAC.
     ProgressAsLac,
-    /// A store that lost data is let go of without asking whether others hold what it holds.
+    /// A store that lost data is released without checking that other bookies hold its entries.
     ReleaseUnchecked,
-    /// What a slow bookie acknowledged above the LAC counts for the one that takes its place.
+    /// A slow bookie's acks above the LAC are credited to its replacement.
     SlowKeepsAcks,
-    /// What a slow bookie lacks when another takes its place is not recorded for repair.
+    /// The entries that a slow bookie lacks when it is replaced are not recorded for repair.
     SlowOwesNothing,
-    /// What a bookie lost that says so while the change by which it leaves is being committed is forgotten.
+    /// A data loss is forgotten if the bookie reports it while the ensemble change that removes it is being
+    /// committed.
     LateLossForgotten,
-    /// In a degraded ensemble entries wait for the vacant slot: the window counts from LAFR, which stands still (storage.md 1.6).
+    /// The writer waits for acks from a vacant slot, so the LAFR never advances and the lag limit is
+    /// exceeded.
     WindowFromLafr,
 }
 

@@ -1,10 +1,13 @@
-//! The way to bookies once a cluster has gone on with metadata that are older than what bookies had seen (`registry::seen`). Ledgers of that
-//! time may have been closed, moved and deleted since, by a history that nobody knows any more.
+//! A [`BookieRpc`] wrapper for a cluster that has accepted a metadata rollback (see
+//! [`crate::registry::seen`]). Ledgers in the restored metadata may have been closed, moved or deleted after
+//! the backup, and no record of that remains.
 //!
-//! A ledger that was open then, and that a bookie knows as deleted, ends empty, whoever missed the deletion; unless it may have gone to an object
-//! store, where it still has readers: then it stays as it is, and its topic shut. Nothing else is assumed: a closed
-//! ledger that was deleted since has no entries any more, and who stands in it waits until a person has it skip. All of them may lack something
-//! (`may_lack`), so that who keeps subscriptions knows that some are forgotten.
+//! If a ledger is open in the restored metadata and any bookie reports it as deleted, recovery closes it as
+//! empty, even if other bookies missed the deletion. The exception is a ledger that may have been offloaded
+//! and is still readable there: it is left unchanged, and its topic stays unavailable. A closed ledger that
+//! was deleted after the backup has no entries, and a subscription positioned in it waits until an operator
+//! skips it. `may_lack` is true for all ledgers from before the rollback, so that cursor recovery knows that
+//! subscriptions may be missing.
 
 use crate::rpc::{
     Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, Doubt, IdRange, LedgerStat, Presence, Proof,
@@ -18,7 +21,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Calls to bookies, over metadata that were accepted although they were older.
+/// Wraps calls to bookies after an accepted metadata rollback.
 pub struct Older {
     rpc: Arc<dyn BookieRpc>,
     up_to: LedgerId,
@@ -27,15 +30,16 @@ pub struct Older {
 }
 
 impl Older {
-    /// `up_to`: the highest ledger id of the time before they were accepted. `end_empty`: the only ledgers that end empty when they were deleted,
-    /// where others may be in an object store; `None`: all.
+    /// Creates the wrapper. `up_to` is the highest ledger id from before the rollback was accepted.
+    /// `end_empty` lists the ledgers that may be closed as empty if they were deleted; the others may be in
+    /// the object store. `None` allows it for all.
     #[must_use]
     pub fn new(rpc: Arc<dyn BookieRpc>, up_to: LedgerId, end_empty: Option<BTreeSet<LedgerId>>) -> Self {
         Self { rpc, up_to, end_empty, deleted: Arc::default() }
     }
 }
 
-/// Nothing is there, and nothing will be.
+/// Returns the fence response for a ledger with no entries.
 fn nothing() -> Tail {
     Tail {
         lac: None,
@@ -77,7 +81,7 @@ impl BookieRpc for Older {
                     }
                     Ok(nothing())
                 }
-                // It missed the deletion.
+                // This bookie missed the deletion.
                 Ok(_) if deleted.lock().contains(&ledger) => Ok(nothing()),
                 answer => answer,
             }
@@ -93,8 +97,9 @@ impl BookieRpc for Older {
         if add.ledger > self.up_to {
             return self.rpc.add(to, add, done);
         }
-        // The watermark of that history refuses writers for good: a recovery may do with the copies that are there. Of what was deleted one
-        // begins anew, and finds nothing.
+        // The bookie's dead-id watermark may have passed this ledger, so it rejects write-backs permanently.
+        // Report that as `Unknown`, so that recovery can finish with the existing copies. If the ledger is
+        // known to be deleted, keep the error: recovery then restarts and finds it empty.
         let (deleted, ledger) = (self.deleted.clone(), add.ledger);
         let done = move |result| {
             done(match result {
@@ -116,11 +121,11 @@ impl BookieRpc for Older {
         let (rpc, to) = (self.rpc.clone(), to.clone());
         async move {
             match answer.await {
-                // It does not say whether that was lost or deleted.
+                // `DataLoss` does not distinguish a lost ledger from a deleted one.
                 ReadAnswer::Unknown(Doubt::DataLoss)
                     if matches!(rpc.stat(&to, ledger).await, Err(ControlError::Tombstoned)) =>
                 {
-                    // Its index is what says so.
+                    // The tombstone comes from the bookie's index.
                     ReadAnswer::NotFound(Proof::from_intact_index())
                 }
                 answer => answer,

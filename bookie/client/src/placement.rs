@@ -1,5 +1,5 @@
-//! Which bookies a ledger goes to. The seam is narrow on purpose: the protocol asks for some bookies outside a set, and takes
-//! fewer when there are no more; zones, load and labels are the placement's own affair.
+//! The [`Placement`] interface, which chooses the bookies for an ensemble. The protocol asks for a number of
+//! bookies outside an excluded set and accepts fewer. Zones, load and labels are left to the implementation.
 
 pub mod zones;
 
@@ -9,28 +9,31 @@ use std::fmt;
 
 /// Chooses bookies.
 pub trait Placement: Send + Sync + 'static {
-    /// Up to `count` writable bookies, most wanted first, none of `exclude`, none twice. A bookie of an excluded name but another
-    /// incarnation is another store and may be chosen: else a ledger over a node that lost its disk could not be closed for
-    /// want of a spare. Never blocks: it answers from what it knows.
+    /// Returns up to `count` distinct writable bookies that are not in `exclude`, best first. Never blocks.
+    ///
+    /// A new incarnation of an excluded bookie is a different store and may be chosen. Otherwise a ledger on
+    /// a bookie that lost its disk could be impossible to close for lack of a spare.
     fn choose(&self, count: usize, exclude: &[BookieRef]) -> Vec<BookieRef>;
-    /// Bookies to stand beside `keep`, the members of an ensemble that stay; `exclude` holds all its members, those to be replaced too.
+    /// Chooses bookies to join `keep`, the members that stay in an ensemble. `exclude` contains all members,
+    /// including those being replaced.
     fn replace(&self, count: usize, keep: &[BookieRef], exclude: &[BookieRef]) -> Vec<BookieRef> {
-        // Who stays matters to those alone who know where bookies stand.
+        // Only topology-aware placements need `keep`.
         let _ = keep;
         self.choose(count, exclude)
     }
-    /// In what way the last ensemble that was chosen fell short of what was asked for; `None` when it did not.
+    /// Returns how the most recently chosen ensemble violates the placement policy, or `None` if it complies.
     fn degraded(&self) -> Option<Degraded> {
-        // Who always answers the same has nothing to choose from.
+        // A fixed placement has no policy to violate.
         None
     }
-    /// A number that moves when it is time for writers to ask [`Placement::instead_of_slow`] about their members.
+    /// A counter that changes when writers should call [`Placement::instead_of_slow`] for their members.
     fn slow_told(&self) -> u64 {
-        // Who does not measure finds nobody slow.
+        // A placement without latency measurements reports no slow bookies.
         0
     }
-    /// A bookie to take the place of `member` of an open ledger, because `member` is slow, beside `keep`; `exclude` holds all members.
-    /// `None`: it is not slow, or nobody better could stand in its place. Slow is better than missing.
+    /// Returns a replacement for `member` if it is slow. `keep` contains the members that stay, and `exclude`
+    /// all members. Returns `None` if `member` is not slow or no better bookie exists, because a slow bookie
+    /// is better than a vacant slot.
     fn instead_of_slow(
         &self,
         member: &BookieRef,
@@ -40,27 +43,28 @@ pub trait Placement: Send + Sync + 'static {
         let _ = (member, keep, exclude);
         None
     }
-    /// How often a bookie was found slow since the start.
+    /// Returns the number of slow bookie quarantines since startup.
     fn slow_verdicts(&self) -> u64 {
         0
     }
-    /// Whether a bookie has no room for messages. It still takes what cursor logs write.
+    /// Returns whether a bookie's disk is too full for messages. It still accepts cursor log entries.
     fn full(&self, bookie: &BookieRef) -> bool {
-        // Only who follows the registry can know.
+        // This requires the registry.
         let _ = bookie;
         false
     }
-    /// Whether a bookie's store is given up for good, so that nobody need wait for it to delete anything. Being out of reach is
-    /// not enough.
+    /// Returns whether a bookie has been permanently removed, so that deletions need not wait for it. Being
+    /// unreachable is not enough.
     fn given_up(&self, bookie: &BookieRef) -> bool {
-        // Only who follows the registry can know.
+        // This requires the registry.
         let _ = bookie;
         false
     }
 }
 
-/// Leaves full bookies, which come last, out of those found for a ledger of messages, as long as `enough` remain: a vacant slot is asked
-/// about now and then, one whose bookie refuses everything costs two changes of the record each time, and acknowledgements wait for both.
+/// For a topic data ledger, removes full bookies from the end of `found` as long as `enough` remain. A vacant
+/// slot is cheaper than a bookie that rejects every add: each attempt with such a bookie costs two ensemble
+/// changes, and acknowledgements wait for both.
 pub(crate) fn with_room(
     placement: &dyn Placement,
     kind: LedgerKind,
@@ -74,21 +78,21 @@ pub(crate) fn with_room(
     found
 }
 
-/// What a placement tells of itself.
+/// Placement statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// In what way the last ensemble fell short.
+    /// How the most recent ensemble violates the placement policy, if it does.
     pub degraded: Option<Degraded>,
-    /// How often a bookie was found slow since the start.
+    /// Number of slow bookie quarantines since startup.
     pub slow_verdicts: u64,
 }
 
-/// In what way the last ensemble fell short.
+/// Describes an ensemble with too few bookies or zones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Degraded {
-    /// Bookies asked for and found.
+    /// Number of bookies required, and number found.
     pub bookies: (usize, usize),
-    /// Zones that the rule asks for, and zones that the ensemble stands in.
+    /// Number of zones required, and number that the ensemble spans.
     pub zones: (usize, usize),
 }
 
@@ -99,7 +103,7 @@ impl fmt::Display for Degraded {
     }
 }
 
-/// Always the same bookies, in the same order: standalone, and tests.
+/// Chooses from a fixed list of bookies in order. Used by standalone servers and tests.
 #[derive(Clone, Debug)]
 pub struct StaticPlacement(Vec<BookieRef>);
 

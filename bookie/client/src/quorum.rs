@@ -1,12 +1,13 @@
-//! Quorum arithmetic: pure, owned by nobody, used by writer, recovery and reads alike, so that all three agree on where an
-//! entry lives and on what a set of silent bookies leaves undecided.
+//! Quorum arithmetic. The writer, recovery and reads share these pure functions, so they agree on which
+//! bookies store an entry and on how many answers are needed for a decision.
 //!
-//! Invariants: E ≥ Qw ≥ Qa ≥ 1 by construction; the write set of entry `e` is Qw consecutive slots from `e mod E`. Slots are
-//! kept as bit masks because the writer touches one per entry and per ack.
+//! Invariants: ensemble size (E) ≥ write quorum (Qw) ≥ ack quorum (Qa) ≥ 1, by construction. The write set of
+//! entry `e` is the Qw consecutive slots that start at `e mod E`. Slot sets are bit masks because the writer
+//! updates one per entry and per ack.
 
 use geminga_common::ids::EntryId;
 
-/// Most slots an ensemble may have.
+/// Maximum ensemble size.
 pub const ENSEMBLE_MAX: u32 = 32;
 
 /// A set of ensemble slots.
@@ -30,43 +31,43 @@ impl SlotSet {
         self.0 &= !(1 << slot);
     }
 
-    /// Whether the slot is in the set; a number that is no slot at all is in none.
+    /// Returns whether the set contains `slot`. Returns false for an out-of-range slot number.
     #[must_use]
     pub fn contains(self, slot: u32) -> bool {
         1_u32.checked_shl(slot).is_some_and(|bit| self.0 & bit != 0)
     }
 
-    /// How many slots it holds.
+    /// Returns the number of slots in the set.
     #[must_use]
     pub fn len(self) -> u32 {
         self.0.count_ones()
     }
 
-    /// Whether it holds none.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Slots in both.
+    /// Set intersection.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// Slots in either.
+    /// Set union.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Slots of this set that are not in the other.
+    /// Set difference.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// The slots, rising.
+    /// Iterates over the slots in ascending order.
     pub fn iter(self) -> impl Iterator<Item = u32> {
         (0..ENSEMBLE_MAX).filter(move |slot| self.contains(*slot))
     }
@@ -94,7 +95,7 @@ pub struct QuorumSpec {
     ack: u32,
 }
 
-/// Numbers that are no quorum.
+/// An invalid combination of ensemble size, write quorum and ack quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "ensemble {ensemble}, write quorum {write}, ack quorum {ack}: need 32 >= ensemble >= write >= ack >= 1"
@@ -109,10 +110,10 @@ impl QuorumSpec {
     /// One copy on one bookie: standalone.
     pub const SINGLE: QuorumSpec = QuorumSpec { ensemble: 1, write: 1, ack: 1 };
 
-    /// A quorum.
+    /// Validates the sizes and creates a quorum.
     ///
     /// # Errors
-    /// Anything but 32 ≥ ensemble ≥ write ≥ ack ≥ 1.
+    /// The sizes do not satisfy 32 ≥ ensemble ≥ write ≥ ack ≥ 1.
     pub fn new(ensemble: u32, write: u32, ack: u32) -> Result<Self, QuorumError> {
         if ensemble <= ENSEMBLE_MAX && ensemble >= write && write >= ack && ack >= 1 {
             Ok(Self { ensemble, write, ack })
@@ -121,26 +122,27 @@ impl QuorumSpec {
         }
     }
 
-    /// Bookies of a fragment.
+    /// Ensemble size: the number of slots in a fragment.
     #[must_use]
     pub fn ensemble(self) -> u32 {
         self.ensemble
     }
 
-    /// Copies of an entry.
+    /// Write quorum: the number of copies of each entry.
     #[must_use]
     pub fn write(self) -> u32 {
         self.write
     }
 
-    /// Copies that must be durable before an entry is acknowledged.
+    /// Ack quorum: the number of copies that must be durable before an entry is acknowledged.
     #[must_use]
     pub fn ack(self) -> u32 {
         self.ack
     }
 
-    /// How many authoritative "not found" prove that an entry was never acknowledged and, once these bookies are fenced, never
-    /// will be: fewer than `ack` bookies are left that could hold it.
+    /// The negative quorum, Qw − Qa + 1. This many authoritative "not found" answers leave fewer than Qa
+    /// bookies that could hold the entry, so it was never acknowledged. If those bookies are fenced, it never
+    /// will be.
     #[must_use]
     pub fn negative(self) -> u32 {
         self.write - self.ack + 1
@@ -158,14 +160,14 @@ impl QuorumSpec {
         self.window((entry.0 % u64::from(self.ensemble)) as u32, self.write)
     }
 
-    /// The slots that store an entry, the entry's own first.
+    /// Returns the write set of an entry in order, starting at slot `entry mod E`.
     pub fn write_order(self, entry: EntryId) -> impl Iterator<Item = u32> {
         let start = (entry.0 % u64::from(self.ensemble)) as u32;
         (0..self.write).map(move |i| (start + i) % self.ensemble)
     }
 
-    /// Whether silence of these slots leaves too few bookies, in every write set, for an entry to be acknowledged behind our
-    /// back: fewer than `ack` of each Qw consecutive slots are unknown.
+    /// Returns whether every write set contains fewer than Qa of the `unknown` slots. If all other slots are
+    /// fenced, the old writer can then no longer reach an ack quorum for any entry.
     #[must_use]
     pub fn covered(self, unknown: SlotSet) -> bool {
         (0..self.ensemble).all(|start| self.window(start, self.write).and(unknown).len() < self.ack)
@@ -205,7 +207,7 @@ mod tests {
         assert_eq!(spec.write_set(EntryId(9)), [0, 1, 4].into_iter().collect());
     }
 
-    /// T17. Brute force: with the unknown slots free to hold anything, is there an entry whose ack quorum fits into them alone?
+    /// Compares with a brute-force search for an entry whose ack quorum fits entirely into the unknown slots.
     #[test]
     fn coverage_agrees_with_brute_force_for_every_ensemble_up_to_seven() {
         for spec in every_spec() {

@@ -1,5 +1,5 @@
-//! The ledger record in metadata, and what its owner keeps of it once it is closed. Plain data with private invariants; the
-//! stored form (protobuf, version first) is in this file too, so that one file owns the format.
+//! The ledger record in the metadata store, and the summary that the owner keeps once the ledger is closed.
+//! The `stored` submodule defines their encoding.
 
 use crate::mutant::{Mutant, active};
 use crate::quorum::{QuorumSpec, SlotSet};
@@ -14,11 +14,13 @@ mod tests;
 
 pub use stored::DecodeError;
 
-/// Names one write of a record, so that its author can tell an unknown outcome from a lost race.
+/// A random id for one write of a record. After an unknown outcome, the author reads the record back and
+/// compares this id to learn whether its write was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct OpId(pub u64);
 
-/// A ledger's record in metadata: exists while it is open, recovering, or closed with repair due.
+/// A ledger's record in the metadata store. It exists while the ledger is open, recovering, or closed with
+/// repair due.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LedgerRecord {
     /// The ledger.
@@ -29,27 +31,27 @@ pub struct LedgerRecord {
     pub state: LedgerState,
     /// Its quorum.
     pub quorum: QuorumSpec,
-    /// Where its entries are; first ids rise strictly, the first is 0, never empty.
+    /// Never empty. First entry ids start at 0 and increase strictly.
     pub fragments: Vec<Fragment>,
-    /// Ids that may be below their write quorum.
+    /// Entry ranges that may be under-replicated.
     pub repair: Vec<RepairRange>,
-    /// Who it belongs to.
+    /// Identifies the ledger's owner.
     pub attributes: Arc<LedgerAttributes>,
-    /// The write that made this version.
+    /// The write that produced this version of the record.
     pub op_id: OpId,
 }
 
 impl LedgerRecord {
-    /// The fragment that is written to.
+    /// Returns the last fragment, which receives new entries.
     ///
     /// # Panics
-    /// Never for a record that was decoded: an empty list of fragments is refused there.
+    /// If there are no fragments. Decoding rejects such a record.
     #[must_use]
     pub fn last_fragment(&self) -> &Fragment {
         self.fragments.last().expect("a ledger has at least one fragment")
     }
 
-    /// What the owner keeps, if the ledger is closed.
+    /// Returns the summary that the owner keeps, or `None` if the ledger is not closed.
     #[must_use]
     pub fn closed(&self) -> Option<ClosedLedger> {
         let LedgerState::Closed { last, length } = self.state else { return None };
@@ -74,13 +76,14 @@ pub enum LedgerKind {
     CursorLog,
 }
 
-/// Who a ledger belongs to. Sent with the first add a bookie sees, journalled there, returned by fencing: a stray ledger can
-/// find its owner, and metadata can be rebuilt.
+/// Identifies a ledger's owner. The writer sends the attributes with its first add to each bookie, which
+/// journals them and returns them in fence responses. They make it possible to trace an orphaned ledger and
+/// to rebuild metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LedgerAttributes {
-    /// What it is for.
+    /// What the ledger stores.
     pub kind: LedgerKind,
-    /// The owner's name for people: topic or bundle.
+    /// Human-readable name of the owning topic or bundle.
     pub owner: String,
     /// The topic's id; for a cursor log the id of the log.
     pub topic: TopicId,
@@ -94,16 +97,16 @@ pub struct LedgerAttributes {
     pub first_index: MessageIndex,
 }
 
-/// From `first` on, entries live on this ensemble.
+/// A range of entries stored on one ensemble. It starts at `first` and ends where the next fragment starts.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Fragment {
     /// First entry of the fragment.
     pub first: EntryId,
-    /// Slot → bookie; `None` is a vacant slot (recorded under-replication).
+    /// The bookie in each slot. `None` is a vacant slot, which means that the fragment is under-replicated.
     pub ensemble: Vec<Option<BookieRef>>,
 }
 
-/// Entries that may be below their write quorum on a slot.
+/// A range of entries that one slot may be missing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RepairRange {
     /// First id.
@@ -119,38 +122,39 @@ pub struct RepairRange {
 pub enum LedgerState {
     /// One writer may append at the record's term.
     Open,
-    /// A recoverer at the record's term is closing it.
+    /// A recovery at the record's term is closing the ledger.
     Recovering,
     /// Final.
     Closed {
-        /// Last entry; `None` when it holds none.
+        /// Last entry; `None` if the ledger is empty.
         last: Option<EntryId>,
         /// Bytes of headers and payloads.
         length: u64,
     },
 }
 
-/// What an owner keeps of a closed ledger.
+/// The summary of a closed ledger that its owner stores.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ClosedLedger {
     /// The ledger.
     pub id: LedgerId,
-    /// Last entry; `None` when it holds none.
+    /// Last entry; `None` if the ledger is empty.
     pub last: Option<EntryId>,
     /// Bytes of headers and payloads.
     pub length: u64,
     /// Term that closed it.
     pub term: Term,
-    /// Its quorum: readers need it to find an entry and to believe that one is absent.
+    /// Readers need the quorum to locate an entry and to prove that one is absent.
     pub quorum: QuorumSpec,
-    /// Where its entries are.
+    /// The ensembles that store the entries.
     pub fragments: Vec<Fragment>,
-    /// Ids that may be below their write quorum.
+    /// Entry ranges that may be under-replicated.
     pub repair: Vec<RepairRange>,
 }
 
 impl ClosedLedger {
-    /// Whether `other` is this ledger with other members or repair ranges, and nothing else: all that a repair may change.
+    /// Returns whether `other` differs from this ledger at most in ensemble members and repair ranges, which
+    /// are all that repair may change.
     #[must_use]
     pub fn is_repaired(&self, other: &Self) -> bool {
         let shape = |l: &Self| l.fragments.iter().map(|f| (f.first, f.ensemble.len())).collect::<Vec<_>>();
@@ -168,7 +172,8 @@ impl Fragment {
     }
 }
 
-/// Closes the ranges that still grow, at the last entry of the ledger; ranges beyond it vanish.
+/// Truncates repair ranges, including open-ended ones, at the ledger's last entry. Drops ranges that start
+/// after it.
 #[must_use]
 pub fn close_repair(repair: &[RepairRange], last: Option<EntryId>) -> Vec<RepairRange> {
     let end = |range: &RepairRange| match (range.last, last) {
@@ -189,7 +194,7 @@ pub fn close_repair(repair: &[RepairRange], last: Option<EntryId>) -> Vec<Repair
 }
 
 impl LedgerRecord {
-    /// The transaction that puts this record over the one read at revision `over`; every change of a record is one.
+    /// Returns the transaction that writes this record if the stored one is still at revision `over`.
     #[must_use]
     pub fn replacing(&self, key: String, over: Revision) -> Txn {
         let unchanged = Compare::ModRevision(key.clone(), over);
@@ -197,7 +202,7 @@ impl LedgerRecord {
         Txn { compares, ops: vec![Op::put(key, self.encode())] }
     }
 
-    /// Where its entries are.
+    /// Returns the information needed to read this ledger.
     #[must_use]
     pub fn view(&self) -> crate::ledgers::LedgerView {
         crate::ledgers::LedgerView { id: self.id, quorum: self.quorum, fragments: self.fragments.clone() }

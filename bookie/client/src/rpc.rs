@@ -1,9 +1,10 @@
-//! [`BookieRpc`]: the seam between the ledger protocol and the bookies that store entries. Implementations: in-process
-//! (`geminga-bookie`), in-memory ([`crate::memory`]), gRPC (with the cluster issue). One conformance suite holds for all.
+//! [`BookieRpc`]: the interface between the ledger protocol and the bookies that store entries. It has three
+//! implementations: in-process (`geminga-bookie`), gRPC ([`crate::grpc`]) and in-memory (`memory`, for
+//! tests). All must pass the `conformance` suite.
 //!
-//! Every data call carries the incarnation it expects; a bookie of another incarnation answers `WrongIncarnation`, which counts
-//! as *unknown*. Reads answer `Found | NotFound | Unknown`: every error path is `Unknown`, and only an intact index can prove
-//! `NotFound`.
+//! Every call names the incarnation that it expects. A bookie with another incarnation answers
+//! `WrongIncarnation`, which says nothing about whether an entry existed. Reads answer `Found`, `NotFound` or
+//! `Unknown`. Every error path returns `Unknown`, and only an intact index can prove `NotFound`.
 
 use crate::entry::Entry;
 use crate::quorum::QuorumSpec;
@@ -13,7 +14,8 @@ use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use std::fmt;
 use std::sync::Arc;
 
-/// A bookie's store: its stable name and the incarnation whose content counts.
+/// Identifies a *store*: the data of one bookie in one incarnation. A bookie that loses its data keeps its id
+/// and gets a new incarnation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BookieRef {
     /// Stable name.
@@ -28,45 +30,47 @@ impl fmt::Display for BookieRef {
     }
 }
 
-/// Entries for one ledger, ids rising. Acknowledged as a whole, once every entry, the term and the attributes are durable.
+/// A request to store entries of one ledger. The bookie acknowledges the whole request once the entries, the
+/// term and the attributes are durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Add {
     /// The ledger.
     pub ledger: LedgerId,
-    /// The writer's term; below the bookie's term for this ledger it is refused.
+    /// The writer's term. The bookie rejects the add if it has seen a higher term for this ledger.
     pub term: Term,
-    /// Last entry known to be acknowledged; `None` before the first.
+    /// Last add confirmed; `None` until the first entry is acknowledged.
     pub lac: Option<EntryId>,
-    /// Last entry known to be on all of its write quorum.
+    /// Last add fully replicated: the last entry that is on its whole write quorum or recorded for repair.
     pub lafr: Option<EntryId>,
-    /// Who the ledger belongs to; on the first add to each bookie.
+    /// Sent until the bookie has acknowledged an add for this ledger.
     pub attributes: Option<Arc<LedgerAttributes>>,
-    /// The entries, ids rising; may be empty to carry a term or LAC alone.
+    /// The entries in ascending id order. May be empty, to send only a term or LAC.
     pub entries: Vec<Entry>,
 }
 
 /// Why an add was not stored, or may not have been.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum AddError {
-    /// A recoverer with a higher term has been here: this writer is over.
+    /// A recovery with a higher term has fenced the ledger. The writer must stop.
     #[error("fenced by term {0}")]
     StaleTerm(Term),
-    /// Another incarnation answers at this bookie's name.
+    /// The bookie's incarnation differs from the one in the request.
     #[error("bookie has another incarnation")]
     WrongIncarnation,
-    /// The ledger is sealed at `last` and the entry lies beyond.
+    /// The ledger is sealed at the given last entry, and the add goes beyond it.
     #[error("ledger is sealed at {0:?}")]
     Sealed(Option<EntryId>),
     /// The ledger has been deleted.
     #[error("ledger is deleted")]
     Tombstoned,
-    /// The id holds other bytes: a protocol violation, nothing was overwritten.
+    /// The entry already exists with different content. This is a protocol violation; nothing was
+    /// overwritten.
     #[error("entry {0} already holds other bytes")]
     Conflict(EntryId),
     /// The bytes do not match their checksum.
     #[error("entry {0} fails its checksum")]
     Corrupt(EntryId),
-    /// Entry too large for this store; it will never fit.
+    /// The entry exceeds this bookie's size limit.
     #[error("entry {id} of {size} bytes is above this store's limit of {limit}")]
     TooLarge {
         /// The entry.
@@ -76,21 +80,21 @@ pub enum AddError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// No room on disk.
+    /// The bookie's disk is full.
     #[error("disk is full")]
     DiskFull,
-    /// The store has failed (an fsync error, damage): it takes nothing any more.
+    /// The store has failed, for example after an fsync error, and accepts no more writes.
     #[error("store has failed")]
     Failed,
-    /// Not reached, timed out or shut down: the outcome is unknown.
+    /// The bookie was unreachable, timed out or shut down. The add may or may not be stored.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),
 }
 
-/// Told once, from any thread, when an add is durable or refused. Must not block.
+/// Callback invoked exactly once, from any thread, with the result of an add. It must not block.
 pub type AddDone = Box<dyn FnOnce(Result<(), AddError>) + Send>;
 
-/// Who reads, so that a bookie can keep catch-up readers from slowing the tail.
+/// The priority class of a read. Bookies use it to keep catch-up reads from delaying tailing reads.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadClass {
     /// Near the tail.
@@ -101,7 +105,8 @@ pub enum ReadClass {
     Repair,
 }
 
-/// A range read: the longest contiguous run from `first`, up to `last` and `bytes_max` (at least one entry).
+/// A request for consecutive entries from `first`, limited by `last` and `bytes_max`. The first entry is
+/// returned even if it exceeds `bytes_max`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Read {
     /// The ledger.
@@ -112,54 +117,58 @@ pub struct Read {
     pub last: EntryId,
     /// Stop after this many payload bytes.
     pub bytes_max: usize,
-    /// Who asks.
+    /// Priority class.
     pub class: ReadClass,
 }
 
-/// Proof that an intact index was asked: the only way to say `NotFound`.
+/// A token that shows that an intact index was consulted. [`ReadAnswer::NotFound`] cannot be built without
+/// one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Proof(());
 
 impl Proof {
-    /// To be called by an index lookup that has checked that its shard is intact and the range undamaged, nowhere else; `older` passes on
-    /// that a bookie has a tombstone of the ledger.
+    /// Creates the token. Call this only after an index lookup that has checked that its shard is intact and
+    /// the range is not corrupt, or to relay such a result: the gRPC decoder relays "not found", and
+    /// [`crate::older`] relays a bookie's tombstone.
     #[must_use]
     pub fn from_intact_index() -> Self {
         Self(())
     }
 }
 
-/// Why an answer is unknown.
+/// Why a read returned [`ReadAnswer::Unknown`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Doubt {
     /// Reading failed or the bytes do not match their checksum.
     Damaged,
     /// The store lost data it once held.
     DataLoss,
-    /// Another incarnation answers.
+    /// The bookie's incarnation differs from the one in the request.
     WrongIncarnation,
-    /// Not reached, timed out, or shut down.
+    /// The bookie was unreachable, timed out or shut down.
     Unreachable,
 }
 
 /// The answer to a read.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum ReadAnswer {
-    /// A run of entries from the first id wanted on; never empty. The run may be shorter than asked for.
+    /// Consecutive entries that start at the first requested id. Never empty, but may be fewer than
+    /// requested.
     Found(Vec<Entry>),
-    /// The first id wanted was never stored here (provable).
+    /// An intact index shows that this bookie does not have the first requested entry.
     NotFound(Proof),
-    /// Nothing can be said about the first id wanted.
+    /// The bookie may or may not have stored the first requested entry.
     Unknown(Doubt),
-    /// From the first id wanted up to this one nothing is here, and something was: the only copy lost it, and that was accepted for good.
-    /// No proof that it was never written.
+    /// The only copy of the entries from the first requested id up to `last` was lost, and an operator has
+    /// accepted the loss. This is not proof that they were never written. Only the in-process transport
+    /// returns it.
     Lost {
-        /// Last id of what is lost, within what was asked for.
+        /// Last lost id within the requested range.
         last: EntryId,
     },
 }
 
-/// A closed range of ids.
+/// An inclusive range of entry ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IdRange {
     /// First id.
@@ -168,34 +177,36 @@ pub struct IdRange {
     pub last: EntryId,
 }
 
-/// What a bookie holds of a ledger's tail, answered after it durably refuses lower terms.
+/// The response to a fence request: the entries that a bookie holds at the end of a ledger. The bookie sends
+/// it only after it has durably recorded the new term.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Tail {
-    /// Highest LAC this bookie was told.
+    /// Highest LAC that this bookie has received.
     pub lac: Option<EntryId>,
-    /// Highest LAFR this bookie was told.
+    /// Highest LAFR that this bookie has received.
     pub lafr: Option<EntryId>,
-    /// Ids present at or above `from`, as runs, rising.
+    /// Ranges of ids at or above `from` that the bookie has, ascending.
     pub present: Vec<IdRange>,
-    /// Ids at or above `from` that may or may not be present (damage), as runs, rising: neither found nor provably absent.
+    /// Ranges of ids at or above `from` that corruption makes neither readable nor provably absent,
+    /// ascending.
     pub doubtful: Vec<IdRange>,
-    /// Of the present ids at or above `max(from, lac)`, the first, up to 1 MiB: what is below this bookie's LAC no recovery asks for,
-    /// and the entry at the LAC is the last one of a ledger that went quiet.
+    /// The first present entries at or above `max(from, lac)`, up to 1 MiB. Recovery never needs entries
+    /// below this bookie's LAC. The entry at the LAC is included because it may be the ledger's last one.
     pub entries: Vec<Entry>,
-    /// Attributes, if an add brought them.
+    /// The ledger's attributes, if the bookie has received them.
     pub attributes: Option<Arc<LedgerAttributes>>,
-    /// The only copy lost something, and that was accepted for good: of what is neither present nor doubtful nothing is proven, and
-    /// nothing more will ever be known.
+    /// This is the only copy, it lost data, and an operator has accepted the loss. An id that is in neither
+    /// `present` nor `doubtful` may then have existed. Only the in-process transport sets this.
     pub lacks: bool,
 }
 
 /// Why a control call did not succeed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum ControlError {
-    /// Another recoverer is ahead.
+    /// A recovery with a higher term has fenced the ledger.
     #[error("fenced by term {0}")]
     StaleTerm(Term),
-    /// Another incarnation answers.
+    /// The bookie's incarnation differs from the one in the request.
     #[error("bookie has another incarnation")]
     WrongIncarnation,
     /// The ledger has been deleted.
@@ -209,31 +220,32 @@ pub enum ControlError {
     Unknown(&'static str),
 }
 
-/// What a bookie knows of a ledger.
+/// A bookie's state for one ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerStat {
     /// Highest term seen; 0 when the ledger is unknown here.
     pub term: Term,
-    /// Last id when sealed.
+    /// `Some(last entry)` if the ledger is sealed.
     pub sealed: Option<Option<EntryId>>,
-    /// Highest LAC told.
+    /// Highest LAC received.
     pub lac: Option<EntryId>,
-    /// Ids present, as runs.
+    /// Ranges of ids that the bookie has.
     pub present: Vec<IdRange>,
-    /// Attributes, if an add brought them.
+    /// The ledger's attributes, if the bookie has received them.
     pub attributes: Option<Arc<LedgerAttributes>>,
 }
 
-/// Ids of a closed ledger that a bookie is to fetch from the other members of a fragment: those whose write set has the slot.
+/// Asks a bookie to copy entries of a closed ledger from the other members of a fragment. It copies the
+/// entries whose write set contains `slot`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replicate {
-    /// The ledger; closed, so that all ids up to its end are final.
+    /// The ledger. It is closed, so its entries are final.
     pub ledger: LedgerId,
     /// Its quorum.
     pub quorum: QuorumSpec,
     /// The slot that the bookie fills.
     pub slot: u32,
-    /// The fragment's members: whom to fetch from.
+    /// The fragment's ensemble, from which the entries are read.
     pub ensemble: Vec<Option<BookieRef>>,
     /// The ids, within the fragment and the ledger's end.
     pub ids: IdRange,
@@ -241,47 +253,49 @@ pub struct Replicate {
     pub bytes_max: u64,
 }
 
-/// What a replication did.
+/// The result of one [`Replicate`] call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replicated {
-    /// Where the next call goes on; `None` when all ids are there.
+    /// The id at which the next call must continue; `None` if the range is complete.
     pub next: Option<EntryId>,
-    /// Entries that were fetched and stored.
+    /// Number of entries copied.
     pub entries: u64,
-    /// Their bytes.
+    /// Number of bytes copied.
     pub bytes: u64,
 }
 
 /// Why a replication stopped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplicateError {
-    /// No member could give this entry intact.
+    /// No ensemble member returned an intact copy of this entry.
     #[error("no holder can give entry {0} now")]
     Unreadable(EntryId),
-    /// The destination's store does not take the entries.
+    /// The destination rejected the entries.
     #[error("the copies cannot be stored: {0}")]
     Store(AddError),
-    /// The destination was not reached, or is another store.
+    /// The destination is unreachable, has another incarnation, or rejected the call.
     #[error(transparent)]
     Call(#[from] ControlError),
 }
 
-/// What a bookie durably holds of some ids.
+/// The entries that a bookie durably holds within a requested range.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Presence {
-    /// Ids that are there and durable, as runs, rising.
+    /// Ranges of durable ids, ascending.
     pub present: Vec<IdRange>,
-    /// Ids of which nothing can be said: damage.
+    /// Ranges of ids whose presence is unknown because of corruption.
     pub doubtful: Vec<IdRange>,
 }
 
 /// Calls to bookies. Adds are pipelined: calls for one ledger reach one bookie in call order.
 pub trait BookieRpc: Send + Sync + 'static {
-    /// Stores entries; `done` is told when they are durable or refused. Never blocks.
+    /// Stores entries without blocking. Calls `done` exactly once: when the entries are durable, are
+    /// rejected, or the implementation's deadline expires.
     fn add(&self, to: &BookieRef, add: Add, done: AddDone);
     /// Reads a range.
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer>;
-    /// Durably refuses terms below `term`, then tells what is there from `from` on.
+    /// Fences the ledger by durably rejecting terms below `term`, then reports the entries from `from`
+    /// onwards.
     fn fence_tail(
         &self,
         to: &BookieRef,
@@ -289,7 +303,8 @@ pub trait BookieRpc: Send + Sync + 'static {
         term: Term,
         from: EntryId,
     ) -> BoxFuture<'static, Result<Tail, ControlError>>;
-    /// Tells that the ledger is closed at `last` (`None`: closed empty). Idempotent; strays beyond are dropped.
+    /// Informs the bookie that the ledger is closed at `last` (`None` if it is empty). The bookie drops any
+    /// later entries. Idempotent.
     fn seal(
         &self,
         to: &BookieRef,
@@ -298,26 +313,27 @@ pub trait BookieRpc: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(), ControlError>>;
     /// Deletes a ledger whose tombstone is committed. Idempotent, durable when answered.
     fn delete(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<(), ControlError>>;
-    /// What the bookie knows of a ledger: durable when answered, so that a repair may count what is listed as held.
+    /// Returns the bookie's state for a ledger. The listed entries are durable, so repair may count them as
+    /// copies.
     fn stat(&self, to: &BookieRef, ledger: LedgerId) -> BoxFuture<'static, Result<LedgerStat, ControlError>>;
-    /// Has the bookie fetch what it lacks of a closed ledger. Copies are stored whatever the ledger's term is here, and change no
-    /// term. May take seconds.
+    /// Makes the bookie copy the entries of a closed ledger that it lacks. The bookie stores them regardless
+    /// of its term for the ledger, and leaves the term unchanged. May take seconds.
     fn replicate(
         &self,
         to: &BookieRef,
         request: Replicate,
     ) -> BoxFuture<'static, Result<Replicated, ReplicateError>>;
-    /// Whether something of a ledger on this store was lost, or may have been, and that was accepted for good: only where it is the only
-    /// copy.
+    /// Returns whether an operator has accepted a loss that may affect this ledger on this store. Applies to
+    /// unreplicated ledgers and to ledgers from before a metadata rollback.
     fn may_lack(&self, _to: &BookieRef, _ledger: LedgerId) -> bool {
         false
     }
-    /// Where something of a ledger on this store is known not to be readable, in words: only where it is the only copy, so that nobody can
-    /// bring it back. Says why an answer was `Unknown`, and decides nothing.
+    /// Describes the location of known corruption in this ledger, if this store holds the only copy. It only
+    /// explains an `Unknown` answer in error messages; no protocol decision depends on it.
     fn only_copy_damaged(&self, _to: &BookieRef, _ledger: LedgerId) -> Option<String> {
         None
     }
-    /// Which of these ids the bookie durably holds: the proof that ends a repair.
+    /// Returns the ids in the range that the bookie durably holds. Repair uses it to verify a copy.
     fn presence(
         &self,
         to: &BookieRef,

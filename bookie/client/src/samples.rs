@@ -1,10 +1,10 @@
-//! Values for tests to which they do not matter.
+//! Sample values for tests that do not depend on them.
 
 use crate::entry::{Header, Kind};
 use crate::record::{LedgerAttributes, LedgerKind};
 use geminga_common::ids::{MessageIndex, OwnerEpoch, TopicId};
 
-/// Of a topic's first ledger.
+/// The attributes of a topic's first ledger.
 pub(crate) fn attributes() -> LedgerAttributes {
     LedgerAttributes {
         kind: LedgerKind::TopicData,
@@ -17,7 +17,7 @@ pub(crate) fn attributes() -> LedgerAttributes {
     }
 }
 
-/// Of a topic's first message.
+/// The header of a topic's first entry.
 pub(crate) const HEADER: Header = Header {
     kind: Kind::Messages,
     messages: 1,

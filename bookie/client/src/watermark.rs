@@ -1,11 +1,16 @@
-//! Raising the dead-id watermark: the controller tells creators first, makes sure that nobody lives below, and only then tells bookies.
+//! Raises the dead-id watermark. Bookies reject adds to ledgers at or below it, so they can safely forget
+//! those ledgers' tombstones and fencing state.
 //!
-//! Two keys, both only ever raised. `wm_create` is compared by every transaction that creates a ledger; `wm` is what bookies obey. The order
-//! is the whole point: 1. raise `wm_create`; 2. list the ledgers, beginning after that; 3. raise `wm` to what lies below the lowest ledger
-//! that is open or recovering, at most to `wm_create`. A creation that beat step 1 is in the listing; one that comes later is refused.
-//! With the listing first, a ledger could be made between it and the raise, and its adds be refused for ever.
+//! There are two keys, and both only increase. Every transaction that creates a ledger checks `wm_create`.
+//! Bookies enforce `wm`. The steps must run in this order:
+//! 1. Raise `wm_create`.
+//! 2. List the ledgers, starting after step 1 has committed.
+//! 3. Raise `wm` to just below the lowest open or recovering ledger, and at most to `wm_create`.
 //!
-//! A record that cannot be read counts as a living ledger.
+//! A ledger created before step 1 appears in the listing, and a later creation fails. If the listing came
+//! first, a ledger could be created between it and the raise, and bookies would reject its adds forever.
+//!
+//! A record that cannot be decoded counts as an open ledger.
 
 use crate::ledgers::ID_LIFE;
 use crate::ledgers::client::watermark_value;
@@ -18,7 +23,7 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Tx
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What to do next.
+/// The next action for the driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Read a key.
@@ -27,16 +32,16 @@ pub enum Effect {
     Txn(Txn),
     /// List all ledger records, beginning now.
     List,
-    /// Bookies may be told this watermark; it is committed.
+    /// Finished. This watermark is committed and may be sent to bookies.
     Done(Option<LedgerId>),
 }
 
-/// What came of it.
+/// The result of an [`Effect`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The value of the key.
     Got(Option<Bytes>),
-    /// How the transaction ended; one whose outcome is unknown counts as lost, and is looked at again.
+    /// Whether the transaction committed. Pass false for an unknown outcome; the key is then read again.
     Txn(bool),
     /// The lowest ledger that is not closed.
     Listed(Option<LedgerId>),
@@ -52,24 +57,25 @@ enum Step {
     Done,
 }
 
-/// The machine that raises both keys. Any number may run at once.
+/// The state machine that raises both keys. Several may run concurrently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raise {
     keys: Keys,
-    /// `wm_create` is raised up to here; then what is found to be dead.
+    /// The target for `wm_create`. After the listing, the target for `wm`.
     target: LedgerId,
     step: Step,
 }
 
 impl Raise {
-    /// Raises up to `target`, which may be above ids that were never used: whoever holds a block of such ids takes a fresh one.
+    /// Starts raising to `target`. It may pass ids that are leased but unused; their holder must then lease a
+    /// new block.
     #[must_use]
     pub fn new(keys: Keys, target: LedgerId) -> (Self, Effect) {
         let first = Effect::Get(keys.wm_create());
         (Self { keys, target, step: Step::ReadCreate }, first)
     }
 
-    /// Takes an event.
+    /// Handles the result of the previous effect and returns the next effect.
     pub fn on(&mut self, event: Event) -> Effect {
         match (self.step, event) {
             (Step::ReadCreate, Event::Got(known)) if decode(known.as_ref()) >= Some(self.target) => {
@@ -102,7 +108,7 @@ impl Raise {
                 self.step = Step::ReadWatermark;
                 Effect::Get(self.keys.wm())
             }
-            // A race lost, or an event that nobody asked for: from the beginning.
+            // After a lost race or an unexpected event, start again.
             _ if self.step != Step::Done => {
                 self.step = Step::ReadCreate;
                 Effect::Get(self.keys.wm_create())
@@ -144,10 +150,10 @@ fn lowest_living(keys: &Keys, records: &[Record]) -> Option<LedgerId> {
     living.filter_map(|record| keys.ledger_of_key(&record.key)).min()
 }
 
-/// Raises the watermarks, `wm_create` up to `target` and `wm` as far as that allows; the `wm` that bookies may be told.
+/// Raises `wm_create` to `target`, and `wm` as far as open ledgers allow. Returns the committed `wm`.
 ///
 /// # Errors
-/// The metadata store cannot be asked. What was raised stays raised, which is safe.
+/// The metadata store returned an error. A partial raise is safe.
 pub async fn run(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -171,16 +177,17 @@ pub async fn run(
     }
 }
 
-/// What was leased long enough ago that nobody makes a ledger of it any more: what [`run`] may be given without anybody being refused. That
-/// is all that time decides here: whom it misjudges is refused, and takes a fresh id.
+/// A history of the id counter, used to choose a target for [`run`]: ids leased so long ago that no process
+/// will still create a ledger with them. Safety does not depend on this timing. If the estimate is wrong, a
+/// creation fails and is retried with a new id.
 #[derive(Clone, Debug, Default)]
 pub struct Leased(VecDeque<(Mono, LedgerId)>);
 
 impl Leased {
-    /// A block may be held for [`ID_LIFE`], an id out of it for as long again; the rest is to spare.
+    /// A block may be held for [`ID_LIFE`], and an id from it for another `ID_LIFE`. The third is a margin.
     const LONG: Duration = ID_LIFE.saturating_mul(3);
 
-    /// Takes the first id that nobody had leased now; answers the highest one that was leased long ago.
+    /// Records the current first unleased id. Returns the highest id that was leased long enough ago, if any.
     pub fn saw(&mut self, now: Mono, next: LedgerId) -> Option<LedgerId> {
         self.0.push_back((now, next));
         while self.0.get(1).is_some_and(|(at, _)| *at + Self::LONG <= now) {
@@ -191,10 +198,10 @@ impl Leased {
     }
 }
 
-/// What bookies are to obey now.
+/// Reads the watermark that bookies must enforce.
 ///
 /// # Errors
-/// The metadata store cannot be asked.
+/// The metadata store returned an error.
 pub async fn current(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<LedgerId>, MetaError> {
     Ok(decode(meta.get(&keys.wm()).await?.map(|record| record.value).as_ref()))
 }

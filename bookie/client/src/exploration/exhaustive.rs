@@ -1,14 +1,15 @@
-//! Exhaustive exploration: every interleaving of the real writer, recoverers and stores in a small world, until there is no new state.
-//! States that differ only by the numbers of their slots are one: with E = Qw every slot is like every other.
+//! The exhaustive explorer (a model checker). It visits every interleaving of the real writer and recovery
+//! state machines with three in-memory stores. States that differ only in slot numbers are merged, because
+//! all slots are equivalent when E = Qw.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `bookie` | a store, what of it is durable, requests and answers on their way |
-//! | `caller` | the writer or a recoverer, and its transaction |
-//! | `world` | a state of all of them, its steps, and what is left out of it |
-//! | `observer` | the invariants |
-//! | `search` | the order of visits, and what is remembered of them |
-//! | `kept` | values that states share |
+//! | `bookie` | a store, its durable state, and its requests and responses in flight |
+//! | `caller` | the writer or a recovery, and its metadata transaction |
+//! | `world` | the global state, its transitions and the state space reductions |
+//! | `observer` | the invariant checks |
+//! | `search` | the depth-first search and its set of visited states |
+//! | `intern` | interning of the values that states share |
 
 mod bookie;
 mod caller;
@@ -40,8 +41,8 @@ fn small_worlds_are_explored_to_their_ends() {
     }
 }
 
-/// Held against a plain search that merges no numberings and gives no dive up: the states visited, in all their numberings, are all there are,
-/// and none is there twice.
+/// Compares with a plain search that has no symmetry reduction and no restarts. The permutations of the
+/// visited states must cover every reachable state exactly once.
 #[test]
 fn of_states_that_differ_by_their_slots_exactly_one_is_visited() {
     for bounds in
@@ -78,8 +79,9 @@ fn what_is_left_out_of_states_changes_no_record_and_no_acknowledgement() {
     }
 }
 
-/// `GEMINGA_EXPLORE=entries,recoverers,crashes,faults,readmissions,millions,seed` explores another world, to its end or as far as that many
-/// million states, at 9 MB of fingerprints each. The seed chooses where it looks first. Without it, a sample of a large world.
+/// `GEMINGA_EXPLORE=entries,recoverers,crashes,faults,readmissions,millions,seed` selects the model. The
+/// search ends when it is complete or after that many million states, which need 9 MB per million. The seed
+/// determines the search order. By default, the test samples a large model.
 #[test]
 fn a_larger_world_is_explored_as_far_as_asked() {
     let asked = std::env::var("GEMINGA_EXPLORE").ok();
@@ -104,9 +106,9 @@ fn the_exploration_finds_what_the_museum_brings_back() {
     use crate::mutant::Mutant;
     for (mutant, bounds) in [
         (Mutant::FenceWithoutTerm, LEAST),
-        // A change of the ensemble that crosses the close.
+        // An ensemble change races with the close.
         (Mutant::StaleWriter, Bounds { faults: 1, ..LEAST }),
-        // A crash leaves a gap, and the write-back of a recoverer that is overtaken hides it from the next.
+        // A crash leaves a gap, and a superseded recovery's write-back hides it from the next recovery.
         (Mutant::ProgressAsLac, Bounds { entries: 2, recoverers: 2, crashes: 1, ..LEAST }),
     ] {
         let _back = geminga_common::museum::bring_back(mutant);

@@ -1,4 +1,4 @@
-//! The world of the exploration: machines, messages on their way, and the observer.
+//! The model of the randomized explorer: state machines, messages in flight and the invariant checks.
 
 use crate::entry::{Header, Kind};
 use crate::ledgers::NewEntry;
@@ -31,7 +31,7 @@ struct AddTag {
     who: Who,
     slot: u32,
     generation: u32,
-    /// `None`: without entries, to see whether the bookie still is who it was.
+    /// `None` for a probe, which has no entries.
     ids: Option<(EntryId, EntryId)>,
 }
 
@@ -44,7 +44,7 @@ enum Msg {
     Read(usize, u32, BookieRef, Read),
     HasRead(usize, u32, EntryId, ReadAnswer),
     ReadLast(usize, EntryId),
-    /// A record to be put over a revision.
+    /// A record write, conditional on a revision.
     Txn(Who, Box<LedgerRecord>, Revision),
     Settled(Who, writer::ChangeOutcome),
 }
@@ -55,7 +55,7 @@ struct Recoverer {
     alive: bool,
 }
 
-/// What the schedules came across.
+/// Counts of the events that the schedules reached.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     pub(super) acked: u64,
@@ -95,7 +95,7 @@ pub(super) struct World {
     acked: Option<EntryId>,
     closed: Option<(Option<EntryId>, u64)>,
     wiped: u32,
-    /// Members of which the writer was told, while they were members, that their stores are lost.
+    /// Bookies that reported a data loss to the writer while they were in its ensemble.
     told_lost: Vec<BookieRef>,
     broken: Option<String>,
     pub(super) seen: Seen,
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    // What may happen.
+    // Events that a schedule can choose.
 
     pub(super) fn append(&mut self, count: u64) {
         let next = self.writer.last_sent().map_or(0, |id| id.0 + 1);
@@ -156,7 +156,7 @@ impl World {
             return;
         }
         let mut out = Vec::new();
-        // A writer that is over refuses: that is part of the story.
+        // A failed or closing writer rejects the append, which is a valid outcome.
         let _ = self.writer.append((0..count).map(entry).collect(), &mut out);
         self.writer_effects(out);
     }
@@ -207,7 +207,7 @@ impl World {
         self.with_recoverer(n, |state, out| state.on_deadline(out));
     }
 
-    /// Up to Qa−1 bookies may lose their data for good: more is beyond what quorums promise.
+    /// Wipes a random bookie. At most Qa−1 are wiped, because the protocol tolerates no more.
     pub(super) fn wipe(&mut self, rng: &mut Rng) {
         if self.wiped + 1 < self.spec.ack() {
             self.wipe_bookie(rng.below(self.stores.len() as u64) as usize);
@@ -234,7 +234,7 @@ impl World {
         self.writer_effects(out);
     }
 
-    /// Somebody says that the bookie of a slot is gone; true or not.
+    /// Probes the bookie of a random slot, whether or not it has failed.
     pub(super) fn probe(&mut self, rng: &mut Rng) {
         let slot = rng.below(u64::from(self.spec.ensemble())) as u32;
         let Some(to) = self.writer.slot(slot).bookie.clone() else { return };
@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    /// A call or an answer to one is lost: the caller is told that it cannot know.
+    /// Drops a request or response. The caller sees an unknown outcome.
     pub(super) fn lose(&mut self, rng: &mut Rng) {
         if self.net.is_empty() {
             return;
@@ -260,7 +260,7 @@ impl World {
             Msg::Read(n, slot, _, read) => {
                 Msg::HasRead(*n, *slot, read.first, ReadAnswer::Unknown(Doubt::Unreachable))
             }
-            // Transactions are asked about until their outcome is known.
+            // Transactions are retried until their outcome is known, so they are never dropped.
             _ => return,
         };
         let index = self.first_of_its_pipeline(index);
@@ -316,7 +316,7 @@ impl World {
         self.deliver_where(|_| true);
     }
 
-    /// No more faults: whatever is on its way arrives, and the ledger must close (I20).
+    /// Stops injecting faults and delivers all messages. The ledger must then close (I20).
     pub(super) fn settle(&mut self, rng: &mut Rng) -> Result<(), String> {
         for _ in 0..6 {
             for _ in 0..10_000 {
@@ -338,7 +338,7 @@ impl World {
         Err("I20: the ledger does not close although every bookie answers".into())
     }
 
-    // How it happens.
+    // Message delivery and effects.
 
     fn store_of(&mut self, to: &BookieRef) -> &mut Store {
         self.stores.iter_mut().find(|s| s.me().id == to.id).expect("only known bookies are placed")
@@ -530,7 +530,7 @@ impl World {
 
     // The observer.
 
-    /// Copies of an entry on the bookies that its fragment names, under the incarnations it names.
+    /// Returns the copies of an entry on the bookies and incarnations that its fragment names.
     fn holders<'a>(
         &'a self,
         fragments: &'a [Fragment],
@@ -562,7 +562,7 @@ impl World {
         }
     }
 
-    /// The writer is told that a member's store is lost.
+    /// Records that a current member has reported a data loss to the writer.
     fn tell_loss(&mut self, slot: u32, generation: u32) {
         let told = self.writer.slot(slot);
         if told.generation == generation && *self.writer.status() == writer::Status::Open {
@@ -593,8 +593,8 @@ impl World {
         }
     }
 
-    /// I15: all of the write set hold the entry, or its missing slots are in repair, or their bookies were wiped since, and whoever
-    /// closes was not told so.
+    /// I15: each slot of the write set holds the entry, is listed for repair, or was wiped without the
+    /// closing process knowing.
     fn recorded_or_whole(&self, id: EntryId, copies: usize, by: Who) -> bool {
         let fragments = &self.record.fragments;
         let fragment = fragments.iter().rfind(|f| f.first <= id).expect("the first fragment begins at 0");
@@ -611,7 +611,7 @@ impl World {
             })
     }
 
-    /// What must hold after every step.
+    /// Checks the invariants that must hold after every step.
     pub(super) fn check(&self) -> Result<(), String> {
         if let Some(broken) = &self.broken {
             return Err(broken.clone());
@@ -641,7 +641,7 @@ impl World {
         self.record.fragments.clone()
     }
 
-    /// Everything that a replay must repeat.
+    /// Returns the state that a replay of the same seed must reproduce.
     pub(super) fn digest(&self) -> String {
         format!("{:?} {:?} {:?} {:?}", self.record, self.stores, self.writer, self.seen)
     }

@@ -1,4 +1,4 @@
-//! The lane of adds.
+//! The add stream to one bookie: connects the flow-control window to the gRPC messages.
 
 use super::convert::add_error;
 use super::health::Health;
@@ -26,7 +26,7 @@ impl Adds {
         Self { window: Window::new(limits), bookie, health }
     }
 
-    /// Takes an add in, or answers how it is refused.
+    /// Queues an add. If the add is rejected, returns its callback with the error.
     pub(super) fn offer(
         &mut self,
         to: Incarnation,
@@ -103,7 +103,7 @@ impl Traffic for Adds {
         let before = told.len();
         self.window.expire(now, told);
         if told.len() > before {
-            // No answer at all is the slowest of answers.
+            // Count a timeout as a latency sample equal to the deadline.
             self.health.answered(&self.bookie, self.window.deadline(), now);
         }
     }

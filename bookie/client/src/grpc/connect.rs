@@ -1,4 +1,4 @@
-//! How connections to bookies are made: over TCP, or over what a simulation puts in its place.
+//! A pluggable connector, so that simulations can replace the TCP connections to bookies.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::Service;
 use tonic::transport::Uri;
 
-/// A connection: bytes both ways, in order, until it breaks.
+/// A bidirectional, ordered byte stream.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Pipe for T {}

@@ -1,4 +1,4 @@
-//! Control calls: unary, on a connection of their own, so that no stream of data can hold a fence up.
+//! Control calls. They are unary RPCs on a separate connection, so that adds and reads cannot delay a fence.
 
 use super::convert::{add_error, control_error, minus_one, plus_one, ranges_in, ranges_out, replicate_out};
 use super::{Endpoint, PROTOCOL, Shared};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-/// A replication copies up to its byte limit, from bookies that serve others first.
+/// Replication needs a long deadline: it copies up to its byte limit, and its reads have the lowest priority.
 const REPLICATE_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Control calls to one bookie.
@@ -43,7 +43,8 @@ fn failed(status: &Status) -> ControlError {
 }
 
 impl Control {
-    /// Connects when first used, and again when the connection breaks. `None` while nobody knows where the bookie is.
+    /// Creates a client that connects on first use and reconnects after a failure. Returns `None` if the
+    /// bookie has no valid address.
     pub(super) fn new(shared: &Shared, endpoint: &Endpoint) -> Option<Self> {
         let channel = endpoint.channel(shared).ok()?;
         let target = wire::Target {

@@ -1,6 +1,6 @@
-//! Words of the wire to words of the room and back: refusals, doubts, ranges. The one mapping, used by both ends.
+//! Conversions between the gRPC messages and this crate's types. The client and the bookie both use them.
 //!
-//! A word that this build does not know is `Unknown`: never an assent, never an absence.
+//! An enum value that this version does not know becomes `Unknown`, never a success or "not found".
 
 use crate::quorum::QuorumSpec;
 use crate::rpc::{AddError, BookieRef, ControlError, Doubt, IdRange, ReadClass, Replicate};
@@ -8,13 +8,13 @@ use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::Reason;
 
-/// An id as it travels: id + 1, 0 for none.
+/// Encodes an optional entry id as id + 1, with 0 for `None`.
 #[must_use]
 pub fn plus_one(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.0.saturating_add(1))
 }
 
-/// The way back.
+/// The inverse of [`plus_one`].
 #[must_use]
 pub fn minus_one(id: u64) -> Option<EntryId> {
     id.checked_sub(1).map(EntryId)
@@ -24,7 +24,7 @@ fn refusal(reason: Reason, value: u64) -> wire::Refusal {
     wire::Refusal { reason: reason.into(), value, size: 0, limit: 0 }
 }
 
-/// A refused add.
+/// Encodes an add error.
 #[must_use]
 pub fn add_refusal(error: &AddError) -> wire::Refusal {
     match error {
@@ -46,7 +46,7 @@ pub fn add_refusal(error: &AddError) -> wire::Refusal {
     }
 }
 
-/// The way back.
+/// Decodes an add error.
 #[must_use]
 pub fn add_error(refusal: &wire::Refusal) -> AddError {
     match refusal.reason() {
@@ -68,7 +68,7 @@ pub fn add_error(refusal: &wire::Refusal) -> AddError {
     }
 }
 
-/// A control call that did not succeed.
+/// Encodes a control call error.
 #[must_use]
 pub fn control_refusal(error: &ControlError) -> wire::Refusal {
     match error {
@@ -80,7 +80,7 @@ pub fn control_refusal(error: &ControlError) -> wire::Refusal {
     }
 }
 
-/// The way back.
+/// Decodes a control call error.
 #[must_use]
 pub fn control_error(refusal: &wire::Refusal) -> ControlError {
     match refusal.reason() {
@@ -92,7 +92,7 @@ pub fn control_error(refusal: &wire::Refusal) -> ControlError {
     }
 }
 
-/// A doubt.
+/// Encodes the reason for an `Unknown` read result.
 #[must_use]
 pub fn doubt_out(doubt: Doubt) -> wire::Doubt {
     match doubt {
@@ -103,7 +103,7 @@ pub fn doubt_out(doubt: Doubt) -> wire::Doubt {
     }
 }
 
-/// The way back.
+/// Decodes the reason for an `Unknown` read result.
 #[must_use]
 pub fn doubt_in(doubt: i32) -> Doubt {
     match wire::Doubt::try_from(doubt) {
@@ -114,7 +114,7 @@ pub fn doubt_in(doubt: i32) -> Doubt {
     }
 }
 
-/// A class of readers.
+/// Encodes a read class.
 #[must_use]
 pub fn class_out(class: ReadClass) -> wire::ReadClass {
     match class {
@@ -124,7 +124,7 @@ pub fn class_out(class: ReadClass) -> wire::ReadClass {
     }
 }
 
-/// The way back; what is not known waits behind everybody.
+/// Decodes a read class. An unspecified class gets the lowest priority.
 #[must_use]
 pub fn class_in(class: wire::ReadClass) -> ReadClass {
     match class {
@@ -134,13 +134,13 @@ pub fn class_in(class: wire::ReadClass) -> ReadClass {
     }
 }
 
-/// Runs of ids.
+/// Encodes id ranges.
 #[must_use]
 pub fn ranges_out(ranges: &[IdRange]) -> Vec<wire::IdRange> {
     ranges.iter().map(|r| wire::IdRange { first: r.first.0, last: r.last.0 }).collect()
 }
 
-/// The way back; `None` when a run ends before it begins, or they do not rise.
+/// Decodes id ranges. Returns `None` unless they are valid, ascending and disjoint.
 #[must_use]
 pub fn ranges_in(ranges: &[wire::IdRange]) -> Option<Vec<IdRange>> {
     let good = ranges.iter().all(|r| r.first <= r.last) && ranges.is_sorted_by(|a, b| a.last < b.first);
@@ -148,14 +148,14 @@ pub fn ranges_in(ranges: &[wire::IdRange]) -> Option<Vec<IdRange>> {
     good.then(|| ranges.iter().map(one).collect())
 }
 
-/// One run of ids; `None` when it ends before it begins.
+/// Decodes one id range. Returns `None` if it is missing or ends before it starts.
 #[must_use]
 pub fn range_in(range: Option<&wire::IdRange>) -> Option<IdRange> {
     let range = range.filter(|range| range.first <= range.last)?;
     Some(IdRange { first: EntryId(range.first), last: EntryId(range.last) })
 }
 
-/// What a bookie is to fetch.
+/// Encodes a replication request.
 #[must_use]
 pub fn replicate_out(target: wire::Target, request: &Replicate) -> wire::ReplicateRequest {
     let member = |member: &Option<BookieRef>| match member {
@@ -176,7 +176,7 @@ pub fn replicate_out(target: wire::Target, request: &Replicate) -> wire::Replica
     }
 }
 
-/// The way back; `None` when it cannot be meant so.
+/// Decodes a replication request. Returns `None` if it is invalid.
 #[must_use]
 pub fn replicate_in(ledger: LedgerId, request: &wire::ReplicateRequest) -> Option<Replicate> {
     let quorum = QuorumSpec::new(request.ensemble, request.write_quorum, request.ack_quorum).ok()?;

@@ -1,16 +1,18 @@
-//! Which bookies are slow: a moving mean of each one's add latency against the median of all.
+//! Slow bookie detection: compares each bookie's moving average of add latency with the median over all
+//! bookies.
 //!
-//! A bookie whose mean has been above four times the median, and above 5 ms, for 5 s gets a *verdict*. At most a tenth of the bookies
-//! (but one at least) are under one at a time, the slowest first: when everybody is slow, nobody is. No answer counts as an answer after
-//! the deadline. A mean to which nothing was added for a minute is forgotten.
+//! A bookie is *quarantined* when its average has exceeded both four times the median and 5 ms for 5 s. At
+//! most a tenth of the bookies (but at least one) are quarantined at a time, slowest first, so a cluster-wide
+//! slowdown does not exclude them all. A timeout counts as a sample equal to the deadline. An average without
+//! new samples expires after a minute.
 //!
-//! Placement avoids who is under a verdict, and writers of open ledgers put another bookie in its place; so nothing more is measured,
-//! and silence proves nothing. A verdict therefore stands for a time: 1 min, and twice as long each time in a row, up to 1 h. Then the
-//! bookie may be taken again, and has to show that it is fast: the row ends once it has answered fast for as long as it was away. Who is
-//! still written to under a verdict, because there was nobody to take its place, is cleared once its mean has come back to twice the
-//! median and has not been above the limit for 5 s. That is also what counts as fast.
+//! Placement avoids a quarantined bookie and writers replace it, so it produces no more samples. A quarantine
+//! therefore lasts a fixed time: 1 min, doubling with each consecutive quarantine up to 1 h. The doubling
+//! resets once the bookie has been fast for as long as its last quarantine. A quarantined bookie that still
+//! receives adds, because it has no replacement, is released after 5 s of being fast. *Fast* means that the
+//! average has dropped to twice the median (or to 5 ms) and has not exceeded the limit since.
 //!
-//! Owner: the transport; placement and writers ask.
+//! The transport records the samples. Placement and writers read the result.
 
 use geminga_common::error::Code;
 use geminga_common::ids::BookieId;
@@ -25,12 +27,12 @@ const FACTOR_BACK: u32 = 2;
 const FLOOR: Duration = Duration::from_millis(5);
 const SUSTAINED: Duration = Duration::from_secs(5);
 const FORGOTTEN: Duration = Duration::from_secs(60);
-/// How long a first verdict stands, and the longest that one does.
+/// Duration of consecutive quarantines.
 const HOLD_FIRST: Duration = Duration::from_secs(60);
 const HOLD_MAX: Duration = Duration::from_secs(3600);
-/// How old the median may be that answers are held against.
+/// How long the cached median is reused.
 const TICK: Duration = Duration::from_millis(100);
-/// A new sample weighs one part in this many.
+/// A new sample has a weight of 1/`WEIGHT` in the moving average.
 const WEIGHT: u32 = 16;
 
 #[derive(Debug)]
@@ -38,11 +40,11 @@ struct Track {
     mean: Duration,
     last: Instant,
     above_since: Option<Instant>,
-    /// Came back to twice the median then, and has not been above the limit since.
+    /// When the average dropped to twice the median, if it has not exceeded the limit since.
     fast_since: Option<Instant>,
-    /// Under a verdict until then.
+    /// End of the quarantine.
     until: Option<Instant>,
-    /// Verdicts in a row.
+    /// Number of consecutive quarantines.
     row: u32,
 }
 
@@ -59,12 +61,12 @@ impl Track {
         self.until.is_some_and(|until| now < until)
     }
 
-    /// Slow by what is measured, whatever the verdict.
+    /// Returns whether the measured latency qualifies as slow, regardless of quarantine.
     fn is_above(&self, now: Instant) -> bool {
         lasts(self.above_since, SUSTAINED, now) && self.is_fresh(now)
     }
 
-    /// How long the last verdict of the row stood.
+    /// Returns the duration of the most recent quarantine.
     fn hold(&self) -> Duration {
         (HOLD_FIRST * 2_u32.pow(self.row.saturating_sub(1).min(16))).min(HOLD_MAX)
     }
@@ -100,7 +102,7 @@ fn lasts(since: Option<Instant>, at_least: Duration, now: Instant) -> bool {
     since.is_some_and(|since| now.saturating_duration_since(since) >= at_least)
 }
 
-/// What a verdict was found on.
+/// The measurements behind a new quarantine, for logging.
 struct Verdict {
     mean: Duration,
     limit: Duration,
@@ -110,13 +112,13 @@ struct Verdict {
 #[derive(Debug, Default)]
 struct Tracks {
     all: BTreeMap<BookieId, Track>,
-    /// The median of all when it was last reckoned, and when that was.
+    /// The cached median and the time at which it was computed.
     median: Option<(Instant, Option<Duration>)>,
-    /// When somebody was last told that verdicts stand.
+    /// When [`Health::generation`] was last incremented.
     told: Option<Instant>,
 }
 
-/// Latencies of the bookies of one client, and who is under a verdict. Shared.
+/// Add latencies and quarantine state of all bookies that one client writes to. Thread-safe.
 #[derive(Debug, Default)]
 pub struct Health {
     tracks: Mutex<Tracks>,
@@ -125,7 +127,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// A bookie answered an add after this long.
+    /// Records the latency of an add.
     pub fn answered(&self, bookie: &BookieId, took: Duration, now: Instant) {
         let mut tracks = self.tracks.lock();
         match tracks.all.get_mut(bookie) {
@@ -149,26 +151,27 @@ impl Health {
         }
     }
 
-    /// The bookies that are under a verdict now.
+    /// Returns the bookies that are quarantined.
     #[must_use]
     pub fn slow(&self, now: Instant) -> Vec<BookieId> {
         let tracks = self.tracks.lock();
         tracks.all.iter().filter(|(_, track)| track.is_slow(now)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// A number that moves when a verdict is passed, and every 5 s while one stands: time to look who is slow.
+    /// A counter that increases when a bookie is quarantined, and every 5 s while a quarantine lasts and adds
+    /// complete. Writers check for slow members when it changes.
     #[must_use]
     pub fn told(&self) -> u64 {
         self.told.load(Ordering::Relaxed)
     }
 
-    /// Verdicts passed since the start.
+    /// Returns the number of quarantines since startup.
     #[must_use]
     pub fn verdicts(&self) -> u64 {
         self.verdicts.load(Ordering::Relaxed)
     }
 
-    /// Moving mean of a bookie's add latency; `None` when it was not written to lately.
+    /// Returns a bookie's average add latency, or `None` if it has no recent samples.
     #[must_use]
     pub fn latency(&self, bookie: &BookieId, now: Instant) -> Option<Duration> {
         let tracks = self.tracks.lock();
@@ -178,7 +181,7 @@ impl Health {
 }
 
 impl Tracks {
-    /// Compares a bookie that has just answered, and passes a verdict if it is due.
+    /// Compares a bookie that has just answered with the median, and quarantines it if it qualifies.
     fn judge(&mut self, bookie: &BookieId, now: Instant) -> Option<Verdict> {
         let median = self.median(now)?;
         let track = self.all.get_mut(bookie)?;
@@ -200,7 +203,7 @@ impl Tracks {
         Some(Verdict { mean, limit: (median * FACTOR).max(FLOOR), hold })
     }
 
-    /// The median of all, not older than a tick: what every answer is held against need not be reckoned for every answer.
+    /// Returns the median, recomputing it at most once per [`MEDIAN_CACHE_TTL`].
     fn median(&mut self, now: Instant) -> Option<Duration> {
         if let Some((reckoned, median)) = self.median
             && now.saturating_duration_since(reckoned) < TICK
@@ -213,7 +216,7 @@ impl Tracks {
     }
 }
 
-/// The lower median of the bookies written to lately; of fewer than two there is nothing to compare.
+/// Returns the lower median of the recent averages, or `None` if there are fewer than two.
 fn median(tracks: &BTreeMap<BookieId, Track>, now: Instant) -> Option<Duration> {
     let mut means: Vec<Duration> =
         tracks.values().filter(|track| track.is_fresh(now)).map(|track| track.mean).collect();

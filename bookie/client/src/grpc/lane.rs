@@ -1,11 +1,12 @@
-//! A lane: one bidirectional stream to one bookie, opened again when it breaks. Adds and each class of reads have one.
+//! A bidirectional gRPC stream to one bookie that reconnects after a failure. Adds use one stream, and so
+//! does each read class.
 //!
-//! Owner: a task for each lane. States: `Idle` (no stream, nothing wanted) → `Opening` (something is wanted; it waits) → `Up` or, when
-//! no stream could be had, `Resting` (for the backoff: what is offered is refused at once, so that a writer looks for another bookie
-//! instead of waiting) → `Idle`. A stream that breaks tells everything that waits. An idle lane costs nothing: no timers, no
-//! attempts.
+//! Each stream has its own task. It starts `Idle`, with no timers and no connection attempts. A queued
+//! request moves it to `Opening` and then `Up`. When opening fails or the stream breaks, all waiting requests
+//! fail and the stream enters `Backoff`, then `Idle`. During `Backoff`, new requests fail immediately, so
+//! that a writer picks another bookie instead of waiting.
 //!
-//! Nothing is batched by time: the transport asks for the next message when it can take one, and gets whatever is queued by then.
+//! There is no batching delay. When the transport can send a message, it takes whatever is queued.
 
 use super::window::Violation;
 use super::{Endpoint, Shared};
@@ -24,17 +25,18 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// What travels on a lane. All calls but `open`, `encode` and `tell` are made under the lane's lock and must be short.
+/// The request queue and message types of one kind of stream. Methods that take `self` run under the stream's
+/// lock and must be short.
 pub(super) trait Traffic: Send + Sized + 'static {
-    /// What is sent.
+    /// The request message.
     type Up: Send + 'static;
-    /// What is received.
+    /// The response message.
     type Down: Send + 'static;
-    /// Taken from the queue to be sent.
+    /// Requests taken from the queue and not yet encoded.
     type Batch;
-    /// An outcome for a caller.
+    /// A result together with the means of delivering it to the caller.
     type Told: Send;
-    /// For the task's name.
+    /// Used in the task's name and in logs.
     const NAME: &'static str;
 
     fn open(
@@ -65,33 +67,35 @@ enum Link {
     Opening,
     Up,
     Resting,
-    /// The group has stopped: nobody is left to tell anything but the caller.
+    /// The task group has stopped, so rejected requests complete on the caller's thread.
     Stopped,
 }
 
 struct Inner<T: Traffic> {
     traffic: T,
     link: Link,
-    /// Counts streams: an older stream's outgoing half ends itself.
+    /// Incremented when a stream opens or ends. The outgoing half of an older stream ends when it sees the
+    /// change.
     stream: u64,
-    /// The outgoing half sleeps.
+    /// Wakes the outgoing half when it is waiting for requests.
     sleeper: Option<Waker>,
-    /// What the task's timer is set to; never later than anything is due. It stays set when the lane falls idle, so that a lane that
-    /// is busy with one add after another does not set it for each.
+    /// The time of the task's timer; never later than the earliest request deadline. It stays set when the
+    /// queue drains, so that a sequence of single adds does not reset the timer for each add.
     armed: Option<Instant>,
-    /// To be told by the lane's task: never by the caller, who may hold locks that the callee takes.
+    /// Rejected requests, which the stream's task completes. The calling thread must not, because it may hold
+    /// locks that the callback takes.
     refused: Vec<T::Told>,
 }
 
-/// Shared by callers, the lane's task and the outgoing half of its stream.
+/// State shared by the callers, the stream's task and the outgoing half.
 pub(super) struct Lane<T: Traffic> {
     inner: Mutex<Inner<T>>,
-    /// Something for the lane's task: a stream is wanted, or somebody is to be told.
+    /// Wakes the task to open the stream, set its timer or complete rejected requests.
     notify: Notify,
 }
 
 impl<T: Traffic> Lane<T> {
-    /// A lane and its task.
+    /// Creates the stream and spawns its task.
     pub(super) fn start(shared: &Arc<Shared>, endpoint: Arc<Endpoint>, traffic: T) -> Arc<Self> {
         let inner =
             Inner { traffic, link: Link::Idle, stream: 0, sleeper: None, armed: None, refused: Vec::new() };
@@ -104,7 +108,8 @@ impl<T: Traffic> Lane<T> {
         lane
     }
 
-    /// Offers something to the traffic; what it refuses is told from the lane's task.
+    /// Runs `offer` under the lock to queue a request. Its second argument is whether the bookie is
+    /// considered reachable. The stream's task completes the request if `offer` rejects it.
     pub(super) fn offer(&self, offer: impl FnOnce(&mut T, bool) -> Option<T::Told>) {
         let mut inner = self.inner.lock();
         let reachable = !matches!(inner.link, Link::Resting | Link::Stopped);
@@ -182,7 +187,7 @@ impl<T: Traffic> Lane<T> {
         });
     }
 
-    /// Until something is wanted; then the lane is opening.
+    /// Waits until a request is queued, then enters `Opening`.
     async fn wanted(&self) {
         loop {
             let mut wanting = false;
@@ -242,7 +247,7 @@ impl<T: Traffic> Lane<T> {
         }
     }
 
-    /// Takes answers until the stream ends.
+    /// Processes responses until the stream ends, and returns the reason.
     async fn serve(&self, answers: &mut Streaming<T::Down>) -> String {
         loop {
             let due = self.arm();
@@ -268,7 +273,7 @@ impl<T: Traffic> Lane<T> {
         let (mut outcome, mut sleeper) = (Ok(()), None);
         self.tell(|inner, told| {
             outcome = inner.traffic.receive(answer, Instant::now(), told);
-            // There may be credit again.
+            // The response may have freed flow-control credit.
             sleeper = inner.sleeper.take_if(|_| inner.traffic.wanting());
         });
         if let Some(sleeper) = sleeper {
@@ -277,7 +282,7 @@ impl<T: Traffic> Lane<T> {
         outcome
     }
 
-    /// Everything that waits is told, and the outgoing half ends.
+    /// Fails all waiting requests, ends the outgoing half and enters `Backoff`.
     fn rest(&self, why: &'static str) {
         let mut sleeper = None;
         self.tell(|inner, told| {
@@ -313,7 +318,7 @@ fn said(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
-/// The outgoing half of a stream: hello, then whatever is queued when the transport asks.
+/// The outgoing half of a stream. It yields the hello message, then a batch of queued requests on each poll.
 pub(super) struct Outgoing<T: Traffic> {
     lane: Arc<Lane<T>>,
     stream: u64,

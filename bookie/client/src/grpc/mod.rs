@@ -1,18 +1,19 @@
-//! [`BookieRpc`] over gRPC: what reaches bookies that are processes of their own.
+//! [`BookieRpc`] over gRPC, for bookies that run as separate processes.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | [`table`] | the bytes of batches: many adds, or many entries, in one message |
-//! | [`convert`] | words of the wire and words of the room |
-//! | [`health`] | which bookies are slow |
-//! | [`connect`] | how connections are made |
-//! | `window` | adds queued, in flight, answered: a machine |
-//! | `lane` | one stream to one bookie, opened again when it breaks |
-//! | `adds`, `reads` | what travels on lanes |
+//! | [`table`] | binary format for many adds or entries in one message |
+//! | [`convert`] | conversions between gRPC messages and this crate's types |
+//! | [`health`] | slow bookie detection |
+//! | [`connect`] | pluggable connector |
+//! | `window` | flow control and deadlines for adds |
+//! | `stream` | one reconnecting stream to one bookie |
+//! | `adds`, `reads` | the two kinds of stream |
 //! | `control` | unary calls |
 //!
-//! Three connections for each bookie: adds, reads (a stream for each class), control. Adds for one ledger go over one stream, so they
-//! arrive in call order; every add is answered once, by the bookie, by its deadline or by the end of its stream.
+//! Each bookie has three connections: adds, reads (one stream per class) and control. All adds to a bookie
+//! share one stream, so they arrive in call order. Every add completes exactly once: with the bookie's
+//! response, at its deadline, or when its stream ends.
 
 mod adds;
 pub mod connect;
@@ -47,47 +48,51 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tonic::transport::Channel;
 
-/// The protocol version this build speaks, lowest and highest.
+/// The only protocol version that this build supports.
 pub const PROTOCOL: u32 = 1;
 /// HTTP/2 window of a stream, in bytes.
 pub const STREAM_WINDOW: u32 = 8 << 20;
 /// HTTP/2 window of a connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 32 << 20;
-/// Largest message taken from a bookie: a tail with many runs, or one large entry: brokers may be set to take messages of 64 MiB.
+/// Maximum size of a message from a bookie. It must fit a fence response with many ranges, and the largest
+/// entry: brokers can be configured for messages of 64 MiB.
 const MESSAGE_MAX: usize = 66 << 20;
-/// An unanswered ping of this age ends a connection.
+/// The HTTP/2 ping interval, and the time after which an unanswered ping closes the connection.
 const PING: Duration = Duration::from_secs(4);
 
-/// Tells where a bookie is, `host:port`; `None` while nobody knows. Asked at every connection.
+/// Returns a bookie's `host:port`, or `None` if it is unknown. Called for each stream that is opened and each
+/// control call.
 pub type Resolve = Arc<dyn Fn(&BookieId) -> Option<String> + Send + Sync>;
 
 /// Settings of the transport.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Cluster; a bookie of another one refuses.
+    /// Cluster name. Bookies of other clusters reject the connection.
     pub cluster: String,
-    /// Who calls, for the bookies' logs.
+    /// Name of this client, for the bookies' logs.
     pub client: String,
-    /// Time from an add's call to `Unknown`. Default 3 s. Shorter replaces bookies that only breathe in, longer holds publishers up.
+    /// Time until an unanswered add fails with `Unknown`. Default 3 s. A shorter deadline replaces bookies
+    /// that only pause briefly; a longer one stalls producers.
     pub add_deadline: Duration,
-    /// Time from a read's call to `Unknown`. Default 10 s.
+    /// Time until an unanswered read returns `Unknown`. Default 10 s.
     pub read_deadline: Duration,
-    /// Time from a control call to `Unknown`. Default 10 s.
+    /// Time until an unanswered control call fails with `Unknown`. Default 10 s.
     pub control_deadline: Duration,
-    /// Time for a connection and its hello. Default 2 s.
+    /// Timeout for connecting and exchanging the hello and welcome messages. Default 2 s.
     pub connect_timeout: Duration,
-    /// Bytes queued and in flight for one bookie; what is above is refused, and its writer looks for another bookie. Default 128 MiB. Must be
-    /// above what the owner lets publishers have in flight, or a burst looks like a slow bookie.
+    /// Maximum bytes queued and in flight for one bookie. Further adds fail, and their writers pick another
+    /// bookie. Default 128 MiB. It must exceed the bytes that the broker lets producers have in flight, or a
+    /// burst looks like a slow bookie.
     pub window_bytes: usize,
-    /// A batch of adds is closed at this many bytes. Default 512 KiB, 64 KiB to 4 MiB.
+    /// Maximum size of a batch of adds. Default 512 KiB; useful values are 64 KiB to 4 MiB.
     pub batch_bytes: usize,
-    /// Reads of one class waiting for one bookie; more are `Unknown`. Default 4096.
+    /// Maximum outstanding reads per class and bookie. Further reads return `Unknown`. Default 4096.
     pub reads_waiting_max: usize,
-    /// Pauses between attempts to reach a bookie. Default 50 ms, doubled up to 2 s.
+    /// Delay between connection attempts. Default 50 ms, doubling up to 2 s.
     pub backoff: Backoff,
-    /// Makes connections; `None`: TCP.
+    /// Custom connector; `None` uses TCP.
     pub connector: Option<Connector>,
-    /// Seed of what is random in the pauses; `None` takes the system's randomness.
+    /// Seed for the backoff jitter; `None` seeds from the operating system.
     pub seed: Option<u64>,
 }
 
@@ -116,7 +121,7 @@ impl Config {
     }
 }
 
-/// What the parts of one transport share.
+/// Configuration and runtime handles shared by all connections.
 struct Shared {
     config: Config,
     resolve: Resolve,
@@ -154,7 +159,8 @@ impl Shared {
     }
 }
 
-/// A connection to one bookie, made when first used, made again when it breaks or the bookie moves.
+/// A connection to one bookie. It is opened on first use, and reopened when it breaks or the bookie's address
+/// changes.
 struct Endpoint {
     id: BookieId,
     made: Mutex<Option<(String, Channel)>>,
@@ -189,7 +195,7 @@ impl Endpoint {
     }
 }
 
-/// Everything about one bookie.
+/// The connections and streams to one bookie.
 struct Pair {
     adds: Arc<Lane<Adds>>,
     reads: Arc<Endpoint>,
@@ -211,7 +217,8 @@ impl Pair {
     }
 }
 
-/// Bookies over gRPC. Cheap to clone; ends with its task group, after which everything is `Unknown`.
+/// The gRPC client for all bookies. Cheap to clone. After its task group stops, adds and reads return
+/// `Unknown`.
 #[derive(Clone)]
 pub struct GrpcBookies {
     shared: Arc<Shared>,
@@ -223,7 +230,7 @@ impl GrpcBookies {
     /// A transport whose tasks run in `tasks` on the current runtime.
     ///
     /// # Panics
-    /// Outside of a runtime.
+    /// If called outside a Tokio runtime.
     #[must_use]
     pub fn new(config: Config, resolve: Resolve, tasks: TaskGroup) -> Self {
         let runtime = tokio::runtime::Handle::current();
@@ -231,7 +238,7 @@ impl GrpcBookies {
         Self { shared, pairs: Arc::default(), health: Arc::default() }
     }
 
-    /// Which bookies are slow, as adds of this transport tell.
+    /// Returns the slow bookie detector that this client's adds feed.
     #[must_use]
     pub fn health(&self) -> &Arc<Health> {
         &self.health

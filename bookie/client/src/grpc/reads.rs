@@ -1,6 +1,6 @@
-//! The lane of reads of one class.
+//! The read stream of one read class to one bookie.
 //!
-//! A caller that goes away takes its read back if it has not been sent; an answer that nobody waits for any more is dropped.
+//! If the caller drops its future, an unsent read is cancelled and a late response is discarded.
 
 use super::convert::{class_out, doubt_in};
 use super::lane::{Outgoing, Traffic};
@@ -44,7 +44,7 @@ impl Reads {
         Self { class, queue: VecDeque::new(), waiting: BTreeMap::new(), next: 0, most }
     }
 
-    /// Takes a read in, or answers how it is refused.
+    /// Queues a read. If the read is rejected, returns its channel with the result.
     pub(super) fn offer(
         &mut self,
         to: Incarnation,
@@ -105,7 +105,7 @@ impl Traffic for Reads {
         {
             match self.waiting.get(&read.number) {
                 Some(waiting) if !waiting.answer.is_closed() => reads.push(read),
-                // Nobody waits for it any more.
+                // The caller has cancelled the read.
                 _ => drop(self.waiting.remove(&read.number)),
             }
         }
@@ -128,7 +128,7 @@ impl Traffic for Reads {
                 }
                 _ => ReadAnswer::Unknown(Doubt::Damaged),
             },
-            // The proof was made by the bookie's index; this carries it on.
+            // The bookie's index produced the proof; this only relays it.
             Some(read_answer::Kind::NotFound(_)) => ReadAnswer::NotFound(Proof::from_intact_index()),
             Some(read_answer::Kind::Unknown(doubt)) => ReadAnswer::Unknown(doubt_in(doubt)),
             None => ReadAnswer::Unknown(Doubt::Unreachable),
@@ -143,7 +143,7 @@ impl Traffic for Reads {
         told.extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(Doubt::Unreachable))));
     }
 
-    // A read's deadline is its caller's future.
+    // The caller's future enforces the read deadline.
     fn expire(&mut self, _now: Instant, _told: &mut Vec<Told>) {}
 
     fn due(&self) -> Option<Instant> {
@@ -155,7 +155,7 @@ impl Traffic for Reads {
     }
 
     fn tell((answer, told): Told) {
-        // A caller that went away does not want to know.
+        // Sending fails only if the caller has cancelled the read.
         let _gone = answer.send(told);
     }
 }

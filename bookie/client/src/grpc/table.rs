@@ -1,5 +1,5 @@
-//! Tables of fixed layout: many adds, or many entries, in one message. Beside a table travels one blob of data that holds
-//! attributes and payloads in the table's order. All numbers little endian.
+//! The wire format for many adds or many entries in one message. A message has a fixed-layout table and a
+//! data blob that holds attributes and payloads in table order. All numbers are little-endian.
 //!
 //! | table | bytes |
 //! |---|---|
@@ -33,12 +33,12 @@
 //! | 40 | 4 | bytes of payload |
 //! | 44 | 4 | CRC32C of the entry, over ledger, id, header and payload |
 //!
-//! The checksum is the CRC32C of all of the table before it, 4 bytes. The data needs none of its own: every byte of it is under an
-//! entry's or the attributes' checksum.
+//! The trailing checksum is the 4-byte CRC32C of the table before it. The data blob needs none, because the
+//! entry and attribute checksums cover all of it.
 //!
-//! Decoding trusts nothing: a count is believed only as far as rows are there for it, lengths must add up to the data exactly, and
-//! nothing is allocated for what is not there. Payloads are slices of the buffers in which the blob came; only one that lies in two of
-//! them is copied.
+//! Decoding validates each count against the rows present before allocating, and the lengths must add up to
+//! the size of the blob exactly. Payloads are slices of the receive buffers; a payload is copied only if it
+//! spans several buffers.
 
 use crate::entry::{Entry, HEADER_LEN, Header};
 use crate::record::LedgerAttributes;
@@ -56,19 +56,20 @@ const HEAD: usize = 24;
 const ROW: usize = 48;
 const CRC: usize = 4;
 
-/// Bytes that are no table. The peer broke the protocol, or the bytes were damaged on the way: nothing of the message counts.
+/// A malformed table, caused by a protocol violation or by corruption in transit. The whole message is
+/// discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TableError {
-    /// Shorter than its rows.
+    /// The table is shorter than its header or row count requires.
     #[error("table is cut short")]
     Short,
-    /// Not the table expected.
+    /// The magic number is wrong.
     #[error("no such table")]
     Magic,
     /// Written by a newer version.
     #[error("table version {0} is not known")]
     Version(u8),
-    /// Checksum of the table.
+    /// The checksum of the table or of the attributes does not match.
     #[error("table fails its checksum")]
     Checksum,
     /// Bytes after the last row, or reserved bytes in use.
@@ -77,15 +78,15 @@ pub enum TableError {
     /// Lengths do not add up to the data.
     #[error("lengths do not match the data")]
     Data,
-    /// A row that cannot be.
+    /// A row has an invalid field.
     #[error("row {0} is impossible")]
     Row(usize),
 }
 
-/// An add as received. One whose own bytes are bad is refused by itself, its neighbours are not.
+/// A decoded add. An add with an invalid entry header fails alone, without affecting the others in its batch.
 pub type ReceivedAdd = Result<Add, AddError>;
 
-/// Bytes an add takes on the wire: what credits and windows count.
+/// Returns the size of an add on the wire, as counted by flow control. The size of attributes is an estimate.
 #[must_use]
 pub fn wire_size(add: &Add) -> usize {
     let entries: usize = add.entries.iter().map(|e| ROW + e.payload.len()).sum();
@@ -161,14 +162,14 @@ pub fn pack_entries(ledger: LedgerId, entries: &[Entry]) -> Packed {
     finish(table, payloads.collect())
 }
 
-/// A table being read: rows from the front, payloads from the front of the data.
+/// A cursor over the rows of a table and the corresponding payloads.
 struct Rows<'a> {
     rows: &'a [u8],
     data: Data,
     read: usize,
 }
 
-/// The data in the pieces in which they came.
+/// The data blob, as the buffers in which it arrived.
 struct Data {
     front: Bytes,
     rest: std::vec::IntoIter<Bytes>,
@@ -181,7 +182,7 @@ impl Data {
         Self { front: Bytes::new(), rest: pieces.into_iter(), left }
     }
 
-    /// The next `len` bytes, if there are so many.
+    /// Takes the next `len` bytes, or returns `None` if fewer remain.
     fn take(&mut self, len: usize) -> Option<Bytes> {
         self.left = self.left.checked_sub(len)?;
         if self.front.is_empty() {
@@ -211,7 +212,8 @@ fn half(bytes: &[u8], at: usize) -> u32 {
 }
 
 impl<'a> Rows<'a> {
-    /// Checks head and checksum; answers the rows, how many are announced, and the head's last word.
+    /// Validates the header and checksum. Returns the cursor, the declared row count, and the incarnation or
+    /// ledger id from the header.
     fn open(magic: &[u8; 4], table: &'a [u8], data: Vec<Bytes>) -> Result<(Self, usize, u64), TableError> {
         let data = Data::new(data);
         if table.len() < HEAD + CRC {
@@ -256,7 +258,7 @@ impl<'a> Rows<'a> {
         self.data.take(len as usize).ok_or(TableError::Data)
     }
 
-    /// An entry, or the id of one whose header this build cannot read.
+    /// Reads an entry. The inner error is the id of an entry whose header this version cannot decode.
     fn entry(&mut self) -> Result<Result<Entry, EntryId>, TableError> {
         let row = self.row()?;
         let id = EntryId(word(row, 0));
@@ -310,10 +312,10 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// Reads a table of adds: the incarnation they expect, and they.
+/// Decodes a table of adds. Returns the incarnation that they expect, and the adds.
 ///
 /// # Errors
-/// Anything but a sound table.
+/// The table is malformed.
 pub fn unpack_adds(packed: Packed) -> Result<(Incarnation, Vec<ReceivedAdd>), TableError> {
     let (mut rows, count, incarnation) = Rows::open(ADDS, &packed.table, packed.data)?;
     let mut adds = Vec::with_capacity(count);
@@ -324,10 +326,11 @@ pub fn unpack_adds(packed: Packed) -> Result<(Incarnation, Vec<ReceivedAdd>), Ta
     Ok((Incarnation(incarnation), adds))
 }
 
-/// Reads a table of entries: their ledger, and they. Their own checksums are the reader's to verify.
+/// Decodes a table of entries. Returns their ledger and the entries. The caller must verify the entry
+/// checksums.
 ///
 /// # Errors
-/// Anything but a sound table, or an entry whose header this build cannot read.
+/// The table is malformed, or this version cannot decode an entry header.
 pub fn unpack_entries(packed: Packed) -> Result<(LedgerId, Vec<Entry>), TableError> {
     let (mut rows, count, ledger) = Rows::open(ENTRIES, &packed.table, packed.data)?;
     let mut entries = Vec::with_capacity(count);

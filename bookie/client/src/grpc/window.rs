@@ -1,11 +1,14 @@
-//! The adds of one pair of processes, as a machine: queued, in flight, answered. Pure; time comes in as an argument.
+//! Flow control and deadlines for the adds from one client to one bookie. It is a pure state machine that
+//! takes the time as an argument. The *credit* is the bookie's limit on unanswered bytes; the *window* is the
+//! client's limit on queued and unanswered bytes.
 //!
-//! Owner: the add lane, under its lock. Invariants, each held by a test below:
-//! - every add that was taken in is told exactly once: by an answer, by its deadline, or by the end of its stream;
-//! - adds leave in the order in which they came, and an add's number is its place on the stream;
-//! - what is in flight never exceeds the credit, but for one add that alone is larger;
-//! - what is queued and in flight never exceeds the window, but for one add that alone is larger;
-//! - an add that its deadline ended keeps its credit until the bookie answers or the stream ends: the bookie still holds its bytes.
+//! The add stream calls it under its lock. The tests below check these invariants:
+//! - Every accepted add completes exactly once: with a response, at its deadline, or when its stream ends.
+//! - Adds are sent in the order in which they were queued. An add's number is its position in the stream.
+//! - Bytes in flight never exceed the credit, except for a single larger add.
+//! - Bytes queued and in flight never exceed the window, except for a single larger add.
+//! - An add that timed out keeps its credit until the bookie answers or the stream ends, because the bookie
+//!   still holds its bytes.
 
 use super::table::wire_size;
 use crate::rpc::{Add, AddError};
@@ -14,7 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A bookie answered what was not asked: the stream is of no more use.
+/// A protocol violation by the bookie, such as a response to no request. The stream must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Violation(pub(crate) &'static str);
 
@@ -27,7 +30,7 @@ struct Queued<D> {
 }
 
 struct Flying<D> {
-    /// `None` once told.
+    /// `None` once the add has completed.
     done: Option<D>,
     answered: bool,
     bytes: usize,
@@ -35,25 +38,25 @@ struct Flying<D> {
     due: Instant,
 }
 
-/// Limits of a pair.
+/// Limits for the adds to one bookie.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// A batch is closed at this many bytes.
+    /// Maximum bytes in one batch.
     pub(crate) batch: usize,
-    /// Most bytes queued and in flight.
+    /// Maximum bytes queued and in flight.
     pub(crate) window: usize,
-    /// Time from the call to `Unknown`.
+    /// Time until an unanswered add fails with `Unknown`.
     pub(crate) deadline: Duration,
 }
 
-/// `D` is what an add is told through.
+/// The queued and in-flight adds. `D` is the type of an add's completion callback.
 pub(crate) struct Window<D> {
     limits: Limits,
     queue: VecDeque<Queued<D>>,
     queued_bytes: usize,
     flight: VecDeque<Flying<D>>,
     flight_bytes: usize,
-    /// Number of the front of `flight`.
+    /// Sequence number of the first add in `flight`.
     first: u64,
     credit: usize,
 }
@@ -73,7 +76,7 @@ impl<D> Window<D> {
         }
     }
 
-    /// Takes an add in, or gives its handle back with the reason.
+    /// Queues an add. If the window is full, returns its callback with the error.
     pub(crate) fn offer(
         &mut self,
         to: Incarnation,
@@ -92,14 +95,15 @@ impl<D> Window<D> {
         Ok(())
     }
 
-    /// A stream is open: `credit` bytes may be unanswered.
+    /// Starts a new stream on which up to `credit` bytes may be unanswered.
     pub(crate) fn opened(&mut self, credit: usize) {
         debug_assert!(self.flight.is_empty(), "the last stream's adds were told at its end");
         self.credit = credit;
         self.first = 0;
     }
 
-    /// What goes out next: what is queued, up to a batch's size, the credit, and the next change of incarnation.
+    /// Takes the next batch from the queue. A batch ends at the batch size, at the credit, or where the
+    /// incarnation changes.
     pub(crate) fn next_batch(&mut self, now: Instant) -> Option<(Incarnation, Vec<Add>)> {
         let incarnation = self.queue.front()?.incarnation;
         let mut adds = Vec::new();
@@ -121,7 +125,8 @@ impl<D> Window<D> {
         (!adds.is_empty()).then_some((incarnation, adds))
     }
 
-    /// The bookie answered `count` adds from number `first` on. Answers how long the last of them took.
+    /// Handles a response to `count` adds that start at sequence number `first`. Returns the latency of the
+    /// last one.
     pub(crate) fn answered(
         &mut self,
         (first, count): (u64, u64),
@@ -150,7 +155,7 @@ impl<D> Window<D> {
         Ok(took)
     }
 
-    /// When the next add runs out of time.
+    /// Returns the earliest deadline of any incomplete add.
     pub(crate) fn due(&self) -> Option<Instant> {
         let flying = self.flight.iter().find(|flying| flying.done.is_some()).map(|flying| flying.due);
         flying.or_else(|| self.queue.front().map(|queued| queued.due))
@@ -160,7 +165,7 @@ impl<D> Window<D> {
         self.limits.deadline
     }
 
-    /// Ends what ran out of time.
+    /// Fails the adds whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant, told: &mut Vec<Answer<D>>) {
         let late = || Err(AddError::Unknown("no answer in time"));
         for flying in self.flight.iter_mut().take_while(|flying| flying.due <= now) {
@@ -172,7 +177,7 @@ impl<D> Window<D> {
         }
     }
 
-    /// The stream has ended, or none could be had: nothing that waits will be answered.
+    /// Fails all queued and in-flight adds because the stream ended or could not be opened.
     pub(crate) fn broken(&mut self, why: &'static str, told: &mut Vec<Answer<D>>) {
         let flying = self.flight.drain(..).filter_map(|flying| flying.done);
         let queued = self.queue.drain(..).map(|queued| queued.done);
@@ -198,7 +203,7 @@ mod tests {
         Limits { batch, window, deadline: Duration::from_secs(3) }
     }
 
-    /// An add without entries weighs one row.
+    /// Returns an add without entries, whose wire size is one row.
     fn add(n: u64) -> Add {
         Add { ledger: LedgerId(n), term: Term(1), lac: None, lafr: None, attributes: None, entries: vec![] }
     }

@@ -1,4 +1,5 @@
-//! [`LedgerClient`]: [`Ledgers`] over any bookies and any metadata store. Cheap to clone; shared by all owners in a process.
+//! [`LedgerClient`]: the implementation of [`Ledgers`] over a [`BookieRpc`] and a metadata store. It is cheap
+//! to clone, and all ledger owners in a process share one.
 
 use super::ids::IdBlocks;
 use super::{
@@ -25,9 +26,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a ledger client is made of.
+/// The dependencies and settings of a [`LedgerClient`].
 pub struct Parts {
-    /// The way to bookies.
+    /// Transport to the bookies.
     pub rpc: Arc<dyn BookieRpc>,
     /// Cluster metadata.
     pub meta: Arc<dyn MetadataStore>,
@@ -67,12 +68,13 @@ impl Inner {
         OpId(self.rng.lock().next_u64())
     }
 
-    /// A time between half of `base` and one and a half of it, so that rivals do not meet again and again.
+    /// Returns a random duration between 0.5 and 1.5 times `base`, so that competing clients do not retry in
+    /// step.
     pub(crate) fn jitter(&self, base: Duration) -> Duration {
         base / 2 + Duration::from_micros(self.rng.lock().below(base.as_micros() as u64 + 1))
     }
 
-    /// The record of a ledger.
+    /// Reads a ledger's record and its revision.
     pub(crate) async fn record(&self, id: LedgerId) -> Result<Option<(LedgerRecord, Revision)>, MetaError> {
         let Some(stored) = self.meta.get(&self.keys.ledger(id)).await? else { return Ok(None) };
         match LedgerRecord::decode(&stored.value) {
@@ -84,7 +86,8 @@ impl Inner {
         }
     }
 
-    /// One attempt to put `record` over revision `over`, with what notes those who leave it ([`former`]).
+    /// Makes one attempt to write `record` if the stored one is at revision `over`. `notes` are the updates
+    /// to the [`former`] holder keys, which go into the same transaction.
     pub(crate) async fn replace_once(
         &self,
         record: &LedgerRecord,
@@ -100,7 +103,7 @@ impl Inner {
             Err(error @ MetaError::Unknown(_)) => Some(error),
             Err(error) => return Err(error),
         };
-        // An earlier attempt of ours may be what is stored: the op id tells.
+        // This attempt or an earlier one may have been applied. The op id shows whether it was.
         match (self.record(record.id).await?, unknown) {
             (Some((now, revision)), _) if now.op_id == record.op_id => Ok(ChangeOutcome::Committed(revision)),
             (Some((_, revision)), Some(error)) if revision == over => Err(error),
@@ -109,7 +112,7 @@ impl Inner {
     }
 }
 
-/// Puts `record` over revision `over`, for as long as it takes to learn the outcome.
+/// Writes `record` if the stored one is at revision `over`, retrying until the outcome is known.
 pub(crate) async fn replace_record(
     inner: &Inner,
     record: &LedgerRecord,
@@ -149,24 +152,27 @@ impl LedgerClient {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Tells every bookie of a closed ledger where it ends, so that they refuse and drop what lies beyond. Best effort.
+    /// Sends a closed ledger's last entry id to all its bookies, so that they reject and drop later entries.
+    /// Best effort.
     pub async fn seal(&self, view: &LedgerView, last: Option<EntryId>) {
         seal(&self.inner, members(&view.fragments), view.id, last).await;
     }
 }
 
 impl Inner {
-    /// Where the only copy of a ledger is damaged.
+    /// Describes the location of corruption in a ledger that has only one copy.
     pub(crate) fn only_copy_damaged(&self, members: &BTreeSet<BookieRef>, id: LedgerId) -> Option<String> {
         members.iter().find_map(|bookie| self.rpc.only_copy_damaged(bookie, id))
     }
 }
 
 impl Inner {
-    /// Whether a bookie has nothing of a deleted ledger any more, or is given up.
+    /// Deletes a ledger from one bookie. Returns true if the bookie no longer has it or has been permanently
+    /// removed.
     async fn delete_at(&self, bookie: &BookieRef, id: LedgerId) -> bool {
         let deleted = match self.rpc.delete(bookie, id).await {
-            // That store is gone. One that was damaged and let go of lives on under another incarnation, with what could be read.
+            // That incarnation is gone, but a released store keeps its readable data under a new incarnation.
+            // Delete the ledger there too.
             Err(ControlError::WrongIncarnation) => {
                 match former::heir(&*self.meta, &self.keys, bookie).await {
                     Ok(None) => return true,
@@ -188,8 +194,8 @@ pub(crate) async fn seal(inner: &Inner, bookies: BTreeSet<BookieRef>, id: Ledger
     }
 }
 
-/// The fixed-width value that watermarks and the id counter are kept in: version 1, then the id, big endian, so that byte order
-/// is id order.
+/// Encodes a watermark or the id counter: version byte 1, then the id in big-endian order, so that comparing
+/// the bytes compares the ids.
 pub(crate) fn watermark_value(id: LedgerId) -> bytes::Bytes {
     let mut value = Vec::with_capacity(9);
     value.push(1);
@@ -233,7 +239,7 @@ impl Ledgers for LedgerClient {
     }
 
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer> {
-        // The op id only matters to whoever commits a record; the plan's was its owner's.
+        // The op id is used only when committing a record, and the owner has already committed this one.
         let record = open_record(&plan, OpId(0));
         let state = State::new(record, revision, self.inner.limits.clone());
         Box::new(LedgerWriter::new(state, self.inner.clone(), events))

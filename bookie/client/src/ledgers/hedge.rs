@@ -1,24 +1,26 @@
-//! When to ask a second holder: after the 95th percentile of reads of the same class, and in at most one read of twenty.
+//! The hedged read policy: ask a second bookie after the 95th percentile latency of the read class, in at
+//! most one of twenty reads.
 //!
-//! Pure but for its lock. A slow bookie then costs a reader one percentile instead of a deadline; a cluster that is slow as a whole
-//! is not asked everything twice, because the budget runs out: then a holder is passed over after [`PATIENCE`] only.
+//! A slow bookie then delays a read by that percentile instead of a full timeout. The budget keeps a
+//! cluster-wide slowdown from doubling the read load. Without budget, the second bookie is asked only after
+//! [`HEDGE_DELAY_MAX`].
 
 use crate::rpc::ReadClass;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// A holder that has not answered by then is passed over while others are left, whatever the budget.
+/// After this delay, the next bookie is asked regardless of the budget.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
-/// Bounds of the percentile, and what it counts as before there are samples.
+/// The minimum hedge delay, and the delay used until there are enough samples.
 const SHORTEST: Duration = Duration::from_millis(2);
 const UNKNOWN: Duration = Duration::from_millis(100);
 const SAMPLES_MIN: u32 = 64;
-/// Counts are halved here, so that old times fade.
+/// At this many samples, all counts are halved so that old samples lose weight.
 const SAMPLES_MAX: u32 = 4096;
-/// A read earns this many thousandths of a second question; so many may be saved.
+/// The budget earned per read, and the maximum budget, in thousandths of a hedged request.
 const EARNED: u32 = 50;
 const SAVED_MAX: u32 = 10_000;
-/// Four buckets for each doubling, from 1 µs up.
+/// The histogram has four buckets per power of two, starting at 4 µs.
 const BUCKETS: usize = 4 * 26;
 
 #[derive(Debug)]
@@ -34,7 +36,7 @@ impl Default for Class {
     }
 }
 
-/// Times and budgets of one client's reads.
+/// The latency histogram and hedge budget of each read class.
 #[derive(Debug, Default)]
 pub(crate) struct Hedge([Mutex<Class>; 3]);
 
@@ -61,7 +63,7 @@ impl Hedge {
         }]
     }
 
-    /// A read begins; answers when to ask a second holder.
+    /// Adds one read's share to the budget and returns the delay before asking a second bookie.
     pub(super) fn begin(&self, class: ReadClass) -> Duration {
         let mut class = self.class(class).lock();
         class.saved = (class.saved + EARNED).min(SAVED_MAX);
@@ -76,7 +78,7 @@ impl Hedge {
         at.map_or(UNKNOWN, end).clamp(SHORTEST, PATIENCE)
     }
 
-    /// A read found what it wanted.
+    /// Records the latency of a successful read.
     pub(super) fn found(&self, class: ReadClass, took: Duration) {
         let mut class = self.class(class).lock();
         class.counts[bucket(took)] += 1;
@@ -87,7 +89,7 @@ impl Hedge {
         }
     }
 
-    /// Whether a second question may be asked now; counts it.
+    /// Takes one hedged request from the budget. Returns false if the budget is exhausted.
     pub(super) fn spend(&self, class: ReadClass) -> bool {
         let mut class = self.class(class).lock();
         let left = class.saved.checked_sub(1000);

@@ -1,8 +1,9 @@
-//! Ledger ids: 64-bit, cluster-wide monotone, never reused, leased in blocks of 10 000 by one compare-and-set.
+//! Ledger id allocation. Ids are 64-bit, unique in the cluster and never reused. A process leases a block of
+//! 10 000 with one compare-and-set on a counter that only increases.
 //!
-//! A block that holds no id above what the caller has is dropped: ids are plenty, and clients compare ledger ids as numbers. So is one
-//! that was leased long ago: the dead-id watermark may pass it. A lease with unknown outcome is simply made again; at worst a block
-//! stays unused.
+//! A block is discarded if it has no id above the caller's previous ledger, because clients compare ledger
+//! ids as numbers. It is also discarded after [`ID_LIFE`], because the dead-id watermark may pass it. After a
+//! lease with an unknown outcome, the caller retries; at worst a block stays unused.
 
 use super::client::watermark_value;
 use geminga_common::ids::LedgerId;
@@ -10,16 +11,16 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOu
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long after its allocation an id may still be given to a ledger, and after its lease to somebody who asks: later it may be dead,
-/// and the creation is refused.
+/// How long a leased block may be used for allocation, and how long an allocated id may be used to create a
+/// ledger. After that, the dead-id watermark may have passed the id, and the creation is rejected.
 pub const ID_LIFE: Duration = Duration::from_secs(3600);
 /// Ids leased at once.
 const BLOCK: u64 = 10_000;
-/// Ids stay below this: clients read them as signed.
+/// Ids stay below this value because clients read them as signed integers.
 const END: u64 = 1 << 63;
 
-/// The block this process has leased. One lock, held over the lease: callers that find the block empty wait for one lease
-/// instead of each making their own.
+/// The block that this process has leased. The lock is held while leasing, so concurrent callers share one
+/// new block.
 #[derive(Default)]
 pub(super) struct IdBlocks {
     block: tokio::sync::Mutex<Block>,
@@ -66,7 +67,7 @@ async fn lease(meta: &dyn MetadataStore, key: &str, floor: u64) -> Result<Block,
     loop {
         let begun = Instant::now();
         let (counter, unchanged) = counter(meta, key).await?;
-        // A floor above the counter means the counter was restored from an old snapshot: leave the gap behind.
+        // A floor above the counter means that the counter was restored from an old snapshot. Skip the gap.
         let next = counter.max(floor);
         let end = next.saturating_add(BLOCK);
         if end > END {
@@ -78,11 +79,11 @@ async fn lease(meta: &dyn MetadataStore, key: &str, floor: u64) -> Result<Block,
     }
 }
 
-/// Makes sure that ids which are leased from now on lie above this one. Blocks that live processes hold are not taken from them: none
-/// may live.
+/// Raises the counter so that all future leases are above the given id. Blocks that are already leased stay
+/// valid, so the caller must ensure that no running process uses one.
 ///
 /// # Errors
-/// Metadata errors; an unknown outcome as well, then it is to be asked again.
+/// The metadata store returned an error. If the outcome is unknown, call this again.
 pub async fn raise(meta: &dyn MetadataStore, key: &str, above: LedgerId) -> Result<(), MetaError> {
     let wanted = above.0.saturating_add(1);
     if wanted >= END {
@@ -96,7 +97,8 @@ pub async fn raise(meta: &dyn MetadataStore, key: &str, above: LedgerId) -> Resu
     }
 }
 
-/// The first id that nobody has leased. Every ledger there ever was lies below it; one that does not is unknown to these metadata.
+/// Returns the first id that has not been leased. A ledger with this id or a higher one is unknown to this
+/// metadata.
 ///
 /// # Errors
 /// Metadata errors.
@@ -104,7 +106,7 @@ pub async fn next_unleased(meta: &dyn MetadataStore, key: &str) -> Result<Ledger
     Ok(LedgerId(counter(meta, key).await?.0))
 }
 
-/// The first id that nobody has leased, and the condition that it is still the first.
+/// Returns the first id that has not been leased, and the condition that the counter is unchanged.
 async fn counter(meta: &dyn MetadataStore, key: &str) -> Result<(u64, Compare), MetaError> {
     let Some(record) = meta.get(key).await? else { return Ok((1, Compare::Absent(key.to_owned()))) };
     let value: Option<[u8; 9]> = record.value.as_ref().try_into().ok();

@@ -1,8 +1,9 @@
-//! Reading entries back: the slots of the write set, until one has them intact.
+//! The read path: tries the bookies in an entry's write set until one returns an intact copy.
 //!
-//! A positive answer of any slot suffices, a checksum that fails is no answer, and absence is believed only from a negative
-//! quorum: damage on one bookie never looks like the end of a ledger. The next slot is asked when one says no, and beside one
-//! that takes longer than nearly all reads do; the first good answer ends the read, and the other is taken back.
+//! One intact copy is enough. A checksum mismatch counts as no answer, and only a negative quorum proves
+//! absence, so corruption on one bookie never looks like the end of a ledger. The next bookie is asked when
+//! one fails, or in parallel when one is slow (a hedged read). The first good response completes the read and
+//! cancels the others.
 
 use super::hedge::{Hedge, PATIENCE};
 use super::{LedgerView, ReadError};
@@ -14,18 +15,18 @@ use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::VecDeque;
 use tokio::time::Instant;
 
-/// A read as a pure machine: whom to ask next, and what the answers amount to.
+/// The pure state of one read: the bookies left to ask and the answers so far.
 #[derive(Clone, Debug)]
 pub struct Plan {
     request: Read,
     untried: VecDeque<BookieRef>,
     negative: u32,
     absent: u32,
-    /// How far from the first id on the only copy has lost what was there.
+    /// The end of an accepted loss that starts at the first requested id.
     lost: Option<EntryId>,
 }
 
-/// `None` when the ids lie in no fragment.
+/// Plans a read within the fragment that contains `first`. Returns `None` if there is no such fragment.
 #[must_use]
 pub fn plan(
     view: &LedgerView,
@@ -49,29 +50,29 @@ pub fn plan(
 }
 
 impl Plan {
-    /// Who holds it, if that is one alone.
+    /// Returns the bookie if only one is left to ask.
     pub(crate) fn only_holder(&self) -> Option<&BookieRef> {
         self.untried.front().filter(|_| self.untried.len() == 1)
     }
 
-    /// What to ask for.
+    /// Returns the request to send to each bookie.
     #[must_use]
     pub fn request(&self) -> Read {
         self.request
     }
 
-    /// The next holder to ask; `None` when all have been.
+    /// Returns the next bookie to ask, or `None` if all have been asked.
     pub fn ask(&mut self) -> Option<BookieRef> {
         self.untried.pop_front()
     }
 
-    /// Whether a holder is left to ask.
+    /// Returns whether any bookie has not been asked yet.
     #[must_use]
     pub fn is_left(&self) -> bool {
         !self.untried.is_empty()
     }
 
-    /// The entries of an answer, if it has them intact; otherwise the next holder is to be asked.
+    /// Handles a bookie's answer and returns its intact entries. On `None`, ask the next bookie.
     pub fn on_answer(&mut self, bookie: &BookieRef, answer: ReadAnswer) -> Option<Vec<Entry>> {
         let Read { ledger, first, last, .. } = self.request;
         match answer {
@@ -97,7 +98,7 @@ impl Plan {
         None
     }
 
-    /// What it means that nobody had the entries: absence is believed only from a negative quorum.
+    /// Returns the error for a read that no bookie satisfied. `NoSuchEntry` requires a negative quorum.
     #[must_use]
     pub fn verdict(&self) -> ReadError {
         let first = self.request.first;
@@ -111,7 +112,7 @@ impl Plan {
     }
 }
 
-/// Asks until one slot has the entries, or all have been asked.
+/// Asks bookies until one returns the entries or all have failed.
 pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> Result<Vec<Entry>, ReadError> {
     let request = plan.request();
     let (start, class) = (Instant::now(), request.class);
@@ -134,7 +135,7 @@ pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> R
                 asked.extend(plan.ask().map(ask));
                 patience = Instant::now() + after;
             }
-            // The last one is waited for: the rpc has deadlines of its own.
+            // The last bookie needs no timer here, because the transport has its own deadline.
             () = tokio::time::sleep_until(patience), if plan.is_left() => {
                 let now = Instant::now();
                 if now >= start + PATIENCE || hedge.spend(class) {
@@ -149,7 +150,7 @@ pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> R
     Err(plan.verdict())
 }
 
-/// The run of entries from `first` on whose ids and checksums hold.
+/// Returns the longest prefix of `entries` that has consecutive ids from `first` and valid checksums.
 pub(crate) fn intact(ledger: LedgerId, first: EntryId, last: EntryId, mut entries: Vec<Entry>) -> Vec<Entry> {
     let good = |(entry, id): &(&Entry, u64)| entry.id.0 == *id && *id <= last.0 && entry.verify(ledger);
     let run = entries.iter().zip(first.0..).take_while(good).count();

@@ -1,4 +1,4 @@
-//! The client over bookies in memory: stories of whole ledgers.
+//! Tests of the ledger client over in-memory bookies.
 
 mod full;
 mod obstacles;
@@ -236,7 +236,7 @@ async fn without_a_spare_the_slot_is_vacant_and_recorded_until_one_comes() {
     let dead = w.bookies.refs()[0].clone();
     w.bookies.faults(&dead.id, |f| f.down = true);
     o.append(&["a"]);
-    // The placement here knows every bookie, but members are excluded by name: nothing is left.
+    // Placement excludes the current members, so it has no replacement to offer.
     o.until(|p| p.drained() && p.lac == Some(EntryId(0))).await;
     let stored = record(&w, o.writer.ledger()).await.unwrap();
     assert_eq!(stored.fragments, o.writer.view().fragments);
@@ -319,18 +319,18 @@ async fn recover_beside_a_hung_bookie() -> Result<Option<EntryId>, RecoverError>
     Ok(w.client.recover(o.writer.ledger()).await?.closed.last)
 }
 
-/// T3: a bookie that never answers does not hold recovery up beyond the patience.
+/// A bookie that never answers delays recovery only by `Timing::patience`.
 #[tokio::test]
 async fn t3_one_hung_bookie_does_not_block_recovery() {
     assert_eq!(recover_beside_a_hung_bookie().await, Ok(Some(EntryId(0))));
 }
 
-/// Schedules by seed find this one seldom: most bookies that hang come back.
+/// Random schedules rarely find this bug, because most of their hung bookies come back.
 #[cfg(feature = "museum")]
 #[tokio::test]
 async fn a_recovery_that_waits_for_all_is_caught_by_one_hung_bookie() {
     let _back = geminga_common::museum::bring_back(crate::mutant::Mutant::WaitForAll);
-    // It is tried again and again.
+    // The timeout bounds the test if the recovery never ends.
     let closed = tokio::time::timeout(Duration::from_secs(2), recover_beside_a_hung_bookie()).await;
     assert!(!matches!(closed, Ok(Ok(_))), "{closed:?}");
 }
@@ -422,7 +422,7 @@ async fn an_idle_ledger_replaces_a_member_that_is_gone_when_it_is_told() {
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0))).await;
     let [_, dead, wiped, spare] = &w.bookies.refs()[..] else { panic!() };
-    // All are suspect and answer: nothing happens.
+    // All bookies are suspect but answer the probe, so the ensemble does not change.
     o.writer.probe(&w.bookies.refs().iter().map(|b| suspect(b, Suspicion::Away)).collect::<Vec<_>>());
     for _ in 0..3 {
         let event = o.events.recv().await.unwrap();
@@ -448,7 +448,7 @@ async fn an_idle_ledger_replaces_a_member_that_is_gone_when_it_is_told() {
     assert_eq!(read_all(&w, &o.writer.view(), 1).await, ["a", "b"]);
 }
 
-/// It may have got entries that nobody knows of, and is no member of any fragment.
+/// Such a bookie is in no fragment, but it may have received entries.
 #[tokio::test]
 async fn deletion_reaches_who_left_an_open_ledger_before_anything_was_acknowledged() {
     let w = world(4, THREE);
@@ -468,7 +468,7 @@ async fn deletion_reaches_who_left_an_open_ledger_before_anything_was_acknowledg
     assert!(w.client.delete(&view).await && notes().await.unwrap().is_empty());
 }
 
-/// A bookie came back with copies that repair had made elsewhere meanwhile.
+/// A bookie returns with its copies after repair has replaced it.
 #[tokio::test]
 async fn deletion_reaches_who_held_copies_until_repair_replaced_it() {
     let w = world(4, THREE);
@@ -486,7 +486,7 @@ async fn deletion_reaches_who_held_copies_until_repair_replaced_it() {
     assert!(!w.client.delete(&new).await, "one of them still has copies");
     w.bookies.faults(&left.id, |f| f.down = false);
     assert_eq!(has(&left), Some(true));
-    // What cannot be read, as of a newer version, may name somebody.
+    // A record that cannot be decoded, such as one from a newer version, may name a bookie with copies.
     let (newer, unreadable) = (w.keys.former_holder(old.id, &refs[3].id), w.keys.bookie(&refs[2].id));
     commit(&w, vec![], vec![Op::put(newer.clone(), "?")]).await;
     assert!(!w.client.delete(&new).await, "a former holder that cannot be read");
@@ -530,7 +530,7 @@ async fn deletion_waits_for_who_cannot_be_reached_and_not_for_who_is_given_up_or
     w.bookies.faults(&refs[0].id, |f| f.down = false);
     w.bookies.wipe(&refs[0].id, true);
     assert!(w.client.delete(&view).await, "the store that held it is gone");
-    // Unless it lives on as another one, with what could be read.
+    // If the bookie kept its data under a new incarnation, the deletion must reach that incarnation.
     let heir = w.bookies.refs().into_iter().find(|bookie| bookie.id == refs[0].id).unwrap();
     let record = BookieRecord {
         incarnation: heir.incarnation,

@@ -1,5 +1,5 @@
-//! One bookie's semantics (storage.md 1.6) as a pure value: no durability of its own, everything accepted is durable. The
-//! explorer runs it beside the real machines, [`super::MemoryBookies`] wraps it as a [`crate::rpc::BookieRpc`].
+//! A pure model of one bookie, in which every accepted write is immediately durable. The explorers use it
+//! directly, and [`super::MemoryBookies`] wraps it as a [`crate::rpc::BookieRpc`].
 
 use crate::entry::Entry;
 use crate::mutant::{Mutant, active};
@@ -12,10 +12,10 @@ use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Payload bytes a fence answers inline.
+/// Maximum bytes of entries included in a fence response.
 const TAIL_BYTES: usize = 1 << 20;
 
-/// What a bookie keeps of a ledger.
+/// A bookie's state for one ledger.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Ledger {
     term: Term,
@@ -66,18 +66,19 @@ impl Store {
         &self.me
     }
 
-    /// Loses everything. With `tells`, it takes a new incarnation as it must; without, it lies.
+    /// Erases all data. With `new_incarnation` the store gets a new incarnation, as a real bookie must.
+    /// Without it, the store hides the loss.
     pub fn wipe(&mut self, tells: bool) {
         let incarnation = Incarnation(self.me.incarnation.0 + u64::from(tells));
         *self = Self::new(BookieRef { incarnation, ..self.me.clone() });
     }
 
-    /// Makes an entry unreadable, as a scrub would find it.
+    /// Marks an entry as corrupt.
     pub fn damage(&mut self, ledger: LedgerId, entry: EntryId) {
         self.damaged.insert((ledger, entry));
     }
 
-    /// Sets the largest entry it takes, bytes.
+    /// Sets the maximum entry size in bytes.
     pub fn limit_entries(&mut self, entry_bytes_max: usize) {
         self.entry_bytes_max = entry_bytes_max;
     }
@@ -101,7 +102,8 @@ impl Store {
     /// Stores entries.
     ///
     /// # Errors
-    /// As the rules of storage.md 1.6 say; then nothing was stored.
+    /// The incarnation or term is wrong, the ledger is deleted or sealed, or an entry is corrupt, too large
+    /// or in conflict. Nothing was stored.
     pub fn add(&mut self, to: &BookieRef, add: Add) -> Result<(), AddError> {
         if !self.is_me(to) {
             return Err(AddError::WrongIncarnation);
@@ -144,13 +146,13 @@ impl Store {
         Ok(())
     }
 
-    /// Reads a run.
+    /// Reads consecutive entries.
     #[must_use]
     pub fn read(&self, to: &BookieRef, read: Read) -> ReadAnswer {
         if !self.is_me(to) {
             return ReadAnswer::Unknown(Doubt::WrongIncarnation);
         }
-        // Once there, now dropped: that is not "never stored here".
+        // A deleted ledger's entries may have existed, so the answer must not be `NotFound`.
         if self.tombstones.contains(&read.ledger) {
             return ReadAnswer::Unknown(Doubt::DataLoss);
         }
@@ -177,7 +179,7 @@ impl Store {
         }
     }
 
-    /// Fences and tells the tail.
+    /// Fences the ledger and reports its last entries.
     ///
     /// # Errors
     /// Wrong incarnation, a tombstone, or a higher term.
@@ -217,7 +219,7 @@ impl Store {
         })
     }
 
-    /// Seals at `last` and drops what lies beyond.
+    /// Seals the ledger at `last` and drops later entries.
     ///
     /// # Errors
     /// Wrong incarnation or a tombstone.
@@ -249,7 +251,7 @@ impl Store {
         Ok(())
     }
 
-    /// What is known of a ledger.
+    /// Returns the state of a ledger.
     ///
     /// # Errors
     /// Wrong incarnation or a tombstone.
@@ -263,7 +265,7 @@ impl Store {
     /// Stores copies of entries of a closed ledger, whatever its term.
     ///
     /// # Errors
-    /// As [`Self::add`], but for terms.
+    /// The same as [`Self::add`], except that the term is never stale.
     pub fn store_copies(
         &mut self,
         to: &BookieRef,
@@ -274,7 +276,7 @@ impl Store {
         self.add(to, Add { ledger, term, lac, lafr, attributes, entries })
     }
 
-    /// Which of these ids are there.
+    /// Returns the ids in the range that the store has.
     ///
     /// # Errors
     /// Wrong incarnation or a tombstone.

@@ -1,4 +1,4 @@
-//! The fake holds to the rules, and its faults do what they say.
+//! Tests that the in-memory bookies pass the conformance suite and that their faults work as documented.
 
 use super::*;
 use crate::entry::{Entry, Header, Kind};

@@ -1,12 +1,14 @@
-//! Placement over the registry: spread over zones, then racks; no bookie that is dead, read-only, draining or damaged; slow ones and
-//! nearly full ones only when there are no others. A full one comes last, whatever zone it stands in: it refuses messages, but takes what
-//! cursor logs write, and that is what lets messages be deleted.
+//! Zone-aware placement over the registry. It considers only live bookies in the `ReadWrite` state. It
+//! prefers the least used zone, then bookies that are neither slow nor nearly full, then the least used rack.
+//! A full bookie comes last regardless of its zone: it rejects messages, but it accepts cursor log entries,
+//! which must be written before messages can be deleted.
 //!
-//! The hard rule: the bookies of a write quorum stand in at least min(zones, Qw) zones. What cannot be met is not refused but
-//! *flagged*: [`Placement::degraded`] says what is missing until an ensemble meets it again. Bookies come in an order in which
-//! consecutive ones stand in different zones as far as possible, so that the rule holds for striped ledgers too.
+//! The policy is that each write quorum spans at least min(zones, Qw) zones. An ensemble that violates it is
+//! still used, and [`Placement::degraded`] reports the shortfall until a later ensemble complies. Consecutive
+//! bookies are in different zones where possible, so that the policy also holds for striped ledgers.
 //!
-//! [`pick`] is pure. Ties are broken by chance, two at a time: of two drawn bookies the one with more room is taken.
+//! [`pick`] is pure. It breaks ties by drawing two bookies at random and taking the one with the larger
+//! volume.
 
 use super::{Degraded, Placement};
 use crate::grpc::health::Health;
@@ -24,17 +26,18 @@ use std::sync::Arc;
 pub struct Candidate {
     /// Its store.
     pub bookie: BookieRef,
-    /// Where it stands.
+    /// Its zone and rack.
     pub labels: Labels,
     /// Size of its data volume.
     pub capacity_bytes: u64,
-    /// Taken only when there are no others in a zone that would do: it is slow, or nearly full.
+    /// The bookie is slow or nearly full. It is chosen only if no other bookie gives an equally good zone
+    /// spread.
     pub spared: bool,
-    /// Taken only when there are no others at all: it refuses messages.
+    /// The bookie rejects messages. It is chosen only if no other bookie is available.
     pub full: bool,
 }
 
-/// Chooses up to `count` candidates beside those who stay, whose labels are `kept`.
+/// Chooses up to `count` candidates to join the remaining members, whose labels are `kept`.
 #[must_use]
 pub fn pick(mut from: Vec<Candidate>, count: usize, kept: &[Labels], rng: &mut Rng) -> Vec<Candidate> {
     let (mut zones, mut racks) =
@@ -72,7 +75,7 @@ pub struct ZonePlacement {
 }
 
 impl ZonePlacement {
-    /// A placement for ledgers of this write quorum; `health` says who is slow.
+    /// Creates a placement for ledgers with this write quorum. `health` identifies slow bookies.
     #[must_use]
     pub fn new(registry: Registry, health: Option<Arc<Health>>, write_quorum: u32, rng: Rng) -> Self {
         let (rng, degraded) = (Mutex::new(rng), Mutex::new(None));
@@ -135,7 +138,7 @@ impl Placement for ZonePlacement {
         let view = self.registry.view();
         let mut ensemble: Vec<Labels> = keep.iter().map(|bookie| labels_of(&view, bookie)).collect();
         let picked = pick(self.candidates(&view, exclude), count, &ensemble, &mut self.rng.lock());
-        // Who is full stands there for cursor logs alone.
+        // A full bookie accepts only cursor logs, so it does not count towards the policy.
         let takes_messages = picked.iter().filter(|candidate| !candidate.full);
         ensemble.extend(takes_messages.map(|candidate| candidate.labels.clone()));
         self.judge(&view, keep.len() + count, &ensemble);
@@ -162,12 +165,13 @@ impl Placement for ZonePlacement {
         }
         let view = self.registry.view();
         let kept: Vec<Labels> = keep.iter().map(|bookie| labels_of(&view, bookie)).collect();
-        // A new store of a machine whose old one is still a member is no better: that one is lost, and the slow member holds what counts.
+        // Skip a new incarnation of a bookie whose old incarnation stays in the ensemble. The old one's data
+        // is lost, so the slow member holds copies that matter.
         let stays = |c: &Candidate| keep.iter().any(|member| member.id == c.bookie.id);
         let better = |c: &Candidate| !c.spared && !c.full && !stays(c);
         let better = self.candidates(&view, exclude).into_iter().filter(better).collect();
         let one = pick(better, 1, &kept, &mut self.rng.lock()).pop()?;
-        // Better slow than in fewer zones.
+        // Keep the slow bookie if its replacement would reduce the number of zones.
         let zones = |with: &Labels| {
             kept.iter().chain([with]).map(|labels| labels.zone.as_str()).collect::<BTreeSet<_>>().len()
         };

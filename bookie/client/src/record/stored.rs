@@ -1,8 +1,9 @@
-//! The stored form of ledger records: one version byte, then protobuf. Owns the format of [`LedgerRecord`] (key `l/{id}`),
-//! [`ClosedLedger`] (inside topic and cursor-log records) and [`LedgerAttributes`] (in bookies' journals).
+//! The stored format of [`LedgerRecord`] (key `l/{id}`), [`ClosedLedger`] (inside topic and cursor log
+//! records) and [`LedgerAttributes`] (in bookie journals): one version byte, then protobuf.
 //!
-//! Decoding trusts nothing: an unknown version, an impossible quorum, unordered fragments or a name that is none are errors.
-//! Field numbers are never reused. Optional ids are stored as id + 1 with 0 for "none", which keeps records short.
+//! Decoding rejects an unknown version, an invalid quorum, unordered fragments and invalid bookie ids. Field
+//! numbers are never reused. An optional id is stored as id + 1, with 0 for `None`, which keeps records
+//! short.
 
 use super::*;
 use bytes::Bytes;
@@ -11,13 +12,13 @@ use prost::Message;
 
 const VERSION: u8 = 1;
 
-/// Bytes that are no record.
+/// Error from decoding a stored record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version, or empty.
     #[error("record version {0:?} is not known")]
     Version(Option<u8>),
-    /// Not protobuf of this shape.
+    /// The protobuf message is malformed.
     #[error("record is damaged: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// A field is out of its range.
@@ -228,23 +229,23 @@ fn last_in(last_plus_one: u64, fragments: &[Fragment]) -> Result<Option<EntryId>
 }
 
 impl LedgerAttributes {
-    /// The stored form.
+    /// Encodes the attributes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         framed(&attributes_out(self))
     }
 
-    /// Reads the stored form.
+    /// Decodes stored attributes.
     ///
     /// # Errors
-    /// Unknown version, damage, impossible fields.
+    /// The version is unknown, the bytes are malformed, or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         attributes_in(unframed(bytes)?)
     }
 }
 
 impl ClosedLedger {
-    /// The stored form, to be embedded in the owner's record.
+    /// Encodes the summary for embedding in the owner's record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         framed(&PbLedger {
@@ -261,10 +262,10 @@ impl ClosedLedger {
         })
     }
 
-    /// Reads the stored form.
+    /// Decodes a stored summary.
     ///
     /// # Errors
-    /// Unknown version, damage, impossible fields, or a ledger that is not closed.
+    /// The version is unknown, the bytes are malformed, a field is invalid, or the ledger is not closed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let stored: PbLedger = unframed(bytes)?;
         if stored.state != 3 {
@@ -285,7 +286,7 @@ impl ClosedLedger {
 }
 
 impl LedgerRecord {
-    /// The stored form.
+    /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (state, last, length) = match self.state {
@@ -307,10 +308,10 @@ impl LedgerRecord {
         })
     }
 
-    /// Reads the stored form.
+    /// Decodes a stored record.
     ///
     /// # Errors
-    /// Unknown version, damage, impossible fields.
+    /// The version is unknown, the bytes are malformed, or a field is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let stored: PbLedger = unframed(bytes)?;
         let quorum = quorum_in(stored.quorum)?;

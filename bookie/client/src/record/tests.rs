@@ -1,4 +1,4 @@
-//! Stored forms: round trips, golden bytes, refusals.
+//! Tests of the stored format: round trips, golden bytes and invalid input.
 
 use super::*;
 use geminga_common::ids::{BookieId, Incarnation};
@@ -36,7 +36,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// Format 1. These bytes are in stores: they may be added to, never changed.
+/// Format version 1. Existing clusters store these bytes, so fields may be added but never changed.
 #[test]
 fn golden_bytes() {
     let record = sample();

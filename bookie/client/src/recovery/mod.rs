@@ -1,8 +1,10 @@
-//! Recovery of a ledger: [`state`] decides, [`recover`] carries the effects out.
+//! Ledger recovery. [`state`] makes the decisions and `recover` performs the I/O. Steps R0 to R7 are
+//! specified in `docs/ledger-protocol.md`.
 //!
-//! For a healthy ledger it is one metadata write, one round to the bookies, one metadata write. It can be dropped at any point:
-//! the ledger stays `Recovering`, and the next recovery starts over at a higher term. The deadline bounds one attempt; an
-//! undecided attempt never closes.
+//! Recovering a healthy ledger takes one metadata write, one round trip to the bookies and a second metadata
+//! write. The future can be dropped at any point: the ledger stays `Recovering`, and the next recovery starts
+//! again at a higher term. The deadline applies to each attempt. An attempt that cannot determine the last
+//! entry never closes the ledger.
 
 mod obstacles;
 pub mod state;
@@ -28,13 +30,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often one call starts over because somebody else moved the record.
+/// Maximum number of attempts in one call, when other processes keep changing the record.
 const ROUNDS_MAX: usize = 8;
 
-/// Timing of recoveries.
+/// Recovery timeouts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// How long slots that are merely slow are waited for once the others decide.
+    /// How long after the start of an attempt recovery waits for all fence responses. After that, it proceeds
+    /// as soon as it has enough.
     pub patience: Duration,
     /// How long one attempt may take.
     pub deadline: Duration,
@@ -46,7 +49,7 @@ impl Default for Timing {
     }
 }
 
-/// What the shell waits for.
+/// A response or timer that the recovery driver waits for.
 enum Happened {
     Tail(u32, Result<Tail, ControlError>),
     Read(u32, EntryId, ReadAnswer),
@@ -61,7 +64,7 @@ type Waiting = FuturesUnordered<BoxFuture<'static, Happened>>;
 /// How one attempt ended.
 enum Attempt {
     Close(Box<LedgerRecord>, Box<State>, BTreeSet<BookieRef>),
-    /// With what stood in its way, in words.
+    /// The last entry could not be determined. The string lists the bookies that failed.
     Undecided(String),
     Superseded,
 }
@@ -107,7 +110,8 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
     Err(RecoverError::Superseded(id))
 }
 
-/// Writes the record; `None` when somebody else was first. Unknown outcomes are read back a few times.
+/// Writes the record if the stored one is at revision `over`. Returns `None` if another write came first.
+/// Retries a few times while the outcome is unknown.
 async fn settle(
     inner: &Inner,
     record: &LedgerRecord,
@@ -124,7 +128,8 @@ async fn settle(
     }
 }
 
-/// Waits for another try of what does no harm twice, a few times, while nobody knows the outcome; else it is the error that was met.
+/// Sleeps before retrying an idempotent write whose outcome is unknown. Returns the error if it is of another
+/// kind or after five retries.
 async fn once_more(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(), MetaError> {
     if !matches!(error, MetaError::Unknown(_)) || *tries >= 5 {
         return Err(error);
@@ -134,7 +139,8 @@ async fn once_more(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(
     Ok(())
 }
 
-/// Writes notes while the ledger's record is still what it was; false if it is not.
+/// Writes former-holder keys if the ledger record is still at revision `over`. Returns false if the record
+/// has changed.
 async fn note(inner: &Inner, id: &LedgerId, over: Revision, notes: Vec<Op>) -> Result<bool, MetaError> {
     let mut tries = 0;
     while !notes.is_empty() {
@@ -170,7 +176,8 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         let members: Vec<BookieRef> = state.members().cloned().collect();
                         let staying = state.staying(slots);
                         let mut found = inner.placement.replace(slots.len() as usize, &staying, &members);
-                        // They get copies, and this attempt may come to nothing.
+                        // Record them as former holders first: they receive copies even if this attempt
+                        // fails.
                         let notes = found.iter().map(|to| former::note(&inner.keys, state.record().id, to));
                         match note(inner, &state.record().id, over, notes.collect()).await {
                             Ok(true) => {}
@@ -188,7 +195,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                 }
             }
         }
-        // The two timers keep the stream alive until the deadline, which ends every phase that waits.
+        // The deadline timer keeps the stream open until it fires, and it ends every waiting phase.
         match waiting.next().await.inspect(|answer| obstacles.on_answer(state.record().id, answer)) {
             Some(Happened::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
             Some(Happened::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
@@ -203,7 +210,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
     }
 }
 
-/// Starts the call an effect asks for.
+/// Starts the bookie call for an effect.
 fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Happened> {
     let (ledger, term) = (record.id, record.term);
     match effect {
@@ -231,7 +238,7 @@ fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFu
                 entries: back.entries,
             };
             let (told, answer) = futures::channel::oneshot::channel();
-            // A recovery that has ended no longer listens.
+            // The receiver is gone if the recovery has ended.
             let done = Box::new(move |result| drop(told.send(result)));
             inner.rpc.add(&back.to, add, done);
             answer
@@ -242,7 +249,7 @@ fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFu
                 .boxed()
         }
         Effect::Place(_) | Effect::Close(_) | Effect::Stop(_) => {
-            // Handled by the caller; a future that never answers is what they amount to here.
+            // The caller handles these effects, so they never produce an event.
             futures::future::pending().boxed()
         }
     }
@@ -265,7 +272,7 @@ fn tell_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
     );
 }
 
-/// What the owner gets of a closed record.
+/// Builds the result for the owner from a closed record.
 async fn recovered(
     inner: &Arc<Inner>,
     record: LedgerRecord,
@@ -284,7 +291,7 @@ async fn recovered(
     };
     let key = inner.keys.ledger(record.id);
     let compares = vec![Compare::ModRevision(key.clone(), revision)];
-    // With repair due the record stays, closed as it is, for the repairer to find.
+    // If repair is due, the closed record stays so that the repair task finds it.
     let ops = if closed.repair.is_empty() { vec![Op::delete(key)] } else { Vec::new() };
     let attributes = state.as_ref().and_then(State::attributes).cloned().unwrap_or(record.attributes);
     let lost = state.as_ref().and_then(State::lost);

@@ -1,4 +1,5 @@
-//! Whom a recovery asked in vain, in words for whoever has to bring them back. It explains an undecided attempt and decides nothing.
+//! Collects the failed and unanswered calls of a recovery attempt, so that its error can name the bookies
+//! that need attention. No protocol decision depends on this.
 
 use super::Happened;
 use super::state::Effect;
@@ -11,10 +12,10 @@ const STORE_LOST: &str = "no longer has the store that was asked for";
 
 #[derive(Default)]
 pub(super) struct Obstacles {
-    /// Calls without an answer: slot and tenure, and who was asked.
+    /// Outstanding calls: slot, generation and bookie.
     unanswered: Vec<((u32, u32), BookieId)>,
     refusals: BTreeSet<(BookieId, String)>,
-    /// The last entry, while it is being read or could not be.
+    /// The last entry, while it is being read or after that read has failed.
     last: Option<EntryId>,
 }
 
@@ -58,7 +59,7 @@ fn refusal(ledger: LedgerId, answer: &Happened) -> Option<String> {
         | Happened::Added(.., Err(AddError::WrongIncarnation)) => STORE_LOST.to_owned(),
         Happened::Tail(_, Err(ControlError::Unknown(why))) => format!("has not confirmed the fence ({why})"),
         Happened::Tail(_, Err(error)) => format!("has not confirmed the fence ({error})"),
-        // What lies below the LAC is not to be decided.
+        // Corruption at or below the LAC does not affect where the ledger ends.
         Happened::Tail(_, Ok(tail)) if tail.lacks || tail.doubtful.last().map(|run| run.last) > tail.lac => {
             "is damaged where the ledger may end".to_owned()
         }
@@ -73,7 +74,7 @@ fn refusal(ledger: LedgerId, answer: &Happened) -> Option<String> {
     })
 }
 
-/// That an entry cannot be had, and who should have it.
+/// Describes an unreadable entry and the bookies that should have it.
 pub(super) fn unreadable(record: &LedgerRecord, id: EntryId) -> String {
     let fragment = record.fragments.iter().rfind(|fragment| fragment.first <= id);
     let holders =

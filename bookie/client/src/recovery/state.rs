@@ -1,19 +1,26 @@
-//! The recovery machine (storage.md 1.5, R2–R6): pure, for one ledger at one term; owned by the shell next door.
+//! The recovery state machine for one ledger at one term (steps R2 to R6 in `docs/ledger-protocol.md`). It is
+//! pure; the parent module performs its effects.
 //!
-//! It begins when the record is `Recovering` at our term (R1 is the shell's) and ends with a closed record to commit, or with a
-//! verdict. Rules that keep it safe:
-//! - Every bookie that counts has been fenced at our term, so that what it lacks now stays absent for lower terms.
-//! - Decisions use replies of the last published ensemble only, never of replacements.
-//! - One intact copy decides for an entry; only Qw−Qa+1 authoritative "not found" decide against it; undecided aborts.
-//! - Write-backs carry `lac = base` and `lafr = max LAFR replied`, never this recoverer's own progress: else a crash here leaves an
-//!   id on one bookie that the next recoverer takes as proven below its base and never writes again.
+//! It starts once the driver has set the record to `Recovering` at a new term (R1). It ends with a closed
+//! record to commit or with a [`Verdict`]. These rules keep it safe:
+//! - Only responses from bookies fenced at this term count, so the old writer cannot later add an entry that
+//!   they lack.
+//! - Only responses from the last published ensemble decide where the ledger ends. Replacement bookies never
+//!   do.
+//! - One intact copy includes an entry in the ledger. Excluding it takes Qw−Qa+1 authoritative "not found"
+//!   answers. With neither, the attempt aborts.
+//! - Write-backs carry `lac = base` and the highest LAFR received, never this recovery's own progress.
+//!   Otherwise a crash could leave an entry on one bookie, and the next recovery would treat it as
+//!   acknowledged and not replicate it.
 //!
-//! Where the only copy lost something and that was accepted for good (`Tail::lacks`), nothing proves an absence and nobody else can: the
-//! ledger ends behind the last entry that is there, holes below stay holes that read as lost, and what is known to have been acknowledged
-//! is told. With any other copy in the ensemble this does not apply: such a slot is then one that knows nothing.
+//! If the only copy lost data and an operator accepted the loss (`Tail::lacks`), absence cannot be proved.
+//! The ledger then ends at the last entry that remains. Earlier gaps read as lost, and the entries known to
+//! have been acknowledged are reported. If the ensemble has any other bookie, this rule does not apply, and
+//! the missing entries count as unknown.
 //!
-//! A vacant slot is an authoritative "not found": the record proves that no writer ever counted an ack of it in this fragment. A
-//! copy that a bookie reported after fencing is durable there, so it counts as written back: a single-copy ledger needs none.
+//! A vacant slot counts as an authoritative "not found", because the record proves that the writer never
+//! counted an ack from it in this fragment. An entry listed in a fence response is durable on that bookie and
+//! counts as written back, so a single-copy ledger needs no write-backs.
 
 use crate::entry::Entry;
 use crate::mutant::{Mutant, active};
@@ -24,41 +31,41 @@ use geminga_common::ids::EntryId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes of one write-back or read.
+/// Maximum size of one write-back or read, in bytes.
 pub const BATCH_BYTES: usize = 1 << 20;
-/// Replacement bookies tried before the recovery is left for later.
+/// Maximum number of replacement bookies in one attempt.
 const REPLACEMENTS_MAX: u32 = 8;
 
-/// What a slot said to the fence.
+/// A slot's response to the fence request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Reply {
-    /// Nothing yet.
+    /// No response yet.
     Waiting,
-    /// It cannot tell, or cannot be reached.
+    /// The bookie returned an error or is unreachable.
     Unknown,
-    /// No bookie there.
+    /// The slot has no bookie.
     Vacant,
-    /// Fenced; these ids are there, and these may be.
+    /// The bookie is fenced.
     Fenced {
-        /// Runs of ids present.
+        /// Ranges of ids that the bookie has.
         present: Vec<IdRange>,
-        /// Runs of ids that may be present.
+        /// Ranges of ids whose presence is unknown because of corruption.
         doubtful: Vec<IdRange>,
-        /// It is the only copy, and lost something; that was accepted.
+        /// See [`Tail::lacks`].
         lacks: bool,
     },
 }
 
-/// A slot of the ensemble that is asked.
+/// A slot of the ensemble being fenced.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Member {
     bookie: Option<BookieRef>,
     reply: Reply,
-    /// Reported present, but not readable intact.
+    /// Entries that the bookie listed as present but could not return intact.
     unreadable: BTreeSet<EntryId>,
 }
 
-/// What a slot says about one id.
+/// Whether a slot has a given entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Say {
     Present,
@@ -66,7 +73,8 @@ enum Say {
     Unknown,
 }
 
-/// The run that holds an id. Runs rise and are apart, as [`Tail`] has them: stores join them, and the transport refuses others.
+/// Finds the range that contains `id`. The ranges must be ascending and disjoint, as in [`Tail`]: stores
+/// merge them, and the gRPC transport rejects any others.
 pub(super) fn run_of(runs: &[IdRange], id: EntryId) -> Option<&IdRange> {
     runs.get(runs.partition_point(|run| run.last < id)).filter(|run| run.first <= id)
 }
@@ -86,28 +94,28 @@ impl Member {
         }
     }
 
-    /// Last id of the present run that holds `id`.
+    /// Returns the last id of the present range that contains `id`.
     fn run_end(&self, id: EntryId) -> EntryId {
         let Reply::Fenced { present, .. } = &self.reply else { return id };
         run_of(present, id).map_or(id, |run| run.last)
     }
 }
 
-/// Writing back.
+/// State of the write-back phase.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Writing {
     ensemble: Vec<Option<BookieRef>>,
     generations: Vec<u32>,
     /// Acks per id from `base_end` on.
     acked: Vec<SlotSet>,
-    /// Write-backs not answered yet, per slot.
+    /// Number of unanswered write-backs per slot.
     outstanding: Vec<u32>,
-    /// Slots that get nothing any more.
+    /// Slots that receive no further write-backs.
     given_up: SlotSet,
     replacements: u32,
 }
 
-/// Where the recovery stands.
+/// The current phase of the recovery.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Phase {
     Deciding,
@@ -118,12 +126,12 @@ enum Phase {
     Over,
 }
 
-/// How it ends without a closed record.
+/// Why an attempt ended without closing the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Verdict {
-    /// Too little is known; the ledger stays Recovering.
+    /// Too few answers to close the ledger safely. It stays `Recovering`.
     Undecided,
-    /// Another recoverer is ahead, or the ledger is closed or deleted: look at the record again.
+    /// Another recovery has a higher term, or the ledger is closed or deleted. Read the record again.
     Superseded,
 }
 
@@ -132,19 +140,19 @@ pub enum Verdict {
 pub struct WriteBack {
     /// The slot.
     pub slot: u32,
-    /// Tenure the answer will be for.
+    /// The slot's generation when the write-back was sent.
     pub generation: u32,
     /// Its bookie.
     pub to: BookieRef,
-    /// The LAC they carry: the base.
+    /// The LAC to send: the recovery's base.
     pub lac: Option<EntryId>,
-    /// The LAFR they carry: the highest replied.
+    /// The LAFR to send: the highest one in any fence response.
     pub lafr: Option<EntryId>,
-    /// The entries, ids rising.
+    /// The entries in ascending id order.
     pub entries: Vec<Entry>,
 }
 
-/// What the shell has to do, in this order.
+/// An action for the driver. Effects must be performed in order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     /// Send FenceTail at the record's term.
@@ -156,7 +164,7 @@ pub enum Effect {
         /// First id wanted.
         from: EntryId,
     },
-    /// Read a run from one bookie; tell [`State::on_read`].
+    /// Read a range from one bookie, then call [`State::on_read`].
     Read {
         /// The slot.
         slot: u32,
@@ -167,19 +175,19 @@ pub enum Effect {
         /// Last id.
         last: EntryId,
     },
-    /// Read this entry from wherever the record says; tell [`State::on_last`].
+    /// Read this entry from any bookie in its write set, then call [`State::on_last`].
     ReadLast(EntryId),
-    /// Write entries back; tell [`State::on_added`].
+    /// Write entries back, then call [`State::on_added`].
     Add(WriteBack),
-    /// Ask the placement for bookies outside [`State::members`]; tell [`State::on_replacements`].
+    /// Ask placement for bookies that are not in [`State::members`], then call [`State::on_replacements`].
     Place(SlotSet),
-    /// Commit this record over the recovering one. `op_id` is the shell's to fill.
+    /// Replace the `Recovering` record with this one. The driver sets `op_id`.
     Close(Box<LedgerRecord>),
     /// Give up with this verdict.
     Stop(Verdict),
 }
 
-/// The machine.
+/// The recovery state machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     record: LedgerRecord,
@@ -190,16 +198,17 @@ pub struct State {
     attributes: Option<Arc<LedgerAttributes>>,
     patience_over: bool,
     deadline_over: bool,
-    /// Decided range, exclusive ends: base + 1 and last + 1.
+    /// The range of recovered entries: `base_end` is base + 1 and `end` is last + 1.
     base_end: EntryId,
     end: EntryId,
-    /// The ledger ends where a loss that was accepted begins: what was acknowledged and is gone for good, as far as is known.
+    /// Set if the ledger is closed after an accepted loss: the lost entries that are known to have been
+    /// acknowledged.
     lost: Option<Vec<IdRange>>,
     phase: Phase,
 }
 
 impl State {
-    /// A recovery whose record is `Recovering` at its term; fences the last ensemble.
+    /// Starts recovery by fencing the last ensemble. `record` must be `Recovering` at this recovery's term.
     #[must_use]
     pub fn start(record: LedgerRecord, out: &mut Vec<Effect>) -> Self {
         let fragment = record.last_fragment().clone();
@@ -236,31 +245,32 @@ impl State {
         &self.record
     }
 
-    /// Attributes as a bookie holds them.
+    /// The attributes from the first fence response that had any.
     #[must_use]
     pub fn attributes(&self) -> Option<&Arc<LedgerAttributes>> {
         self.attributes.as_ref()
     }
 
-    /// An entry that was read.
+    /// Returns an entry that recovery has read.
     #[must_use]
     pub fn entry(&self, id: EntryId) -> Option<&Entry> {
         self.known.get(&id)
     }
 
-    /// What was acknowledged, as far as is known, and is gone for good; `None` unless the only copy lost something that was accepted.
+    /// Returns the lost entries that are known to have been acknowledged. `None` unless the ledger is closed
+    /// after an accepted loss.
     #[must_use]
     pub fn lost(&self) -> Option<&[IdRange]> {
         self.lost.as_deref()
     }
 
-    /// Whether it has ended: with a record to commit or a verdict.
+    /// Returns whether the attempt has ended, with a record to commit or with a verdict.
     #[must_use]
     pub fn over(&self) -> bool {
         self.phase == Phase::Over
     }
 
-    /// Bookies asked or written to: none of them may be placed again.
+    /// Returns the bookies that placement must exclude: the fenced ensemble and its current replacements.
     pub fn members(&self) -> impl Iterator<Item = &BookieRef> {
         let working = match &self.phase {
             Phase::Placing(_, writing) | Phase::Writing(writing) => &writing.ensemble[..],
@@ -280,7 +290,7 @@ impl State {
         staying.filter_map(|(_, bookie)| bookie.clone()).collect()
     }
 
-    /// A bookie answered the fence.
+    /// Handles a bookie's response to the fence request.
     pub fn on_tail(&mut self, slot: u32, result: Result<Tail, ControlError>, out: &mut Vec<Effect>) {
         if !matches!(self.phase, Phase::Deciding | Phase::Reading { .. }) {
             return;
@@ -305,7 +315,7 @@ impl State {
         self.decide(out);
     }
 
-    /// A bookie answered a read.
+    /// Handles a bookie's response to a read.
     pub fn on_read(&mut self, slot: u32, first: EntryId, answer: ReadAnswer, out: &mut Vec<Effect>) {
         if self.phase != (Phase::Reading { slot, first }) {
             return;
@@ -315,13 +325,13 @@ impl State {
             self.learn(slot, entries);
         }
         if !self.known.contains_key(&first) {
-            // Reported present, yet not readable: neither found nor absent.
+            // The bookie listed the entry but cannot return it, so it counts as unknown, not absent.
             self.members[slot as usize].unreadable.insert(first);
         }
         self.decide(out);
     }
 
-    /// The entry before the tail was read, or not.
+    /// Handles the result of [`Effect::ReadLast`].
     pub fn on_last(&mut self, entry: Option<Entry>, out: &mut Vec<Effect>) {
         if self.phase != Phase::ReadingLast {
             return;
@@ -335,13 +345,14 @@ impl State {
         }
     }
 
-    /// Slots that are merely slow have had their time: coverage decides now.
+    /// Stops waiting for slow bookies. From now on, recovery proceeds as soon as enough slots are fenced.
     pub fn on_patience_over(&mut self, out: &mut Vec<Effect>) {
         self.patience_over = true;
         self.decide(out);
     }
 
-    /// No more waiting: undecided stops, slots that have not taken their write-backs are left to repair.
+    /// Handles the attempt's deadline. Aborts if the last entry is still unknown. Otherwise leaves unanswered
+    /// write-backs to repair, provided that every entry has an ack quorum.
     pub fn on_deadline(&mut self, out: &mut Vec<Effect>) {
         self.patience_over = true;
         self.deadline_over = true;
@@ -362,7 +373,7 @@ impl State {
         }
     }
 
-    /// The placement's answer.
+    /// Handles the result of [`Effect::Place`].
     pub fn on_replacements(&mut self, found: &[(u32, BookieRef)], out: &mut Vec<Effect>) {
         let Phase::Placing(slots, mut writing) = self.phase.clone() else { return };
         for slot in slots.iter() {
@@ -382,7 +393,7 @@ impl State {
         self.finish(out);
     }
 
-    /// A bookie answered a write-back of these ids.
+    /// Handles a bookie's response to a write-back of the entries `first..=last`.
     pub fn on_added(
         &mut self,
         slot: u32,
@@ -409,12 +420,12 @@ impl State {
             Err(AddError::StaleTerm(_) | AddError::Sealed(_) | AddError::Tombstoned) => {
                 return self.stop(Verdict::Superseded, out);
             }
-            // Two contents under one id: nothing may be decided over that.
+            // Two different entries have the same id, so closing the ledger is unsafe.
             Err(AddError::Conflict(_)) => return self.stop(Verdict::Undecided, out),
             Err(_) => {
                 writing.outstanding[at] = 0;
                 writing.generations[at] += 1;
-                // The placement answers at once, so that two questions never overlap; kept safe all the same.
+                // Placement answers synchronously, so requests never overlap. `placing` is a safeguard.
                 if placing || writing.replacements >= REPLACEMENTS_MAX {
                     writing.given_up.insert(slot);
                 } else {
@@ -434,7 +445,7 @@ impl State {
         }
     }
 
-    /// Keeps entries that are intact and belong on that slot.
+    /// Keeps the entries of the last fragment that have a valid checksum and whose write set contains `slot`.
     fn learn(&mut self, slot: u32, entries: Vec<Entry>) {
         for entry in entries {
             let belongs = self.record.quorum.write_set(entry.id).contains(slot);
@@ -444,7 +455,7 @@ impl State {
         }
     }
 
-    /// R2–R4: coverage, base, and where the ledger ends.
+    /// R2 to R4: checks that enough slots are fenced, computes the base and finds the last entry.
     fn decide(&mut self, out: &mut Vec<Effect>) {
         if self.phase != Phase::Deciding {
             return;
@@ -508,8 +519,8 @@ impl State {
         }
     }
 
-    /// Where the ledger ends if the only copy of it lost something and that was accepted: behind the last entry that is there. What was
-    /// acknowledged beyond is lost, and nothing else can say so.
+    /// Returns the exclusive end of the ledger if its only copy has an accepted loss: just after the last
+    /// entry that remains. Any acknowledged entries beyond that are lost.
     fn end_of_what_is_left(&self) -> Option<EntryId> {
         let (mut end, mut lacking) = (self.record.last_fragment().first, false);
         for member in &self.members {
@@ -519,7 +530,7 @@ impl State {
                     lacking = true;
                     end = present.last().map_or(end, |run| end.max(run.last.next()));
                 }
-                // Whoever has another copy knows better.
+                // Another bookie may have a copy, so the normal rules apply.
                 _ => return None,
             }
         }
@@ -533,7 +544,7 @@ impl State {
             _ => &[],
         });
         if doubtful.clone().any(|run| run.last >= end) {
-            // Bytes that are there and do not check may be put right; only what is gone was accepted as lost.
+            // The operator accepted only missing data. Corrupt data may still be restored.
             return self.stop(Verdict::Undecided, out);
         }
         let present = runs(|reply| match reply {
@@ -557,7 +568,7 @@ impl State {
         self.read_last(out);
     }
 
-    /// R5: copies that slots of the ensemble lack.
+    /// R5: writes each recovered entry to the slots that lack it.
     fn write_back(&mut self, out: &mut Vec<Effect>) {
         let ensemble: Vec<Option<BookieRef>> = self.members.iter().map(|m| m.bookie.clone()).collect();
         let quorum = self.record.quorum;
@@ -587,7 +598,7 @@ impl State {
         self.finish(out);
     }
 
-    /// Sends a slot what it lacks, in batches.
+    /// Sends a slot the recovered entries that it lacks, in batches.
     fn send_missing(&self, writing: &mut Writing, slot: u32, out: &mut Vec<Effect>) {
         let Some(to) = writing.ensemble[slot as usize].clone() else { return };
         let mut batch: Vec<Entry> = Vec::new();
@@ -626,7 +637,7 @@ impl State {
         flush(&mut batch, outstanding);
     }
 
-    /// R6, once nothing is outstanding: the closed record.
+    /// R6: builds the closed record once no write-back is outstanding.
     fn finish(&mut self, out: &mut Vec<Effect>) {
         let Phase::Writing(writing) = &self.phase else { return };
         if writing.outstanding.iter().any(|n| *n > 0) {
@@ -657,20 +668,20 @@ impl State {
         out.push(Effect::Close(Box::new(record)));
     }
 
-    /// Ranges that may be below their write quorum: what was recorded, what the writer had not completed, what was not written
-    /// back.
+    /// Returns the ranges that may be under-replicated: those already recorded, those that the writer had not
+    /// fully replicated, and those that were not written back.
     fn repair(&self, writing: &Writing) -> Vec<RepairRange> {
         let quorum = self.record.quorum;
         let mut repair = self.record.repair.clone();
         for range in repair.iter_mut().filter(|range| range.last.is_none()) {
-            // A vacancy that was filled for the tail ends below it.
+            // If recovery filled a vacant slot, the slot's repair range ends at the base.
             if writing.ensemble[range.slot as usize].is_some() {
                 range.last = Some(self.base_end.previous().unwrap_or(EntryId(0)));
             }
         }
         let filled = |range: &RepairRange| range.last.is_some_and(|_| self.base_end <= range.first);
         repair.retain(|range| !filled(range));
-        // The change that began this fragment recorded whatever lagged before it.
+        // The ensemble change that began this fragment recorded all earlier missing copies.
         let full_end = self.record.last_fragment().first.max(self.lafr.map_or(EntryId(0), EntryId::next));
         for (slot, member) in (0..).zip(&self.members) {
             if quorum.ack() < quorum.write() && full_end < self.base_end && member.bookie.is_some() {
@@ -691,17 +702,17 @@ impl State {
 
 #[cfg(test)]
 impl State {
-    /// Whether the end of its patience could change anything.
+    /// Returns whether [`State::on_patience_over`] could change the state.
     pub(crate) fn is_patient(&self) -> bool {
         self.phase == Phase::Deciding && !self.patience_over
     }
 
-    /// Whether it knows the end, and has sent its write-backs.
+    /// Returns whether the last entry is determined and the write-backs are sent.
     pub(crate) fn has_decided(&self) -> bool {
         matches!(self.phase, Phase::Writing(_))
     }
 
-    /// The same state with slots renamed: `to[i]` is the new number of slot i. For the exploration, which merges such states.
+    /// Returns the same state with slot `i` renumbered to `to[i]`, for the exhaustive explorer.
     pub(crate) fn permuted(&self, to: &[u32]) -> Self {
         let set = |slots: SlotSet| -> SlotSet { slots.iter().map(|s| to[s as usize]).collect() };
         let writing = |w: &Writing| {

@@ -1,4 +1,5 @@
-//! The machine behind a loss of the only copy that somebody accepted. What it does otherwise is explored exhaustively elsewhere.
+//! Tests of recovery after an accepted loss of the only copy, and of striped ledgers. The explorers in
+//! `exploration` cover the rest of the state machine.
 
 use super::state::{Effect, State, Verdict, run_of};
 use crate::entry::{Entry, Header, Kind};
@@ -103,7 +104,8 @@ fn with_other_copies_it_is_one_that_knows_nothing() {
     assert_eq!(state.lost(), None);
 }
 
-/// Striping leaves a hole after every few ids, so that a tail has about as many runs as entries: each is looked up, not searched for.
+/// With striping, a bookie reports about as many ranges as entries. A linear search per entry would make this
+/// test quadratic.
 #[test]
 fn a_long_striped_tail_is_decided() {
     const COUNT: u64 = 30_000;

@@ -1,8 +1,10 @@
-//! Who of the bookies should no longer be counted on: wiped, damaged, given up, or without a lease for longer than a grace. Pure:
-//! pictures and time in, suspects out. A suspicion is a hint only; whoever has such a bookie in an open ledger asks it, and
-//! closes that ledger early if copies may be lost: only closed ledgers are repaired.
+//! Detects suspect bookies: those that were wiped, lost data, were removed, or have had no lease for longer
+//! than a grace period. It is pure: it takes registry snapshots and the time, and returns suspects.
 //!
-//! Each is told once, when it comes up; a bookie that comes back and goes again is told again.
+//! A suspicion is only a hint. A writer probes a suspect in its ensemble. Its owner closes the ledger early
+//! if copies may be lost, because only closed ledgers are repaired.
+//!
+//! Each suspicion is reported once. A bookie that returns and disappears again is reported again.
 
 use super::View;
 use super::record::NodeState;
@@ -12,44 +14,44 @@ use geminga_common::ids::{BookieId, Incarnation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What is held against a bookie, rising by how soon an open ledger that names it should close.
+/// Why a bookie is suspect, in increasing order of how urgently its open ledgers should close.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Suspicion {
-    /// It has no lease, and may come back with all it had.
+    /// The bookie has no lease, but may return with all its data.
     Away,
-    /// Its copies count no more: they can be made anew as soon as another store is there.
+    /// Its copies are considered lost. They can be re-replicated as soon as another store is available.
     Lost,
-    /// It serves, and cannot read some of its copies: they can be brought back to it now.
+    /// It is running but cannot read some of its copies. They can be restored to it now.
     Damaged,
 }
 
-/// A bookie that should not be counted on.
+/// A bookie that may have failed or lost data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Suspect {
     /// Its name.
     pub id: BookieId,
-    /// The only incarnation that is still good; `None`: not one is.
+    /// The incarnation that is exempt from the suspicion; `None` if all are suspect.
     pub standing: Option<Incarnation>,
-    /// What is held against it.
+    /// The reason for the suspicion.
     pub why: Suspicion,
 }
 
 impl Suspect {
-    /// Whether it is this member of an ensemble.
+    /// Returns whether the suspicion applies to this ensemble member.
     #[must_use]
     pub fn is(&self, member: &BookieRef) -> bool {
         self.id == member.id && self.standing != Some(member.incarnation)
     }
 }
 
-/// What one look at the picture shows.
+/// The changes found in one registry snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Observed {
-    /// Who has become suspect.
+    /// Bookies that have become suspect.
     pub suspects: Vec<Suspect>,
-    /// Some bookie is back, or is given up for good: what waited for it may go on.
+    /// A bookie has returned or was permanently removed, so operations that waited for it can be retried.
     pub settled: bool,
-    /// When to look again although nothing changes; `None`: not before something does.
+    /// When to call [`Absence::observe`] again if the registry does not change; `None` if no timer is needed.
     pub again: Option<Mono>,
 }
 
@@ -59,20 +61,20 @@ struct Past {
     unusable: bool,
     given_up: bool,
     damage: Option<(u64, u64)>,
-    /// Without a lease since, and the worst that was told of it.
+    /// When the bookie was first seen without a lease, and the most severe suspicion reported since.
     absent: Option<(Mono, Option<Suspicion>)>,
 }
 
-/// How long a bookie may be without its lease.
+/// Timeouts for a bookie without a lease.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// Before open ledgers go on without it.
+    /// Time until open ledgers replace the bookie.
     pub grace: Duration,
-    /// Before what it held is copied elsewhere.
+    /// Time until its entries are re-replicated to other bookies.
     pub repair_after: Duration,
 }
 
-/// Compares each picture with what was seen before.
+/// Compares each registry snapshot with the previous ones.
 #[derive(Debug)]
 pub struct Absence {
     patience: Patience,
@@ -81,13 +83,13 @@ pub struct Absence {
 }
 
 impl Absence {
-    /// One that has seen nothing yet.
+    /// Creates a detector with no history.
     #[must_use]
     pub fn new(patience: Patience) -> Self {
         Self { patience, past: BTreeMap::new(), begun: false }
     }
 
-    /// Takes the picture of this moment in.
+    /// Processes the current registry snapshot.
     pub fn observe(&mut self, view: &View, now: Mono) -> Observed {
         let mut observed = Observed::default();
         let first = !std::mem::replace(&mut self.begun, true);
@@ -186,7 +188,7 @@ mod tests {
         }
         assert_eq!(absence.observe(&dead, at(60)), Observed::default(), "told once, and no timer left");
         assert!(absence.observe(&alive, at(61)).settled, "it is back");
-        // One that flaps within the grace is nobody's suspect.
+        // A bookie that returns within the grace period is not suspect.
         absence.observe(&dead, at(62));
         assert!(absence.observe(&alive, at(66)).suspects.is_empty());
         absence.observe(&dead, at(67));

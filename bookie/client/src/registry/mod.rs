@@ -1,8 +1,8 @@
-//! Which bookies there are: their records and who of them is alive, kept up with metadata.
+//! The bookie registry: a cached view of the bookie records and leases in the metadata store.
 //!
-//! Owner: one task for each process. It opens a watch on both prefixes, lists them, and follows the watch; events only hint, so both
-//! are listed anew when a watch ends or says that it missed something, and every minute besides. While metadata is away the last
-//! picture stands: bookies do not die of it.
+//! One task per process watches both key prefixes, lists them and applies the watch events. It lists them
+//! again when a watch ends or reports missed events, and once a minute. While the metadata store is
+//! unavailable, the last view stays in effect, so an outage does not make bookies appear dead.
 
 pub mod absence;
 pub mod record;
@@ -20,12 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Everything is listed anew this often, in case a watch lost something without saying so.
+/// Interval between full listings, in case a watch silently missed an event.
 const LIST_AGAIN: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(100), max: Duration::from_secs(5), attempts_max: None };
 
-/// What is known of one bookie. It may be alive before its record has been seen, and the other way round.
+/// The registry's entry for one bookie. The record and the lease may be observed in either order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Known {
     /// Its record.
@@ -34,7 +34,7 @@ pub struct Known {
     pub live: Option<LiveRecord>,
 }
 
-/// All bookies, at one moment.
+/// A snapshot of all bookies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct View {
     /// By name.
@@ -42,7 +42,7 @@ pub struct View {
 }
 
 impl View {
-    /// Where a bookie's service is; a live process's own word first.
+    /// Returns a bookie's address, preferring the one in its lease to the one in its record.
     #[must_use]
     pub fn address(&self, id: &BookieId) -> Option<String> {
         let known = self.bookies.get(id)?;
@@ -50,15 +50,15 @@ impl View {
         live.or(known.record.as_ref().map(|record| &record.address)).cloned()
     }
 
-    /// Whether there are bookies, and none of them has room for messages.
+    /// Returns whether there is at least one bookie and all are too full for messages.
     #[must_use]
     pub fn full(&self) -> bool {
         let mut records = self.bookies.values().filter_map(|known| known.record.as_ref()).peekable();
         records.peek().is_some() && records.all(|record| record.room > Room::NoNewLedgers)
     }
 
-    /// The bookie in service that takes the smallest entries, and the largest that it does, in bytes. One that is away counts: it is to get
-    /// copies of what is written meanwhile.
+    /// Returns the bookie with the lowest entry size limit, and that limit in bytes. Removed bookies are
+    /// ignored. Unreachable ones count, because they may later receive copies of entries written now.
     #[must_use]
     pub fn narrowest(&self) -> Option<(BookieId, u64)> {
         let limits = self.bookies.iter().filter_map(|(id, known)| {
@@ -93,14 +93,14 @@ impl View {
     }
 }
 
-/// A handle to the picture. Cheap to clone.
+/// A handle to the current [`View`]. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Registry {
     view: watch::Receiver<Arc<View>>,
 }
 
 impl Registry {
-    /// Lists once, then follows in a task of the group.
+    /// Lists the bookies, then spawns a task that keeps the view up to date.
     ///
     /// # Errors
     /// The first listing fails.
@@ -121,43 +121,43 @@ impl Registry {
         Ok(Self { view })
     }
 
-    /// A picture that never changes, for tests and tools.
+    /// Creates a registry whose view never changes, for tests and tools.
     #[must_use]
     pub fn fixed(view: View) -> Self {
         Self { view: watch::channel(Arc::new(view)).1 }
     }
 
-    /// The picture now.
+    /// Returns the current view.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }
 
-    /// Answers [`View::full`] whenever it is asked.
+    /// Returns a closure that evaluates [`View::full`] on the current view.
     pub fn full(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let registry = self.clone();
         move || registry.view().full()
     }
 
-    /// Answers [`View::narrowest`] whenever it is asked.
+    /// Returns a closure that evaluates [`View::narrowest`] on the current view.
     pub fn narrowest(&self) -> impl Fn() -> Option<(BookieId, u64)> + Send + Sync + 'static {
         let registry = self.clone();
         move || registry.view().narrowest()
     }
 
-    /// Tells of every new picture.
+    /// Returns a receiver that is notified when the view changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
-    /// Waits until the picture is as wanted; `None` when the registry has stopped.
+    /// Waits until the view satisfies `wanted`. Returns `None` if the registry has stopped.
     pub async fn until(&self, wanted: impl Fn(&View) -> bool) -> Option<Arc<View>> {
         let mut view = self.view.clone();
         view.wait_for(|view| wanted(view)).await.ok().map(|view| view.clone())
     }
 
-    /// Tells the transport where bookies are.
+    /// Returns the address resolver for the gRPC transport.
     #[must_use]
     pub fn resolve(&self) -> crate::grpc::Resolve {
         let view = self.view.clone();
@@ -165,14 +165,15 @@ impl Registry {
     }
 }
 
-/// The picture as metadata have it now.
+/// Reads the current view from the metadata store.
 ///
 /// # Errors
-/// Those of metadata.
+/// The metadata store returned an error.
 pub async fn list(meta: &dyn MetadataStore, keys: &Keys) -> Result<View, MetaError> {
     let mut view = View::default();
-    // Leases first: a bookie writes its record before its lease. The other way round, one that came back damaged in between would be
-    // seen alive beside the record of its healthy days.
+    // List the leases first, because a bookie writes its record before its lease. In the other order, a
+    // bookie that restarted with data loss between the listings would appear alive with its old, healthy
+    // record.
     for prefix in [keys.live_bookies_prefix(), keys.bookies_prefix()] {
         for record in list_all(meta, &prefix).await? {
             view.apply(keys, &record.key, Some(&record.value));
@@ -195,13 +196,13 @@ async fn follow_always(meta: &dyn MetadataStore, keys: &Keys, tell: &watch::Send
     }
 }
 
-/// Follows until something was missed or a minute has gone by.
+/// Applies watch events until the watch reports missed events or the next full listing is due.
 async fn follow(
     meta: &dyn MetadataStore,
     keys: &Keys,
     tell: &watch::Sender<Arc<View>>,
 ) -> Result<(), MetaError> {
-    // Watched before listed, so that nothing falls between.
+    // Start the watches before listing, so that no change is missed.
     let mut records = meta.watch(&keys.bookies_prefix()).await?;
     let mut lives = meta.watch(&keys.live_bookies_prefix()).await?;
     publish(tell, list(meta, keys).await?);
@@ -294,7 +295,7 @@ mod tests {
         let store = Arc::new(MemoryStore::new(Arc::new(ManualClock::default())));
         let (keys, tasks) = (Keys::new("test"), TaskGroup::new());
         let registry = Registry::start(store.clone(), keys.clone(), &tasks).await.unwrap();
-        // Far more than a watch holds, without letting the follower run in between.
+        // Overflow the watch's buffer without letting the registry task run.
         for n in 0..3000 {
             let op = Op::put(keys.bookie(&id()), record(&format!("h:{n}")).encode());
             futures::executor::block_on(put(&store, op));

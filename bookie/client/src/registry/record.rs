@@ -1,5 +1,6 @@
-//! What a bookie says of itself in metadata: its record, `b/{id}`, and its liveness, `live/b/{id}`, which vanishes with its lease.
-//! Stored as one version byte, then protobuf; field numbers are never reused.
+//! The records that a bookie publishes in the metadata store: its persistent record at `b/{id}`, and its
+//! liveness record at `live/b/{id}`, which expires with its lease. Each is one version byte followed by
+//! protobuf. Field numbers are never reused.
 
 use bytes::Bytes;
 use geminga_common::ids::Incarnation;
@@ -7,22 +8,23 @@ use prost::Message;
 
 const VERSION: u8 = 1;
 
-/// State of a node; changed by transactions only.
+/// The lifecycle state of a bookie. It changes only through metadata transactions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum NodeState {
     /// Not yet in service.
     Provisioning,
-    /// Everything.
+    /// Serves all requests.
     ReadWrite,
     /// Takes no new ledgers; reads, fences, seals and deletions go on.
     ReadOnly,
-    /// Being emptied: no new slots.
+    /// Being emptied; not chosen for new ensembles.
     Draining,
-    /// Emptied and given up.
+    /// Permanently removed from the cluster.
     Gone,
-    /// It lost something it had acknowledged: it proves no absence and takes nothing.
+    /// The bookie lost acknowledged data. It serves what it has, but cannot prove absence and accepts no
+    /// adds.
     DataLoss,
-    /// Given up with what it held.
+    /// The store was released after a data loss. The bookie may start again with a new incarnation.
     Lost,
 }
 
@@ -46,7 +48,7 @@ impl NodeState {
     }
 }
 
-/// Where a node stands, for placement. An empty label is none.
+/// A bookie's location, for placement. An empty string means that the label is not set.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Labels {
     /// Availability zone.
@@ -55,24 +57,25 @@ pub struct Labels {
     pub rack: String,
 }
 
-/// What a bookie's disk has room for. Fences, seals, deletions and reads go on in every state.
+/// The writes that a bookie has disk space for. Fences, seals, deletions and reads work in every state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Room {
-    /// Everything.
+    /// All adds are accepted.
     #[default]
     Open,
-    /// Ledgers that are there: placement should choose other stores for new ones. Nothing is refused.
+    /// Nearly full. All adds are accepted, but placement should prefer other bookies for new ledgers.
     NoNewLedgers,
-    /// Write-backs of recoveries and cursor logs, as far as their reserves go; other adds are refused with `DiskFull`.
+    /// Only recovery write-backs and cursor log adds are accepted, within their reserves. Other adds fail
+    /// with `DiskFull`.
     RecoveryOnly,
-    /// No add but those of cursor logs.
+    /// Only cursor log adds are accepted.
     Nothing,
 }
 
 impl Room {
     const ALL: [Self; 4] = [Self::Open, Self::NoNewLedgers, Self::RecoveryOnly, Self::Nothing];
 
-    /// A number of a newer version is the least room: such a bookie is chosen last.
+    /// Decodes the stored number. An unknown value means the least space, so such a bookie is chosen last.
     fn of(number: u32) -> Self {
         Self::ALL.get(number as usize).copied().unwrap_or(Self::Nothing)
     }
@@ -83,43 +86,43 @@ impl Room {
 pub struct BookieRecord {
     /// Incarnation of its store.
     pub incarnation: Incarnation,
-    /// Starts of the store that the cluster knows of. A store that has started fewer times went back in time.
+    /// Number of recorded starts of this store. A disk with a lower count was restored from an older copy.
     pub boot: u64,
     /// `host:port` of its service.
     pub address: String,
-    /// Where it stands.
+    /// Its zone and rack.
     pub labels: Labels,
     /// Its state.
     pub state: NodeState,
     /// Size of its data volume in bytes, 0 when not known.
     pub capacity_bytes: u64,
-    /// Largest entry that it takes, header and payload, in bytes; `None` when not told.
+    /// Maximum entry size (header and payload) in bytes; `None` if the bookie did not report one.
     pub entry_bytes_max: Option<u64>,
-    /// Blocks and footers of its segments that do not check. Of what they held it may lack copies; the
-    /// number does not fall when the copies have been made good.
+    /// Number of corrupt blocks and footers in its segments. The bookie may lack the entries that they held.
+    /// The count does not decrease when those entries are repaired.
     pub damage: u64,
-    /// What its disk has room for; the node itself keeps it up to date.
+    /// Disk space state, which the bookie keeps up to date.
     pub room: Room,
 }
 
-/// A bookie's liveness.
+/// The record that exists while a bookie holds its lease.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LiveRecord {
     /// Incarnation of its store.
     pub incarnation: Incarnation,
     /// `host:port` of its service.
     pub address: String,
-    /// Drawn by the process at its start.
+    /// A random id that the process chooses at startup.
     pub process: u64,
 }
 
-/// Bytes that are no record.
+/// Error from decoding a bookie record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version, or empty.
     #[error("bookie record version {0:?} is not known")]
     Version(Option<u8>),
-    /// Not protobuf of this shape.
+    /// The protobuf message is malformed.
     #[error("bookie record is damaged: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// A state of a newer version.
@@ -178,13 +181,15 @@ pub(super) fn unframed<M: Message + Default>(bytes: &[u8]) -> Result<M, DecodeEr
 }
 
 impl BookieRecord {
-    /// Its start and its damage, where it has any: a change of either is news. Between two starts one file may come back and another go.
+    /// Returns the boot count and the corruption count, if there is any corruption. A change in either needs
+    /// a new check: across a restart, one file may be restored and another corrupted without changing the
+    /// count.
     #[must_use]
     pub fn damage_found(&self) -> Option<(u64, u64)> {
         (self.damage > 0).then_some((self.boot, self.damage))
     }
 
-    /// The stored form.
+    /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         framed(&PbBookie {
@@ -201,10 +206,10 @@ impl BookieRecord {
         })
     }
 
-    /// Reads the stored form.
+    /// Decodes a stored record.
     ///
     /// # Errors
-    /// Unknown version or state, damage.
+    /// The version or state is unknown, or the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let stored: PbBookie = unframed(bytes)?;
         Ok(Self {
@@ -222,17 +227,17 @@ impl BookieRecord {
 }
 
 impl LiveRecord {
-    /// The stored form.
+    /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (incarnation, process) = (self.incarnation.0, self.process);
         framed(&PbLive { incarnation, address: self.address.clone(), process })
     }
 
-    /// Reads the stored form.
+    /// Decodes a stored record.
     ///
     /// # Errors
-    /// Unknown version, damage.
+    /// The version is unknown or the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let PbLive { incarnation, address, process } = unframed(bytes)?;
         Ok(Self { incarnation: Incarnation(incarnation), address, process })

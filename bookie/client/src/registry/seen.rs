@@ -1,20 +1,21 @@
-//! Whether cluster metadata went back in time. Somebody who puts an older copy of them back takes ledgers, ends and ensembles away that
-//! bookies know of: a recovery would then close a ledger short of what was acknowledged, and ids would be given twice.
+//! Metadata rollback detection. Restoring an old metadata backup erases ledgers, closes and ensemble changes
+//! that bookies have seen. Recovery could then truncate acknowledged entries, and ledger ids could be reused.
 //!
-//! Each bookie counts what it sees, in its record `seen/{id}` and on its disk, in this order. So what it has on its disk is never ahead of
-//! its record, unless the record is an older one:
+//! Each bookie periodically advances a counter, first in its record `seen/{id}` and then on its disk. The
+//! disk is therefore ahead of the record only if the metadata was rolled back:
 //!
-//! | the record says | the bookie |
+//! | State of the metadata | Action of the bookie |
 //! |---|---|
-//! | as much as its disk, or more | counts on, and serves |
-//! | less, or ledger ids are still to be leased that it stores | serves nothing, and says so in the record (`waits`) |
-//! | as much, after [`accept`] or after newer metadata were put back | goes on |
+//! | The counter is at least that on disk | Serves and keeps counting |
+//! | The counter is lower, or a stored ledger's id is not leased | Stops serving and sets `waits` |
+//! | Current again, after [`accept`] or a newer backup | Resumes serving |
 //!
-//! A bookie counts once it writes, then each [`COUNTED_EVERY`], and at its orderly end: of a crash the last minute before it may be missing
-//! without anybody noticing.
+//! A bookie advances the counter when it starts writing, then every [`COUNTED_EVERY`], and at a clean
+//! shutdown. After a crash, a rollback of up to the last minute may go undetected.
 //!
-//! The same count shows a *disk* that went back. Once it is on the disk the record says so (`kept`), which is therefore never ahead of the
-//! disk, unless the disk is an older one: then the store has lost data. Here too the last minute before a crash may be missed.
+//! The same counter detects a rollback of the bookie's *disk*. Once a value is on disk, the bookie stores it
+//! in the record as `kept`. A disk with a lower value than `kept` is an older copy and has lost data. This
+//! check can also miss the last minute before a crash.
 
 use super::record::{BookieRecord, DecodeError, NodeState, framed, unframed};
 use crate::ledgers::client::watermark_value;
@@ -27,29 +28,32 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Tx
 use prost::Message;
 use std::time::Duration;
 
-/// A bookie looks this often, and counts this often while it writes.
+/// Interval at which a bookie checks its record and, while it is writing, advances the counter.
 pub const COUNTED_EVERY: Duration = Duration::from_secs(60);
 
-/// So many ids are passed over when older metadata are accepted: far more than were leased since, by any bookie's or broker's knowledge.
+/// Number of ledger ids skipped when a rollback is accepted. It far exceeds the ids that can have been leased
+/// since the backup.
 pub const PASSED_OVER: u64 = 1 << 32;
 
-/// What a store has seen of the metadata.
+/// The most recent metadata state that a store has observed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Sight {
-    /// Rises with each count: the time of the last one in ms since 1970, or one more than before where the clock went back.
+    /// The counter: the time of its last update in ms since the Unix epoch, or the previous value plus one if
+    /// the clock went backwards.
     pub count: u64,
-    /// The highest ledger it knows of; 0 where there is none.
+    /// The highest ledger id that the store knows, or 0 if it knows none.
     pub ledger: LedgerId,
 }
 
-/// A bookie's record of it.
+/// A bookie's rollback detection record, stored at `seen/{id}`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SeenRecord {
-    /// Its last count.
+    /// The latest counter value.
     pub count: u64,
-    /// What it saw before these metadata were put back: it serves nothing until somebody decides.
+    /// Set if the bookie has detected a rollback: the state that it had observed before. It serves nothing
+    /// until an operator resolves the rollback.
     pub waits: Option<Sight>,
-    /// A store, and a count that is known to be on its disk.
+    /// An incarnation, and a counter value that is known to be on its disk.
     pub kept: Option<(Incarnation, u64)>,
 }
 
@@ -57,20 +61,20 @@ pub struct SeenRecord {
 struct PbSeen {
     #[prost(uint64, tag = "1")]
     count: u64,
-    /// 0: does not wait.
+    /// 0 if the bookie is not waiting.
     #[prost(uint64, tag = "2")]
     waits_count: u64,
     #[prost(uint64, tag = "3")]
     waits_ledger: u64,
     #[prost(uint64, tag = "4")]
     kept_by: u64,
-    /// 0: none is known.
+    /// 0 if no value is known to be on disk.
     #[prost(uint64, tag = "5")]
     kept_count: u64,
 }
 
 impl SeenRecord {
-    /// The stored form.
+    /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (waits_count, waits_ledger) = self.waits.map_or((0, 0), |sight| (sight.count, sight.ledger.0));
@@ -78,10 +82,10 @@ impl SeenRecord {
         framed(&PbSeen { count: self.count, waits_count, waits_ledger, kept_by, kept_count })
     }
 
-    /// Reads the stored form.
+    /// Decodes a stored record.
     ///
     /// # Errors
-    /// Unknown version, damage.
+    /// The version is unknown or the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let PbSeen { count, waits_count, waits_ledger, kept_by, kept_count } = unframed(bytes)?;
         let sight = Sight { count: waits_count, ledger: LedgerId(waits_ledger) };
@@ -89,31 +93,32 @@ impl SeenRecord {
         Ok(Self { count, waits: (waits_count > 0).then_some(sight), kept })
     }
 
-    /// Whether metadata that say this are older than what a store has seen; `next` is the first ledger id that nobody has leased, read
-    /// after this record. Of a store without ledgers beyond `accepted` ([`accepted()`]) that is known, and decided.
+    /// Returns whether the metadata is older than the state `mine` that a store has observed. `next` is the
+    /// first unleased ledger id, read after this record. A lower counter is ignored if the store has no
+    /// ledger above `accepted` (see [`accepted()`]), because that rollback has already been accepted.
     #[must_use]
     pub fn is_behind(&self, next: LedgerId, accepted: Option<LedgerId>, mine: Sight) -> bool {
         let is_decided = accepted.is_some_and(|up_to| mine.ledger <= up_to);
         self.count < mine.count && !is_decided || mine.ledger >= next
     }
 
-    /// Whether a store whose disk remembers this count is an older copy of itself.
+    /// Returns whether a store with this counter value on disk was restored from an older copy.
     #[must_use]
     pub fn is_ahead(&self, store: Incarnation, count: u64) -> bool {
         self.kept.is_some_and(|(by, kept)| by == store && count < kept)
     }
 
-    /// The record after the next count.
+    /// Returns the record with its counter advanced.
     #[must_use]
     pub fn counted(&self, now_ms: u64) -> Self {
         Self { count: now_ms.max(self.count + 1), waits: None, ..*self }
     }
 }
 
-/// A bookie's record as it is stored, and the condition that it is still so.
+/// Reads a bookie's record, and returns it with the condition that it is unchanged.
 ///
 /// # Errors
-/// Those of metadata; a record that cannot be read.
+/// The metadata store returned an error, or the record cannot be decoded.
 pub async fn read(meta: &dyn MetadataStore, key: &str) -> Result<(SeenRecord, Compare), MetaError> {
     let stored = meta.get(key).await?;
     let unchanged = match &stored {
@@ -128,10 +133,10 @@ fn decode(stored: &Record) -> Result<SeenRecord, MetaError> {
         .map_err(|_| MetaError::Invalid("what a bookie has seen of the metadata cannot be read"))
 }
 
-/// Writes a record; false when it was changed meanwhile.
+/// Writes a record. Returns false if it has changed since it was read.
 ///
 /// # Errors
-/// Those of metadata; an unknown outcome among them.
+/// The metadata store returned an error. The write may still have been applied.
 pub async fn write(
     meta: &dyn MetadataStore,
     key: &str,
@@ -142,21 +147,22 @@ pub async fn write(
     Ok(matches!(meta.txn(txn).await?, TxnOutcome::Committed(_)))
 }
 
-/// A bookie that waits because the metadata are older than what it has seen.
+/// A bookie that has stopped serving because it detected a metadata rollback.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waiting {
-    /// Who.
+    /// The bookie's id.
     pub bookie: BookieId,
-    /// What it has seen.
+    /// The state that the bookie had observed.
     pub saw: Sight,
-    /// The count that the metadata know of.
+    /// The counter value in the rolled-back metadata.
     pub known: u64,
 }
 
-/// All bookies that wait. One that was given up since, or whose case was decided, does not.
+/// Lists the bookies that are waiting after a rollback. Omits removed bookies and those covered by an
+/// accepted rollback.
 ///
 /// # Errors
-/// Those of metadata; a record that cannot be read.
+/// The metadata store returned an error, or a record cannot be decoded.
 pub async fn waiting(meta: &dyn MetadataStore, keys: &Keys) -> Result<Vec<Waiting>, MetaError> {
     let (mut all, decided) = (Vec::new(), accepted(meta, keys).await?);
     for stored in list_all(meta, &keys.seen_prefix()).await? {
@@ -177,11 +183,12 @@ async fn is_given_up(meta: &dyn MetadataStore, keys: &Keys, bookie: &BookieId) -
     Ok(record.is_some_and(|record| matches!(record.state, NodeState::Gone | NodeState::Lost)))
 }
 
-/// Has bookies go on with metadata that are older than what they saw. No ledger gets an id that a bookie has, be it one that has not started
-/// yet: ids are raised first, also for whoever holds a block of them.
+/// Accepts a metadata rollback, so that the waiting bookies resume. It first raises the id counter and the
+/// watermarks, so that no new ledger reuses an id. This also covers bookies that have not started yet and
+/// brokers that hold a leased block.
 ///
 /// # Errors
-/// Those of metadata. Bookies that were not reached wait on; asking again is safe.
+/// The metadata store returned an error. Some bookies may still be waiting; it is safe to call this again.
 pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> Result<(), MetaError> {
     let Some(highest) = all.iter().map(|one| one.saw.ledger).max() else { return Ok(()) };
     let next = next_unleased(meta, &keys.ids()).await?;
@@ -203,10 +210,11 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> R
     Ok(())
 }
 
-/// The highest ledger id of the time before older metadata were accepted, if ever they were: see [`crate::older`].
+/// Returns the highest ledger id from before the last accepted rollback, if there was one. See
+/// [`crate::older`].
 ///
 /// # Errors
-/// Those of metadata; a record that cannot be read.
+/// The metadata store returned an error, or the value cannot be decoded.
 pub async fn accepted(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<LedgerId>, MetaError> {
     let Some(stored) = meta.get(&keys.older()).await? else { return Ok(None) };
     let up_to = watermark::decode(Some(&stored.value));

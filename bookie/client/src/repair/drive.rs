@@ -1,4 +1,4 @@
-//! The driver's side of a repair: one ledger, job after job, until it needs nothing or cannot go on.
+//! The repair driver: runs the copy jobs of one closed ledger and verifies each result.
 
 use super::plan::{self, Job, Needs, Standing};
 use crate::mutant::{Mutant, active};
@@ -11,25 +11,25 @@ use std::fmt;
 
 /// Bytes copied by one call.
 const CALL_BYTES: u64 = 16 << 20;
-/// Calls in a row for one job that copied nothing, before it is given up for now.
+/// A job is abandoned for now after this many consecutive calls without progress.
 const IDLE_CALLS_MAX: u32 = 3;
 
-/// Why a ledger is not whole yet.
+/// Why a ledger is still under-replicated. The repair status endpoint returns the `Display` text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Stuck {
     /// No bookie can take the copies.
     NoPlace,
-    /// No source can give this entry now.
+    /// No source bookie returned this entry.
     Unreadable(EntryId),
-    /// That it is to get copies cannot be written down now, and a deletion would not reach them.
+    /// The destination could not be recorded as a possible holder, so a later deletion would miss its copies.
     Unnoted(BookieRef),
-    /// The destination does not take them.
+    /// The destination rejected the copies.
     Refused(BookieRef, AddError),
-    /// The destination cannot be asked.
+    /// A call to the destination failed.
     Unreachable(BookieRef, ControlError),
-    /// The destination says it copied, and does not have this entry.
+    /// The destination lacks this entry after copying.
     Unproven(BookieRef, EntryId),
-    /// Members that lack entries are away.
+    /// Members that lack entries are unreachable.
     Waiting,
 }
 
@@ -50,31 +50,33 @@ impl fmt::Display for Stuck {
     }
 }
 
-/// Who takes part in a repair.
+/// The dependencies of a repair.
 pub struct Means<'m> {
     /// Calls to bookies.
     pub rpc: &'m dyn BookieRpc,
-    /// Who else there is.
+    /// Chooses destination bookies.
     pub placement: &'m dyn Placement,
-    /// How far each member can be counted on.
+    /// Returns the status of an ensemble member.
     pub standing: &'m (dyn Fn(&BookieRef) -> Standing + Sync),
-    /// Told after every call: entries and bytes copied.
+    /// Called after each replication call with the number of entries and bytes copied.
     pub copied: &'m (dyn Fn(u64, u64) + Sync),
-    /// Writes down, durably, that a bookie which is no member is about to get copies of this ledger ([`super::former::note`]): an attempt may end
-    /// here, and the next one choose another. False: it cannot be written now.
+    /// Durably records that a bookie outside the ensemble is about to receive copies
+    /// ([`super::former::note`]). This attempt may fail and the next may choose another bookie. Returns false
+    /// if the write failed.
     pub note: &'m (dyn Fn(&BookieRef) -> BoxFuture<'m, bool> + Sync),
 }
 
-/// How far a repair got.
+/// The result of a repair attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// The ledger as it is now, to be published; equal to the old one when nothing was done.
+    /// The updated ledger, which the caller must publish. It equals the input if no job succeeded.
     pub ledger: ClosedLedger,
-    /// Why it is not whole; `None` when it is.
+    /// Why the ledger is still under-replicated; `None` if it is fully replicated.
     pub stuck: Option<Stuck>,
 }
 
-/// Repairs a ledger as far as that goes now. Dropping the future is a crash: what was copied stays and is found by the next attempt.
+/// Repairs as much of a ledger as is currently possible. Dropping the future is safe: the next attempt reuses
+/// the copies already made.
 pub async fn repair(means: &Means<'_>, ledger: ClosedLedger) -> Outcome {
     let mut now = ledger;
     let mut stuck = None;
@@ -89,11 +91,11 @@ pub async fn repair(means: &Means<'_>, ledger: ClosedLedger) -> Outcome {
     Outcome { ledger: now, stuck }
 }
 
-/// Asks members that have found damage in their stores whether they still hold what is theirs of a ledger, and has them fetch what they
-/// do not. Whether anything was fetched. The ledger's record does not change by it.
+/// Checks that members with known corruption still hold their entries of this ledger, and makes them copy any
+/// missing ones. Returns whether anything was copied. The ledger's record does not change.
 ///
 /// # Errors
-/// Something is missing and cannot be had now.
+/// A member cannot be checked, or its missing entries cannot be copied now.
 pub async fn make_good(
     means: &Means<'_>,
     ledger: &ClosedLedger,
@@ -118,8 +120,8 @@ pub async fn make_good(
     Ok(fetched)
 }
 
-/// Whether sound members other than `lost`, whose slots are to hold them too, hold every id that `lost` is to hold of a closed ledger: asked, not
-/// concluded.
+/// Returns whether every entry that `lost` should hold is on another healthy member of that entry's write
+/// set. It asks the bookies instead of trusting the record.
 pub async fn held_elsewhere(means: &Means<'_>, ledger: &ClosedLedger, lost: &BookieRef) -> bool {
     if active(Mutant::ReleaseUnchecked) {
         return true;
@@ -132,7 +134,7 @@ pub async fn held_elsewhere(means: &Means<'_>, ledger: &ClosedLedger, lost: &Boo
         let mut held = Vec::new();
         for (slot, member) in (0..).zip(members) {
             let Some(member) = member.as_ref().filter(sound) else { continue };
-            // Who cannot be asked has nothing.
+            // A bookie that does not answer counts as having no entries.
             held.push((slot, means.rpc.presence(member, ledger.id, ids).await.unwrap_or_default().present));
         }
         if plan::first_alone(ledger.quorum, &job, &held).is_some() {
@@ -157,13 +159,14 @@ async fn run(means: &Means<'_>, ledger: &ClosedLedger, job: &Job) -> Result<Book
     copy(means, ledger, job, &to).await?;
     prove(means, ledger, job, &to).await?;
     if let Err(error) = means.rpc.seal(&to, ledger.id, ledger.last).await {
-        // A hint to the store, no part of the promise.
+        // Sealing is only a hint to the store. Safety does not depend on it.
         tracing::debug!(ledger = %ledger.id, bookie = %to, %error, "a copy is not sealed");
     }
     Ok(to)
 }
 
-/// Beside the members that stay, none of the members.
+/// Chooses a bookie outside the ensemble for `slot`, taking the location of the remaining members into
+/// account.
 fn destination(means: &Means<'_>, members: &[Option<BookieRef>], slot: u32) -> Option<BookieRef> {
     let all: Vec<BookieRef> = members.iter().flatten().cloned().collect();
     let stays = |(at, member): (usize, &Option<BookieRef>)| member.clone().filter(|_| at != slot as usize);

@@ -1,6 +1,9 @@
-//! Bookies that may have copies of a ledger and are no members of it. Those that repair replaced may come back with all they had; those that it
-//! began to copy to may have been given up for others. Nobody reads there, so they are noted, with the change that replaces them or before the
-//! first copy, and told when the ledger is deleted.
+//! Tracks *former holders*: bookies that may have copies of a ledger but are in none of its ensembles. A
+//! replaced bookie may return with its data, and a repair or recovery may abandon a destination after copying
+//! to it.
+//!
+//! Readers never use these copies, but deleting the ledger must reach them. Each such bookie therefore gets a
+//! key `was/{ledger}/{bookie}`, written with the change that replaces it or before the first copy.
 
 use crate::record::Fragment;
 use crate::registry::record::BookieRecord;
@@ -10,33 +13,35 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Record, TXN_OPS_MAX, Txn, list_all};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every bookie of these fragments, once.
+/// Returns the distinct bookies in these fragments.
 #[must_use]
 pub fn members(fragments: &[Fragment]) -> BTreeSet<BookieRef> {
     fragments.iter().flat_map(|f| f.ensemble.iter().flatten()).cloned().collect()
 }
 
-/// What notes one of them.
+/// Returns the operation that records a former holder.
 #[must_use]
 pub fn note(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
     Op::put(keys.former_holder(ledger, &holder.id), holder.incarnation.0.to_be_bytes().to_vec())
 }
 
-/// What notes those who are members of `old` and not of `new`, and strikes off who has become one, for the transaction that replaces the
-/// one by the other. A store whose heir is a member needs no note.
+/// Returns the operations for the transaction that replaces the fragments `old` with `new`. They record
+/// bookies that leave and delete the keys of bookies that join. A bookie that stays under another incarnation
+/// needs no key.
 #[must_use]
 pub fn noted(keys: &Keys, ledger: LedgerId, old: &[Fragment], new: &[Fragment]) -> Vec<Op> {
     let (before, after) = (members(old), members(new));
     let left = before.iter().filter(|member| !after.iter().any(|stays| stays.id == member.id));
     let joined = after.iter().filter(|member| !before.contains(member));
     let struck = joined.map(|member| (&member.id, Op::delete(keys.former_holder(ledger, &member.id))));
-    // One for each name, of its latest store: a transaction names no key twice.
+    // A transaction must not name a key twice, so keep one operation per bookie id.
     let notes: BTreeMap<_, _> =
         left.map(|member| (&member.id, note(keys, ledger, member))).chain(struck).collect();
     notes.into_values().collect()
 }
 
-/// Those who are noted, with their keys. A note that cannot be read is an error: somebody may still have copies.
+/// Lists a ledger's former holders with their keys. An undecodable key or value is an error, because that
+/// bookie may still have copies.
 pub(crate) async fn holders(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -52,7 +57,8 @@ pub(crate) async fn holders(
     stored.into_iter().map(holder).collect::<Option<_>>().ok_or(unreadable)
 }
 
-/// The store that is now where this one was, if another is. A record that cannot be read is an error: it may name one.
+/// Returns the bookie's current incarnation if it differs from `store`. An undecodable record is an error,
+/// because it may name one.
 pub(crate) async fn heir(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -65,7 +71,7 @@ pub(crate) async fn heir(
     Ok(Some(heir).filter(|heir| heir != store))
 }
 
-/// Forgets notes once all of them have deleted their copies.
+/// Deletes former-holder keys. Call it after all these bookies have deleted their copies.
 pub(crate) async fn forget(
     meta: &dyn MetadataStore,
     keys: impl Iterator<Item = String>,
@@ -89,7 +95,8 @@ mod tests {
         Fragment { first: EntryId(0), ensemble: members.iter().map(member).collect() }
     }
 
-    /// Two fragments may name two stores of one bookie, and a transaction that names a key twice is refused.
+    /// Two fragments may contain different incarnations of one bookie, but a transaction must not name a key
+    /// twice.
     #[test]
     fn each_name_is_noted_once_with_its_latest_store() {
         let (keys, ledger) = (Keys::new("c"), LedgerId(5));

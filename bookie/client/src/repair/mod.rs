@@ -1,18 +1,19 @@
-//! Bringing closed ledgers back to their write quorum.
+//! Re-replication of closed ledgers to their full write quorum.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | [`plan`] | what a ledger lacks, and what it is afterwards (pure) |
-//! | [`pull`] | the destination's side: fetching and storing |
-//! | [`drive`] | the driver's side: choosing destinations, calling, proving |
-//! | [`open`] | whether damage has cost an open ledger copies |
-//! | [`standing`] | how far each bookie can be counted on (pure) |
-//! | [`release`] | letting go of stores that lost data, once nothing counts on them |
+//! | [`plan`] | computes the copy jobs for a ledger and applies their results (pure) |
+//! | [`pull`] | runs on the destination bookie: reads and stores the entries |
+//! | [`drive`] | chooses destinations, starts the copies and verifies them |
+//! | [`former`] | tracks bookies outside the ensembles that may have copies |
+//! | [`open`] | detects missing copies in open ledgers |
+//! | [`standing`] | classifies bookies as healthy, unreachable, damaged or gone (pure) |
+//! | [`release`] | releases stores that lost data, and removes bookies |
 //!
-//! A repair moves nothing of what an owner decides: ids, terms, the end of the ledger stay. It works on *closed* ledgers alone, so it
-//! never meets a writer, never fences, and needs no lock: two drivers at once copy the same bytes twice, and the record's revision lets
-//! one of them publish. A member enters an ensemble only after the destination has told, entry by entry as runs, that it durably holds
-//! all that its slot is to have (I15).
+//! Repair never changes entry ids, terms or the end of a ledger. It works only on closed ledgers, so it needs
+//! no fencing and no lock. Two concurrent repairs copy the same bytes, and the record's revision lets only
+//! one of them publish. A bookie joins an ensemble only after it has reported that it durably holds every
+//! entry of its slot (I15).
 
 pub mod drive;
 pub mod former;

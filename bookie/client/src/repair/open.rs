@@ -1,8 +1,9 @@
-//! Whether an open ledger lacks copies that its record does not tell of: by damage that a store has found, or because its writer ended before
-//! all members had the tail. Nothing is repaired here: its owner closes it for that. But it is not whole meanwhile, and must be looked at once
-//! it is closed.
+//! Detects missing copies that an open ledger's record does not show: a bookie found corruption, or the
+//! writer stopped before all members had the last entries. This module repairs nothing. Such a ledger counts
+//! as under-replicated until its owner closes it and repair checks it.
 //!
-//! A store counts damage for as long as it keeps the file, so that the count says nothing of one ledger: the store is asked.
+//! A bookie's corruption count stays for as long as it keeps the file and does not identify a ledger, so this
+//! module asks the bookie.
 
 use super::plan::{self, Job};
 use crate::record::LedgerRecord;
@@ -11,14 +12,16 @@ use geminga_common::ids::{EntryId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// The highest id that a store tells of.
+/// The highest valid entry id, used as the end of an unbounded range.
 const NO_END: EntryId = EntryId(u64::MAX - 1);
 
-/// A member of an open ledger's last fragment that lacks something up to `last`, and that id. `None` for `last`: the highest that a member has.
-/// What is being written is on its way to some for a moment: ask again, up to the same id. Of a ledger that is being deleted nobody lacks anything.
+/// Finds a member of an open ledger's last fragment that lacks an entry up to `last`, and returns it with
+/// `last`. If `last` is `None`, the highest id on any member is used. Entries in flight are briefly missing
+/// on some members, so confirm the result with a second call for the same id. Returns `None` for a deleted
+/// ledger.
 ///
 /// # Errors
-/// A member cannot tell.
+/// A presence call to a member failed.
 pub async fn behind(
     rpc: &dyn BookieRpc,
     record: &LedgerRecord,
@@ -41,21 +44,23 @@ pub async fn behind(
     }))
 }
 
-/// One look at open ledgers.
+/// One scan of open ledgers for missing copies.
 pub struct Inquiry<'i> {
     rpc: &'i dyn BookieRpc,
-    /// Who did not answer is not waited for once more for each ledger.
+    /// Bookies whose calls failed. The scan skips them, so that it does not wait for a timeout on every
+    /// ledger.
     silent: Mutex<BTreeSet<BookieRef>>,
 }
 
 impl<'i> Inquiry<'i> {
-    /// One that has asked nobody yet.
+    /// Starts a scan.
     #[must_use]
     pub fn new(rpc: &'i dyn BookieRpc) -> Self {
         Self { rpc, silent: Mutex::default() }
     }
 
-    /// Whether a member that is `damaged` cannot read something that it is to hold of this ledger, or cannot be asked.
+    /// Returns whether a member for which `damaged` is true lacks one of its entries of this ledger or does
+    /// not answer.
     pub async fn may_lack_copies(&self, record: &LedgerRecord, damaged: impl Fn(&BookieRef) -> bool) -> bool {
         for (at, fragment) in record.fragments.iter().enumerate() {
             let last = record.fragments.get(at + 1).and_then(|next| next.first.previous());
@@ -74,7 +79,8 @@ impl<'i> Inquiry<'i> {
         if self.ask(member, record.id, job.ids).await.is_some_and(|has| has.doubtful.is_empty()) {
             return false;
         }
-        // Doubt may be of ids that were never written. The end is found first and the member asked anew: the ledger grows meanwhile.
+        // A doubtful range may cover ids that were never written. Find the last entry first and then ask the
+        // member again, because the ledger is still growing.
         if job.ids.last == NO_END {
             let (mut last, mut sure) = (None, 0);
             for any in &record.fragments[job.fragment].ensemble {
@@ -86,7 +92,7 @@ impl<'i> Inquiry<'i> {
                 last = last.max(has.present.last().map(|run| run.last));
                 sure += u32::from(has.doubtful.is_empty());
             }
-            // Nobody has anything: it is empty unless so many are in doubt as acknowledge.
+            // No member has an entry. The ledger is empty unless at least Qa members are uncertain.
             let Some(last) = last else { return record.quorum.ensemble() - sure >= record.quorum.ack() };
             job.ids.last = last;
         }
@@ -94,7 +100,7 @@ impl<'i> Inquiry<'i> {
         has.is_none_or(|has| plan::first_missing(record.quorum, &job, &has.present).is_some())
     }
 
-    /// `None`: it cannot tell now. Of a ledger that was deleted meanwhile nothing is in doubt.
+    /// Returns `None` if the bookie does not answer. A deleted ledger has no present or doubtful entries.
     async fn ask(&self, member: &BookieRef, ledger: LedgerId, ids: IdRange) -> Option<Presence> {
         if self.silent.lock().contains(member) {
             return None;

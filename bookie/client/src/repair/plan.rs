@@ -1,9 +1,10 @@
-//! What a closed ledger lacks, and what it is once that has been made good. Pure.
+//! Pure repair planning: computes the copy jobs for a closed ledger, and the ledger that results from each
+//! job.
 //!
 //! Invariants:
 //! - A job lies within one fragment and one slot; a slot's jobs in a fragment do not overlap.
-//! - [`apply`] changes the member of the job's slot in the job's fragment and takes the job's ids out of the slot's repair ranges;
-//!   nothing else of the ledger moves (I10).
+//! - [`apply`] sets the member of the job's slot and fragment, and removes the job's ids from the slot's
+//!   repair ranges. It changes nothing else (I10).
 //! - A ledger whose jobs have all been applied has no vacancy, no member that is gone, and no repair range.
 
 use crate::quorum::QuorumSpec;
@@ -11,16 +12,16 @@ use crate::record::{ClosedLedger, RepairRange};
 use crate::rpc::{BookieRef, IdRange};
 use geminga_common::ids::EntryId;
 
-/// How far a member of an ensemble can be counted on.
+/// The status of an ensemble member, as repair sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// Reachable, with the store that the ledger means.
+    /// Alive, with the incarnation that the ensemble names.
     Sound,
-    /// Not reachable; it may come back with all it holds.
+    /// Unreachable, but it may return with all its data.
     Away,
-    /// It answers for what it has, but it has lost something: a source, no holder.
+    /// It has lost data. It can serve as a source, but must be replaced.
     Damaged,
-    /// Its store is no more, or has been given up.
+    /// Wiped, removed, or unreachable for too long. It must be replaced.
     Gone,
 }
 
@@ -30,32 +31,32 @@ impl Standing {
     }
 }
 
-/// Ids that one slot of one fragment is to get.
+/// A range of entries to copy to one slot of one fragment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Job {
     /// Index of the fragment.
     pub fragment: usize,
     /// The slot.
     pub slot: u32,
-    /// The ids; those of them count whose write set has the slot.
+    /// The range. Only entries whose write set contains the slot are copied.
     pub ids: IdRange,
-    /// The member that stays; `None`: a bookie is to be chosen.
+    /// The existing member to copy to; `None` if a new bookie must be chosen.
     pub keep: Option<BookieRef>,
-    /// Copies that an id may have left, at worst, while the job is not done.
+    /// Worst-case number of copies that an entry has until the job is done. Jobs with fewer run first.
     pub copies: u32,
 }
 
-/// What a ledger needs.
+/// The repair work for one ledger.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Needs {
-    /// What can be done now.
+    /// Jobs that can run now.
     pub jobs: Vec<Job>,
-    /// Ranges that wait for a member to come back.
+    /// Number of ranges that wait for an unreachable member.
     pub waiting: usize,
 }
 
 impl Needs {
-    /// Whether the ledger is on all of its write quorum.
+    /// Returns whether the ledger is fully replicated.
     #[must_use]
     pub fn none(&self) -> bool {
         self.jobs.is_empty() && self.waiting == 0
@@ -80,7 +81,7 @@ fn overlap(a: IdRange, range: &RepairRange) -> Option<IdRange> {
     (first <= last).then_some(IdRange { first, last })
 }
 
-/// The ranges of one slot within `ids`, joined where they touch.
+/// Returns the repair ranges of one slot within `ids`, with adjacent and overlapping ranges merged.
 fn recorded(ledger: &ClosedLedger, slot: u32, ids: IdRange) -> Vec<IdRange> {
     let of_slot = ledger.repair.iter().filter(|range| range.slot == slot);
     let mut ranges: Vec<IdRange> = of_slot.filter_map(|range| overlap(ids, range)).collect();
@@ -95,7 +96,7 @@ fn recorded(ledger: &ClosedLedger, slot: u32, ids: IdRange) -> Vec<IdRange> {
     joined
 }
 
-/// What the ledger needs, fewest copies first.
+/// Computes the repair jobs for a ledger, ordered by fewest remaining copies.
 #[must_use]
 pub fn needs(ledger: &ClosedLedger, standing: impl Fn(&BookieRef) -> Standing) -> Needs {
     let mut needs = Needs::default();
@@ -125,14 +126,14 @@ pub fn needs(ledger: &ClosedLedger, standing: impl Fn(&BookieRef) -> Standing) -
     needs
 }
 
-/// The ledger once `job` is done and `member` proven to hold its ids.
+/// Returns the ledger after `job`. Call it only after verifying that `member` holds the job's entries.
 #[must_use]
 pub fn apply(ledger: &ClosedLedger, job: &Job, member: &BookieRef) -> ClosedLedger {
     let mut next = ledger.clone();
     if let Some(fragment) = next.fragments.get_mut(job.fragment) {
         fragment.ensemble[job.slot as usize] = Some(member.clone());
     }
-    // Repair ranges outside the fragments' ids name nothing.
+    // Repair ranges of an empty ledger are dropped, and the others are evaluated up to its last entry.
     let end = ledger.last;
     next.repair = Vec::with_capacity(ledger.repair.len());
     for range in &ledger.repair {
@@ -151,7 +152,7 @@ pub fn apply(ledger: &ClosedLedger, job: &Job, member: &BookieRef) -> ClosedLedg
     next
 }
 
-/// The ids of a job that are missing in `present`: what its slot's write sets want and the runs do not have. The first of them.
+/// Returns the first entry of the job that belongs on its slot and is not in `present`.
 #[must_use]
 pub fn first_missing(quorum: QuorumSpec, job: &Job, present: &[IdRange]) -> Option<EntryId> {
     let mut id = job.ids.first;
@@ -167,8 +168,9 @@ pub fn first_missing(quorum: QuorumSpec, job: &Job, present: &[IdRange]) -> Opti
     None
 }
 
-/// The ids of a job's slot that no other slot has which is to have them: the first of them. `present` is what other slots list, as rising runs.
-/// What a member has beside that, because it had another slot before, no reader asks it for.
+/// Returns the first entry of the job's slot that no other slot in its write set holds. `present` has the
+/// ascending ranges of the other slots. A copy outside the write set, left from an earlier slot assignment,
+/// does not count because readers never ask for it.
 #[must_use]
 pub fn first_alone(quorum: QuorumSpec, job: &Job, present: &[(u32, Vec<IdRange>)]) -> Option<EntryId> {
     let lists = |runs: &[IdRange], id| {

@@ -1,7 +1,8 @@
-//! The destination's side: a bookie fetches what it lacks from the other members of a fragment and stores it.
+//! The destination's side of a repair: a bookie reads the entries that it lacks from the other members of a
+//! fragment and stores them.
 //!
-//! Only entries whose checksum holds are stored. What is there already is not fetched. A call ends after [`Replicate::bytes_max`], so
-//! that whoever drives a repair sees it go on and can take it elsewhere.
+//! It stores only entries with a valid checksum and skips those that it already has. A call returns after
+//! [`Replicate::bytes_max`] bytes, so that the driver sees progress and can switch to another destination.
 
 use crate::entry::Entry;
 use crate::ledgers::LedgerView;
@@ -15,20 +16,21 @@ use crate::rpc::{
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId};
 
-/// Bytes fetched at a time: what a repair holds in memory.
+/// Bytes per read. This bounds the memory that a repair uses.
 const READ_BYTES: usize = 1 << 20;
 
 /// The store that gets the copies.
 pub trait Sink: Send + Sync {
     /// Name and incarnation.
     fn me(&self) -> BookieRef;
-    /// What is durably there.
+    /// Returns the ids in the range that the store durably holds.
     fn presence(&self, ledger: LedgerId, ids: IdRange) -> BoxFuture<'_, Result<Presence, ControlError>>;
-    /// Stores copies, whatever the ledger's term; answered when they are durable.
+    /// Stores copies regardless of the ledger's term. Completes when they are durable.
     fn store(&self, ledger: LedgerId, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AddError>>;
 }
 
-/// Ids of the slot from `from` on that `present` lacks: the first such run, cut at what the write sets do not want here.
+/// Returns the first range of consecutive ids at or after `from` that belong on the slot and are not in
+/// `present`.
 fn next_gap(request: &Replicate, present: &[IdRange], from: EntryId) -> Option<IdRange> {
     let wanted = |id: EntryId| request.quorum.write_set(id).contains(request.slot);
     let mut first = from;
@@ -53,10 +55,10 @@ fn next_gap(request: &Replicate, present: &[IdRange], from: EntryId) -> Option<I
     Some(IdRange { first, last })
 }
 
-/// Does one call's worth of copying.
+/// Copies missing entries until the range is complete or `request.bytes_max` is reached.
 ///
 /// # Errors
-/// An entry that no source can give now, a store that does not take it, or one that is another than the caller means.
+/// No source returned an entry, or the local store failed the presence check or rejected the entries.
 pub async fn pull(
     rpc: &dyn BookieRpc,
     sink: &dyn Sink,

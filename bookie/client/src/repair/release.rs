@@ -1,11 +1,17 @@
-//! Letting go of stores that lost something. A store in DataLoss serves what it has and takes nothing; where no other bookie can take
-//! its copies it would stay so for ever. Once nothing counts on what it was, its record says Lost: it then starts again under a new
-//! incarnation, with all that could be read of it, and the copies it lacks are brought to it like to any new store.
+//! Releases stores that lost data, and removes bookies permanently.
 //!
-//! Proven by a look at every ledger, none of which was missed: of a closed one, other sound members hold each of its ids (asked); of an
-//! open one, fewer slots than acknowledge are unsound, so that each acknowledged entry is on a sound one and a recovery can decide;
-//! slots that were vacant in an earlier fragment held nothing that was acknowledged there.
-//! Ledgers begun meanwhile cannot have it: nobody places anything on a store in DataLoss.
+//! A store in the `DataLoss` state serves reads but accepts no adds. Without a spare bookie to take its
+//! copies, it would stay in that state forever. Once no ledger depends on it, repair sets its state to
+//! `Lost`. The bookie then restarts under a new incarnation with its readable data, and receives the missing
+//! copies like any new store.
+//!
+//! A release requires a complete scan that shows the following for every ledger:
+//! - Closed ledger: other healthy members report that they hold each of the store's entries.
+//! - Open ledger: fewer than Qa slots of each fragment are unhealthy. Every acknowledged entry is then on a
+//!   healthy member, and recovery can find the end. A vacant slot in an earlier fragment does not count,
+//!   because it acknowledged nothing.
+//!
+//! Ledgers created during the scan cannot use the store, because placement skips the `DataLoss` state.
 
 use super::plan::Standing;
 use super::standing::Standings;
@@ -17,46 +23,47 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome, list_all};
 use std::collections::BTreeMap;
 
-/// What a look has found of each damaged store: a ledger that counts on it, if there is one.
+/// Maps each store that lost data to a ledger that depends on it, if the scan has found one.
 #[derive(Clone, Debug, Default)]
 pub struct Releases(BTreeMap<BookieRef, Option<LedgerId>>);
 
 impl Releases {
-    /// All stores of a picture that may be let go of, before anything was looked at.
+    /// Starts a scan with all live stores in the `DataLoss` state as candidates.
     #[must_use]
     pub fn of(standings: &Standings) -> Self {
         Self(standings.damaged().map(|store| (store, None)).collect())
     }
 
-    /// Those that are not known to be counted on: after a look at everything, those that may be let go of.
+    /// Returns the stores with no known dependent ledger. After a complete scan, they can be released.
     #[must_use]
     pub fn open(&self) -> Vec<BookieRef> {
         self.0.iter().filter(|(_, needed)| needed.is_none()).map(|(store, _)| store.clone()).collect()
     }
 
-    /// Something could not be looked at: nothing is let go of.
+    /// Drops all candidates. Call it when the scan is incomplete.
     pub fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// Whether something counts on one.
+    /// Returns whether a ledger depends on any of the candidates.
     #[must_use]
     pub fn counted(&self) -> bool {
         self.0.values().any(Option::is_some)
     }
 
-    /// A ledger counts on a store.
+    /// Records that a ledger depends on a store.
     pub fn counted_on(&mut self, store: &BookieRef, by: LedgerId) {
         if let Some(needed) = self.0.get_mut(store) {
             needed.get_or_insert(by);
         }
     }
 
-    /// A ledger that is open or in recovery.
+    /// Checks which candidates an open or recovering ledger depends on.
     pub fn look_at_open(&mut self, record: &LedgerRecord, standing: impl Fn(&BookieRef) -> Standing) {
         let last = record.fragments.len().saturating_sub(1);
         for (at, fragment) in record.fragments.iter().enumerate() {
-            // A recovery asks the last fragment, and a vacant slot answers nothing. Of the others all is acknowledged: on so many members.
+            // A vacant slot counts as unhealthy only in the last fragment, which recovery must fence. Every
+            // entry of an earlier fragment was acknowledged by Qa actual members.
             let unsound = |slot: &&Option<BookieRef>| match slot {
                 Some(member) => standing(member) != Standing::Sound,
                 None => at == last,
@@ -68,10 +75,10 @@ impl Releases {
         }
     }
 
-    /// Lets go of those on which nothing counts. To be called after a look at everything, never after a part of it.
+    /// Releases the stores that no ledger depends on. Call it only after a complete scan.
     ///
     /// # Errors
-    /// Those of metadata; what was not let go of is found by the next look.
+    /// The metadata store returned an error. The next scan retries the remaining stores.
     pub async fn publish(&self, store: &dyn MetadataStore, keys: &Keys) -> Result<(), MetaError> {
         for (bookie, needed) in &self.0 {
             if let Some(ledger) = needed {
@@ -81,7 +88,7 @@ impl Releases {
             let key = keys.bookie(&bookie.id);
             let Some(stored) = store.get(&key).await? else { continue };
             let Some(txn) = letting_go(bookie, &stored) else { continue };
-            // Whatever comes of it: a record that is still the same is found by the next look.
+            // If the transaction loses a race, the next scan retries it.
             let outcome = store.txn(txn).await?;
             tracing::warn!(%bookie, ?outcome, "nothing counts on this store that lost data: it may start again as a new one");
         }
@@ -89,24 +96,26 @@ impl Releases {
     }
 }
 
-/// What became of [`remove`].
+/// The result of [`remove`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Removed {
-    /// Nobody waits for it any more; its copies are made anew from others.
+    /// The bookie is removed. Repair re-replicates its entries from other bookies.
     Done,
-    /// The cluster does not know one of this name.
+    /// No bookie with this id is registered.
     Unknown,
-    /// It is running.
+    /// The bookie is running and was not removed.
     Alive,
-    /// This other one is away or has lost data: together they may have the only copies of something.
+    /// Not removed, because this other bookie is unreachable or has lost data. The two may hold the only
+    /// copies of some entries.
     OtherAway(BookieId),
 }
 
-/// Gives up a bookie that will never come back: repair replaces it at once, and deletions do not wait for it. Should it start again, it is
-/// refused. `alone`: also while another one is away.
+/// Permanently removes a bookie. Repair replaces it immediately, deletions stop waiting for it, and it is
+/// rejected if it starts again. With `alone` set, it is removed even while another bookie is unreachable or
+/// has lost data.
 ///
 /// # Errors
-/// Those of metadata; its record may have changed or not.
+/// The metadata store returned an error. The bookie may or may not have been removed.
 pub async fn remove(
     store: &dyn MetadataStore,
     keys: &Keys,
@@ -139,7 +148,7 @@ pub async fn remove(
     }
 }
 
-/// Another bookie on which one cannot count now.
+/// Finds another registered bookie that is unreachable or has lost data.
 async fn other_away(
     store: &dyn MetadataStore,
     keys: &Keys,
@@ -157,7 +166,8 @@ async fn other_away(
     Ok(None)
 }
 
-/// The transaction that lets go of a store, over its record as it is stored now; `None` when that is not the record of a store in DataLoss.
+/// Returns the transaction that releases a store, conditional on `stored`. Returns `None` unless `stored` is
+/// the record of this incarnation in the `DataLoss` state.
 #[must_use]
 pub fn letting_go(bookie: &BookieRef, stored: &Record) -> Option<Txn> {
     let record = BookieRecord::decode(&stored.value).ok()?;

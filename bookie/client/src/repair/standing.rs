@@ -1,4 +1,5 @@
-//! How far each bookie can be counted on, from the registry and from how long it has been away. Pure: time comes in.
+//! Classifies bookies for repair, from the registry and from how long each has been unreachable. Pure: the
+//! caller passes the time.
 
 use super::plan::Standing;
 use crate::registry::View;
@@ -10,24 +11,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Of a bookie: its store, whether that is lost or given up, and [`BookieRecord::damage_found`].
+/// A bookie's id, its incarnation, whether its data counts as lost, and [`BookieRecord::damage_found`].
 pub type Store = (BookieId, Option<Incarnation>, bool, Option<(u64, u64)>);
 
-/// The picture of one round.
+/// The status of all bookies for one repair round.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Standings {
     view: Arc<View>,
-    /// Bookies that have been away for too long.
+    /// Bookies that have been unreachable for longer than the grace period.
     given_up: BTreeSet<BookieId>,
 }
 
 impl Standings {
-    /// How far `member` can be counted on.
+    /// Returns the status of an ensemble member.
     #[must_use]
     pub fn of(&self, member: &BookieRef) -> Standing {
         let known = self.view.bookies.get(&member.id);
         let Some(record) = known.and_then(|known| known.record.as_ref()) else {
-            // A record is never removed by a bookie: without one nothing is known of it but that it is not there.
+            // A bookie never deletes its own record, so a missing record does not prove that its data is
+            // gone.
             return if self.given_up.contains(&member.id) { Standing::Gone } else { Standing::Away };
         };
         let live = known.and_then(|known| known.live.as_ref());
@@ -42,14 +44,14 @@ impl Standings {
         }
     }
 
-    /// Whether `member` is there, but has found damage in its store: of what it should hold it may lack copies.
+    /// Returns whether `member` is alive but has found corruption, so that it may lack some of its copies.
     #[must_use]
     pub fn has_damage(&self, member: &BookieRef) -> bool {
         let record = self.view.bookies.get(&member.id).and_then(|known| known.record.as_ref());
         self.of(member) == Standing::Sound && record.is_some_and(|record| record.damage > 0)
     }
 
-    /// The registered stores that stand so.
+    /// Returns the registered stores that have this status.
     pub fn all(&self, standing: Standing) -> impl Iterator<Item = BookieRef> + '_ {
         self.view.bookies.iter().filter_map(move |(id, known)| {
             let store = BookieRef { id: id.clone(), incarnation: known.record.as_ref()?.incarnation };
@@ -57,7 +59,7 @@ impl Standings {
         })
     }
 
-    /// Stores that lost something and are there.
+    /// Returns the live stores in the `DataLoss` state.
     pub fn damaged(&self) -> impl Iterator<Item = BookieRef> + '_ {
         self.view.bookies.iter().filter_map(|(id, known)| {
             let record = known.record.as_ref().filter(|record| record.state == NodeState::DataLoss)?;
@@ -66,8 +68,8 @@ impl Standings {
         })
     }
 
-    /// What a change of makes a look at every ledger worth while: which stores there are, which are given up, and
-    /// how much damage each has found.
+    /// Returns a summary of the stores: their incarnations, which are lost, and their corruption counts. A
+    /// change in it calls for a scan of all ledgers.
     #[must_use]
     pub fn stores(&self) -> BTreeSet<Store> {
         let one = |(id, known): (&BookieId, &crate::registry::Known)| {
@@ -82,14 +84,15 @@ impl Standings {
         self.view.bookies.iter().map(one).collect()
     }
 
-    /// Whether what was found by this picture holds for a newer one: the same stores, the same damage, the same are there.
+    /// Returns whether results based on this snapshot are still valid for a newer view: the store summary and
+    /// the set of healthy stores are unchanged.
     #[must_use]
     pub fn hold_for(&self, view: View) -> bool {
         let now = Self { view: Arc::new(view), given_up: self.given_up.clone() };
         now.stores() == self.stores() && now.all(Standing::Sound).eq(self.all(Standing::Sound))
     }
 
-    /// Bookies that take new entries.
+    /// Returns the number of bookies that accept new entries.
     #[must_use]
     pub fn in_service(&self) -> usize {
         let serving = |known: &&crate::registry::Known| {
@@ -99,12 +102,13 @@ impl Standings {
     }
 }
 
-/// Since when bookies have been away.
+/// Tracks when each bookie was first seen without a lease.
 #[derive(Debug, Default)]
 pub struct Absences(BTreeMap<BookieId, Mono>);
 
 impl Absences {
-    /// The picture now; whoever has been away for `grace` is given up. Also when the next one will be.
+    /// Classifies the bookies in `view`. A bookie that has had no lease for `grace` counts as gone. Also
+    /// returns the time at which the next grace period ends.
     pub fn look(&mut self, view: Arc<View>, now: Mono, grace: Duration) -> (Standings, Option<Mono>) {
         let away = |id: &BookieId| view.bookies.get(id).is_some_and(|known| known.live.is_none());
         self.0.retain(|id, _| away(id));

@@ -1,4 +1,4 @@
-//! The order of the two keys, against a creator and a second controller that come at every possible moment.
+//! Tests of the watermark protocol, with a ledger creation or a second raise interleaved at every step.
 
 use super::*;
 use crate::quorum::QuorumSpec;
@@ -32,7 +32,7 @@ fn record(id: u64, state: LedgerState) -> Bytes {
     record.encode()
 }
 
-/// The transaction of a creator; whether the ledger is there.
+/// Runs the transaction that creates a ledger. Returns whether it committed.
 async fn create(meta: &MemoryStore, id: u64) -> bool {
     let key = keys().ledger(LedgerId(id));
     let compares = vec![
@@ -99,7 +99,7 @@ async fn living_ledgers_hold_the_watermark_and_closed_ones_do_not() {
     let put = Op::put(keys().ledger(LedgerId(5)), record(5, closed));
     meta.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
     assert_eq!(run(&meta, &keys(), LedgerId(20)).await, Ok(Some(LedgerId(7))));
-    // What cannot be read may be alive.
+    // A record that cannot be decoded may be an open ledger.
     let put = Op::put(keys().ledger(LedgerId(8)), Bytes::from_static(b"rot"));
     meta.txn(Txn { compares: Vec::new(), ops: vec![put] }).await.unwrap();
     assert_eq!(run(&meta, &keys(), LedgerId(20)).await, Ok(Some(LedgerId(7))));

@@ -1,4 +1,5 @@
-//! Invariants of the writer machine as named functions: run by debug asserts after every event, and by tests.
+//! Invariants of the writer state machine. Debug builds assert them after each event, and tests call them
+//! directly.
 
 use super::state::{Change, State, Status};
 use geminga_common::ids::EntryId;
@@ -9,14 +10,15 @@ pub fn bounds_are_ordered(s: &State) -> bool {
     s.full_end <= s.acked_end && s.acked_end <= s.next
 }
 
-/// Pending entries are exactly the ids above LAFR, dense.
+/// The pending queue holds exactly the ids above the LAFR, in order and without gaps.
 #[must_use]
 pub fn pending_is_dense(s: &State) -> bool {
     s.pending.len() as u64 == s.next.0 - s.full_end.0
         && s.pending.iter().zip(s.full_end.0..).all(|(p, id)| p.entry.id == EntryId(id))
 }
 
-/// I1, the writer's side: what is acknowledged and still pending has its ack quorum, and only slots of its write set count.
+/// I1 (writer side): every acknowledged entry that is still pending has an ack quorum, and all acks come from
+/// the entry's write set.
 #[must_use]
 pub fn acked_has_its_quorum(s: &State) -> bool {
     s.pending.iter().all(|p| {
@@ -25,14 +27,14 @@ pub fn acked_has_its_quorum(s: &State) -> bool {
     })
 }
 
-/// I10: first ids of fragments rise, from 0, and the last does not begin beyond the acknowledged entries.
+/// I10: the fragments' first ids increase from 0, and the last fragment starts at or before LAC + 1.
 #[must_use]
 pub fn fragments_rise(s: &State) -> bool {
     let firsts: Vec<EntryId> = s.record.fragments.iter().map(|f| f.first).collect();
     firsts[0] == EntryId(0) && firsts.is_sorted_by(|a, b| a < b) && firsts[firsts.len() - 1] <= s.acked_end
 }
 
-/// The slots are the last fragment's ensemble, and vacancies are covered by a growing repair range.
+/// The slots match the last fragment's ensemble, and an open-ended repair range covers each vacant slot.
 #[must_use]
 pub fn slots_match_the_record(s: &State) -> bool {
     let same =
@@ -42,7 +44,7 @@ pub fn slots_match_the_record(s: &State) -> bool {
     same && covered
 }
 
-/// A planned fragment begins right after the LAC, which stands still meanwhile.
+/// A fragment that is being committed starts at LAC + 1. The LAC does not advance during the commit.
 #[must_use]
 pub fn a_change_begins_at_the_lac(s: &State) -> bool {
     match &s.change {
@@ -53,14 +55,15 @@ pub fn a_change_begins_at_the_lac(s: &State) -> bool {
     }
 }
 
-/// I15, the writer's side: what is owed beside the record is acknowledged, and of fragments that have ended.
+/// I15 (writer side): repair ranges that are not yet in the record cover only acknowledged entries of earlier
+/// fragments.
 #[must_use]
 pub fn what_is_owed_is_acknowledged(s: &State) -> bool {
     let ended = s.record.last_fragment().first;
     s.owed.iter().all(|range| range.last.is_some_and(|last| range.first <= last && last < ended))
 }
 
-/// All of them, in debug builds.
+/// Asserts all invariants in debug builds.
 pub(super) fn check(s: &State) {
     debug_assert!(bounds_are_ordered(s), "{s:?}");
     // Walking a long queue at every event would make debug builds quadratic.

@@ -1,8 +1,8 @@
-//! The single writer of an open ledger: [`state`] decides, [`LedgerWriter`] carries the effects out.
+//! The single writer of an open ledger. [`state`] makes the decisions and [`LedgerWriter`] performs the I/O.
 //!
-//! Owned by one task (the topic's owner), which also hands events back in: nothing here locks or blocks. For a single copy an
-//! append is one `Add` and one callback. A change of the ensemble needs a metadata transaction; it runs as a task of the
-//! client's group and comes back as an event.
+//! The topic's task owns the writer and passes events to it, so the writer never blocks. With one copy, an
+//! append costs one `Add` and one callback. An ensemble change needs a metadata transaction, which runs in
+//! the client's task group and reports its outcome as an event.
 
 pub mod invariants;
 pub mod state;
@@ -26,28 +26,28 @@ use state::{ChangeOutcome, Effect, SlotAdd, State, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long until a bookie that failed may be placed again, and one is looked for where a slot is vacant; doubled each time, because
-/// every bookie that is found and then fails costs two metadata writes.
+/// Delay before failed bookies become eligible again and the writer tries to fill vacant slots. It doubles
+/// each time, because a bookie that is readmitted and then fails costs two metadata writes.
 const READMIT_FIRST: Duration = Duration::from_secs(1);
 const READMIT_MAX: Duration = Duration::from_secs(64);
-/// Bytes of one add. More is cut into several: a message has a largest size, beyond which a bookie ends the stream, and a journal can begin
-/// with the first while the others are on their way.
+/// Target size of one add, in bytes. Larger batches are split, because a bookie closes the stream on an
+/// oversized message, and because its journal can write the first part while the rest is in transit.
 const ADD_BYTES: usize = 512 << 10;
 
-/// What happened to a writer.
+/// An input to the writer from a completed call or a timer.
 #[derive(Debug)]
 pub(crate) enum EventKind {
     /// A bookie answered an add.
     Added { slot: u32, generation: u32, first: EntryId, last: EntryId, result: Result<(), AddError> },
-    /// A bookie answered an add without entries.
+    /// A bookie answered a probe (an add without entries).
     Probed { slot: u32, generation: u32, result: Result<(), AddError> },
-    /// A change of the ensemble was committed or lost.
+    /// An ensemble change was committed or lost a race.
     Changed(ChangeOutcome),
-    /// Time to place bookies again that failed, and to fill vacant slots.
+    /// The readmission timer fired: failed bookies become eligible again, and vacant slots are retried.
     Readmit,
 }
 
-/// The shell around the writer machine.
+/// Drives the writer state machine and performs its effects.
 pub struct LedgerWriter {
     state: State,
     client: Arc<Inner>,
@@ -55,11 +55,12 @@ pub struct LedgerWriter {
     effects: Vec<Effect>,
     readmit_due: bool,
     readmit_after: Duration,
-    /// Why the ensemble has to change, for the log.
+    /// The error that triggered the next ensemble change, for logging.
     why: Option<AddError>,
-    /// What [`crate::placement::Placement::slow_told`] was when members were last asked about.
+    /// The value of [`crate::placement::Placement::slow_told`] at the last check for slow members.
     slow_told: u64,
-    /// The worst that was told of a bookie in any fragment. It is not recorded: repair knows it from the registry as well.
+    /// The most severe suspicion reported for a bookie in any fragment. It is not stored, because repair also
+    /// learns it from the registry.
     suspicion: Option<Suspicion>,
 }
 
@@ -100,14 +101,14 @@ impl LedgerWriter {
                     Effect::Commit(record) => self.commit(*record),
                 }
             }
-            // Keep the larger buffer: it is reused for every append.
+            // Swap in the effects produced by this pass. Both buffers keep their allocations.
             std::mem::swap(&mut effects, &mut self.effects);
         }
         self.effects = effects;
         self.arm_readmission();
     }
 
-    /// Has another bookie take the place of a member that is slow, one at a time.
+    /// Replaces at most one slow ensemble member, if placement offers a better bookie.
     fn leave_slow(&mut self) {
         let told = self.client.placement.slow_told();
         if told == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
@@ -173,7 +174,7 @@ impl LedgerWriter {
         self.client.rpc.add(bookie, add, done);
     }
 
-    /// Asks the slot's bookie whether it still is who it was.
+    /// Sends an empty add to check that the slot's bookie is reachable and has the same incarnation.
     fn ask(&self, slot: u32, bookie: &BookieRef) {
         let (generation, introduced) = (self.state.slot(slot).generation, self.state.slot(slot).introduced);
         let (ledger, events) = (self.state.ledger(), self.events.clone());
@@ -191,7 +192,7 @@ impl LedgerWriter {
         self.client.rpc.add(bookie, add, done);
     }
 
-    /// Keeps why a member is given up.
+    /// Remembers the first error from a current ensemble member, for the ensemble change log line.
     fn note(&mut self, slot: u32, generation: u32, result: &Result<(), AddError>) {
         if let Err(error) = result
             && self.state.slot(slot).generation == generation
@@ -276,7 +277,7 @@ impl Writer for LedgerWriter {
             self.leave_slow();
             self.carry_out();
             if !self.state.changing() {
-                // It led to no change, and explains no later one.
+                // The error caused no ensemble change, so do not attribute a later one to it.
                 self.why = None;
             }
         }
@@ -324,7 +325,7 @@ impl Writer for LedgerWriter {
     }
 }
 
-/// The record of a ledger about to be created: vacant slots are recorded from the first entry on.
+/// Builds the initial record of a new ledger. Each vacant slot gets an open-ended repair range from entry 0.
 pub(crate) fn open_record(plan: &crate::ledgers::CreatePlan, op_id: OpId) -> LedgerRecord {
     let repair = plan.fragment.vacant().iter().map(|slot| crate::record::RepairRange {
         first: EntryId(0),

@@ -1,4 +1,4 @@
-//! The writer machine as stories: events in, effects out.
+//! Scripted tests of the writer state machine: feed it events and check its effects.
 
 mod losses;
 
@@ -30,7 +30,7 @@ fn record((e, w, a): (u32, u32, u32)) -> LedgerRecord {
     }
 }
 
-/// The machine with the effects of the last event.
+/// The state machine and the effects of the last event.
 struct Story {
     state: State,
     out: Vec<Effect>,
@@ -76,7 +76,7 @@ impl Story {
         self.state.on_probed(slot, generation, result, &mut self.out);
     }
 
-    /// The placement offers these; the commit that follows.
+    /// Answers the placement request with these (slot, bookie) pairs, and returns the record to commit.
     fn replaced_by(&mut self, found: &[(u32, u32)]) -> Option<LedgerRecord> {
         self.out.clear();
         let found: Vec<_> = found.iter().map(|(slot, n)| (*slot, bookie(*n))).collect();
@@ -89,7 +89,7 @@ impl Story {
         self.state.on_change(outcome, &mut self.out);
     }
 
-    /// Slot, first and last id of what is sent.
+    /// Returns the slot, first id and last id of each add that was sent.
     fn sent(&self) -> Vec<(u32, u64, u64)> {
         let sent = |e: &Effect| match e {
             Effect::Send(SlotAdd { slot, entries, .. }) => {
@@ -312,7 +312,7 @@ fn a_dead_bookie_leaves_a_vacancy_and_repair_is_due_once_that_is_filled() {
     s.replaced_by(&[]).unwrap();
     s.outcome(ChangeOutcome::Committed(Revision(2)));
     assert_eq!(s.state.copies(), Copies::Vacant);
-    // Nothing was appended meanwhile: the range is empty and goes with the vacancy.
+    // Nothing was appended during the vacancy, so its repair range is empty and is dropped.
     s.out.clear();
     s.state.on_readmit(&mut s.out);
     s.replaced_by(&[(2, 2)]).unwrap();

@@ -1,8 +1,9 @@
-//! A bookie of the small world, with all that is on its way to it and from it. Nothing in here names its slot, so that two bookies
-//! to which the same has happened are equal.
+//! A bookie in the exhaustive model, with its requests and responses in flight. It does not store its slot
+//! number, so two bookies with the same history are equal.
 //!
-//! Its store is what it admitted; what is durable follows by a step of its own, and answers wait for that. A crash takes the store back
-//! to what is durable. Requests of one caller keep their order, as the seam promises; answers overtake each other.
+//! An accepted write becomes durable in a separate sync step, and its response waits for that step. A crash
+//! resets the store to its durable state. Requests from one caller stay in order, as `BookieRpc` guarantees.
+//! Responses may be reordered.
 
 use super::caller::{CALLERS, Who};
 use super::kept::{Kept, keep};
@@ -12,7 +13,7 @@ use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 
 pub(super) const LEDGER: LedgerId = LedgerId(1);
 
-/// All bookies carry one name: their slots tell them apart.
+/// All bookies have the same id. Only their slots distinguish them.
 pub(super) fn a_bookie() -> BookieRef {
     BookieRef { id: BookieId::new("b").expect("a plain name"), incarnation: Incarnation(1) }
 }
@@ -34,7 +35,7 @@ impl Answer {
         Self::Added { generation, ids: (add.entries[0].id, add.entries[add.entries.len() - 1].id), result }
     }
 
-    /// What its caller is told when this takes too long.
+    /// Returns the timeout error that the caller sees if this response is late.
     pub(super) fn late(&self) -> Self {
         match *self {
             Self::Added { generation, ids, .. } => {
@@ -46,7 +47,7 @@ impl Answer {
 }
 
 impl Request {
-    /// What its caller is told when this takes too long.
+    /// Returns the timeout error that the caller sees if this request is late.
     pub(super) fn late(&self) -> Answer {
         match self {
             Self::Add { generation, add } => Answer::to_add(*generation, add, Err(AddError::Unknown("late"))),
@@ -55,7 +56,7 @@ impl Request {
     }
 }
 
-/// The answers that can still change anything in a caller. It only ever gets less.
+/// The kinds of response that can still affect a caller. Once a caller has started, this set only shrinks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Hears {
     All,
@@ -63,7 +64,7 @@ pub(super) enum Hears {
     Nothing,
 }
 
-/// What may happen to a bookie.
+/// A transition of a bookie.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Event {
     Sent(Who, Kept<Request>),
@@ -73,7 +74,7 @@ pub(super) enum Event {
     Crashes,
     /// This answer has arrived at its caller.
     Answered(Who, Kept<Answer>),
-    /// What can change nothing any more is left out.
+    /// Drops the messages that can no longer have any effect.
     Forgets([Hears; CALLERS]),
 }
 
@@ -81,9 +82,9 @@ pub(super) enum Event {
 pub(super) struct Bookie {
     live: Kept<Store>,
     pub(super) durable: Kept<Store>,
-    /// By caller, and of each in the order of sending.
+    /// Sorted by caller, and in sending order for each caller.
     pub(super) requests: Vec<(Who, Kept<Request>)>,
-    /// Answers that wait for the disk.
+    /// Responses that wait for a sync.
     held: Vec<(Who, Kept<Answer>)>,
     pub(super) answers: Vec<(Who, Kept<Answer>)>,
 }
@@ -94,7 +95,7 @@ impl Bookie {
         Self { live: store, durable: store, requests: Vec::new(), held: Vec::new(), answers: Vec::new() }
     }
 
-    /// Whether a sync would change anything, or a crash take anything back.
+    /// Returns whether the bookie has state or responses that are not yet durable.
     pub(super) fn is_unsynced(&self) -> bool {
         self.live != self.durable || !self.held.is_empty()
     }
@@ -145,8 +146,8 @@ impl Bookie {
         }
     }
 
-    /// Answers that nobody hears, and requests that would bring about nothing but such an answer: a durable term never falls, so that
-    /// what it refuses will be refused.
+    /// Drops responses that their caller ignores, and requests whose only effect would be such a response.
+    /// The durable term never decreases, so a request that it rejects now will always be rejected.
     fn forget(&mut self, hearing: [Hears; CALLERS]) {
         let durable = self.durable.term(LEDGER);
         self.requests.retain(|(who, request)| match &**request {

@@ -1,6 +1,7 @@
-//! The writer or a recoverer of the small world: the real machine, and the transaction that it has on its way.
+//! The writer or a recovery in the exhaustive model: the real state machine and its metadata transaction in
+//! flight.
 //!
-//! There is no spare bookie: one that failed leaves its slot vacant, and comes back to it by a readmission.
+//! There is no spare bookie. A failed bookie leaves its slot vacant until it is readmitted.
 
 use super::bookie::{Answer, Hears, LEDGER, Request, a_bookie};
 use super::kept::{Kept, keep};
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use geminga_common::ids::EntryId;
 use geminga_common::metadata::Revision;
 
-/// A caller's place: the writer, then recoverers in the order of their start.
+/// A caller's index: the writer, then the recoveries in the order in which they start.
 pub(super) type Who = usize;
 pub(super) const WRITER: Who = 0;
 pub(super) const CALLERS: usize = 3;
@@ -23,37 +24,37 @@ pub(super) const PAYLOAD: &[u8] = b"x";
 
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum Machine {
-    /// Not started, or over.
+    /// Not started, or finished.
     #[default]
     None,
     Writer(writer::State),
-    /// With the revision at which it took the ledger.
+    /// A recovery, and the revision at which it set the record to `Recovering`.
     Recoverer(recovery::State, Revision),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Caller {
     pub(super) machine: Machine,
-    /// A record on its way to the metadata, and the revision that it is to replace.
+    /// A record write in flight, and the revision that it expects.
     pub(super) txn: Option<(Kept<LedgerRecord>, Revision)>,
-    /// How that ended, on its way back to the writer.
+    /// The outcome of that write, in flight back to the writer.
     pub(super) outcome: Option<ChangeOutcome>,
 }
 
-/// What may happen to a caller.
+/// A transition of a caller.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
     Appends,
     Closes,
     Readmits,
-    /// It has made the record `Recovering`, at this revision.
+    /// The caller has set the record to `Recovering` at this revision.
     Recovers(Kept<LedgerRecord>, Revision),
     PatienceOver,
     Deadline,
     Answer(u32, Kept<Answer>),
-    /// This request to this slot is not answered in time; it goes on all the same.
+    /// This request to this slot times out, but is still delivered later.
     RequestLate(u32, Kept<Request>),
-    /// This answer does not come in time; it comes all the same.
+    /// This response times out, but is still delivered later.
     AnswerLate(u32, Kept<Answer>),
     LastRead(Option<Kept<Entry>>),
     TxnCommitted(Revision),
@@ -61,7 +62,7 @@ pub(super) enum Event {
     OutcomeArrives,
 }
 
-/// What the world sees of a caller's step.
+/// The externally visible effects of a caller's step.
 #[derive(Default)]
 pub(super) struct Effects {
     pub(super) requests: Vec<(u32, Kept<Request>)>,
@@ -79,7 +80,7 @@ impl Caller {
         }
     }
 
-    /// Whether it may still acknowledge something or write the record, which is at this revision and only replaced over that.
+    /// Returns whether the caller can still acknowledge an entry or write the record, which is at `revision`.
     pub(super) fn has_a_say(&self, revision: Revision) -> bool {
         match self.machine {
             Machine::Writer(_) => true,

@@ -1,5 +1,6 @@
-//! Values that exist once and are known by a number. A world of a billion states is made of far fewer different stores, machines and
-//! messages: a state is a few such numbers, and what a part does on an event is worked out once.
+//! Interning: each distinct value is stored once and identified by a number. A billion states consist of far
+//! fewer distinct stores, state machines and messages. A state is therefore a few numbers, and each
+//! transition of a component is computed only once.
 
 use std::any::{Any, TypeId};
 use std::cell::{OnceCell, RefCell};
@@ -8,11 +9,11 @@ use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Deref;
 
-/// Every way to number three slots anew: `to[i]` is the new number of slot i. The first changes nothing.
+/// All permutations of three slots: `to[i]` is the new number of slot `i`. The first is the identity.
 pub(super) const PERMUTATIONS: [[u32; 3]; 6] =
     [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// A plain multiplicative hash, for tables that compare their keys: fast, and the same in every run.
+/// A fast, deterministic multiplicative hash for tables that also compare their keys.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mix(u64);
 
@@ -47,7 +48,8 @@ struct Original<T> {
     value: T,
 }
 
-/// A value that lives as long as the process. Two of one thread are equal exactly when their numbers are.
+/// An interned value, which is never freed. Within a thread, two values of one type are equal exactly if
+/// their numbers are.
 pub(super) struct Kept<T: 'static> {
     original: &'static Original<T>,
 }
@@ -74,7 +76,7 @@ impl<T: Hash + Eq> Kept<T> {
         self.original.number
     }
 
-    /// The numbers of what this is under each of [`PERMUTATIONS`].
+    /// Returns the numbers of this value under each of the [`PERMUTATIONS`].
     pub(super) fn numbers(self, permuted: fn(&T, &[u32]) -> T) -> &'static [u32; PERMUTATIONS.len()] {
         self.original.permuted.get_or_init(|| PERMUTATIONS.map(|to| keep(permuted(&self, &to)).number()))
     }

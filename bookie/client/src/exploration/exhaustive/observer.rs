@@ -1,4 +1,4 @@
-//! What must hold in the small world, judged by somebody who sees every disk.
+//! The invariant checks of the exhaustive model. They can inspect every bookie's disk.
 
 use super::bookie::LEDGER;
 use super::caller::PAYLOAD;
@@ -8,7 +8,7 @@ use crate::quorum::SlotSet;
 use crate::record::{LedgerRecord, LedgerState, RepairRange};
 use geminga_common::ids::EntryId;
 
-/// The error names the invariant that is broken.
+/// The error names the violated invariant.
 pub(super) type Held = Result<(), String>;
 
 fn up_to(last: Option<EntryId>) -> impl Iterator<Item = EntryId> {
@@ -20,13 +20,13 @@ fn copies(state: &State, id: EntryId) -> SlotSet {
     (0..SLOTS).filter(|slot| state.bookies[*slot as usize].durable.entry(LEDGER, id).is_some()).collect()
 }
 
-/// Those of them that a reader would ask.
+/// Slots that hold an entry durably and are not vacant in its fragment, so that a reader would ask them.
 pub(super) fn holders(state: &State, id: EntryId) -> SlotSet {
     let fragment = state.record.fragments.iter().rfind(|f| f.first <= id).expect("the first begins at 0");
     copies(state, id).iter().filter(|slot| fragment.ensemble[*slot as usize].is_some()).collect()
 }
 
-/// After the writer has acknowledged more.
+/// Checks the invariants after the LAC has advanced.
 pub(super) fn check_acks(state: &State) -> Held {
     match up_to(state.acked).find(|id| copies(state, *id).len() < state.record.quorum.ack()) {
         Some(id) => Err(format!("I1: {id} is acknowledged below its ack quorum")),
@@ -43,7 +43,7 @@ fn check_end(state: &State) -> Held {
     }
 }
 
-/// After the record was written.
+/// Checks the invariants after the record was written.
 pub(super) fn check_record(before: &LedgerRecord, state: &State) -> Held {
     let record = &state.record;
     if matches!(before.state, LedgerState::Closed { .. }) && before.state != record.state {

@@ -1,33 +1,35 @@
-//! The search: depth first, in dives from the start that choose their way at random.
+//! A depth-first search that restarts regularly from the initial state. Each run, called a *dive*, takes
+//! transitions in a random order.
 //!
-//! Every step uses something up, so that no path comes back to a state. A state is noted once *all* that follows it was explored, and a
-//! dive may therefore be given up anywhere. A search that is stopped has looked into many corners, each until nothing more happens,
-//! instead of into one or at beginnings only; one that is not stopped has seen everything.
+//! Every transition consumes a bounded resource, so the state graph has no cycles. A state is marked as
+//! finished only after all its successors are, so a dive can stop at any point. A search that is cut off has
+//! therefore sampled many complete paths, and one that runs to its end has visited every state.
 //!
-//! States are known by 64 bits. Among n of them two are taken for one with a chance of about n² / 2⁶⁵: one in forty at a billion.
+//! States are identified by 64-bit fingerprints. Among n states, the probability of a collision is about n² /
+//! 2⁶⁵, or one in forty at a billion.
 
 use super::world::{State, Step, World};
 use geminga_common::rng::Rng;
 use std::fmt;
 
-/// States that one dive finishes.
+/// Number of states that one dive finishes.
 const DIVE: u64 = 5_000;
-/// States between two lines of progress.
+/// Number of states between progress reports.
 const PROGRESS: u64 = 4_000 * DIVE;
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// Different states of which all that follows was explored.
+    /// Number of distinct states whose successors were all explored.
     pub(super) states: u64,
-    /// Those of them in which the ledger is closed.
+    /// Number of those states in which the ledger is closed.
     pub(super) closed: u64,
     steps: u64,
-    /// Steps of the longest path that was walked.
+    /// Length of the longest path.
     depth: usize,
     /// Nothing is left to explore.
     pub(super) complete: bool,
-    /// The invariant, and the steps that break it.
+    /// The violated invariant and the steps that lead to the violation.
     pub(super) violation: Option<String>,
 }
 
@@ -40,16 +42,18 @@ impl fmt::Display for Found {
     }
 }
 
-/// A set that takes nine bytes for each member it has room for, and never moves: memory is what ends a search. Zero is a free place.
+/// A fixed-size open-addressing hash set that uses nine bytes per state, because memory limits the search.
+/// Zero marks an empty bucket.
 struct Fingerprints(Vec<u64>);
 
 impl Fingerprints {
-    /// By the low half: the least of several fingerprints has no even high one.
+    /// Returns the first bucket to probe. It uses the low 32 bits, because a fingerprint is the minimum over
+    /// several permutations and its high bits are not uniform.
     fn home(&self, print: u64) -> usize {
         ((u128::from(print.rotate_left(32)) * self.0.len() as u128) >> 64) as usize
     }
 
-    /// Where this one is, or else belongs.
+    /// Returns the bucket that holds this fingerprint, or the empty one where it belongs.
     fn place(&mut self, print: u64) -> &mut u64 {
         let mut at = self.home(print);
         while self.0[at] != 0 && self.0[at] != print {
@@ -58,7 +62,7 @@ impl Fingerprints {
         &mut self.0[at]
     }
 
-    /// Has the processor wait for the memory of all these at once, instead of one after the other.
+    /// Loads the buckets of all these fingerprints together, so that the cache misses overlap.
     fn prefetch(&self, prints: impl Iterator<Item = u64>) {
         std::hint::black_box(prints.fold(0, |all, print| all ^ self.0[self.home(print)]));
     }
@@ -72,13 +76,14 @@ struct Search<F> {
     rng: Rng,
     finished: Fingerprints,
     on_state: F,
-    /// Of all states along the path.
+    /// The successors of all states on the current path.
     successors: Vec<Successor>,
     path: Vec<Step>,
     found: Found,
 }
 
-/// Explores to the end, to a violation, or as far as `most` states, each of which `on_state` is shown.
+/// Searches until all states are visited, an invariant is violated, or `most` states are finished. Calls
+/// `on_state` for each finished state.
 pub(super) fn explore(world: World, most: u64, seed: u64, on_state: impl FnMut(&State)) -> Found {
     let (start, finished) = (world.start, Fingerprints(vec![0; (most + most / 8 + 1) as usize]));
     let (successors, path, found) = Default::default();
@@ -98,7 +103,7 @@ pub(super) fn explore(world: World, most: u64, seed: u64, on_state: impl FnMut(&
 }
 
 impl<F: FnMut(&State)> Search<F> {
-    /// Whether this state was finished before the count of states came to `until`.
+    /// Explores from `state`. Returns whether it was finished before the state count reached `until`.
     fn dive(&mut self, state: &State, print: u64, until: u64) -> bool {
         let above = self.successors.len();
         self.take_all_steps(state);

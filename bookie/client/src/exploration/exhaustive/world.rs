@@ -1,4 +1,4 @@
-//! The world that is explored: one ledger, E = Qw = 3, Qa = 2; the steps that a state allows, and what each leads to.
+//! The exhaustive model: one ledger with E = Qw = 3 and Qa = 2, and the transitions from each state.
 
 use super::bookie::{self, Bookie, Hears, LEDGER, Request, a_bookie};
 use super::caller::{CALLERS, Caller, Effects, Event, Machine, WRITER, Who};
@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 pub(super) const SLOTS: u32 = 3;
 
-/// How much may happen.
+/// Limits on the number of events of each kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bounds {
     pub(super) entries: u8,
     /// Two at most.
     pub(super) recoverers: u8,
     pub(super) crashes: u8,
-    /// How often a caller is told that it cannot know, while the call goes on.
+    /// Number of timeouts. A call that times out may still take effect.
     pub(super) faults: u8,
     pub(super) readmissions: u8,
 }
@@ -70,13 +70,13 @@ impl State {
         matches!(self.record.state, LedgerState::Closed { .. })
     }
 
-    /// The same for all states that differ by the numbers of their slots alone.
+    /// Returns a fingerprint that is equal for all states that differ only in slot numbers.
     pub(super) fn fingerprint(&self) -> u64 {
         let sorting = (0..PERMUTATIONS.len()).filter(|n| self.bookies_under(*n).is_sorted());
         sorting.map(|n| self.fingerprint_under(n)).reduce(u64::min).expect("one order is the sorted one")
     }
 
-    /// Of this state with its slots numbered by the nth of [`PERMUTATIONS`].
+    /// Returns the fingerprint of this state under the nth of the [`PERMUTATIONS`].
     pub(super) fn fingerprint_under(&self, n: usize) -> u64 {
         let Bounds { entries, recoverers, crashes, faults, readmissions } = self.left;
         let (acked, revision) = (self.acked.map_or(0, |id| id.0 as u8 + 1), self.revision.0 as u8);
@@ -101,7 +101,8 @@ impl State {
         numbers
     }
 
-    /// All that may happen next. Whatever is on its way may take any time, so also for ever.
+    /// Calls `may` for each enabled transition. A message in flight may be delayed forever, which models its
+    /// loss.
     pub(super) fn steps(&self, mut may: impl FnMut(Step)) {
         if self.may_recover() {
             may(Step::RecoveryStarts);
@@ -162,14 +163,14 @@ impl State {
     }
 }
 
-/// One to one, and every bit of the result hangs on every bit given (the finalizer of SplitMix64).
+/// The SplitMix64 finalizer: a bijection in which every output bit depends on every input bit.
 fn scramble(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     x ^ (x >> 31)
 }
 
-/// What bookies did on events.
+/// Memoized bookie transitions.
 #[derive(Default)]
 struct Bookies(Table<(u32, bookie::Event), Kept<Bookie>>);
 
@@ -183,12 +184,13 @@ impl Bookies {
     }
 }
 
-/// Takes steps. Machines and stores are pure: what one did on an event is remembered, for as long as the museum stays as it is.
+/// Computes transitions. The state machines and stores are pure, so their transitions are memoized. The
+/// injected bug must not change while a `World` exists.
 pub(super) struct World {
     pub(super) start: State,
-    /// Whether what can change nothing any more is left out of states; off only to show that this loses nothing.
+    /// Whether state space reduction is on. Only the test that shows the reduction to be sound turns it off.
     pub(super) reduces: bool,
-    /// Whether the product puts a record only over the revision that it read.
+    /// Whether record writes check the revision. An injected bug can turn this off.
     compares: bool,
     nobody: Kept<Caller>,
     bookies: Bookies,
@@ -204,7 +206,7 @@ impl World {
         Self { start, reduces: true, compares, nobody: keep(Caller::default()), bookies, callers }
     }
 
-    /// The error names the invariant that this step breaks.
+    /// Applies a step. The error names the invariant that it violates.
     pub(super) fn after(&mut self, before: &State, step: Step) -> Result<State, String> {
         let mut state = *before;
         let mut at = |slot: u32, event| self.bookies.tell(&mut state.bookies[slot as usize], event);
@@ -277,7 +279,7 @@ impl World {
         self.tell(state, who, Event::TxnCommitted(state.revision))
     }
 
-    /// Leaves out what can change nothing any more, whatever happens: else states that differ by it alone would be explored one by one.
+    /// Removes the parts of the state that can no longer affect the outcome, so that equivalent states merge.
     fn reduce(&mut self, before: &State, state: &mut State) {
         let has_a_say = state.callers.map(|caller| !self.compares || caller.has_a_say(state.revision));
         if !has_a_say.contains(&true) && !state.may_recover() {
@@ -286,7 +288,7 @@ impl World {
             return;
         }
         for (caller, has_a_say) in state.callers.iter_mut().zip(has_a_say) {
-            // A recoverer that was overtaken counts until its write-backs are on their way.
+            // A superseded recovery matters until it has sent its write-backs.
             if !has_a_say && caller.hears() != Hears::All {
                 *caller = self.nobody;
             }
@@ -295,8 +297,9 @@ impl World {
         if hearing[WRITER] == Hears::Nothing {
             (state.left.entries, state.left.readmissions) = (0, 0);
         }
-        // What is admitted is as good as durable unless a crash takes it back. So no more bookies need wait for their disks than may
-        // still crash: where it is this one that will, the others have synced before.
+        // An accepted write is effectively durable unless a crash undoes it. The number of unsynced bookies
+        // therefore need not exceed the remaining crashes. If this bookie is the one that crashes, the path
+        // on which the others synced first covers it.
         let too_many =
             state.bookies.iter().filter(|bookie| bookie.is_unsynced()).count() > state.left.crashes.into();
         for (bookie, was) in state.bookies.iter_mut().zip(before.bookies) {

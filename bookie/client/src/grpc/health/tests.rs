@@ -1,4 +1,4 @@
-//! Verdicts over made-up time.
+//! Tests of slow bookie detection with simulated time.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn only_the_slowest_is_slow_and_silence_is_forgotten() {
     assert_eq!(health.latency(&id(4), now + FORGOTTEN), None);
 }
 
-/// Answers of b2 alone, which is under a verdict, beside others that are fast.
+/// Returns whether bookie b2 is quarantined.
 fn standing(health: &Health, now: Instant) -> bool {
     health.slow(now).contains(&id(2))
 }
@@ -55,7 +55,7 @@ fn whoever_is_still_slow_when_taken_back_stays_away_twice_as_long_each_time() {
     for minutes in [1, 2, 4, 8, 16, 32, 60, 60] {
         let begun = run(&health, now, 6, &[2, 2, 40]);
         assert!(standing(&health, begun), "before {minutes} min");
-        // Nobody writes to it; the others go on.
+        // The quarantined bookie receives no adds.
         let hold = Duration::from_secs(60 * minutes);
         assert!(standing(&health, begun + hold - Duration::from_secs(2)), "{minutes} min");
         assert!(!standing(&health, begun + hold), "it is tried again after {minutes} min");
@@ -82,7 +82,7 @@ fn whoever_was_fast_for_as_long_as_it_was_away_begins_anew() {
 fn whoever_stays_because_there_is_nobody_else_is_cleared_by_being_fast() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 6, &[2, 2, 40]);
-    // Fast at once, and for five seconds: less is no proof.
+    // Release requires a fast average for a full five seconds.
     let now = run(&health, now, 5, &[2, 2, 2]);
     assert!(standing(&health, now));
     let now = run(&health, now, 8, &[2, 2, 2]);

@@ -1,4 +1,4 @@
-//! Tables: golden bytes, round trips, and whatever a peer may send.
+//! Tests of the table format: golden bytes, round trips and malformed input.
 
 use super::*;
 use crate::entry::Kind;
@@ -30,12 +30,12 @@ fn attributes() -> Arc<LedgerAttributes> {
 }
 
 fn received(packed: Packed) -> Result<(Incarnation, Vec<ReceivedAdd>), TableError> {
-    // As it arrives: one blob.
+    // Join the data into one blob, as it arrives from the network.
     let (table, data) = packed.into_blob();
     unpack_adds(Packed { table, data: vec![data] })
 }
 
-/// Puts a valid checksum under a table that a test has changed.
+/// Recomputes the checksum of a table that a test has modified.
 fn sealed(mut table: Vec<u8>) -> Bytes {
     let at = table.len() - CRC;
     let crc = crc32c(&table[..at]);
@@ -157,7 +157,7 @@ fn any_entry() -> impl Strategy<Value = (u64, Vec<u8>)> {
 prop_compose! {
     fn any_add()(
         ledger: u64, term: u64,
-        // The largest id is not one: ids travel as id + 1.
+        // `u64::MAX` is not a valid id, because ids are encoded as id + 1.
         lac in prop::option::of(0..u64::MAX), lafr in prop::option::of(0..u64::MAX), named: bool,
         entries in prop::collection::vec(any_entry(), 0..5),
     ) -> Add {
@@ -199,7 +199,7 @@ proptest! {
         prop_assert_eq!(back, (LedgerId(ledger), entries));
     }
 
-    /// Rows of noise under a good head and checksum: never a panic, never more entries than rows.
+    /// Random rows with a valid header and checksum never cause a panic or yield more entries than rows.
     #[test]
     fn noise_is_survived(adds: bool, count in 0_u32..6, rows in prop::collection::vec(any::<u8>(), 0..300), data in prop::collection::vec(any::<u8>(), 0..100)) {
         let mut table = BytesMut::new();
@@ -215,7 +215,7 @@ proptest! {
         }
     }
 
-    /// One changed byte anywhere is noticed, or it lies in a payload, which the entry's own checksum covers.
+    /// Flipping any bit of the table makes decoding fail.
     #[test]
     fn a_flipped_byte_of_the_table_is_noticed(adds in prop::collection::vec(any_add(), 1..4), at: prop::sample::Index, bit in 0_u8..8) {
         let packed = pack_adds(Incarnation(1), &adds);

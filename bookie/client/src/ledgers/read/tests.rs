@@ -1,4 +1,4 @@
-//! Reads against holders that are slow, empty or gone.
+//! Tests of reads from bookies that are slow, lack the entry or are down.
 
 use super::*;
 use crate::memory::MemoryBookies;

@@ -1,9 +1,9 @@
-//! A bookie without room for messages.
+//! Tests with a bookie whose disk is too full for messages.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The last of three has no room until told otherwise.
+/// A placement that reports one bookie as full while the flag is set.
 struct LastIsFull(StaticPlacement, BookieRef, AtomicBool);
 
 impl crate::placement::Placement for LastIsFull {

@@ -1,9 +1,10 @@
-//! A recovery that cannot decide names the bookies that it needs, and no other.
+//! Tests that an undecided recovery names exactly the bookies that block it.
 
 use super::*;
 use geminga_common::ids::BookieId;
 
-/// Why a ledger of one entry stays undecided after this has befallen its bookies, which are called A, B and C.
+/// Applies `harm` to the bookies of a one-entry ledger and returns why recovery is undecided. The bookies are
+/// named A, B and C in the result.
 async fn told_after(harm: impl AsyncFnOnce(&World, LedgerId, &[BookieId])) -> String {
     let w = world(3, THREE);
     let mut o = open(&w).await;

@@ -1,4 +1,4 @@
-//! Ledgers of metadata that are older than what happened to them.
+//! Tests of recovery after an accepted metadata rollback.
 
 use super::*;
 use crate::older::Older;

@@ -1,10 +1,10 @@
-//! Bookies that are restarted one after the other.
+//! Tests of rolling bookie restarts.
 
 use super::*;
 use crate::writer::EventKind;
 
 impl Open {
-    /// Goes on until bookies that failed may be placed again.
+    /// Processes events until the readmission timer fires.
     pub(super) async fn readmission(&mut self) {
         loop {
             let event = tokio::time::timeout(Duration::from_secs(10), self.events.recv()).await;
@@ -18,8 +18,8 @@ impl Open {
     }
 }
 
-/// Every copy is needed for an acknowledgement, so that no slot may be vacant: each bookie but the first has only the one before it to
-/// take its place.
+/// With Qa = Qw no slot may be vacant. After the spare is used, the only replacement for each bookie is the
+/// one restarted before it.
 #[tokio::test]
 async fn an_open_ledger_outlives_a_rolling_restart_with_one_spare() {
     let w = world(4, (3, 3, 3));

@@ -1,8 +1,8 @@
-//! What the registry tells of bookies, and when an open ledger asks to be closed for it.
+//! Tests of when a suspect bookie makes an open ledger report that repair is due.
 
 use super::*;
 
-/// A ledger of one entry that goes on without its second bookie.
+/// Returns an open ledger with one entry, after its second bookie has left the ensemble.
 async fn left_by_one(w: &World) -> Open {
     let mut o = open(w).await;
     o.append(&["a"]);

@@ -1,4 +1,4 @@
-//! Placement: the zone rule, who is avoided, and the flag.
+//! Tests of zone-aware placement: zone spread, avoided bookies and the degraded flag.
 
 use super::*;
 use crate::registry::Known;
@@ -93,7 +93,7 @@ fn only_live_writable_bookies_of_the_recorded_incarnation_are_chosen() {
     assert_eq!(placement(view, 1).choose(2, &[]), refs(&["b1"]));
 }
 
-/// Under which `slow` has a verdict now.
+/// Returns a detector in which `slow` is quarantined.
 fn slow_among(slow: &str, others: &[&str]) -> Arc<Health> {
     let health = Arc::new(Health::default());
     let mut now = tokio::time::Instant::now() - std::time::Duration::from_secs(10);
@@ -196,7 +196,8 @@ fn racks_differ_within_a_zone_and_room_draws() {
 }
 
 proptest! {
-    /// Whatever the bookies, the chosen stand in as many zones as they can, consecutive ones apart, none twice.
+    /// For any set of bookies, the chosen ones are distinct and the first of them cover as many zones as
+    /// possible.
     #[test]
     fn the_rule_holds(counts in prop::collection::vec(0_usize..4, 1..6), wanted in 1_usize..8, seed: u64) {
         let names: Vec<String> = counts.iter().enumerate()

@@ -1,4 +1,5 @@
-//! The driver over bookies in memory: lags, vacancies, lost stores, entries nobody can give, destinations that lie.
+//! Tests of the repair driver over in-memory bookies: lagging members, vacant slots, lost stores, unreadable
+//! entries and destinations that hide a loss.
 
 use super::*;
 use crate::entry::{Entry, Header, Kind};
@@ -43,7 +44,7 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
     RepairRange { first: EntryId(first), last: Some(EntryId(last)), slot }
 }
 
-/// All bookies are sound, and every note is taken.
+/// Returns dependencies in which all bookies are healthy and former-holder writes succeed.
 fn means<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> Means<'m> {
     Means {
         rpc,
@@ -54,7 +55,7 @@ fn means<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> Means<'m
     }
 }
 
-/// Repairs with all bookies sound but those that are gone.
+/// Runs a repair in which all bookies are healthy except those in `gone`.
 async fn go(bookies: &MemoryBookies, ledger: &ClosedLedger, gone: &[BookieRef]) -> Outcome {
     let alive = bookies.refs().into_iter().filter(|bookie| !gone.contains(bookie)).collect();
     let placement = StaticPlacement::new(alive);
@@ -133,9 +134,9 @@ async fn an_entry_that_no_holder_can_give_stops_its_job_and_damage_is_not_copied
     let before = ledger(members, vec![range(0, LAST, 2)]);
     let outcome = go(&bookies, &before, &[refs[3].clone()]).await;
     assert_eq!(outcome, Outcome { ledger: before.clone(), stuck: Some(Stuck::Unreadable(EntryId(33))) });
-    // What came before it stays copied: the next attempt goes on from there.
+    // The earlier entries stay copied, and the next attempt continues after them.
     assert!(holds(&bookies, &refs[2], 0..=32));
-    // The one holder that is damaged is passed over.
+    // Once one source has an intact copy, the corrupt source is skipped.
     give(&bookies, &refs[0], 33..=33);
     let outcome = go(&bookies, &before, &[refs[3].clone()]).await;
     assert_eq!(outcome.stuck, None);
@@ -148,7 +149,7 @@ async fn terms_stay_and_a_destination_that_lies_is_found_out() {
     let refs = bookies.refs();
     give(&bookies, &refs[0], 0..=LAST);
     give(&bookies, &refs[1], 0..=LAST);
-    // A stray fence of a late recoverer: copies are taken all the same, and leave it in force.
+    // A late recovery has fenced the destination. It still accepts copies, and the fence stays in effect.
     bookies
         .with_store(&refs[2].id, |s| s.fence_tail(&refs[2], LEDGER, Term(9), EntryId(0)))
         .unwrap()
@@ -158,7 +159,7 @@ async fn terms_stay_and_a_destination_that_lies_is_found_out() {
     let outcome = go(&bookies, &before, &[]).await;
     assert_eq!(outcome.stuck, None);
     assert_eq!(bookies.with_store(&refs[2].id, |s| s.term(LEDGER)), Some(Term(9)));
-    // It loses everything and does not say so: the proof fails.
+    // The destination loses its data but keeps its incarnation, so verification fails.
     let job = Job {
         fragment: 0,
         slot: 2,
@@ -196,7 +197,7 @@ async fn a_member_that_found_damage_fetches_what_it_lost_and_the_ledger_stays_as
     let whole = ledger(refs.iter().cloned().map(Some).collect(), vec![]);
     let placement = StaticPlacement::new(refs.clone());
     let means = means(&bookies, &placement);
-    // Nothing in the record says so, and nobody else is asked.
+    // The record does not show the gap, and only members with known corruption are checked.
     assert_eq!(repair(&means, whole.clone()).await, Outcome { ledger: whole.clone(), stuck: None });
     assert_eq!(make_good(&means, &whole, |member| *member == refs[0]).await, Ok(false));
     assert!(!holds(&bookies, &refs[1], 20..=24));

@@ -1,4 +1,4 @@
-//! What needs repair, and that nothing is left when all jobs are applied.
+//! Tests of repair planning: which jobs are created, and that applying them all leaves nothing to repair.
 
 use super::*;
 use crate::record::Fragment;
@@ -100,7 +100,8 @@ fn what_is_missing_is_found_by_the_write_sets() {
 
 #[test]
 fn what_a_member_has_from_another_slot_counts_for_nobody() {
-    // Slot 1 of 3 is to hold 3, 4, 6, 7 and 9. The member of slot 0 was sent all of them, in flight for the slot that it had before.
+    // Slot 1 of 3 should hold entries 3, 4, 6, 7 and 9. The bookie in slot 0 has them all, because they were
+    // in flight to the slot that it had before.
     let job = Job { fragment: 1, slot: 1, ids: ids(3, 9), keep: None, copies: 0 };
     let striped = QuorumSpec::new(3, 2, 2).unwrap();
     let before = (0, vec![ids(3, 9)]);

@@ -1,4 +1,4 @@
-//! Changes of the ensemble: planned, committed, adopted; what they leave to repair.
+//! Ensemble changes: planning, committing and applying them, and recording the entries that then need repair.
 
 use super::{Change, ChangeOutcome, Effect, Pending, Slot, State, Status};
 use crate::ledgers::AppendError;
@@ -10,7 +10,8 @@ use crate::writer::invariants;
 use geminga_common::metadata::Revision;
 
 impl State {
-    /// The placement's answer to [`Effect::Place`]: a bookie for each slot asked about, as far as there are any.
+    /// Handles the result of [`Effect::Place`]. `found` has a replacement for each requested slot that could
+    /// be filled.
     pub fn on_replacements(&mut self, found: &[(u32, BookieRef)], out: &mut Vec<Effect>) {
         let Some(Change::Placing(slots)) = self.change else { return };
         if self.status != Status::Open {
@@ -35,7 +36,7 @@ impl State {
             return;
         }
         if replaced.is_empty() {
-            // Vacant slots were to be filled again, and still cannot be.
+            // The writer tried to fill vacant slots and found no bookie.
             self.change = None;
             self.change_ensemble(out);
             self.complete(out);
@@ -52,7 +53,7 @@ impl State {
         out.push(Effect::Commit(Box::new(record)));
     }
 
-    /// The outcome of [`Effect::Commit`].
+    /// Handles the result of [`Effect::Commit`].
     pub fn on_change(&mut self, outcome: ChangeOutcome, out: &mut Vec<Effect>) {
         let Some(Change::Committing { fragments, repair, replaced }) = self.change.take() else { return };
         if self.status == Status::Closing {
@@ -64,7 +65,7 @@ impl State {
                 self.record.fragments = record.fragments;
                 self.record.repair = record.repair;
                 self.revision = revision;
-                // Who was slow and no worse stays where it is: the next look finds it again.
+                // A member that was only slow stays for now. The next check for slow members retries it.
                 let again = self.failed.or(replaced.and(self.vacant()));
                 if self.status == Status::Open && !again.is_empty() {
                     self.place(again, out);
@@ -77,8 +78,9 @@ impl State {
         invariants::check(self);
     }
 
-    /// The bookie of a slot is slow, and `by` can take its place. Whether that is being done: not while another change is under way,
-    /// nor when it would take the last fragments, which belong to failures. A slow bookie never leaves its slot vacant.
+    /// Starts replacing the slow bookie in `slot` with `by`, and returns whether it did. It does not start
+    /// during another change, or if it would use the last allowed fragment, which is reserved for failures.
+    /// The caller supplies the replacement, so a slow bookie never leaves a vacant slot.
     pub fn on_slow(&mut self, slot: u32, by: BookieRef, out: &mut Vec<Effect>) -> bool {
         let room = self.record.fragments.len() + 1 < self.limits.fragments_max;
         let held = self.slots[slot as usize].bookie.is_some() && !self.members().any(|member| *member == by);
@@ -91,12 +93,12 @@ impl State {
         true
     }
 
-    /// Time to place bookies again that failed, and to try to fill vacant slots.
+    /// Makes failed bookies eligible again and tries to fill vacant slots.
     pub fn on_readmit(&mut self, out: &mut Vec<Effect>) {
         if self.status != Status::Open || self.change.is_some() {
             return;
         }
-        // Without a vacancy as well: the next failure may have nobody else to turn to.
+        // Do this even if no slot is vacant: an excluded bookie may be the only spare at the next failure.
         self.shunned.clear();
         let vacant = self.vacant();
         let room = self.record.fragments.len() < self.limits.fragments_max;
@@ -116,7 +118,8 @@ impl State {
         out.push(Effect::Place(slots));
     }
 
-    /// The fragments once `planned` is the last: it replaces a last fragment that holds no acknowledged entry.
+    /// Returns the fragments with `planned` appended. It replaces the last fragment if that has no
+    /// acknowledged entries.
     fn fragments_with(&self, planned: Fragment) -> Vec<Fragment> {
         let mut fragments = self.record.fragments.clone();
         if self.record.last_fragment().first == planned.first {
@@ -126,7 +129,9 @@ impl State {
         fragments
     }
 
-    /// The repair ranges once the LAC ends a fragment: what lags behind is recorded, growing ranges end with the vacancy.
+    /// Returns the repair ranges for ending the current fragment at the LAC. Adds the acknowledged entries
+    /// that each slot lacks, ends the open-ended ranges of refilled slots, and starts one for each newly
+    /// vacant slot.
     pub(super) fn repair_with(&self, vacant: SlotSet) -> Vec<RepairRange> {
         let mut repair = self.record.repair.clone();
         repair.retain_mut(|range| {
@@ -160,8 +165,9 @@ impl State {
         repair
     }
 
-    /// What the bookie of this slot held, if it lost its store: all acknowledged entries of every fragment that names it, in whichever
-    /// slot, since one that left and came back has lost its earlier tenure as well.
+    /// Returns the ranges to repair if this slot's bookie has lost its data: the acknowledged entries of
+    /// every fragment that contains the bookie, in any slot. A bookie that left and rejoined has also lost
+    /// its earlier entries.
     fn lost_ranges(&self, slot: u32) -> Vec<RepairRange> {
         let Some(holder) = &self.slots[slot as usize].bookie else { return Vec::new() };
         let fragments = &self.record.fragments;
@@ -180,15 +186,17 @@ impl State {
         ranges
     }
 
-    /// What bookies lost that leave by a change which does not record it: they were found out while it was being committed. Neither the
-    /// record nor the LAC has moved since it was planned, so that what it does record reads the same.
+    /// Returns the ranges lost by `leaving` bookies that reported the loss while their removal was being
+    /// committed, so that `recorded` omits them. The record and the LAC are unchanged since the change was
+    /// planned, so ranges that it did record compare equal.
     fn lost_meanwhile(&self, leaving: SlotSet, recorded: &[RepairRange]) -> Vec<RepairRange> {
         let lost = self.lost.and(leaving);
         let ranges = lost.iter().flat_map(|slot| self.lost_ranges(slot));
         ranges.filter(|range| !recorded.contains(range)).collect()
     }
 
-    /// Whether a record written by another is still ours to write to: only members of earlier fragments or repair ranges moved.
+    /// Returns whether the writer can continue on top of a record that another process wrote. It can if only
+    /// repair ranges or members of earlier fragments changed.
     fn may_rebase(&self, other: &LedgerRecord) -> bool {
         let firsts = |r: &LedgerRecord| r.fragments.iter().map(|f| f.first).collect::<Vec<_>>();
         other.state == LedgerState::Open
@@ -197,7 +205,8 @@ impl State {
             && other.last_fragment() == self.record.last_fragment()
     }
 
-    /// The change is committed: acks of replaced slots are void above the LAC, and what lags below it is the repair's.
+    /// Applies a committed change. Discards acks above the LAC from replaced slots, and leaves missing copies
+    /// at or below the LAC to repair.
     fn adopt(
         &mut self,
         fragments: Vec<Fragment>,
@@ -206,7 +215,8 @@ impl State {
         revision: Revision,
         out: &mut Vec<Effect>,
     ) {
-        // What was owed so far is in the record now. This comes too late for it, and must not be lost with the bookie's name.
+        // The committed record includes the previous unrecorded losses. Save those reported during the commit
+        // before the slots are overwritten.
         self.owed = self.lost_meanwhile(replaced, &repair);
         if active(Mutant::LateLossForgotten) {
             self.owed.clear();

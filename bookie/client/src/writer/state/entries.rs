@@ -1,4 +1,4 @@
-//! Entries on their way: handed out, sent to their slots, acknowledged in order.
+//! The append path: assigns entry ids, sends entries to their write sets and acknowledges them in order.
 
 use super::{Effect, Pending, SlotAdd, State, Status};
 use crate::entry::{Entry, Payload};
@@ -10,10 +10,10 @@ use crate::writer::invariants;
 use geminga_common::ids::EntryId;
 
 impl State {
-    /// Takes entries in: gives them ids and sends them to their slots.
+    /// Assigns ids to the entries, sends them to their write sets and returns the first id.
     ///
     /// # Errors
-    /// The writer is over, or an entry is too large; nothing was taken.
+    /// The writer has failed or is closing, or an entry is too large. No entry was accepted.
     pub fn append(&mut self, new: Vec<NewEntry>, out: &mut Vec<Effect>) -> Result<EntryId, AppendError> {
         match &self.status {
             Status::Open => {}
@@ -42,7 +42,7 @@ impl State {
         Ok(first)
     }
 
-    /// A bookie answered an add.
+    /// Handles a bookie's response to an add.
     pub fn on_added(
         &mut self,
         slot: u32,
@@ -62,7 +62,8 @@ impl State {
                 self.acknowledge(slot, first, last);
                 self.complete(out);
             }
-            // The term is the ledger's, not the bookie's: who is told so is over, whoever told it.
+            // Fencing applies to the whole ledger, so the writer stops even if this bookie was already
+            // replaced.
             Err(AddError::StaleTerm(_) | AddError::Sealed(_) | AddError::Tombstoned) => {
                 self.fail(AppendError::Fenced);
             }
@@ -82,10 +83,10 @@ impl State {
         invariants::check(self);
     }
 
-    /// A bookie that is said to be gone has answered an add without entries, or did not.
+    /// Handles the result of a probe (an empty add) sent to a suspect bookie.
     ///
-    /// Hearsay never ends a writer: a slot is only given up while the ledger stays writable without it and may have another
-    /// fragment. What is worse shows with the next append.
+    /// An unreachable suspect never fails the writer. Its slot is given up only if the ledger stays writable
+    /// without it and may have another fragment. Otherwise the next append detects the failure.
     pub fn on_probed(
         &mut self,
         slot: u32,
@@ -112,7 +113,7 @@ impl State {
                     self.change_ensemble(out);
                 }
             }
-            // It lives, or it is no member any more.
+            // The bookie is alive or is no longer in the ensemble.
             Ok(()) | Err(_) => {}
         }
         invariants::check(self);
@@ -149,7 +150,7 @@ impl State {
         }
     }
 
-    /// Moves LAC and LAFR as far as acks allow, then looks for slots that lag too far.
+    /// Advances the LAC and LAFR as far as the acks allow, then replaces slots that exceed the lag limit.
     pub(super) fn complete(&mut self, out: &mut Vec<Effect>) {
         if self.change.is_none() {
             while let Some(head) = self.pending.get((self.acked_end.0 - self.full_end.0) as usize) {

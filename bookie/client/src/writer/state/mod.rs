@@ -1,20 +1,22 @@
-//! The writer machine of an open ledger (storage.md 1.6): pure, events in, ordered effects out; owned by the shell next door.
+//! The writer state machine of an open ledger. It is pure: it takes events and returns ordered effects, which
+//! [`super::LedgerWriter`] performs. See `docs/ledger-protocol.md`.
 //!
-//! Ids are handed out densely; an entry *completes* at Qa acks of distinct slots and is *acknowledged* in id order (LAC). It
-//! stays pending, by its payload handle, until all its slots have it (LAFR), because a replaced slot must be sent it again.
-//! While an ensemble change is being committed the LAC stands still: the new fragment begins right after it.
+//! Entry ids have no gaps. An entry is *complete* once Qa distinct slots have acked it, and complete entries
+//! are *acknowledged* in id order, which advances the LAC. An entry stays pending until all its slots have
+//! acked it (the LAFR), because a replacement bookie may need it resent. The LAC does not advance while an
+//! ensemble change is being committed, because the new fragment starts at LAC + 1.
 //!
-//! Bounds are kept exclusive inside (`acked_end` = LAC + 1), so that "nothing yet" needs no special case. A slot's *generation*
-//! grows whenever its bookie changes: an ack of an earlier tenure is told apart by one number instead of by comparing names.
+//! Internal bounds are exclusive (`acked_end` = LAC + 1), so an empty ledger needs no special case. A slot's
+//! *generation* increases whenever its bookie changes, which identifies late acks from an earlier occupant.
 //!
-//! A slot without a bookie is *vacant*: the record says so in the fragment, and an open-ended repair range covers it. Entries
-//! count as full when all slots that have a bookie acknowledged them, since the rest is recorded.
+//! A slot without a bookie is *vacant*. The fragment records the vacancy, and an open-ended repair range
+//! covers it. The LAFR therefore ignores vacant slots.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `entries` | entries on their way: handed out, sent, acknowledged |
-//! | `change` | changes of the ensemble: planned, committed, adopted |
-//! | `symmetry` | states that differ by names of slots alone, for the exploration |
+//! | `entries` | appends and acknowledgements |
+//! | `change` | ensemble changes |
+//! | `symmetry` | slot renumbering for the exhaustive explorer |
 
 mod change;
 mod entries;
@@ -33,11 +35,12 @@ use std::collections::VecDeque;
 /// Limits of a writer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Limits {
-    /// Largest header and payload of one entry, bytes.
+    /// Maximum size of one entry (header and payload), in bytes.
     pub entry_bytes_max: usize,
-    /// Most bytes that may be acknowledged and yet missing on some slot: a slot that lags further is replaced, not buffered for.
+    /// Maximum acknowledged bytes that a slot may still lack. A bookie that lags further is replaced, which
+    /// bounds the writer's memory.
     pub lag_bytes_max: usize,
-    /// Most fragments; a ledger that needs more is given up for a fresh one.
+    /// Maximum number of fragments. A writer that needs more fails, and its owner rolls over to a new ledger.
     pub fragments_max: usize,
 }
 
@@ -48,7 +51,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The defaults, widened where entries of so many bytes need it: the last copy of one or two of them may be late without costing its slot.
+    /// Returns the default limits, raised if necessary for entries of `bytes` bytes. A bookie may lag by two
+    /// such entries without being replaced.
     #[must_use]
     pub fn for_entries(bytes: usize) -> Self {
         let usual = Self::default();
@@ -58,18 +62,18 @@ impl Limits {
     }
 }
 
-/// A bookie's tenure of a slot.
+/// One position in the ensemble and its current bookie.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Slot {
-    /// Who holds it; `None` is vacant.
+    /// The current bookie; `None` if the slot is vacant.
     pub bookie: Option<BookieRef>,
-    /// Grows with every change of the holder.
+    /// Incremented whenever the slot's bookie changes.
     pub generation: u32,
     /// Whether the bookie has acknowledged the ledger's attributes.
     pub introduced: bool,
 }
 
-/// An entry some slot still lacks.
+/// An entry that is unacknowledged or not yet fully replicated.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Pending {
     /// The entry.
@@ -78,69 +82,70 @@ pub struct Pending {
     pub acked: AckSet,
 }
 
-/// What a writer can still do.
+/// The lifecycle state of a writer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Status {
-    /// Takes entries.
+    /// Accepts appends.
     Open,
-    /// Over, for this reason.
+    /// Failed permanently with this error.
     Failed(AppendError),
-    /// A close was planned: nothing moves any more.
+    /// A close was planned, and the LAC is frozen.
     Closing,
 }
 
-/// A change of the ensemble between planning and commit.
+/// An ensemble change in progress.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Change {
-    /// Waits for the placement's answer about these slots.
+    /// Waiting for placement to choose bookies for these slots.
     Placing(SlotSet),
-    /// Waits for the outcome of the transaction.
+    /// Waiting for the outcome of the metadata transaction.
     Committing {
         /// The planned fragments.
         fragments: Vec<Fragment>,
         /// The planned repair ranges.
         repair: Vec<RepairRange>,
-        /// Slots whose holder changes.
+        /// Slots whose bookie changes.
         replaced: SlotSet,
     },
 }
 
-/// Entries to one slot, contiguous for an unstriped ensemble.
+/// Entries to send to one slot. Their ids are consecutive unless the ledger is striped (E > Qw).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SlotAdd {
     /// The slot.
     pub slot: u32,
-    /// Tenure the answer will be for.
+    /// The slot's generation when the add was sent.
     pub generation: u32,
-    /// First id the answer covers.
+    /// First id that the response covers.
     pub first: EntryId,
-    /// Last id the answer covers; with striping only those of the slot.
+    /// Last id that the response covers. With striping, it covers only ids whose write set contains the slot.
     pub last: EntryId,
     /// The entries.
     pub entries: Vec<Entry>,
 }
 
-/// What the shell has to do, in this order.
+/// An action for the driver. Effects must be performed in order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     /// Send entries to the slot's bookie.
     Send(SlotAdd),
-    /// Ask the placement for bookies outside [`State::members`], then tell [`State::on_replacements`].
+    /// Ask placement for bookies that are not in [`State::members`], then call [`State::on_replacements`].
     Place(SlotSet),
-    /// Commit this record over revision [`State::revision`], then tell the outcome. `op_id` is the shell's to fill.
+    /// Write this record if the stored one is at [`State::revision`], then call [`State::on_change`]. The
+    /// driver sets `op_id`.
     Commit(Box<LedgerRecord>),
 }
 
-/// How the commit of a change ended.
+/// The outcome of a conditional write of the ledger record.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum ChangeOutcome {
-    /// Ours is the record now.
+    /// The write was committed at this revision.
     Committed(Revision),
-    /// Somebody else wrote the record; this is it.
+    /// The write was not applied. Contains the current record, if it exists and could be read.
     Lost(Option<(Box<LedgerRecord>, Revision)>),
 }
 
-/// The machine.
+/// The writer state machine.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     pub(super) ledger: LedgerId,
@@ -154,17 +159,18 @@ pub struct State {
     pub(super) acked_end: EntryId,
     pub(super) full_end: EntryId,
     pub(super) pending: VecDeque<Pending>,
-    /// Bytes handed out, bytes acknowledged, bytes acknowledged but not full.
+    /// Bytes appended, bytes acknowledged, and bytes acknowledged but not yet fully replicated.
     pub(super) bytes_sent: u64,
     pub(super) bytes_acked: u64,
     pub(super) bytes_lagging: usize,
     pub(super) failed: SlotSet,
-    /// Slots whose bookie has lost what it held of this ledger, until the next change records it.
+    /// Slots whose bookie has lost its data. Cleared when an ensemble change replaces the bookie.
     pub(super) lost: SlotSet,
-    /// What bookies lost that were leaving when they said so, too late for the change they left by: the next change or the close
-    /// records it. Kept as ranges, because nothing of these bookies is left in the slots.
+    /// Losses that bookies reported while the change that removed them was being committed. The next change
+    /// or the close records them. They are kept as ranges because these bookies no longer occupy a slot.
     pub(super) owed: Vec<RepairRange>,
-    /// Bookies that failed this writer since the last readmission: else two broken ones would replace each other for ever.
+    /// Bookies replaced since the last readmission. Without this list, two broken bookies would replace each
+    /// other forever.
     pub(super) shunned: Vec<BookieRef>,
     pub(super) disk_full: bool,
     pub(super) change: Option<Change>,
@@ -172,10 +178,10 @@ pub struct State {
 }
 
 impl State {
-    /// The writer of a ledger just created at `revision`.
+    /// Creates the state for a ledger that was just created at `revision`.
     ///
     /// # Panics
-    /// When the record is not open or its ensemble does not fit its quorum: the caller made it.
+    /// If the record is not open, or its ensemble size does not match its quorum.
     #[must_use]
     pub fn new(record: LedgerRecord, revision: Revision, limits: Limits) -> Self {
         assert_eq!(record.state, LedgerState::Open, "only an open ledger has a writer");
@@ -230,13 +236,13 @@ impl State {
         self.acked_end.previous()
     }
 
-    /// Last entry that is full or recorded for repair.
+    /// Last entry that is fully replicated or recorded for repair.
     #[must_use]
     pub fn lafr(&self) -> Option<EntryId> {
         self.full_end.previous()
     }
 
-    /// Last entry handed out.
+    /// Last entry id assigned.
     #[must_use]
     pub fn last_sent(&self) -> Option<EntryId> {
         self.next.previous()
@@ -248,7 +254,7 @@ impl State {
         &self.record
     }
 
-    /// Its revision.
+    /// The revision of that record.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
@@ -260,7 +266,7 @@ impl State {
         &self.slots[slot as usize]
     }
 
-    /// What the writer can still do.
+    /// The writer's lifecycle state.
     #[must_use]
     pub fn status(&self) -> &Status {
         &self.status
@@ -272,7 +278,8 @@ impl State {
         self.change.is_some()
     }
 
-    /// Whether what is acknowledged and yet missing on some slot is within its limit (I16).
+    /// Returns whether the bytes that are acknowledged but not fully replicated are within the lag limit
+    /// (I16).
     #[must_use]
     pub fn lag_is_bounded(&self) -> bool {
         self.bytes_lagging <= self.limits.lag_bytes_max
@@ -284,13 +291,13 @@ impl State {
         (0..self.quorum.ensemble()).filter(|s| self.slots[*s as usize].bookie.is_none()).collect()
     }
 
-    /// Whether [`State::on_readmit`] has something to do: for the shell, which lets time pass before.
+    /// Returns whether [`State::on_readmit`] has work to do. The driver then starts the readmission timer.
     #[must_use]
     pub fn awaits_readmission(&self) -> bool {
         self.status == Status::Open && !(self.shunned.is_empty() && self.vacant().is_empty())
     }
 
-    /// Bookies in the ensemble now, and those that failed lately: none of them may be placed.
+    /// Returns the bookies that placement must exclude: the current ensemble and recently replaced members.
     pub fn members(&self) -> impl Iterator<Item = &BookieRef> {
         self.slots.iter().filter_map(|slot| slot.bookie.as_ref()).chain(&self.shunned)
     }
@@ -302,7 +309,7 @@ impl State {
         staying.filter_map(|slot| self.slots[slot as usize].bookie.clone()).collect()
     }
 
-    /// Whether what is acknowledged has all its copies.
+    /// Returns the replication status of the acknowledged entries.
     #[must_use]
     pub fn copies(&self) -> Copies {
         let none_due = self.record.repair.is_empty() && self.owed.is_empty();
@@ -313,10 +320,10 @@ impl State {
         }
     }
 
-    /// Stops intake and freezes the LAC; the answer is the closed record.
+    /// Stops accepting appends, freezes the LAC and returns the closed record.
     ///
     /// # Errors
-    /// [`AppendError::Fenced`]: the ledger is its recoverer's.
+    /// [`AppendError::Fenced`] if the writer was fenced. Only recovery may then close the ledger.
     pub fn close(&mut self) -> Result<LedgerRecord, AppendError> {
         if self.status == Status::Failed(AppendError::Fenced) {
             return Err(AppendError::Fenced);

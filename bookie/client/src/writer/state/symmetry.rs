@@ -1,11 +1,11 @@
-//! States that differ by the names of their slots alone, for the exploration, which merges them.
+//! Slot renumbering for the exhaustive explorer, which merges states that differ only in slot numbers.
 
 use super::{Change, State};
 use crate::quorum::SlotSet;
 use crate::record::LedgerRecord;
 
 impl State {
-    /// The same state with slots renamed: `to[i]` is the new number of slot i. For the exploration, which merges such states.
+    /// Returns the same state with slot `i` renumbered to `to[i]`.
     pub(crate) fn permuted(&self, to: &[u32]) -> Self {
         let set = |slots: SlotSet| -> SlotSet { slots.iter().map(|s| to[s as usize]).collect() };
         let mut next = self.clone();

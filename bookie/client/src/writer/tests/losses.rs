@@ -1,4 +1,4 @@
-//! Bookies that lost their store: what is recorded of it, whenever the writer learns.
+//! Tests that the writer records a bookie's data loss for repair, whenever it learns of the loss.
 
 use super::*;
 
@@ -14,7 +14,8 @@ fn of_three_with_two_entries() -> Story {
     s
 }
 
-/// The bookie of slot 2 was away; while its replacement is being committed, it answers that its store is another one.
+/// The bookie in slot 2 is unreachable. While its replacement is being committed, it answers with a new
+/// incarnation.
 fn told_meanwhile() -> Story {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
