@@ -60,10 +60,10 @@ pub struct Header {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
     /// Written by a newer version.
-    #[error("entry header version {0} is not known")]
+    #[error("unsupported entry header version {0}")]
     Version(u8),
     /// The entry kind is unknown to this version.
-    #[error("entry kind {0} is not known")]
+    #[error("unsupported entry kind {0}")]
     Kind(u8),
     /// Flags or reserved bytes that this version does not know.
     #[error("entry header has unknown flags")]

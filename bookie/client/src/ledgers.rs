@@ -77,13 +77,13 @@ pub enum CreateError {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum AppendError {
     /// Another owner has started recovery, which decides the outcome of pending appends.
-    #[error("fenced: another owner recovers this ledger")]
+    #[error("ledger fenced: another owner is recovering it")]
     Fenced,
     /// Too few bookies accept writes. The outcome of pending appends is unknown.
     #[error("ack quorum not reachable")]
     NotEnoughBookies,
     /// The entry exceeds the size limit; a retry cannot succeed.
-    #[error("entry of {size} bytes is above the limit of {limit}")]
+    #[error("entry of {size} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
         /// Size in bytes.
         size: usize,
@@ -99,8 +99,8 @@ pub enum AppendError {
 }
 
 /// Advice appended to errors about an unreplicated ledger that is corrupt.
-const ONLY_COPY_DAMAGED: &str = "this is the only copy. Stop the server and put the file back from a copy, or run `geminga admin accept-loss`, \
-     which tells what is lost and goes on without it";
+const ONLY_COPY_DAMAGED: &str = "this is the only copy. Stop the server and restore the file from a backup, or \
+    run `geminga admin accept-loss` to list the lost entries and continue without them";
 
 /// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -110,14 +110,14 @@ pub enum ReadError {
     #[error("entry {0} does not exist")]
     NoSuchEntry(EntryId),
     /// No bookie returned the entry. Retry later.
-    #[error("entry {0} cannot be read now")]
+    #[error("entry {0} is temporarily unavailable: no bookie returned it")]
     Unavailable(EntryId),
     /// The only copy is corrupt, so it cannot be repaired. The string describes the location of the
     /// corruption.
     #[error("entry {0} cannot be read: {1}; {ONLY_COPY_DAMAGED}")]
     Damaged(EntryId, String),
     /// The only copy of these entries was lost, and an operator has accepted the loss.
-    #[error("entries {} to {} are lost for good", .0.first, .0.last)]
+    #[error("entries {} to {} are permanently lost", .0.first, .0.last)]
     Lost(IdRange),
 }
 
@@ -129,14 +129,14 @@ pub enum RecoverError {
     NoRecord(LedgerId),
     /// Too few bookies answered to determine the last entry. The string lists the bookies that failed. The
     /// ledger stays in the `Recovering` state; retry with backoff.
-    #[error("tail of ledger {0} cannot be decided yet: {1}; see to these bookies, their logs tell more")]
+    #[error("cannot recover ledger {0} yet: {1}. Check these bookies and their logs")]
     Undecided(LedgerId, String),
     /// The last entry cannot be determined because the only copy is corrupt, and retrying does not help. The
     /// string describes the location of the corruption.
-    #[error("tail of ledger {0} cannot be decided: {1}; {ONLY_COPY_DAMAGED}")]
+    #[error("cannot recover ledger {0}: {1}; {ONLY_COPY_DAMAGED}")]
     Damaged(LedgerId, String),
     /// Other recoveries kept changing the ledger record or fencing this one.
-    #[error("another recovery of ledger {0} is ahead")]
+    #[error("recovery of ledger {0} was superseded by another recovery")]
     Superseded(LedgerId),
     /// The metadata store returned an error.
     #[error(transparent)]

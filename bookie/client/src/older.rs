@@ -71,13 +71,17 @@ impl BookieRpc for Older {
                 Err(ControlError::Tombstoned) if !ends_empty => {
                     tracing::warn!(
                         code = %Code::LEDGERS_MISSING, %ledger,
-                        "was deleted after these metadata were copied, and may be in the object store: its topic stays shut"
+                        "ledger was deleted after the metadata backup and may be in the object store; its \
+                         topic stays unavailable"
                     );
                     Err(ControlError::Tombstoned)
                 }
                 Err(ControlError::Tombstoned) => {
                     if deleted.lock().insert(ledger) {
-                        tracing::warn!(code = %Code::LOST_FOR_GOOD, %ledger, "was deleted after these metadata were copied: it ends empty");
+                        tracing::warn!(
+                            code = %Code::LOST_FOR_GOOD, %ledger,
+                            "ledger was deleted after the metadata backup; closing it as empty"
+                        );
                     }
                     Ok(nothing())
                 }
@@ -104,7 +108,7 @@ impl BookieRpc for Older {
         let done = move |result| {
             done(match result {
                 Err(AddError::Tombstoned) if !deleted.lock().contains(&ledger) => {
-                    Err(AddError::Unknown("the ledger is closed by a history that is forgotten"))
+                    Err(AddError::Unknown("the ledger was closed after the metadata backup"))
                 }
                 result => result,
             });

@@ -55,7 +55,7 @@ pub enum AddError {
     #[error("fenced by term {0}")]
     StaleTerm(Term),
     /// The bookie's incarnation differs from the one in the request.
-    #[error("bookie has another incarnation")]
+    #[error("bookie incarnation mismatch")]
     WrongIncarnation,
     /// The ledger is sealed at the given last entry, and the add goes beyond it.
     #[error("ledger is sealed at {0:?}")]
@@ -65,13 +65,13 @@ pub enum AddError {
     Tombstoned,
     /// The entry already exists with different content. This is a protocol violation; nothing was
     /// overwritten.
-    #[error("entry {0} already holds other bytes")]
+    #[error("entry {0} already exists with different content")]
     Conflict(EntryId),
     /// The bytes do not match their checksum.
-    #[error("entry {0} fails its checksum")]
+    #[error("checksum mismatch in entry {0}")]
     Corrupt(EntryId),
     /// The entry exceeds this bookie's size limit.
-    #[error("entry {id} of {size} bytes is above this store's limit of {limit}")]
+    #[error("entry {id} of {size} bytes exceeds this bookie's limit of {limit} bytes")]
     TooLarge {
         /// The entry.
         id: EntryId,
@@ -207,7 +207,7 @@ pub enum ControlError {
     #[error("fenced by term {0}")]
     StaleTerm(Term),
     /// The bookie's incarnation differs from the one in the request.
-    #[error("bookie has another incarnation")]
+    #[error("bookie incarnation mismatch")]
     WrongIncarnation,
     /// The ledger has been deleted.
     #[error("ledger is deleted")]
@@ -268,10 +268,10 @@ pub struct Replicated {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplicateError {
     /// No ensemble member returned an intact copy of this entry.
-    #[error("no holder can give entry {0} now")]
+    #[error("no bookie returned entry {0}")]
     Unreadable(EntryId),
     /// The destination rejected the entries.
-    #[error("the copies cannot be stored: {0}")]
+    #[error("cannot store the copied entries: {0}")]
     Store(AddError),
     /// The destination is unreachable, has another incarnation, or rejected the call.
     #[error(transparent)]

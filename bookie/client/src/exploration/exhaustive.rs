@@ -88,12 +88,12 @@ fn a_larger_world_is_explored_as_far_as_asked() {
     let numbers = asked.as_deref().unwrap_or("3,2,1,1,1,1,0").split(',');
     let numbers: Vec<u64> = numbers.map(|n| n.parse().expect("a number")).collect();
     let [entries, recoverers, crashes, faults, readmissions, millions, seed] = numbers[..] else {
-        panic!("GEMINGA_EXPLORE wants entries,recoverers,crashes,faults,readmissions,millions,seed");
+        panic!("GEMINGA_EXPLORE must be entries,recoverers,crashes,faults,readmissions,millions,seed");
     };
     let [entries, recoverers, crashes, faults, readmissions] =
         [entries, recoverers, crashes, faults, readmissions]
             .map(|n| u8::try_from(n).expect("a small number"));
-    assert!(millions > 0, "GEMINGA_EXPLORE wants a limit of states: their memory is taken at the start");
+    assert!(millions > 0, "GEMINGA_EXPLORE needs a state limit: memory is allocated up front");
     let bounds = Bounds { entries, recoverers, crashes, faults, readmissions };
     let found = explore(World::new(bounds), millions * 1_000_000, seed, |_| ());
     println!("{bounds:?}: {found}");

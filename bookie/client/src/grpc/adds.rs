@@ -86,7 +86,7 @@ impl Traffic for Adds {
             took = self.window.answered((range.first, range.count), &Ok(()), now, told)?.or(took);
         }
         for refused in down.refused {
-            let refusal = refused.refusal.ok_or(Violation("a refusal without a reason"))?;
+            let refusal = refused.refusal.ok_or(Violation("add refusal without a reason"))?;
             self.window.answered((refused.number, 1), &Err(add_error(&refusal)), now, told)?;
         }
         if let Some(took) = took {

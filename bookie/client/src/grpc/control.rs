@@ -31,13 +31,15 @@ fn attributes(bytes: &Bytes) -> Outcome<Option<Arc<LedgerAttributes>>> {
         return Ok(None);
     }
     let decoded = LedgerAttributes::decode(bytes);
-    decoded.map(|a| Some(Arc::new(a))).map_err(|_| ControlError::Unknown("attributes cannot be read"))
+    decoded
+        .map(|a| Some(Arc::new(a)))
+        .map_err(|_| ControlError::Unknown("cannot decode the ledger attributes"))
 }
 
 fn failed(status: &Status) -> ControlError {
     tracing::debug!(code = ?status.code(), message = status.message(), "control call to bookie failed");
     match status.code() {
-        Code::FailedPrecondition => ControlError::Unknown("the bookie refuses this caller"),
+        Code::FailedPrecondition => ControlError::Unknown("the bookie rejected this client"),
         _ => ControlError::Unknown("bookie cannot be reached"),
     }
 }
@@ -69,7 +71,7 @@ impl Control {
         match tokio::time::timeout(deadline, call).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(failed(&status)),
-            Err(_) => Err(ControlError::Unknown("no answer in time")),
+            Err(_) => Err(ControlError::Unknown("timed out")),
         }
     }
 
@@ -86,7 +88,7 @@ impl Control {
             match Self::call(deadline, client.fence_tail(request)).await?.kind {
                 Some(fence_tail_answer::Kind::Tail(answer)) => tail(ledger, answer),
                 Some(fence_tail_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
-                None => Err(ControlError::Unknown("an empty answer")),
+                None => Err(ControlError::Unknown("empty response")),
             }
         }
     }
@@ -123,7 +125,7 @@ impl Control {
             match Self::call(deadline, client.stat(request)).await?.kind {
                 Some(stat_answer::Kind::Stat(answer)) => stat(&answer),
                 Some(stat_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
-                None => Err(ControlError::Unknown("an empty answer")),
+                None => Err(ControlError::Unknown("empty response")),
             }
         }
     }
@@ -148,7 +150,7 @@ impl Control {
                     Err(ReplicateError::Store(add_error(&refusal)))
                 }
                 Some(replicate_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal).into()),
-                None => Err(ControlError::Unknown("an empty answer").into()),
+                None => Err(ControlError::Unknown("empty response").into()),
             }
         }
     }
@@ -163,14 +165,14 @@ impl Control {
             wire::PresenceRequest { target: self.target(to, ledger), ids: ranges_out(&[ids]).pop() };
         let (mut client, deadline) = (self.client.clone(), self.deadline);
         async move {
-            let unreadable = ControlError::Unknown("the runs cannot be read");
+            let unreadable = ControlError::Unknown("invalid id ranges in the response");
             match Self::call(deadline, client.presence(request)).await?.kind {
                 Some(presence_answer::Kind::Presence(answer)) => Ok(Presence {
                     present: ranges_in(&answer.present).ok_or(unreadable.clone())?,
                     doubtful: ranges_in(&answer.doubtful).ok_or(unreadable)?,
                 }),
                 Some(presence_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
-                None => Err(ControlError::Unknown("an empty answer")),
+                None => Err(ControlError::Unknown("empty response")),
             }
         }
     }
@@ -181,7 +183,7 @@ fn done(answer: &wire::ControlAnswer) -> Outcome<()> {
 }
 
 fn tail(ledger: LedgerId, answer: wire::Tail) -> Outcome<Tail> {
-    let unreadable = || ControlError::Unknown("the tail cannot be read");
+    let unreadable = || ControlError::Unknown("invalid fence response");
     let (of, entries) = match answer.entries {
         Some(packed) => super::table::unpack_entries(packed).map_err(|_| unreadable())?,
         None => (ledger, Vec::new()),
@@ -205,7 +207,8 @@ fn stat(answer: &wire::LedgerStat) -> Outcome<LedgerStat> {
         term: Term(answer.term),
         sealed: answer.sealed.then(|| minus_one(answer.sealed_plus_one)),
         lac: minus_one(answer.lac_plus_one),
-        present: ranges_in(&answer.present).ok_or(ControlError::Unknown("the runs cannot be read"))?,
+        present: ranges_in(&answer.present)
+            .ok_or(ControlError::Unknown("invalid id ranges in the response"))?,
         attributes: attributes(&answer.attributes)?,
     })
 }

@@ -63,8 +63,8 @@ pub fn add_error(refusal: &wire::Refusal) -> AddError {
         },
         Reason::DiskFull => AddError::DiskFull,
         Reason::Failed => AddError::Failed,
-        Reason::Unknown => AddError::Unknown("the bookie does not know"),
-        Reason::Unspecified => AddError::Unknown("the bookie answered a word of a newer version"),
+        Reason::Unknown => AddError::Unknown("the bookie reported an unknown outcome"),
+        Reason::Unspecified => AddError::Unknown("unrecognized error code from the bookie"),
     }
 }
 
@@ -88,7 +88,7 @@ pub fn control_error(refusal: &wire::Refusal) -> ControlError {
         Reason::WrongIncarnation => ControlError::WrongIncarnation,
         Reason::Tombstoned => ControlError::Tombstoned,
         Reason::Failed => ControlError::Failed,
-        _ => ControlError::Unknown("the bookie does not know"),
+        _ => ControlError::Unknown("the bookie reported an unknown outcome"),
     }
 }
 

@@ -146,7 +146,8 @@ impl Health {
             tracing::warn!(
                 code = %Code::BOOKIE_SLOW, %bookie, latency_us = mean.as_micros(), limit_us = limit.as_micros(),
                 avoided_s = hold.as_secs(),
-                "bookie answers adds too slowly: open ledgers leave it where another can take its place; look at its disk, load and network"
+                "bookie is slow to acknowledge adds; open ledgers replace it where possible. Check its disk, \
+                 load and network"
             );
         }
     }

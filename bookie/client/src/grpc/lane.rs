@@ -213,7 +213,7 @@ impl<T: Traffic> Lane<T> {
             let outgoing = self.outgoing(shared.hello(&endpoint.id));
             let mut answers = T::open(client, outgoing).await.map_err(|status| said(&status))?;
             let first = answers.message().await.map_err(|status| said(&status))?;
-            let welcome = first.and_then(T::welcome).ok_or("no welcome came first")?;
+            let welcome = first.and_then(T::welcome).ok_or("the first response was not a welcome message")?;
             shared.check(&endpoint.id, &welcome)?;
             Ok((answers, welcome))
         };
@@ -222,7 +222,7 @@ impl<T: Traffic> Lane<T> {
         loop {
             let due = self.arm();
             tokio::select! {
-                opened = &mut limited => return opened.unwrap_or_else(|_| Err("no answer in time".to_owned())),
+                opened = &mut limited => return opened.unwrap_or_else(|_| Err("timed out".to_owned())),
                 () = at(due) => self.expire(),
                 () = self.notify.notified() => self.tell(|_, _| ()),
             }
@@ -256,11 +256,11 @@ impl<T: Traffic> Lane<T> {
                 answer = answers.message() => match answer {
                     Ok(Some(answer)) => {
                         if let Err(violation) = self.take(answer) {
-                            tracing::error!(why = violation.0, lane = T::NAME, "bookie breaks the protocol");
+                            tracing::error!(why = violation.0, lane = T::NAME, "protocol violation by the bookie");
                             return violation.0.to_owned();
                         }
                     }
-                    Ok(None) => return "the bookie ended it".to_owned(),
+                    Ok(None) => return "closed by the bookie".to_owned(),
                     Err(status) => return said(&status),
                 },
                 () = self.notify.notified() => self.tell(|_, _| ()),

@@ -144,10 +144,13 @@ impl Shared {
 
     fn check(&self, bookie: &BookieId, welcome: &Welcome) -> Result<(), String> {
         if welcome.protocol != PROTOCOL {
-            return Err(format!("it speaks protocol {}", welcome.protocol));
+            return Err(format!("the bookie uses unsupported protocol version {}", welcome.protocol));
         }
         if welcome.cluster != self.config.cluster || welcome.bookie != bookie.as_str() {
-            return Err(format!("bookie {} of cluster {} is there", welcome.bookie, welcome.cluster));
+            return Err(format!(
+                "the address belongs to bookie {} of cluster {}",
+                welcome.bookie, welcome.cluster
+            ));
         }
         Ok(())
     }
@@ -172,13 +175,13 @@ impl Endpoint {
     }
 
     fn channel(&self, shared: &Shared) -> Result<Channel, String> {
-        let address = (shared.resolve)(&self.id).ok_or("nobody knows where it is")?;
+        let address = (shared.resolve)(&self.id).ok_or("the bookie has no registered address")?;
         let mut made = self.made.lock();
         if let Some((_, channel)) = made.as_ref().filter(|(of, _)| *of == address) {
             return Ok(channel.clone());
         }
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|_| format!("{address} is no address"))?
+            .map_err(|_| format!("invalid bookie address {address}"))?
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -274,7 +277,7 @@ impl GrpcBookies {
     ) -> BoxFuture<'static, Result<T, ControlError>> {
         match Control::new(&self.shared, &self.pair(&to.id).control) {
             Some(control) => call(control).boxed(),
-            None => ready(Err(ControlError::Unknown("nobody knows where the bookie is"))).boxed(),
+            None => ready(Err(ControlError::Unknown("the bookie has no registered address"))).boxed(),
         }
     }
 }
@@ -340,7 +343,7 @@ impl BookieRpc for GrpcBookies {
     ) -> BoxFuture<'static, Result<Replicated, ReplicateError>> {
         match Control::new(&self.shared, &self.pair(&to.id).control) {
             Some(control) => control.replicate(to.incarnation, &request).boxed(),
-            None => ready(Err(ControlError::Unknown("nobody knows where the bookie is").into())).boxed(),
+            None => ready(Err(ControlError::Unknown("the bookie has no registered address").into())).boxed(),
         }
     }
 

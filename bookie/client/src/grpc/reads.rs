@@ -118,9 +118,9 @@ impl Traffic for Reads {
 
     fn receive(&mut self, down: ReadAnswers, _now: Instant, told: &mut Vec<Told>) -> Result<(), Violation> {
         let Some(read_answers::Kind::Answer(answer)) = down.kind else {
-            return Err(Violation("an answer to nothing"));
+            return Err(Violation("read response without a result"));
         };
-        let waiting = self.waiting.remove(&answer.number).ok_or(Violation("an answer to no read"))?;
+        let waiting = self.waiting.remove(&answer.number).ok_or(Violation("response to an unknown read"))?;
         let answer = match answer.kind {
             Some(read_answer::Kind::Found(packed)) => match unpack_entries(packed) {
                 Ok((ledger, entries)) if ledger == waiting.ledger && !entries.is_empty() => {

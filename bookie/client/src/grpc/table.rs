@@ -61,25 +61,25 @@ const CRC: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TableError {
     /// The table is shorter than its header or row count requires.
-    #[error("table is cut short")]
+    #[error("table is truncated")]
     Short,
     /// The magic number is wrong.
-    #[error("no such table")]
+    #[error("wrong table magic number")]
     Magic,
     /// Written by a newer version.
-    #[error("table version {0} is not known")]
+    #[error("unsupported table version {0}")]
     Version(u8),
     /// The checksum of the table or of the attributes does not match.
-    #[error("table fails its checksum")]
+    #[error("table checksum mismatch")]
     Checksum,
     /// Bytes after the last row, or reserved bytes in use.
-    #[error("table has more than its rows")]
+    #[error("table has trailing bytes or nonzero reserved bytes")]
     Surplus,
     /// Lengths do not add up to the data.
-    #[error("lengths do not match the data")]
+    #[error("table lengths do not match the data size")]
     Data,
     /// A row has an invalid field.
-    #[error("row {0} is impossible")]
+    #[error("invalid table row {0}")]
     Row(usize),
 }
 

@@ -87,7 +87,7 @@ impl<D> Window<D> {
         let bytes = wire_size(&add);
         let used = self.queued_bytes + self.flight_bytes;
         if used > 0 && used + bytes > self.limits.window {
-            return Err((done, Err(AddError::Unknown("too much is waiting for this bookie"))));
+            return Err((done, Err(AddError::Unknown("the add queue for this bookie is full"))));
         }
         self.queued_bytes += bytes;
         let due = now + self.limits.deadline;
@@ -97,7 +97,7 @@ impl<D> Window<D> {
 
     /// Starts a new stream on which up to `credit` bytes may be unanswered.
     pub(crate) fn opened(&mut self, credit: usize) {
-        debug_assert!(self.flight.is_empty(), "the last stream's adds were told at its end");
+        debug_assert!(self.flight.is_empty(), "the previous stream left adds in flight");
         self.credit = credit;
         self.first = 0;
     }
@@ -135,14 +135,14 @@ impl<D> Window<D> {
         told: &mut Vec<Answer<D>>,
     ) -> Result<Option<Duration>, Violation> {
         let from = first.checked_sub(self.first).filter(|from| *from < self.flight.len() as u64);
-        let from = from.ok_or(Violation("an answer to no add"))? as usize;
+        let from = from.ok_or(Violation("response to an unknown add"))? as usize;
         if count == 0 || count > (self.flight.len() - from) as u64 {
-            return Err(Violation("an answer to more adds than are in flight"));
+            return Err(Violation("response covers more adds than are in flight"));
         }
         let mut took = None;
         for flying in self.flight.range_mut(from..from + count as usize) {
             if std::mem::replace(&mut flying.answered, true) {
-                return Err(Violation("a second answer to one add"));
+                return Err(Violation("duplicate response to an add"));
             }
             self.flight_bytes -= flying.bytes;
             took = Some(now.saturating_duration_since(flying.sent));
@@ -167,7 +167,7 @@ impl<D> Window<D> {
 
     /// Fails the adds whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant, told: &mut Vec<Answer<D>>) {
-        let late = || Err(AddError::Unknown("no answer in time"));
+        let late = || Err(AddError::Unknown("timed out"));
         for flying in self.flight.iter_mut().take_while(|flying| flying.due <= now) {
             told.extend(flying.done.take().map(|done| (done, late())));
         }

@@ -80,8 +80,8 @@ impl Inner {
         match LedgerRecord::decode(&stored.value) {
             Ok(record) => Ok(Some((record, stored.mod_revision))),
             Err(error) => {
-                tracing::error!(ledger = %id, %error, "ledger record cannot be read");
-                Err(MetaError::Invalid("ledger record cannot be read"))
+                tracing::error!(ledger = %id, %error, "cannot decode the ledger record");
+                Err(MetaError::Invalid("cannot decode the ledger record"))
             }
         }
     }
@@ -127,7 +127,7 @@ pub(crate) async fn replace_record(
                 return ChangeOutcome::Lost(None);
             }
             Err(error) => {
-                tracing::warn!(ledger = %record.id, %error, "ledger record not written yet, trying again");
+                tracing::warn!(ledger = %record.id, %error, "cannot write the ledger record; retrying");
                 tokio::time::sleep(inner.jitter(pause)).await;
                 pause = (pause * 2).min(Duration::from_secs(2));
             }
@@ -190,7 +190,7 @@ impl Inner {
 pub(crate) async fn seal(inner: &Inner, bookies: BTreeSet<BookieRef>, id: LedgerId, last: Option<EntryId>) {
     let sealed = join_all(bookies.iter().map(|bookie| inner.rpc.seal(bookie, id, last))).await;
     for (bookie, error) in bookies.iter().zip(sealed).filter_map(|(b, r)| r.err().map(|e| (b, e))) {
-        tracing::debug!(ledger = %id, %bookie, %error, "bookie not told where the ledger ends");
+        tracing::debug!(ledger = %id, %bookie, %error, "cannot seal the ledger on a bookie");
     }
 }
 

@@ -111,7 +111,7 @@ async fn counter(meta: &dyn MetadataStore, key: &str) -> Result<(u64, Compare), 
     let Some(record) = meta.get(key).await? else { return Ok((1, Compare::Absent(key.to_owned()))) };
     let value: Option<[u8; 9]> = record.value.as_ref().try_into().ok();
     let Some([1, digits @ ..]) = value else {
-        return Err(MetaError::Invalid("counter of ledger ids cannot be read"));
+        return Err(MetaError::Invalid("cannot decode the ledger id counter"));
     };
     Ok((u64::from_be_bytes(digits), Compare::ModRevision(key.to_owned(), record.mod_revision)))
 }

@@ -84,7 +84,7 @@ impl Plan {
                 if active(Mutant::DamageEndsRead) {
                     self.untried.clear();
                 }
-                tracing::warn!(%ledger, entry = %first, %bookie, "damaged entry read");
+                tracing::warn!(%ledger, entry = %first, %bookie, "bookie returned a corrupt entry");
             }
             ReadAnswer::NotFound(_) => self.absent += 1,
             ReadAnswer::Lost { last: lost } => {
@@ -92,7 +92,7 @@ impl Plan {
                 self.lost = Some(self.lost.map_or(lost, |before| before.min(lost)));
             }
             ReadAnswer::Unknown(doubt) => {
-                tracing::debug!(%ledger, entry = %first, %bookie, ?doubt, "read undecided");
+                tracing::debug!(%ledger, entry = %first, %bookie, ?doubt, "bookie could not answer a read");
             }
         }
         None

@@ -116,9 +116,9 @@ impl ZonePlacement {
         let before = std::mem::replace(&mut *self.degraded.lock(), now);
         match &now {
             Some(degraded) if before != now => {
-                tracing::warn!(%degraded, "ledgers are placed below what was asked for");
+                tracing::warn!(%degraded, "placement degraded: too few bookies or zones");
             }
-            None if before.is_some() => tracing::info!("ledgers are placed as asked for again"),
+            None if before.is_some() => tracing::info!("placement is no longer degraded"),
             _ => {}
         }
     }

@@ -16,13 +16,13 @@ const VERSION: u8 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version, or empty.
-    #[error("record version {0:?} is not known")]
+    #[error("unsupported record version {0:?}")]
     Version(Option<u8>),
     /// The protobuf message is malformed.
-    #[error("record is damaged: {0}")]
+    #[error("corrupt record: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// A field is out of its range.
-    #[error("record field {0} is impossible")]
+    #[error("invalid record field: {0}")]
     Impossible(&'static str),
 }
 

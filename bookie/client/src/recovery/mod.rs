@@ -96,7 +96,7 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
                 let closed = LedgerRecord { op_id: inner.op_id(), ..*record };
                 let notes = former::noted(&inner.keys, id, &before, &closed.fragments);
                 let Some(revision) = settle(&inner, &closed, revision, &notes).await? else { continue };
-                let last = closed.closed().expect("the machine has closed it").last;
+                let last = closed.closed().expect("`Effect::Close` carries a closed record").last;
                 let sealing = inner.clone();
                 inner.tasks.spawn(
                     "seal",
@@ -183,7 +183,10 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                             Ok(true) => {}
                             Ok(false) => return Attempt::Superseded,
                             Err(error) => {
-                                tracing::warn!(ledger = %state.record().id, %error, "no other bookie is drawn: it cannot be noted");
+                                tracing::warn!(
+                                    ledger = %state.record().id, %error,
+                                    "cannot record a replacement bookie; recovery continues without it"
+                                );
                                 found.clear();
                             }
                         }
@@ -267,8 +270,8 @@ fn tell_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
     let last = closed.last.map_or_else(|| "none".to_owned(), |last| last.to_string());
     tracing::warn!(
         code = %Code::LOST_FOR_GOOD, %owner, ledger = %closed.id, %last, entries, lost = %runs.join(" "),
-        "a ledger is closed behind an accepted loss, at the last entry that is left: what followed is gone for good, and of what was \
-         acknowledged at least these entries"
+        "ledger closed after an accepted loss, at its last remaining entry; the listed acknowledged entries \
+         and any later ones are permanently lost"
     );
 }
 
@@ -279,7 +282,7 @@ async fn recovered(
     revision: Revision,
     state: Option<State>,
 ) -> Result<Recovered, RecoverError> {
-    let closed = record.closed().expect("only closed records come here");
+    let closed = record.closed().expect("the record is closed");
     let known = state.as_ref().zip(closed.last).and_then(|(state, last)| state.entry(last));
     let last_header = match (closed.last, known) {
         (None, _) => None,

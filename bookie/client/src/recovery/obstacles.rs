@@ -8,7 +8,7 @@ use crate::rpc::{AddError, ControlError, ReadAnswer};
 use geminga_common::ids::{BookieId, EntryId, LedgerId};
 use std::collections::BTreeSet;
 
-const STORE_LOST: &str = "no longer has the store that was asked for";
+const STORE_LOST: &str = "has lost its data (incarnation mismatch)";
 
 #[derive(Default)]
 pub(super) struct Obstacles {
@@ -61,7 +61,7 @@ fn refusal(ledger: LedgerId, answer: &Happened) -> Option<String> {
         Happened::Tail(_, Err(error)) => format!("has not confirmed the fence ({error})"),
         // Corruption at or below the LAC does not affect where the ledger ends.
         Happened::Tail(_, Ok(tail)) if tail.lacks || tail.doubtful.last().map(|run| run.last) > tail.lac => {
-            "is damaged where the ledger may end".to_owned()
+            "has corrupt or missing data at the end of the ledger".to_owned()
         }
         Happened::Read(.., ReadAnswer::Found(entries))
             if entries.first().is_some_and(|e| e.verify(ledger)) =>
@@ -69,7 +69,7 @@ fn refusal(ledger: LedgerId, answer: &Happened) -> Option<String> {
             return None;
         }
         Happened::Read(_, id, _) => format!("cannot read entry {id}"),
-        Happened::Added(.., Err(error)) => format!("takes no copies ({error})"),
+        Happened::Added(.., Err(error)) => format!("rejected the write-back ({error})"),
         _ => return None,
     })
 }

@@ -186,7 +186,7 @@ mod tests {
             let suspects = vec![Suspect { id: id(), standing: None, why }];
             assert_eq!(absence.observe(&dead, at(now)), Observed { suspects, again, settled: false });
         }
-        assert_eq!(absence.observe(&dead, at(60)), Observed::default(), "told once, and no timer left");
+        assert_eq!(absence.observe(&dead, at(60)), Observed::default(), "reported once; no timer left");
         assert!(absence.observe(&alive, at(61)).settled, "it is back");
         // A bookie that returns within the grace period is not suspect.
         absence.observe(&dead, at(62));

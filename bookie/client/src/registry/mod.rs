@@ -70,7 +70,7 @@ impl View {
     }
 
     fn apply(&mut self, keys: &Keys, key: &str, value: Option<&[u8]>) {
-        let unreadable = |error| tracing::error!(key, %error, "bookie record cannot be read");
+        let unreadable = |error| tracing::error!(key, %error, "cannot decode the bookie record");
         if let Some(id) = keys.bookie_of_key(key) {
             match value.map(BookieRecord::decode).transpose() {
                 Ok(record) => self.bookies.entry(id.clone()).or_default().record = record,
@@ -188,7 +188,7 @@ async fn follow_always(meta: &dyn MetadataStore, keys: &Keys, tell: &watch::Send
         match follow(meta, keys, tell).await {
             Ok(()) => failures = 0,
             Err(error) => {
-                tracing::warn!(%error, "bookies cannot be listed, the last picture stands");
+                tracing::warn!(%error, "cannot list bookies; using the last known list");
                 tokio::time::sleep(BACKOFF.delay(failures, &mut rng)).await;
                 failures += 1;
             }

@@ -120,13 +120,13 @@ pub struct LiveRecord {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version, or empty.
-    #[error("bookie record version {0:?} is not known")]
+    #[error("unsupported bookie record version {0:?}")]
     Version(Option<u8>),
     /// The protobuf message is malformed.
-    #[error("bookie record is damaged: {0}")]
+    #[error("corrupt bookie record: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// A state of a newer version.
-    #[error("bookie state {0} is not known")]
+    #[error("unsupported bookie state {0}")]
     State(u32),
 }
 

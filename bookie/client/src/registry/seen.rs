@@ -130,7 +130,7 @@ pub async fn read(meta: &dyn MetadataStore, key: &str) -> Result<(SeenRecord, Co
 
 fn decode(stored: &Record) -> Result<SeenRecord, MetaError> {
     SeenRecord::decode(&stored.value)
-        .map_err(|_| MetaError::Invalid("what a bookie has seen of the metadata cannot be read"))
+        .map_err(|_| MetaError::Invalid("cannot decode a bookie's rollback detection record"))
 }
 
 /// Writes a record. Returns false if it has changed since it was read.
@@ -218,9 +218,7 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> R
 pub async fn accepted(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<LedgerId>, MetaError> {
     let Some(stored) = meta.get(&keys.older()).await? else { return Ok(None) };
     let up_to = watermark::decode(Some(&stored.value));
-    up_to
-        .map(Some)
-        .ok_or(MetaError::Invalid("up to which ledger older metadata were accepted cannot be read"))
+    up_to.map(Some).ok_or(MetaError::Invalid("cannot decode the record of the accepted metadata rollback"))
 }
 
 #[cfg(test)]

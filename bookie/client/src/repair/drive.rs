@@ -160,7 +160,7 @@ async fn run(means: &Means<'_>, ledger: &ClosedLedger, job: &Job) -> Result<Book
     prove(means, ledger, job, &to).await?;
     if let Err(error) = means.rpc.seal(&to, ledger.id, ledger.last).await {
         // Sealing is only a hint to the store. Safety does not depend on it.
-        tracing::debug!(ledger = %ledger.id, bookie = %to, %error, "a copy is not sealed");
+        tracing::debug!(ledger = %ledger.id, bookie = %to, %error, "cannot seal the repaired copy");
     }
     Ok(to)
 }

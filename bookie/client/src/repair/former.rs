@@ -53,7 +53,7 @@ pub(crate) async fn holders(
         let incarnation = u64::from_be_bytes(record.value.as_ref().try_into().ok()?);
         Some((record.key, BookieRef { id, incarnation: Incarnation(incarnation) }))
     };
-    let unreadable = MetaError::Invalid("a former holder of a ledger cannot be read");
+    let unreadable = MetaError::Invalid("cannot decode a ledger's former-holder record");
     stored.into_iter().map(holder).collect::<Option<_>>().ok_or(unreadable)
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn heir(
 ) -> Result<Option<BookieRef>, MetaError> {
     let Some(stored) = meta.get(&keys.bookie(&store.id)).await? else { return Ok(None) };
     let record = BookieRecord::decode(&stored.value);
-    let record = record.map_err(|_| MetaError::Invalid("a bookie's record cannot be read"))?;
+    let record = record.map_err(|_| MetaError::Invalid("cannot decode the bookie record"))?;
     let heir = BookieRef { id: store.id.clone(), incarnation: record.incarnation };
     Ok(Some(heir).filter(|heir| heir != store))
 }

@@ -82,7 +82,10 @@ impl Releases {
     pub async fn publish(&self, store: &dyn MetadataStore, keys: &Keys) -> Result<(), MetaError> {
         for (bookie, needed) in &self.0 {
             if let Some(ledger) = needed {
-                tracing::warn!(%bookie, %ledger, "a store that lost data is still counted on");
+                tracing::warn!(
+                    %bookie, %ledger,
+                    "cannot release a bookie that lost data: a ledger still depends on it"
+                );
                 continue;
             }
             let key = keys.bookie(&bookie.id);
@@ -90,7 +93,11 @@ impl Releases {
             let Some(txn) = letting_go(bookie, &stored) else { continue };
             // If the transaction loses a race, the next scan retries it.
             let outcome = store.txn(txn).await?;
-            tracing::warn!(%bookie, ?outcome, "nothing counts on this store that lost data: it may start again as a new one");
+            tracing::warn!(
+                %bookie, ?outcome,
+                "releasing a bookie that lost data: no ledger depends on it, so it can restart with a new \
+                 incarnation"
+            );
         }
         Ok(())
     }
@@ -129,7 +136,7 @@ pub async fn remove(
     loop {
         let Some(stored) = store.get(&keys.bookie(id)).await? else { return Ok(Removed::Unknown) };
         let record = BookieRecord::decode(&stored.value);
-        let record = record.map_err(|_| MetaError::Invalid("the bookie's record cannot be read"))?;
+        let record = record.map_err(|_| MetaError::Invalid("cannot decode the bookie record"))?;
         if record.state == NodeState::Gone {
             return Ok(Removed::Done);
         }

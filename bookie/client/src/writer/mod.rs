@@ -123,7 +123,7 @@ impl LedgerWriter {
                 && self.state.on_slow(slot, by.clone(), &mut self.effects)
             {
                 let ledger = self.state.ledger();
-                tracing::info!(%ledger, slow = %bookie, %by, "open ledger leaves a slow bookie");
+                tracing::info!(%ledger, slow = %bookie, %by, "replacing a slow bookie in an open ledger");
                 return;
             }
         }
@@ -167,7 +167,7 @@ impl LedgerWriter {
         };
         let done = Box::new(move |result: Result<(), AddError>| {
             if let Err(AddError::Conflict(entry)) = &result {
-                tracing::error!(%ledger, %entry, slot, "bookie holds other bytes under an id of this writer");
+                tracing::error!(%ledger, %entry, slot, "bookie already has this entry with different content");
             }
             events(WriterEvent { ledger, kind: EventKind::Added { slot, generation, first, last, result } });
         });
@@ -210,7 +210,7 @@ impl LedgerWriter {
         let why = self
             .why
             .take()
-            .map_or("a copy lags behind, or another bookie can be had".into(), |e| e.to_string());
+            .map_or("a bookie is slow, or a vacant slot can be filled".into(), |e| e.to_string());
         tracing::warn!(%ledger, fragments = record.fragments.len(), %why, "changing the ensemble");
         self.client.tasks.spawn("ensemble-change", OnFailure::Log, async move {
             let stop = client.tasks.token();
@@ -317,7 +317,7 @@ impl Writer for LedgerWriter {
 
     fn plan_close(&mut self) -> Result<ClosePlan, AppendError> {
         let record = LedgerRecord { op_id: self.client.op_id(), ..self.state.close()? };
-        let closed = record.closed().expect("the machine answers a closed record");
+        let closed = record.closed().expect("`close` returns a closed record");
         let key = self.client.keys.ledger(record.id);
         let compares = vec![Compare::ModRevision(key.clone(), self.state.revision())];
         let op = if closed.repair.is_empty() { Op::delete(key) } else { Op::put(key, record.encode()) };

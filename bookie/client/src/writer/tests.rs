@@ -180,7 +180,7 @@ fn failures_during_a_change_are_the_next_change() {
     s.outcome(ChangeOutcome::Committed(Revision(2)));
     assert_eq!(s.asks_for(), slots([1]));
     let tried: Vec<&BookieRef> = s.state.members().collect();
-    assert!(tried.contains(&&bookie(0)), "what failed is not offered again at once");
+    assert!(tried.contains(&&bookie(0)), "a failed bookie is excluded");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn a_slot_that_lags_beyond_the_window_is_replaced_not_buffered_for() {
     assert_eq!(s.asks_for(), slots([2]));
     s.replaced_by(&[(2, 7)]).unwrap();
     s.outcome(ChangeOutcome::Committed(Revision(2)));
-    assert_eq!(s.bounds(), (Some(2), Some(2)), "what lagged belongs to repair now");
+    assert_eq!(s.bounds(), (Some(2), Some(2)), "missing copies are left to repair");
     assert_eq!(s.sent(), []);
 }
 
@@ -291,7 +291,7 @@ fn an_idle_slot_whose_bookie_was_wiped_is_replaced_and_what_it_held_is_recorded(
     (0..3).for_each(|slot| s.acks(slot, 0, 0, 1));
     assert_eq!(s.bounds(), (Some(1), Some(1)));
     s.probed(1, Ok(()));
-    assert_eq!((s.asks_for(), s.state.copies()), (None, Copies::Full), "who answers stays");
+    assert_eq!((s.asks_for(), s.state.copies()), (None, Copies::Full), "a bookie that answers stays");
     s.probed(1, Err(AddError::WrongIncarnation));
     assert_eq!(s.asks_for(), slots([1]));
     let planned = s.replaced_by(&[(1, 7)]).unwrap();
@@ -333,17 +333,21 @@ fn hearsay_never_ends_a_writer() {
     s.replaced_by(&[]).unwrap();
     s.outcome(ChangeOutcome::Committed(Revision(2)));
     s.probed(1, Err(GONE));
-    assert_eq!((s.asks_for(), s.state.status()), (None, &Status::Open), "below its ack quorum by hearsay");
+    assert_eq!(
+        (s.asks_for(), s.state.status()),
+        (None, &Status::Open),
+        "a probe must not cost the ack quorum"
+    );
     s.out.clear();
     s.state.on_probed(2, 9, Err(GONE), &mut s.out);
-    assert_eq!(s.asks_for(), None, "another tenure");
+    assert_eq!(s.asks_for(), None, "stale generation");
     let mut s = Story::new((1, 1, 1), Limits { fragments_max: 1, ..Limits::default() });
     s.append(&[1]).unwrap();
     s.acks(0, 0, 0, 0);
     s.probed(0, Err(AddError::WrongIncarnation));
     assert_eq!((s.asks_for(), s.state.status()), (None, &Status::Open), "no fragment is left for it");
     s.probed(0, Err(AddError::StaleTerm(Term(2))));
-    assert_eq!(*s.state.status(), Status::Failed(AppendError::Fenced), "who was fenced learns it");
+    assert_eq!(*s.state.status(), Status::Failed(AppendError::Fenced), "a probe detects fencing");
 }
 
 #[test]
@@ -362,7 +366,7 @@ fn a_slow_bookie_leaves_for_another_and_what_it_lacks_is_recorded() {
     s.out.clear();
     s.state.on_change(ChangeOutcome::Committed(Revision(2)), &mut s.out);
     assert!(s.state.vacant().is_empty() && !s.state.changing());
-    assert!(!s.state.on_slow(0, bookie(2), &mut s.out), "who left does not come back in its turn");
+    assert!(!s.state.on_slow(0, bookie(2), &mut s.out), "a replaced bookie stays excluded");
 }
 
 #[test]
@@ -375,7 +379,7 @@ fn a_slow_bookie_stays_when_a_repair_crosses_or_fragments_run_out() {
     let crossed = Box::new(record((3, 3, 2)));
     s.out.clear();
     s.state.on_change(ChangeOutcome::Lost(Some((crossed, Revision(7)))), &mut s.out);
-    assert!(!s.state.changing() && s.out.is_empty(), "it is slow and no worse: {:?}", s.out);
+    assert!(!s.state.changing() && s.out.is_empty(), "a slow member stays: {:?}", s.out);
     assert_eq!((s.state.slot(2).bookie.clone(), s.state.lac()), (Some(bookie(2)), Some(EntryId(0))));
     let mut s = Story::new((3, 3, 2), Limits { fragments_max: 2, ..Limits::default() });
     assert!(!s.state.on_slow(2, bookie(3), &mut s.out), "the last fragment is for failures");

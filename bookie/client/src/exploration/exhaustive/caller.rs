@@ -212,7 +212,7 @@ impl Caller {
         let silent = seen.requests.is_empty();
         assert!(
             silent || self.hears() != Hears::Adds,
-            "who has decided sends no more: the world counts on it"
+            "the reduction assumes that a recovery sends nothing after its write-backs"
         );
         self.machine = if state.over() { Machine::None } else { Machine::Recoverer(state, over) };
         seen

@@ -36,7 +36,7 @@ pub(super) struct Found {
 impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { states, closed, steps, depth, complete, violation } = self;
-        let end = if *complete { "to the end" } else { "not to the end" };
+        let end = if *complete { "complete" } else { "incomplete" };
         write!(f, "{states} states ({closed} closed), {steps} steps, depth {depth}, {end}: ")?;
         f.write_str(violation.as_deref().unwrap_or("0 violations"))
     }

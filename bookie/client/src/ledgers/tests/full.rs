@@ -34,7 +34,7 @@ async fn messages_go_around_a_full_bookie_where_the_others_are_enough() {
     };
     assert_eq!(members(THREE, LedgerKind::TopicData), 2);
     assert_eq!(members(THREE, LedgerKind::CursorLog), 3, "it still takes cursor logs");
-    assert_eq!(members((3, 3, 3), LedgerKind::TopicData), 3, "who publishes is told of the full disk");
+    assert_eq!(members((3, 3, 3), LedgerKind::TopicData), 3, "producers see the disk-full error");
 }
 
 #[tokio::test]

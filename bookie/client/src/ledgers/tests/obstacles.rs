@@ -27,7 +27,7 @@ async fn one_that_hangs_and_one_that_lost_its_store_are_named() {
         w.bookies.faults(&names[0], |f| f.hold_answers = true);
         w.bookies.wipe(&names[2], true);
     });
-    assert_eq!(told.await, "A has not answered, C no longer has the store that was asked for");
+    assert_eq!(told.await, "A has not answered, C has lost its data (incarnation mismatch)");
 }
 
 #[tokio::test]
@@ -38,7 +38,9 @@ async fn one_that_is_damaged_and_one_that_is_down_are_named() {
     });
     let told = told.await;
     assert!(
-        told.starts_with("B is damaged where the ledger may end, C has not confirmed the fence ("),
+        told.starts_with(
+            "B has corrupt or missing data at the end of the ledger, C has not confirmed the fence ("
+        ),
         "{told}"
     );
 }

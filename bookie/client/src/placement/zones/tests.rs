@@ -138,7 +138,7 @@ async fn nobody_slow_is_left_for_the_new_store_of_a_machine_that_is_still_a_memb
     reborn.live.as_mut().unwrap().incarnation = Incarnation(2);
     let placement = ZonePlacement::new(Registry::fixed(view), Some(health), 3, Rng::seeded(1));
     assert_eq!(placement.instead_of_slow(&members[0], &members[1..], &members), None);
-    assert_eq!(placement.replace(1, &members[1..], &members).len(), 1, "who is dead is left for it");
+    assert_eq!(placement.replace(1, &members[1..], &members).len(), 1, "a dead member is replaced by it");
 }
 
 #[tokio::test]
@@ -231,5 +231,5 @@ fn only_who_is_gone_or_lost_is_given_up() {
         known.live = None;
         assert_eq!(placement(view, 1).given_up(&refs(&["a1"])[0]), given_up, "{state:?}");
     }
-    assert!(!placement(view(&[]), 1).given_up(&refs(&["a1"])[0]), "who is not known may come back");
+    assert!(!placement(view(&[]), 1).given_up(&refs(&["a1"])[0]), "an unregistered bookie may return");
 }

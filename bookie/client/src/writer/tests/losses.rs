@@ -19,7 +19,7 @@ fn of_three_with_two_entries() -> Story {
 fn told_meanwhile() -> Story {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
-    assert_eq!(s.replaced_by(&[(2, 7)]).unwrap().repair, [], "who is away has what it had");
+    assert_eq!(s.replaced_by(&[(2, 7)]).unwrap().repair, [], "an unreachable bookie keeps its data");
     s.fails(2, AddError::WrongIncarnation);
     assert_eq!(s.asks_for(), None, "one change at a time");
     s.outcome(ChangeOutcome::Committed(Revision(2)));
@@ -36,7 +36,7 @@ fn a_loss_told_while_its_slot_is_being_replaced_is_recorded_by_the_close() {
     (0..2).for_each(|slot| s.acks(slot, 0, 2, 2));
     s.acks(2, 1, 2, 2);
     assert_eq!(s.bounds(), (Some(2), Some(2)), "nothing waits for it");
-    assert_eq!(s.state.close().unwrap().repair, [range(0, 1, 2)], "the new bookie of the slot owes nothing");
+    assert_eq!(s.state.close().unwrap().repair, [range(0, 1, 2)], "the replacement needs no repair");
 }
 
 #[test]
