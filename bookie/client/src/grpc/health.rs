@@ -16,6 +16,7 @@
 
 use geminga_common::error::Code;
 use geminga_common::ids::BookieId;
+use geminga_common::retry::Backoff;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,8 +29,7 @@ const FLOOR: Duration = Duration::from_millis(5);
 const SUSTAINED: Duration = Duration::from_secs(5);
 const FORGOTTEN: Duration = Duration::from_secs(60);
 /// Duration of consecutive quarantines.
-const HOLD_FIRST: Duration = Duration::from_secs(60);
-const HOLD_MAX: Duration = Duration::from_secs(3600);
+const QUARANTINE: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// How long the cached median is reused.
 const TICK: Duration = Duration::from_millis(100);
 /// A new sample has a weight of 1/`WEIGHT` in the moving average.
@@ -68,7 +68,7 @@ impl Track {
 
     /// Returns the duration of the most recent quarantine.
     fn hold(&self) -> Duration {
-        (HOLD_FIRST * 2_u32.pow(self.row.saturating_sub(1).min(16))).min(HOLD_MAX)
+        QUARANTINE.bound(self.row.saturating_sub(1))
     }
 
     fn sample(&mut self, took: Duration, now: Instant) {

@@ -110,11 +110,7 @@ impl Config {
             window_bytes: 128 << 20,
             batch_bytes: 512 << 10,
             reads_waiting_max: 4096,
-            backoff: Backoff {
-                first: Duration::from_millis(50),
-                max: Duration::from_secs(2),
-                attempts_max: None,
-            },
+            backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
             connector: None,
             seed: None,
         }

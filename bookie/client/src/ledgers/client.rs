@@ -19,12 +19,16 @@ use futures::future::{BoxFuture, join_all};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, TxnOutcome};
+use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Delay, before jitter, between attempts to write a ledger record.
+const RECORD_WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
 /// The dependencies and settings of a [`LedgerClient`].
 pub struct Parts {
@@ -119,7 +123,7 @@ pub(crate) async fn replace_record(
     over: Revision,
     notes: &[Op],
 ) -> ChangeOutcome {
-    let mut pause = Duration::from_millis(20);
+    let mut retries = RECORD_WRITE_BACKOFF.start();
     loop {
         match inner.replace_once(record, over, notes).await {
             Ok(outcome) => return outcome,
@@ -128,8 +132,7 @@ pub(crate) async fn replace_record(
             }
             Err(error) => {
                 tracing::warn!(ledger = %record.id, %error, "cannot write the ledger record; retrying");
-                tokio::time::sleep(inner.jitter(pause)).await;
-                pause = (pause * 2).min(Duration::from_secs(2));
+                tokio::time::sleep(inner.jitter(retries.next_delay())).await;
             }
         }
     }

@@ -23,6 +23,7 @@ use futures::stream::FuturesUnordered;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
+use geminga_common::retry::Backoff;
 use geminga_common::tasks::OnFailure;
 use obstacles::Obstacles;
 use state::{BATCH_BYTES, Effect, State, Verdict};
@@ -31,7 +32,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of attempts in one call, when other processes keep changing the record.
-const ROUNDS_MAX: usize = 8;
+const ROUNDS_MAX: u32 = 8;
+/// Delay, before jitter, between those attempts.
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(2560));
+/// Delay, before jitter, between retries of a metadata write whose outcome is unknown.
+const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 /// Recovery timeouts.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,7 +78,7 @@ enum Attempt {
 pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered, RecoverError> {
     for round in 0..ROUNDS_MAX {
         if round > 0 {
-            tokio::time::sleep(inner.jitter(Duration::from_millis(20 << round))).await;
+            tokio::time::sleep(inner.jitter(ROUND_BACKOFF.bound(round - 1))).await;
         }
         let Some((record, revision)) = inner.record(id).await? else {
             return Err(RecoverError::NoRecord(id));
@@ -134,8 +139,8 @@ async fn once_more(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(
     if !matches!(error, MetaError::Unknown(_)) || *tries >= 5 {
         return Err(error);
     }
+    tokio::time::sleep(inner.jitter(WRITE_BACKOFF.bound(*tries))).await;
     *tries += 1;
-    tokio::time::sleep(inner.jitter(Duration::from_millis(10 << *tries))).await;
     Ok(())
 }
 

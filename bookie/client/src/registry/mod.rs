@@ -22,8 +22,7 @@ use tokio::sync::watch;
 
 /// Interval between full listings, in case a watch silently missed an event.
 const LIST_AGAIN: Duration = Duration::from_secs(60);
-const BACKOFF: Backoff =
-    Backoff { first: Duration::from_millis(100), max: Duration::from_secs(5), attempts_max: None };
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// The registry's entry for one bookie. The record and the lease may be observed in either order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

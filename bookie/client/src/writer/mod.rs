@@ -21,6 +21,7 @@ use crate::repair::former;
 use crate::rpc::{Add, AddError, BookieRef};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, Op};
+use geminga_common::retry::{Backoff, Retries};
 use geminga_common::tasks::OnFailure;
 use state::{ChangeOutcome, Effect, SlotAdd, State, Status};
 use std::sync::Arc;
@@ -28,8 +29,7 @@ use std::time::Duration;
 
 /// Delay before failed bookies become eligible again and the writer tries to fill vacant slots. It doubles
 /// each time, because a bookie that is readmitted and then fails costs two metadata writes.
-const READMIT_FIRST: Duration = Duration::from_secs(1);
-const READMIT_MAX: Duration = Duration::from_secs(64);
+const READMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 /// Target size of one add, in bytes. Larger batches are split, because a bookie closes the stream on an
 /// oversized message, and because its journal can write the first part while the rest is in transit.
 const ADD_BYTES: usize = 512 << 10;
@@ -54,7 +54,7 @@ pub struct LedgerWriter {
     events: WriterEvents,
     effects: Vec<Effect>,
     readmit_due: bool,
-    readmit_after: Duration,
+    readmit_retries: Retries,
     /// The error that triggered the next ensemble change, for logging.
     why: Option<AddError>,
     /// The value of [`crate::placement::Placement::slow_told`] at the last check for slow members.
@@ -72,7 +72,7 @@ impl LedgerWriter {
             events,
             effects: Vec::new(),
             readmit_due: false,
-            readmit_after: READMIT_FIRST,
+            readmit_retries: READMIT_BACKOFF.start(),
             why: None,
             slow_told: 0,
             suspicion: None,
@@ -227,8 +227,7 @@ impl LedgerWriter {
             return;
         }
         self.readmit_due = true;
-        let after = self.readmit_after;
-        self.readmit_after = (after * 2).min(READMIT_MAX);
+        let after = self.readmit_retries.next_delay();
         let (events, ledger, stop) = (self.events.clone(), self.state.ledger(), self.client.tasks.token());
         self.client.tasks.spawn("readmission", OnFailure::Log, async move {
             tokio::select! {

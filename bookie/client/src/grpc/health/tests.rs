@@ -67,15 +67,15 @@ fn whoever_is_still_slow_when_taken_back_stays_away_twice_as_long_each_time() {
 #[test]
 fn whoever_was_fast_for_as_long_as_it_was_away_begins_anew() {
     let (health, start) = (Health::default(), Instant::now());
-    let now = run(&health, start, 6, &[2, 2, 40]) + HOLD_FIRST;
-    let now = run(&health, now, 6, &[2, 2, 40]) + HOLD_FIRST * 2;
+    let now = run(&health, start, 6, &[2, 2, 40]) + QUARANTINE.first;
+    let now = run(&health, now, 6, &[2, 2, 40]) + QUARANTINE.first * 2;
     let short = run(&health, now, 60, &[2, 2, 2]);
     let begun = run(&health, short, 12, &[2, 2, 40]);
-    assert!(standing(&health, begun + HOLD_FIRST * 3), "one fast minute proves nothing after two away");
-    let now = run(&health, begun + HOLD_FIRST * 4, 245, &[2, 2, 2]);
+    assert!(standing(&health, begun + QUARANTINE.first * 3), "one fast minute proves nothing after two away");
+    let now = run(&health, begun + QUARANTINE.first * 4, 245, &[2, 2, 2]);
     let begun = run(&health, now, 12, &[2, 2, 40]);
     assert!(standing(&health, begun));
-    assert!(!standing(&health, begun + HOLD_FIRST), "four fast minutes do after four");
+    assert!(!standing(&health, begun + QUARANTINE.first), "four fast minutes do after four");
 }
 
 #[test]
