@@ -120,7 +120,8 @@ impl Registry {
         Ok(Self { view })
     }
 
-    /// Creates a registry whose view never changes, for tests and tools.
+    /// Creates a registry whose view never changes, for tests.
+    #[cfg(any(test, feature = "test-util"))]
     #[must_use]
     pub fn fixed(view: View) -> Self {
         Self { view: watch::channel(Arc::new(view)).1 }
