@@ -47,8 +47,8 @@ impl Case {
     }
 
     async fn send(&self, to: &BookieRef, add: Add) -> Result<(), AddError> {
-        let (told, answer) = oneshot::channel();
-        self.rpc.add(to, add, Box::new(move |result| drop(told.send(result))));
+        let (sender, answer) = oneshot::channel();
+        self.rpc.add(to, add, Box::new(move |result| drop(sender.send(result))));
         answer.await.expect("every add is answered")
     }
 
@@ -73,7 +73,7 @@ impl Case {
         self.rpc.fence_tail(&self.me, self.ledger, Term(term), id(from)).await
     }
 
-    fn stranger(&self) -> BookieRef {
+    fn wrong_incarnation(&self) -> BookieRef {
         BookieRef { incarnation: Incarnation(self.me.incarnation.0 ^ 0x5555), ..self.me.clone() }
     }
 }
@@ -86,19 +86,19 @@ pub async fn bookie_rpc(rpc: Arc<dyn BookieRpc>, me: BookieRef) {
     let case = |n: u64| Case { rpc: rpc.clone(), me: me.clone(), ledger: LedgerId(FIRST_LEDGER + n) };
     what_was_added_reads_back(case(0)).await;
     reads_stop_at_holes_and_at_their_limit(case(1)).await;
-    absence_is_proved_and_a_stranger_knows_nothing(case(2)).await;
+    absence_is_proved_only_by_the_expected_incarnation(case(2)).await;
     terms_only_rise(case(3)).await;
     a_fence_refuses_the_old_writer_even_of_an_unknown_ledger(case(4)).await;
-    a_fence_tells_runs_bounds_and_attributes(case(5)).await;
+    fence_returns_ranges_lac_lafr_and_attributes(case(5)).await;
     a_duplicate_is_acknowledged_and_raises_the_term(case(6)).await;
-    other_bytes_under_an_id_are_a_conflict(case(7)).await;
+    different_content_for_an_id_is_a_conflict(case(7)).await;
     bytes_that_fail_their_checksum_are_refused(case(8)).await;
     a_seal_ends_the_ledger(case(9)).await;
-    a_deleted_ledger_takes_nothing(case(10)).await;
+    deleted_ledger_rejects_adds_and_fences(case(10)).await;
     another_incarnation_is_refused_everywhere(case(11)).await;
     an_add_without_entries_carries_term_and_bounds(case(12)).await;
     pipelined_adds_arrive_in_call_order(case(13)).await;
-    a_fence_brings_the_first_mebibyte_from_the_lac_on(case(14)).await;
+    fence_returns_up_to_one_mebibyte_from_the_lac(case(14)).await;
 }
 
 async fn what_was_added_reads_back(c: Case) {
@@ -115,11 +115,11 @@ async fn reads_stop_at_holes_and_at_their_limit(c: Case) {
     assert_eq!(one, ReadAnswer::Found(c.of(&[0])), "at least one entry, whatever the limit");
 }
 
-async fn absence_is_proved_and_a_stranger_knows_nothing(c: Case) {
+async fn absence_is_proved_only_by_the_expected_incarnation(c: Case) {
     assert!(matches!(c.read(0, 0).await, ReadAnswer::NotFound(_)), "an unknown ledger is provably absent");
     c.add(1, &[0]).await.expect("an add");
     assert!(matches!(c.read(1, 1).await, ReadAnswer::NotFound(_)), "an id beyond the end is provably absent");
-    let answer = c.read_from(&c.stranger(), 1, 1, 1).await;
+    let answer = c.read_from(&c.wrong_incarnation(), 1, 1, 1).await;
     assert_eq!(answer, ReadAnswer::Unknown(Doubt::WrongIncarnation), "another incarnation proves nothing");
 }
 
@@ -144,7 +144,7 @@ async fn a_fence_refuses_the_old_writer_even_of_an_unknown_ledger(c: Case) {
     c.add(2, &[0]).await.expect("the recoverer writes back at its term");
 }
 
-async fn a_fence_tells_runs_bounds_and_attributes(c: Case) {
+async fn fence_returns_ranges_lac_lafr_and_attributes(c: Case) {
     let attributes = Arc::new(LedgerAttributes {
         kind: LedgerKind::TopicData,
         owner: "persistent://tenant/space/topic".into(),
@@ -179,7 +179,7 @@ async fn a_duplicate_is_acknowledged_and_raises_the_term(c: Case) {
     assert_eq!(c.rpc.stat(&c.me, c.ledger).await.expect("a stat").term, Term(5));
 }
 
-async fn other_bytes_under_an_id_are_a_conflict(c: Case) {
+async fn different_content_for_an_id_is_a_conflict(c: Case) {
     c.add(1, &[0]).await.expect("an add");
     let other = c.adding(1, vec![c.entry(0, "something else")]);
     assert_eq!(c.send(&c.me, other).await, Err(AddError::Conflict(id(0))));
@@ -211,7 +211,7 @@ async fn a_seal_ends_the_ledger(c: Case) {
     assert_eq!(empty.add(1, &[0]).await, Err(AddError::Sealed(None)));
 }
 
-async fn a_deleted_ledger_takes_nothing(c: Case) {
+async fn deleted_ledger_rejects_adds_and_fences(c: Case) {
     c.add(1, &[0]).await.expect("an add");
     c.rpc.delete(&c.me, c.ledger).await.expect("a delete");
     c.rpc.delete(&c.me, c.ledger).await.expect("the same again");
@@ -221,15 +221,15 @@ async fn a_deleted_ledger_takes_nothing(c: Case) {
 }
 
 async fn another_incarnation_is_refused_everywhere(c: Case) {
-    let stranger = c.stranger();
+    let wrong_incarnation = c.wrong_incarnation();
     let add = c.adding(1, c.of(&[0]));
-    assert_eq!(c.send(&stranger, add).await, Err(AddError::WrongIncarnation));
-    let fenced = c.rpc.fence_tail(&stranger, c.ledger, Term(9), id(0)).await;
+    assert_eq!(c.send(&wrong_incarnation, add).await, Err(AddError::WrongIncarnation));
+    let fenced = c.rpc.fence_tail(&wrong_incarnation, c.ledger, Term(9), id(0)).await;
     assert_eq!(fenced.expect_err("must be refused"), ControlError::WrongIncarnation);
-    assert_eq!(c.rpc.seal(&stranger, c.ledger, None).await, Err(ControlError::WrongIncarnation));
-    assert_eq!(c.rpc.delete(&stranger, c.ledger).await, Err(ControlError::WrongIncarnation));
+    assert_eq!(c.rpc.seal(&wrong_incarnation, c.ledger, None).await, Err(ControlError::WrongIncarnation));
+    assert_eq!(c.rpc.delete(&wrong_incarnation, c.ledger).await, Err(ControlError::WrongIncarnation));
     assert_eq!(
-        c.rpc.stat(&stranger, c.ledger).await.expect_err("must be refused"),
+        c.rpc.stat(&wrong_incarnation, c.ledger).await.expect_err("must be refused"),
         ControlError::WrongIncarnation
     );
     c.add(1, &[0]).await.expect("nothing of that touched the real one");
@@ -255,7 +255,7 @@ async fn pipelined_adds_arrive_in_call_order(c: Case) {
     assert_eq!(tail.present, [run(0, 63)], "a fence sees every add that was acknowledged before");
 }
 
-async fn a_fence_brings_the_first_mebibyte_from_the_lac_on(c: Case) {
+async fn fence_returns_up_to_one_mebibyte_from_the_lac(c: Case) {
     let large = "x".repeat(100_000);
     for n in (0..30).filter(|n| ![8, 14].contains(n)) {
         let add = Add { lac: Some(id(n.min(12))), ..c.adding(1, vec![c.entry(n, &large)]) };

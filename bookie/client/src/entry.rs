@@ -29,7 +29,7 @@ use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 pub const HEADER_LEN: usize = 32;
 
 /// For payloads shorter than this, computing the CRC is cheaper than combining it from a cached value.
-const PASS_BELOW: usize = 8 << 10;
+const CRC_CACHE_MIN_BYTES: usize = 8 << 10;
 
 /// The type of an entry's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -126,7 +126,7 @@ impl Payload {
     /// where recomputing the checksum is cheaper than combining it.
     #[must_use]
     pub fn summed(bytes: Bytes, crc: impl FnOnce() -> u32) -> Self {
-        let crc = (bytes.len() >= PASS_BELOW).then(crc);
+        let crc = (bytes.len() >= CRC_CACHE_MIN_BYTES).then(crc);
         Self { bytes, crc }
     }
 
@@ -222,7 +222,8 @@ impl Entry {
     #[must_use]
     pub fn payload_crc(&self, ledger: LedgerId) -> Option<u32> {
         let len = self.payload.len();
-        (len >= PASS_BELOW).then(|| head(ledger, self.id, &self.header).tail_of(self.crc, len as u32))
+        (len >= CRC_CACHE_MIN_BYTES)
+            .then(|| head(ledger, self.id, &self.header).tail_of(self.crc, len as u32))
     }
 
     /// Bytes this entry counts against budgets and ledger lengths: header and payload.
@@ -264,8 +265,8 @@ mod tests {
     }
 
     #[test]
-    fn a_known_checksum_gives_what_a_pass_gives() {
-        for len in [0, 1, PASS_BELOW - 1, PASS_BELOW, 100_000] {
+    fn cached_payload_crc_matches_computed_crc() {
+        for len in [0, 1, CRC_CACHE_MIN_BYTES - 1, CRC_CACHE_MIN_BYTES, 100_000] {
             let bytes: Bytes = (0..len).map(|n| (n * n / 5) as u8).collect();
             let passed = entry(bytes.clone());
             let known = entry(Payload::summed(bytes.clone(), || crc32c(&bytes)));
@@ -274,16 +275,16 @@ mod tests {
             // An entry received from a peer has no cached payload CRC.
             let read = Entry { payload: bytes.clone().into(), ..passed };
             assert!(read.verify(LedgerId(1)) && !read.verify(LedgerId(2)));
-            let sum = (len >= PASS_BELOW).then(|| crc32c(&bytes));
+            let sum = (len >= CRC_CACHE_MIN_BYTES).then(|| crc32c(&bytes));
             assert_eq!((read.payload_crc(LedgerId(1)), known.payload_crc(LedgerId(1))), (sum, sum));
         }
     }
 
     #[test]
-    fn other_bytes_under_the_same_checksum_are_found_out() {
-        let good = entry(vec![1; PASS_BELOW]);
-        let mut bytes = vec![1; PASS_BELOW];
-        bytes[PASS_BELOW / 2] = 2;
+    fn modified_payload_or_crc_fails_verification() {
+        let good = entry(vec![1; CRC_CACHE_MIN_BYTES]);
+        let mut bytes = vec![1; CRC_CACHE_MIN_BYTES];
+        bytes[CRC_CACHE_MIN_BYTES / 2] = 2;
         assert!(!Entry { payload: bytes.clone().into(), ..good.clone() }.verify(LedgerId(1)));
         assert!(!Entry { crc: good.crc ^ 1, ..good }.verify(LedgerId(1)));
     }

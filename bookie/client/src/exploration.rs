@@ -68,15 +68,18 @@ fn twenty_thousand_schedules_keep_every_invariant() {
 /// Checks that the schedules reach the rare paths. Without that, finding no violation would prove little.
 #[test]
 fn the_schedules_reach_the_rare_paths() {
-    let mut seen = world::Seen::default();
+    let mut coverage = world::Coverage::default();
     for seed in 0..3_000 {
-        seen.add(&schedule(seed).unwrap_or_else(|e| panic!("seed {seed}: {e}")).seen);
+        coverage.add(&schedule(seed).unwrap_or_else(|e| panic!("seed {seed}: {e}")).coverage);
     }
-    assert!(seen.acked > 1000, "{seen:?}");
-    assert!(seen.fenced_writers > 100, "{seen:?}");
-    assert!(seen.changes > 100 && seen.probed_out > 20, "{seen:?}");
-    assert!(seen.closed_by_recovery > 100 && seen.closed_by_writer > 100, "{seen:?}");
-    assert!(seen.written_back > 100 && seen.superseded > 20 && seen.undecided > 20, "{seen:?}");
+    assert!(coverage.acked > 1000, "{coverage:?}");
+    assert!(coverage.fenced_writers > 100, "{coverage:?}");
+    assert!(coverage.changes > 100 && coverage.probed_out > 20, "{coverage:?}");
+    assert!(coverage.closed_by_recovery > 100 && coverage.closed_by_writer > 100, "{coverage:?}");
+    assert!(
+        coverage.written_back > 100 && coverage.superseded > 20 && coverage.undecided > 20,
+        "{coverage:?}"
+    );
 }
 
 #[test]
@@ -89,7 +92,7 @@ fn a_seed_replays_identically() {
 
 /// BookKeeper #2614: an entry is on Qa−1 bookies, recovery does not see it, and the old writer continues.
 #[test]
-fn t1_an_entry_below_its_ack_quorum_never_completes_after_the_close() {
+fn entry_below_its_ack_quorum_never_completes_after_the_close() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);
     w.append(1);
     w.deliver_adds_to(0);
@@ -110,7 +113,7 @@ fn t1_an_entry_below_its_ack_quorum_never_completes_after_the_close() {
 /// BookKeeper #2615: the bookies of a new fragment have no LAC. Recovery must not modify the previous
 /// fragment.
 #[test]
-fn t2_recovery_of_a_fresh_fragment_leaves_the_one_before_alone() {
+fn recovery_of_a_new_fragment_leaves_the_previous_one_unchanged() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 6);
     w.append(3);
     w.deliver_everything();
@@ -130,7 +133,7 @@ fn t2_recovery_of_a_fresh_fragment_leaves_the_one_before_alone() {
 
 /// BookKeeper #4701: an add accepted before the fence is in the fence response, and a later add is rejected.
 #[test]
-fn t5_an_add_is_either_in_the_tail_or_refused() {
+fn add_is_either_in_the_fence_response_or_rejected() {
     for add_first in [true, false] {
         let mut w = World::new(QuorumSpec::SINGLE, 1);
         w.append(1);
@@ -152,7 +155,7 @@ fn t5_an_add_is_either_in_the_tail_or_refused() {
 /// BookKeeper #4812: after the close, empty bookies replace the ensemble at the same addresses. The old
 /// writer must not get acks from them.
 #[test]
-fn t6_empty_bookies_at_the_same_addresses_take_nothing_from_the_old_writer() {
+fn wiped_bookies_at_the_same_addresses_reject_the_old_writer() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);
     w.append(1);
     w.deliver_everything();

@@ -110,8 +110,8 @@ impl MemoryBookies {
 
     /// Erases a bookie's data. With `new_incarnation` it gets a new incarnation, as a real bookie must.
     /// Without it, the bookie hides the loss.
-    pub fn wipe(&self, id: &BookieId, tells: bool) {
-        self.with_store(id, |store| store.wipe(tells));
+    pub fn wipe(&self, id: &BookieId, new_incarnation: bool) {
+        self.with_store(id, |store| store.wipe(new_incarnation));
     }
 
     /// How many `add` calls were made, to any bookie.
@@ -203,12 +203,12 @@ impl MemoryBookies {
         unknown: fn() -> T,
         run: impl FnOnce(&mut Store, &BookieRef) -> T + Send + 'static,
     ) -> BoxFuture<'static, T> {
-        let (told, answer) = oneshot::channel();
+        let (sender, answer) = oneshot::channel();
         let me = to.clone();
         let call: Call = Box::new(move |reached, lost| {
             let result = reached.map(|store| run(store, &me)).filter(|_| !lost).unwrap_or_else(unknown);
             // The caller may have dropped its future.
-            Box::new(move || drop(told.send(result)))
+            Box::new(move || drop(sender.send(result)))
         });
         self.submit(to, what, call);
         answer.map(move |result| result.unwrap_or_else(|_| unknown())).boxed()

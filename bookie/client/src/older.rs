@@ -40,7 +40,7 @@ impl Older {
 }
 
 /// Returns the fence response for a ledger with no entries.
-fn nothing() -> Tail {
+fn empty_tail() -> Tail {
     Tail {
         lac: None,
         lafr: None,
@@ -83,10 +83,10 @@ impl BookieRpc for Older {
                             "ledger was deleted after the metadata backup; closing it as empty"
                         );
                     }
-                    Ok(nothing())
+                    Ok(empty_tail())
                 }
                 // This bookie missed the deletion.
-                Ok(_) if deleted.lock().contains(&ledger) => Ok(nothing()),
+                Ok(_) if deleted.lock().contains(&ledger) => Ok(empty_tail()),
                 answer => answer,
             }
         }

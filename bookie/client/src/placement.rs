@@ -65,7 +65,7 @@ pub trait Placement: Send + Sync + 'static {
 /// For a topic data ledger, removes full bookies from the end of `found` as long as `enough` remain. A vacant
 /// slot is cheaper than a bookie that rejects every add: each attempt with such a bookie costs two ensemble
 /// changes, and acknowledgements wait for both.
-pub(crate) fn with_room(
+pub(crate) fn without_full_bookies(
     placement: &dyn Placement,
     kind: LedgerKind,
     enough: usize,

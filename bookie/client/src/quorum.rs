@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_out_of_order_are_refused() {
+    fn invalid_quorum_sizes_are_rejected() {
         for (e, w, a) in [(0, 0, 0), (3, 3, 0), (3, 2, 3), (2, 3, 1), (33, 3, 2)] {
             assert!(QuorumSpec::new(e, w, a).is_err(), "{e}/{w}/{a}");
         }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_negative_quorum_and_an_ack_quorum_always_meet() {
+    fn negative_quorum_and_ack_quorum_always_intersect() {
         for spec in every_spec() {
             assert_eq!(spec.negative() + spec.ack(), spec.write() + 1);
         }

@@ -141,7 +141,7 @@ pub(crate) fn decode(value: Option<&Bytes>) -> Option<LedgerId> {
     (*version == 1).then_some(LedgerId(u64::from_be_bytes(word.try_into().ok()?)))
 }
 
-fn lowest_living(keys: &Keys, records: &[Record]) -> Option<LedgerId> {
+fn lowest_open(keys: &Keys, records: &[Record]) -> Option<LedgerId> {
     let closed = |record: &Record| {
         LedgerRecord::decode(&record.value)
             .is_ok_and(|found| matches!(found.state, LedgerState::Closed { .. }))
@@ -164,9 +164,7 @@ pub async fn run(
         let event = match effect {
             Effect::Done(to) => return Ok(to),
             Effect::Get(key) => Event::Got(meta.get(&key).await?.map(|record| record.value)),
-            Effect::List => {
-                Event::Listed(lowest_living(keys, &list_all(meta, &keys.ledgers_prefix()).await?))
-            }
+            Effect::List => Event::Listed(lowest_open(keys, &list_all(meta, &keys.ledgers_prefix()).await?)),
             Effect::Txn(txn) => match meta.txn(txn).await {
                 Ok(outcome) => Event::Txn(matches!(outcome, TxnOutcome::Committed(_))),
                 Err(MetaError::Unknown(_)) => Event::Txn(false),

@@ -13,20 +13,20 @@
 
 mod bookie;
 mod caller;
-mod kept;
+mod intern;
 mod observer;
 mod search;
 mod world;
 
 use crate::record::LedgerRecord;
-use kept::PERMUTATIONS;
+use intern::PERMUTATIONS;
 use search::explore;
 use std::collections::BTreeSet;
 use world::{Bounds, State, World};
 
 const LEAST: Bounds = Bounds { entries: 1, recoverers: 1, crashes: 0, faults: 0, readmissions: 0 };
 
-fn to_its_end(world: World, seed: u64, on_state: impl FnMut(&State)) -> search::Found {
+fn explore_fully(world: World, seed: u64, on_state: impl FnMut(&State)) -> search::Found {
     let found = explore(world, 3_000_000, seed, on_state);
     assert!(found.complete && found.closed > 0, "{found}");
     found
@@ -37,14 +37,14 @@ fn small_worlds_are_explored_to_their_ends() {
     let crash = Bounds { crashes: 1, ..LEAST };
     let changes = Bounds { faults: 1, readmissions: 1, ..crash };
     for bounds in [Bounds { entries: 2, ..crash }, Bounds { recoverers: 2, ..crash }, changes] {
-        println!("{bounds:?}: {}", to_its_end(World::new(bounds), 0, |_| ()));
+        println!("{bounds:?}: {}", explore_fully(World::new(bounds), 0, |_| ()));
     }
 }
 
 /// Compares with a plain search that has no symmetry reduction and no restarts. The permutations of the
 /// visited states must cover every reachable state exactly once.
 #[test]
-fn of_states_that_differ_by_their_slots_exactly_one_is_visited() {
+fn symmetry_reduction_visits_each_equivalence_class_once() {
     for bounds in
         [Bounds { crashes: 1, faults: 1, readmissions: 1, ..LEAST }, Bounds { recoverers: 2, ..LEAST }]
     {
@@ -55,7 +55,7 @@ fn of_states_that_differ_by_their_slots_exactly_one_is_visited() {
                 state.steps(|step| open.push(world.after(&state, step).unwrap()));
             }
         }
-        to_its_end(world, 1, |state| {
+        explore_fully(world, 1, |state| {
             let alike: BTreeSet<u64> = (0..PERMUTATIONS.len()).map(|n| state.fingerprint_under(n)).collect();
             assert!(alike.iter().all(|print| all.remove(print)), "visited twice, or cannot be reached");
         });
@@ -64,13 +64,13 @@ fn of_states_that_differ_by_their_slots_exactly_one_is_visited() {
 }
 
 #[test]
-fn what_is_left_out_of_states_changes_no_record_and_no_acknowledgement() {
+fn state_reduction_preserves_records_and_acknowledgements() {
     let changes = Bounds { faults: 1, readmissions: 1, ..LEAST };
     for bounds in [Bounds { entries: 2, crashes: 1, ..LEAST }, Bounds { recoverers: 2, ..LEAST }, changes] {
         let [with, without] = [true, false].map(|reduces| {
             let (mut world, mut outcomes) = (World::new(bounds), BTreeSet::new());
             world.reduces = reduces;
-            to_its_end(world, 0, |state| {
+            explore_fully(world, 0, |state| {
                 outcomes.insert((state.record.numbers(LedgerRecord::permuted).iter().min(), state.acked));
             });
             outcomes
@@ -102,7 +102,7 @@ fn a_larger_world_is_explored_as_far_as_asked() {
 
 #[cfg(feature = "museum")]
 #[test]
-fn the_exploration_finds_what_the_museum_brings_back() {
+fn exhaustive_search_finds_the_museum_bugs() {
     use crate::mutant::Mutant;
     for (mutant, bounds) in [
         (Mutant::FenceWithoutTerm, LEAST),

@@ -21,14 +21,14 @@ const RECOVERIES_MAX: usize = 4;
 
 /// The writer, or a recoverer by number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Who {
+enum Caller {
     Writer,
     Recoverer(usize),
 }
 
 #[derive(Clone, Debug)]
 struct AddTag {
-    who: Who,
+    caller: Caller,
     slot: u32,
     generation: u32,
     /// `None` for a probe, which has no entries.
@@ -45,8 +45,8 @@ enum Msg {
     HasRead(usize, u32, EntryId, ReadAnswer),
     ReadLast(usize, EntryId),
     /// A record write, conditional on a revision.
-    Txn(Who, Box<LedgerRecord>, Revision),
-    Settled(Who, writer::ChangeOutcome),
+    Txn(Caller, Box<LedgerRecord>, Revision),
+    Settled(Caller, writer::ChangeOutcome),
 }
 
 struct Recoverer {
@@ -57,7 +57,7 @@ struct Recoverer {
 
 /// Counts of the events that the schedules reached.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Coverage {
     pub(super) acked: u64,
     pub(super) fenced_writers: u64,
     pub(super) changes: u64,
@@ -69,8 +69,8 @@ pub(super) struct Seen {
     pub(super) probed_out: u64,
 }
 
-impl Seen {
-    pub(super) fn add(&mut self, other: &Seen) {
+impl Coverage {
+    pub(super) fn add(&mut self, other: &Coverage) {
         self.acked += other.acked;
         self.fenced_writers += other.fenced_writers;
         self.changes += other.changes;
@@ -96,9 +96,9 @@ pub(super) struct World {
     closed: Option<(Option<EntryId>, u64)>,
     wiped: u32,
     /// Bookies that reported a data loss to the writer while they were in its ensemble.
-    told_lost: Vec<BookieRef>,
+    reported_lost: Vec<BookieRef>,
     broken: Option<String>,
-    pub(super) seen: Seen,
+    pub(super) coverage: Coverage,
 }
 
 impl World {
@@ -132,9 +132,9 @@ impl World {
             acked: None,
             closed: None,
             wiped: 0,
-            told_lost: Vec::new(),
+            reported_lost: Vec::new(),
             broken: None,
-            seen: Seen::default(),
+            coverage: Coverage::default(),
         }
     }
 
@@ -224,7 +224,7 @@ impl World {
             return;
         }
         if let Ok(record) = self.writer.close() {
-            self.net.push(Msg::Txn(Who::Writer, Box::new(record), self.writer.revision()));
+            self.net.push(Msg::Txn(Caller::Writer, Box::new(record), self.writer.revision()));
         }
     }
 
@@ -242,7 +242,7 @@ impl World {
             let generation = self.writer.slot(slot).generation;
             let (term, lac, lafr) = (self.writer.term(), self.writer.lac(), self.writer.lafr());
             let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries: vec![] };
-            self.net.push(Msg::Add(AddTag { who: Who::Writer, slot, generation, ids: None }, to, add));
+            self.net.push(Msg::Add(AddTag { caller: Caller::Writer, slot, generation, ids: None }, to, add));
         }
     }
 
@@ -278,7 +278,7 @@ impl World {
     /// Adds of one sender to one bookie keep their order.
     fn first_of_its_pipeline(&self, index: usize) -> usize {
         let Msg::Add(tag, to, _) = &self.net[index] else { return index };
-        let same = |m: &Msg| matches!(m, Msg::Add(t, b, _) if t.who == tag.who && b == to);
+        let same = |m: &Msg| matches!(m, Msg::Add(t, b, _) if t.caller == tag.caller && b == to);
         self.net.iter().position(same).unwrap_or(index)
     }
 
@@ -307,7 +307,9 @@ impl World {
         self.deliver_where(|m| {
             matches!(
                 m,
-                Msg::Txn(Who::Recoverer(_), ..) | Msg::Settled(Who::Recoverer(_), _) | Msg::ReadLast(..)
+                Msg::Txn(Caller::Recoverer(_), ..)
+                    | Msg::Settled(Caller::Recoverer(_), _)
+                    | Msg::ReadLast(..)
             )
         });
     }
@@ -350,22 +352,22 @@ impl World {
                 let result = self.store_of(&to).add(&to, add);
                 self.net.push(Msg::Added(tag, result));
             }
-            Msg::Added(AddTag { who: Who::Writer, slot, generation, ids, .. }, result) => {
+            Msg::Added(AddTag { caller: Caller::Writer, slot, generation, ids, .. }, result) => {
                 let mut out = Vec::new();
                 if result == Err(AddError::WrongIncarnation) && ids.is_some() {
-                    self.tell_loss(slot, generation);
+                    self.record_reported_loss(slot, generation);
                 }
                 match ids {
                     Some(ids) => self.writer.on_added(slot, generation, ids, result, &mut out),
                     None => {
                         let before = self.writer.changing();
                         self.writer.on_probed(slot, generation, result, &mut out);
-                        self.seen.probed_out += u64::from(!before && self.writer.changing());
+                        self.coverage.probed_out += u64::from(!before && self.writer.changing());
                     }
                 }
                 self.writer_effects(out);
             }
-            Msg::Added(AddTag { who: Who::Recoverer(n), slot, generation, ids }, result) => {
+            Msg::Added(AddTag { caller: Caller::Recoverer(n), slot, generation, ids }, result) => {
                 let ids = ids.expect("recoverers add entries");
                 self.with_recoverer(n, |state, out| state.on_added(slot, generation, ids, result, out));
             }
@@ -387,37 +389,37 @@ impl World {
                 let entry = self.holders(&self.record.fragments, id).next().cloned();
                 self.with_recoverer(n, |state, out| state.on_last(entry, out));
             }
-            Msg::Txn(who, record, over) => self.txn(who, *record, over),
-            Msg::Settled(Who::Writer, outcome) => {
+            Msg::Txn(caller, record, over) => self.txn(caller, *record, over),
+            Msg::Settled(Caller::Writer, outcome) => {
                 let mut out = Vec::new();
                 self.writer.on_change(outcome, &mut out);
                 self.writer_effects(out);
             }
-            Msg::Settled(Who::Recoverer(_), _) => {}
+            Msg::Settled(Caller::Recoverer(_), _) => {}
         }
     }
 
-    fn txn(&mut self, who: Who, record: LedgerRecord, over: Revision) {
+    fn txn(&mut self, caller: Caller, record: LedgerRecord, over: Revision) {
         let outcome = if over == self.revision {
             if self.closed.is_some() {
                 self.broken = Some("I3: a closed ledger was written over".into());
             }
             self.revision = Revision(self.revision.0 + 1);
             self.record = record;
-            self.seen.changes += u64::from(self.record.state == LedgerState::Open);
+            self.coverage.changes += u64::from(self.record.state == LedgerState::Open);
             if let LedgerState::Closed { last, length } = self.record.state {
                 self.closed = Some((last, length));
-                match who {
-                    Who::Writer => self.seen.closed_by_writer += 1,
-                    Who::Recoverer(_) => self.seen.closed_by_recovery += 1,
+                match caller {
+                    Caller::Writer => self.coverage.closed_by_writer += 1,
+                    Caller::Recoverer(_) => self.coverage.closed_by_recovery += 1,
                 }
-                self.check_closed(who);
+                self.check_closed(caller);
             }
             writer::ChangeOutcome::Committed(self.revision)
         } else {
             writer::ChangeOutcome::Lost(Some((Box::new(self.record.clone()), self.revision)))
         };
-        self.net.push(Msg::Settled(who, outcome));
+        self.net.push(Msg::Settled(caller, outcome));
     }
 
     fn writer_effects(&mut self, mut effects: Vec<writer::Effect>) {
@@ -432,7 +434,7 @@ impl World {
                         self.writer.on_replacements(&found, &mut more);
                     }
                     writer::Effect::Commit(record) => {
-                        self.net.push(Msg::Txn(Who::Writer, record, self.writer.revision()));
+                        self.net.push(Msg::Txn(Caller::Writer, record, self.writer.revision()));
                     }
                 }
             }
@@ -456,7 +458,7 @@ impl World {
             entries,
         };
         self.net.push(Msg::Add(
-            AddTag { who: Who::Writer, slot, generation, ids: Some((first, last)) },
+            AddTag { caller: Caller::Writer, slot, generation, ids: Some((first, last)) },
             to,
             add,
         ));
@@ -502,10 +504,10 @@ impl World {
                     }
                     recovery::Effect::Close(record) => {
                         let over = self.recoverers[n].revision;
-                        self.net.push(Msg::Txn(Who::Recoverer(n), record, over));
+                        self.net.push(Msg::Txn(Caller::Recoverer(n), record, over));
                     }
-                    recovery::Effect::Stop(recovery::Verdict::Undecided) => self.seen.undecided += 1,
-                    recovery::Effect::Stop(recovery::Verdict::Superseded) => self.seen.superseded += 1,
+                    recovery::Effect::Stop(recovery::Verdict::Undecided) => self.coverage.undecided += 1,
+                    recovery::Effect::Stop(recovery::Verdict::Superseded) => self.coverage.superseded += 1,
                 }
             }
             effects = more;
@@ -513,10 +515,14 @@ impl World {
     }
 
     fn send_back(&mut self, n: usize, back: recovery::WriteBack) {
-        self.seen.written_back += 1;
+        self.coverage.written_back += 1;
         let ids = (back.entries[0].id, back.entries[back.entries.len() - 1].id);
-        let tag =
-            AddTag { who: Who::Recoverer(n), slot: back.slot, generation: back.generation, ids: Some(ids) };
+        let tag = AddTag {
+            caller: Caller::Recoverer(n),
+            slot: back.slot,
+            generation: back.generation,
+            ids: Some(ids),
+        };
         let add = Add {
             ledger: LEDGER,
             term: self.recoverers[n].state.record().term,
@@ -545,12 +551,12 @@ impl World {
 
     fn observe_acks(&mut self) {
         if *self.writer.status() == writer::Status::Failed(crate::ledgers::AppendError::Fenced) {
-            self.seen.fenced_writers += 1;
+            self.coverage.fenced_writers += 1;
         }
         while self.acked < self.writer.lac() {
             let id = self.acked.map_or(EntryId(0), EntryId::next);
             self.acked = Some(id);
-            self.seen.acked += 1;
+            self.coverage.acked += 1;
             let fragments = &self.writer.record().fragments;
             let copies = self.holders(fragments, id).count() as u32;
             if copies + self.wiped < self.spec.ack() {
@@ -563,14 +569,14 @@ impl World {
     }
 
     /// Records that a current member has reported a data loss to the writer.
-    fn tell_loss(&mut self, slot: u32, generation: u32) {
-        let told = self.writer.slot(slot);
-        if told.generation == generation && *self.writer.status() == writer::Status::Open {
-            self.told_lost.extend(told.bookie.clone());
+    fn record_reported_loss(&mut self, slot: u32, generation: u32) {
+        let reported = self.writer.slot(slot);
+        if reported.generation == generation && *self.writer.status() == writer::Status::Open {
+            self.reported_lost.extend(reported.bookie.clone());
         }
     }
 
-    fn check_closed(&mut self, by: Who) {
+    fn check_closed(&mut self, by: Caller) {
         let Some((last, length)) = self.closed else { return };
         if last < self.acked {
             self.broken = Some(format!("I2: closed at {last:?}, acknowledged {:?}", self.acked));
@@ -583,7 +589,7 @@ impl World {
                 return;
             }
             bytes += copies.first().map_or(0, |entry| entry.size() as u64);
-            if !self.recorded_or_whole(id, copies.len(), by) {
+            if !self.recorded_or_replicated(id, copies.len(), by) {
                 self.broken = Some(format!("I15: {id:?} is below its write quorum and not in repair"));
                 return;
             }
@@ -595,15 +601,15 @@ impl World {
 
     /// I15: each slot of the write set holds the entry, is listed for repair, or was wiped without the
     /// closing process knowing.
-    fn recorded_or_whole(&self, id: EntryId, copies: usize, by: Who) -> bool {
+    fn recorded_or_replicated(&self, id: EntryId, copies: usize, by: Caller) -> bool {
         let fragments = &self.record.fragments;
         let fragment = fragments.iter().rfind(|f| f.first <= id).expect("the first fragment begins at 0");
         copies as u32 == self.spec.write()
             || self.spec.write_order(id).all(|slot| {
                 let bookie = fragment.ensemble[slot as usize].as_ref();
                 let store = bookie.and_then(|b| self.stores.iter().find(|s| s.me() == b));
-                let told = by == Who::Writer && bookie.is_some_and(|b| self.told_lost.contains(b));
-                let gone = bookie.is_some() && store.is_none() && !told;
+                let reported = by == Caller::Writer && bookie.is_some_and(|b| self.reported_lost.contains(b));
+                let gone = bookie.is_some() && store.is_none() && !reported;
                 let held = store.is_some_and(|s| s.entry(LEDGER, id).is_some());
                 let listed =
                     |r: &RepairRange| r.slot == slot && r.first <= id && r.last.is_none_or(|last| id <= last);
@@ -643,6 +649,6 @@ impl World {
 
     /// Returns the state that a replay of the same seed must reproduce.
     pub(super) fn digest(&self) -> String {
-        format!("{:?} {:?} {:?} {:?}", self.record, self.stores, self.writer, self.seen)
+        format!("{:?} {:?} {:?} {:?}", self.record, self.stores, self.writer, self.coverage)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::convert::add_error;
 use super::health::Health;
-use super::lane::{Outgoing, Traffic};
+use super::stream::{Outgoing, StreamProtocol};
 use super::table::pack_adds;
 use super::window::{Answer, Limits, Violation, Window};
 use crate::rpc::{Add, AddDone};
@@ -41,11 +41,11 @@ impl Adds {
     }
 }
 
-impl Traffic for Adds {
-    type Up = AddRequest;
-    type Down = AddAnswers;
+impl StreamProtocol for Adds {
+    type Request = AddRequest;
+    type Response = AddAnswers;
     type Batch = (Incarnation, Vec<Add>);
-    type Told = Answer<AddDone>;
+    type Completion = Answer<AddDone>;
     const NAME: &'static str = "adds";
 
     async fn open(
@@ -77,17 +77,17 @@ impl Traffic for Adds {
 
     fn receive(
         &mut self,
-        down: AddAnswers,
+        response: AddAnswers,
         now: Instant,
-        told: &mut Vec<Self::Told>,
+        completions: &mut Vec<Self::Completion>,
     ) -> Result<(), Violation> {
         let mut took = None;
-        for range in down.durable {
-            took = self.window.answered((range.first, range.count), &Ok(()), now, told)?.or(took);
+        for range in response.durable {
+            took = self.window.answered((range.first, range.count), &Ok(()), now, completions)?.or(took);
         }
-        for refused in down.refused {
+        for refused in response.refused {
             let refusal = refused.refusal.ok_or(Violation("add refusal without a reason"))?;
-            self.window.answered((refused.number, 1), &Err(add_error(&refusal)), now, told)?;
+            self.window.answered((refused.number, 1), &Err(add_error(&refusal)), now, completions)?;
         }
         if let Some(took) = took {
             self.health.answered(&self.bookie, took, now);
@@ -95,14 +95,14 @@ impl Traffic for Adds {
         Ok(())
     }
 
-    fn broken(&mut self, why: &'static str, told: &mut Vec<Self::Told>) {
-        self.window.broken(why, told);
+    fn broken(&mut self, why: &'static str, completions: &mut Vec<Self::Completion>) {
+        self.window.broken(why, completions);
     }
 
-    fn expire(&mut self, now: Instant, told: &mut Vec<Self::Told>) {
-        let before = told.len();
-        self.window.expire(now, told);
-        if told.len() > before {
+    fn expire(&mut self, now: Instant, completions: &mut Vec<Self::Completion>) {
+        let before = completions.len();
+        self.window.expire(now, completions);
+        if completions.len() > before {
             // Count a timeout as a latency sample equal to the deadline.
             self.health.answered(&self.bookie, self.window.deadline(), now);
         }
@@ -112,11 +112,11 @@ impl Traffic for Adds {
         self.window.due()
     }
 
-    fn wanting(&self) -> bool {
-        self.window.wanting()
+    fn has_queued(&self) -> bool {
+        self.window.has_queued()
     }
 
-    fn tell((done, result): Self::Told) {
+    fn complete((done, result): Self::Completion) {
         done(result);
     }
 }

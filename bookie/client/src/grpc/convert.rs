@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_comes_back_and_a_newer_word_is_unknown() {
+    fn errors_round_trip_and_unrecognized_codes_become_unknown() {
         let id = EntryId(7);
         let errors = [
             AddError::StaleTerm(Term(3)),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn doubts_come_back_and_runs_must_rise() {
+    fn doubts_round_trip_and_ranges_must_ascend() {
         for doubt in [Doubt::Damaged, Doubt::DataLoss, Doubt::WrongIncarnation, Doubt::Unreachable] {
             assert_eq!(doubt_in(doubt_out(doubt).into()), doubt);
         }
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replication_comes_back_and_one_that_makes_no_sense_does_not() {
+    fn replicate_request_round_trips_and_invalid_ones_are_rejected() {
         let member = BookieRef { id: BookieId::new("b1").unwrap(), incarnation: Incarnation(9) };
         let request = Replicate {
             ledger: LedgerId(4),

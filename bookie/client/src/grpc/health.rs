@@ -23,15 +23,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const FACTOR: u32 = 4;
-const FACTOR_BACK: u32 = 2;
+const SLOW_FACTOR: u32 = 4;
+const RECOVERED_FACTOR: u32 = 2;
 const FLOOR: Duration = Duration::from_millis(5);
 const SUSTAINED: Duration = Duration::from_secs(5);
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const SAMPLE_TTL: Duration = Duration::from_secs(60);
 /// Duration of consecutive quarantines.
 const QUARANTINE: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// How long the cached median is reused.
-const TICK: Duration = Duration::from_millis(100);
+const MEDIAN_CACHE_TTL: Duration = Duration::from_millis(100);
 /// A new sample has a weight of 1/`WEIGHT` in the moving average.
 const WEIGHT: u32 = 16;
 
@@ -45,16 +45,16 @@ struct Track {
     /// End of the quarantine.
     until: Option<Instant>,
     /// Number of consecutive quarantines.
-    row: u32,
+    streak: u32,
 }
 
 impl Track {
     fn new(took: Duration, now: Instant) -> Self {
-        Self { mean: took, last: now, above_since: None, fast_since: None, until: None, row: 0 }
+        Self { mean: took, last: now, above_since: None, fast_since: None, until: None, streak: 0 }
     }
 
     fn is_fresh(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.last) < FORGOTTEN
+        now.saturating_duration_since(self.last) < SAMPLE_TTL
     }
 
     fn is_slow(&self, now: Instant) -> bool {
@@ -68,7 +68,7 @@ impl Track {
 
     /// Returns the duration of the most recent quarantine.
     fn hold(&self) -> Duration {
-        QUARANTINE.bound(self.row.saturating_sub(1))
+        QUARANTINE.bound(self.streak.saturating_sub(1))
     }
 
     fn sample(&mut self, took: Duration, now: Instant) {
@@ -76,15 +76,15 @@ impl Track {
             self.mean = (self.mean * (WEIGHT - 1) + took) / WEIGHT;
             self.last = now;
         } else {
-            *self = Self { until: self.until, row: self.row, ..Self::new(took, now) };
+            *self = Self { until: self.until, streak: self.streak, ..Self::new(took, now) };
         }
     }
 
     fn compare(&mut self, median: Duration, now: Instant) {
-        if self.mean > (median * FACTOR).max(FLOOR) {
+        if self.mean > (median * SLOW_FACTOR).max(FLOOR) {
             self.above_since.get_or_insert(now);
             self.fast_since = None;
-        } else if self.mean <= (median * FACTOR_BACK).max(FLOOR) {
+        } else if self.mean <= (median * RECOVERED_FACTOR).max(FLOOR) {
             self.above_since = None;
             self.fast_since.get_or_insert(now);
         }
@@ -93,7 +93,7 @@ impl Track {
                 self.until = None;
             }
         } else if lasts(self.fast_since, self.hold(), now) {
-            self.row = 0;
+            self.streak = 0;
         }
     }
 }
@@ -103,7 +103,7 @@ fn lasts(since: Option<Instant>, at_least: Duration, now: Instant) -> bool {
 }
 
 /// The measurements behind a new quarantine, for logging.
-struct Verdict {
+struct Quarantine {
     mean: Duration,
     limit: Duration,
     hold: Duration,
@@ -115,15 +115,15 @@ struct Tracks {
     /// The cached median and the time at which it was computed.
     median: Option<(Instant, Option<Duration>)>,
     /// When [`Health::generation`] was last incremented.
-    told: Option<Instant>,
+    notified_at: Option<Instant>,
 }
 
 /// Add latencies and quarantine state of all bookies that one client writes to. Thread-safe.
 #[derive(Debug, Default)]
 pub struct Health {
     tracks: Mutex<Tracks>,
-    told: AtomicU64,
-    verdicts: AtomicU64,
+    generation: AtomicU64,
+    quarantines: AtomicU64,
 }
 
 impl Health {
@@ -134,15 +134,16 @@ impl Health {
             Some(track) => track.sample(took, now),
             None => drop(tracks.all.insert(bookie.clone(), Track::new(took, now))),
         }
-        let verdict = tracks.judge(bookie, now);
-        let again = lasts(tracks.told, SUSTAINED, now) && tracks.all.values().any(|track| track.is_slow(now));
-        if verdict.is_some() || again {
-            tracks.told = Some(now);
-            self.told.fetch_add(1, Ordering::Relaxed);
+        let quarantine = tracks.evaluate(bookie, now);
+        let again =
+            lasts(tracks.notified_at, SUSTAINED, now) && tracks.all.values().any(|track| track.is_slow(now));
+        if quarantine.is_some() || again {
+            tracks.notified_at = Some(now);
+            self.generation.fetch_add(1, Ordering::Relaxed);
         }
         drop(tracks);
-        if let Some(Verdict { mean, limit, hold }) = verdict {
-            self.verdicts.fetch_add(1, Ordering::Relaxed);
+        if let Some(Quarantine { mean, limit, hold }) = quarantine {
+            self.quarantines.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
                 code = %Code::BOOKIE_SLOW, %bookie, latency_us = mean.as_micros(), limit_us = limit.as_micros(),
                 avoided_s = hold.as_secs(),
@@ -162,14 +163,14 @@ impl Health {
     /// A counter that increases when a bookie is quarantined, and every 5 s while a quarantine lasts and adds
     /// complete. Writers check for slow members when it changes.
     #[must_use]
-    pub fn told(&self) -> u64 {
-        self.told.load(Ordering::Relaxed)
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Returns the number of quarantines since startup.
     #[must_use]
-    pub fn verdicts(&self) -> u64 {
-        self.verdicts.load(Ordering::Relaxed)
+    pub fn quarantines(&self) -> u64 {
+        self.quarantines.load(Ordering::Relaxed)
     }
 
     /// Returns a bookie's average add latency, or `None` if it has no recent samples.
@@ -183,7 +184,7 @@ impl Health {
 
 impl Tracks {
     /// Compares a bookie that has just answered with the median, and quarantines it if it qualifies.
-    fn judge(&mut self, bookie: &BookieId, now: Instant) -> Option<Verdict> {
+    fn evaluate(&mut self, bookie: &BookieId, now: Instant) -> Option<Quarantine> {
         let median = self.median(now)?;
         let track = self.all.get_mut(bookie)?;
         track.compare(median, now);
@@ -198,16 +199,16 @@ impl Tracks {
             return None;
         }
         let track = self.all.get_mut(bookie)?;
-        track.row = track.row.saturating_add(1);
+        track.streak = track.streak.saturating_add(1);
         let hold = track.hold();
         track.until = Some(now + hold);
-        Some(Verdict { mean, limit: (median * FACTOR).max(FLOOR), hold })
+        Some(Quarantine { mean, limit: (median * SLOW_FACTOR).max(FLOOR), hold })
     }
 
     /// Returns the median, recomputing it at most once per [`MEDIAN_CACHE_TTL`].
     fn median(&mut self, now: Instant) -> Option<Duration> {
-        if let Some((reckoned, median)) = self.median
-            && now.saturating_duration_since(reckoned) < TICK
+        if let Some((computed, median)) = self.median
+            && now.saturating_duration_since(computed) < MEDIAN_CACHE_TTL
         {
             return median;
         }

@@ -20,8 +20,8 @@ pub mod connect;
 mod control;
 pub mod convert;
 pub mod health;
-mod lane;
 mod reads;
+mod stream;
 pub mod table;
 mod window;
 
@@ -40,12 +40,12 @@ use geminga_common::tasks::TaskGroup;
 use geminga_proto::bookie::bookie_client::BookieClient;
 use geminga_proto::bookie::{Hello, Welcome};
 use health::Health;
-use lane::Lane;
 use parking_lot::{Mutex, RwLock};
 use reads::Reads;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use stream::BookieStream;
 use tonic::transport::Channel;
 
 /// The only protocol version that this build supports.
@@ -162,18 +162,18 @@ impl Shared {
 /// changes.
 struct Endpoint {
     id: BookieId,
-    made: Mutex<Option<(String, Channel)>>,
+    cached: Mutex<Option<(String, Channel)>>,
 }
 
 impl Endpoint {
     fn new(id: &BookieId) -> Arc<Self> {
-        Arc::new(Self { id: id.clone(), made: Mutex::new(None) })
+        Arc::new(Self { id: id.clone(), cached: Mutex::new(None) })
     }
 
     fn channel(&self, shared: &Shared) -> Result<Channel, String> {
         let address = (shared.resolve)(&self.id).ok_or("the bookie has no registered address")?;
-        let mut made = self.made.lock();
-        if let Some((_, channel)) = made.as_ref().filter(|(of, _)| *of == address) {
+        let mut cached = self.cached.lock();
+        if let Some((_, channel)) = cached.as_ref().filter(|(of, _)| *of == address) {
             return Ok(channel.clone());
         }
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
@@ -189,29 +189,29 @@ impl Endpoint {
             Some(connector) => endpoint.connect_with_connector_lazy(connector.clone()),
             None => endpoint.connect_lazy(),
         };
-        *made = Some((address, channel.clone()));
+        *cached = Some((address, channel.clone()));
         Ok(channel)
     }
 }
 
 /// The connections and streams to one bookie.
-struct Pair {
-    adds: Arc<Lane<Adds>>,
+struct BookieConnections {
+    adds: Arc<BookieStream<Adds>>,
     reads: Arc<Endpoint>,
-    lanes: [OnceLock<Arc<Lane<Reads>>>; 3],
+    read_streams: [OnceLock<Arc<BookieStream<Reads>>>; 3],
     control: Arc<Endpoint>,
 }
 
-impl Pair {
-    fn reads(&self, shared: &Arc<Shared>, class: ReadClass) -> &Arc<Lane<Reads>> {
+impl BookieConnections {
+    fn reads(&self, shared: &Arc<Shared>, class: ReadClass) -> &Arc<BookieStream<Reads>> {
         let at = match class {
             ReadClass::Tail => 0,
             ReadClass::CatchUp => 1,
             ReadClass::Repair => 2,
         };
-        self.lanes[at].get_or_init(|| {
+        self.read_streams[at].get_or_init(|| {
             let reads = Reads::new(class, shared.config.reads_waiting_max);
-            Lane::start(shared, self.reads.clone(), reads)
+            BookieStream::start(shared, self.reads.clone(), reads)
         })
     }
 }
@@ -221,7 +221,7 @@ impl Pair {
 #[derive(Clone)]
 pub struct GrpcBookies {
     shared: Arc<Shared>,
-    pairs: Arc<RwLock<HashMap<BookieId, Arc<Pair>>>>,
+    bookies: Arc<RwLock<HashMap<BookieId, Arc<BookieConnections>>>>,
     health: Arc<Health>,
 }
 
@@ -234,7 +234,7 @@ impl GrpcBookies {
     pub fn new(config: Config, resolve: Resolve, tasks: TaskGroup) -> Self {
         let runtime = tokio::runtime::Handle::current();
         let shared = Arc::new(Shared { config, resolve, tasks, runtime });
-        Self { shared, pairs: Arc::default(), health: Arc::default() }
+        Self { shared, bookies: Arc::default(), health: Arc::default() }
     }
 
     /// Returns the slow bookie detector that this client's adds feed.
@@ -243,11 +243,11 @@ impl GrpcBookies {
         &self.health
     }
 
-    fn pair(&self, id: &BookieId) -> Arc<Pair> {
-        if let Some(pair) = self.pairs.read().get(id) {
-            return pair.clone();
+    fn connections(&self, id: &BookieId) -> Arc<BookieConnections> {
+        if let Some(connections) = self.bookies.read().get(id) {
+            return connections.clone();
         }
-        let mut pairs = self.pairs.write();
+        let mut bookies = self.bookies.write();
         let make = || {
             let config = &self.shared.config;
             let limits = window::Limits {
@@ -256,14 +256,14 @@ impl GrpcBookies {
                 deadline: config.add_deadline,
             };
             let adds = Adds::new(limits, id.clone(), self.health.clone());
-            Arc::new(Pair {
-                adds: Lane::start(&self.shared, Endpoint::new(id), adds),
+            Arc::new(BookieConnections {
+                adds: BookieStream::start(&self.shared, Endpoint::new(id), adds),
                 reads: Endpoint::new(id),
-                lanes: Default::default(),
+                read_streams: Default::default(),
                 control: Endpoint::new(id),
             })
         };
-        pairs.entry(id.clone()).or_insert_with(make).clone()
+        bookies.entry(id.clone()).or_insert_with(make).clone()
     }
 
     fn control<T: Send + 'static, F: Future<Output = Result<T, ControlError>> + Send + 'static>(
@@ -271,7 +271,7 @@ impl GrpcBookies {
         to: &BookieRef,
         call: impl FnOnce(Control) -> F,
     ) -> BoxFuture<'static, Result<T, ControlError>> {
-        match Control::new(&self.shared, &self.pair(&to.id).control) {
+        match Control::new(&self.shared, &self.connections(&to.id).control) {
             Some(control) => call(control).boxed(),
             None => ready(Err(ControlError::Unknown("the bookie has no registered address"))).boxed(),
         }
@@ -281,14 +281,15 @@ impl GrpcBookies {
 impl BookieRpc for GrpcBookies {
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
         let incarnation = to.incarnation;
-        self.pair(&to.id).adds.offer(|adds, reachable| adds.offer(incarnation, add, done, reachable));
+        self.connections(&to.id).adds.offer(|adds, reachable| adds.offer(incarnation, add, done, reachable));
     }
 
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer> {
         let (answer, answered) = tokio::sync::oneshot::channel();
         let incarnation = to.incarnation;
-        let pair = self.pair(&to.id);
-        pair.reads(&self.shared, read.class)
+        let connections = self.connections(&to.id);
+        connections
+            .reads(&self.shared, read.class)
             .offer(|reads, reachable| reads.offer(incarnation, read, answer, reachable));
         let deadline = self.shared.config.read_deadline;
         async move {
@@ -337,7 +338,7 @@ impl BookieRpc for GrpcBookies {
         to: &BookieRef,
         request: Replicate,
     ) -> BoxFuture<'static, Result<Replicated, ReplicateError>> {
-        match Control::new(&self.shared, &self.pair(&to.id).control) {
+        match Control::new(&self.shared, &self.connections(&to.id).control) {
             Some(control) => control.replicate(to.incarnation, &request).boxed(),
             None => ready(Err(ControlError::Unknown("the bookie has no registered address").into())).boxed(),
         }

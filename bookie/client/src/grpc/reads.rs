@@ -3,7 +3,7 @@
 //! If the caller drops its future, an unsent read is cancelled and a late response is discarded.
 
 use super::convert::{class_out, doubt_in};
-use super::lane::{Outgoing, Traffic};
+use super::stream::{Outgoing, StreamProtocol};
 use super::table::unpack_entries;
 use super::window::Violation;
 use crate::rpc::{Doubt, Proof, Read, ReadAnswer, ReadClass};
@@ -36,7 +36,7 @@ pub(super) struct Reads {
     most: usize,
 }
 
-type Told = (oneshot::Sender<ReadAnswer>, ReadAnswer);
+type Completion = (oneshot::Sender<ReadAnswer>, ReadAnswer);
 
 impl Reads {
     /// At most `most` reads wait at once.
@@ -51,7 +51,7 @@ impl Reads {
         read: Read,
         answer: oneshot::Sender<ReadAnswer>,
         reachable: bool,
-    ) -> Option<Told> {
+    ) -> Option<Completion> {
         if !reachable || self.waiting.len() >= self.most {
             return Some((answer, ReadAnswer::Unknown(Doubt::Unreachable)));
         }
@@ -70,11 +70,11 @@ impl Reads {
     }
 }
 
-impl Traffic for Reads {
-    type Up = ReadRequest;
-    type Down = ReadAnswers;
+impl StreamProtocol for Reads {
+    type Request = ReadRequest;
+    type Response = ReadAnswers;
     type Batch = Vec<wire::Read>;
-    type Told = Told;
+    type Completion = Completion;
     const NAME: &'static str = "reads";
 
     async fn open(
@@ -116,8 +116,13 @@ impl Traffic for Reads {
         ReadRequest { kind: Some(read_request::Kind::Reads(wire::Reads { reads })) }
     }
 
-    fn receive(&mut self, down: ReadAnswers, _now: Instant, told: &mut Vec<Told>) -> Result<(), Violation> {
-        let Some(read_answers::Kind::Answer(answer)) = down.kind else {
+    fn receive(
+        &mut self,
+        response: ReadAnswers,
+        _now: Instant,
+        completions: &mut Vec<Completion>,
+    ) -> Result<(), Violation> {
+        let Some(read_answers::Kind::Answer(answer)) = response.kind else {
             return Err(Violation("read response without a result"));
         };
         let waiting = self.waiting.remove(&answer.number).ok_or(Violation("response to an unknown read"))?;
@@ -133,29 +138,29 @@ impl Traffic for Reads {
             Some(read_answer::Kind::Unknown(doubt)) => ReadAnswer::Unknown(doubt_in(doubt)),
             None => ReadAnswer::Unknown(Doubt::Unreachable),
         };
-        told.push((waiting.answer, answer));
+        completions.push((waiting.answer, answer));
         Ok(())
     }
 
-    fn broken(&mut self, _why: &'static str, told: &mut Vec<Told>) {
+    fn broken(&mut self, _why: &'static str, completions: &mut Vec<Completion>) {
         self.queue.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        told.extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(Doubt::Unreachable))));
+        completions.extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(Doubt::Unreachable))));
     }
 
     // The caller's future enforces the read deadline.
-    fn expire(&mut self, _now: Instant, _told: &mut Vec<Told>) {}
+    fn expire(&mut self, _now: Instant, _told: &mut Vec<Completion>) {}
 
     fn due(&self) -> Option<Instant> {
         None
     }
 
-    fn wanting(&self) -> bool {
+    fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    fn tell((answer, told): Told) {
+    fn complete((sender, answer): Completion) {
         // Sending fails only if the caller has cancelled the read.
-        let _gone = answer.send(told);
+        let _gone = sender.send(answer);
     }
 }

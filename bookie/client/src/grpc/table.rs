@@ -203,11 +203,11 @@ impl Data {
     }
 }
 
-fn word(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-fn half(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
@@ -226,21 +226,21 @@ impl<'a> Rows<'a> {
             return Err(TableError::Version(table[4]));
         }
         let (body, crc) = table.split_at(table.len() - CRC);
-        if half(crc, 0) != crc32c(body) {
+        if read_u32(crc, 0) != crc32c(body) {
             return Err(TableError::Checksum);
         }
         if table[5..8] != [0; 3] {
             return Err(TableError::Surplus);
         }
-        if half(table, 12) as usize != data.left {
+        if read_u32(table, 12) as usize != data.left {
             return Err(TableError::Data);
         }
         let rows = &body[HEAD..];
-        let count = half(table, 8) as usize;
+        let count = read_u32(table, 8) as usize;
         if count > rows.len() / ROW {
             return Err(TableError::Short);
         }
-        Ok((Self { rows, data, read: 0 }, count, word(table, 16)))
+        Ok((Self { rows, data, read: 0 }, count, read_u64(table, 16)))
     }
 
     fn row(&mut self) -> Result<&'a [u8], TableError> {
@@ -261,15 +261,15 @@ impl<'a> Rows<'a> {
     /// Reads an entry. The inner error is the id of an entry whose header this version cannot decode.
     fn entry(&mut self) -> Result<Result<Entry, EntryId>, TableError> {
         let row = self.row()?;
-        let id = EntryId(word(row, 0));
+        let id = EntryId(read_u64(row, 0));
         if id.0 == u64::MAX {
             // No ledger is that long, and ids are stored plus one.
             return Err(TableError::Row(self.read));
         }
-        let payload = self.bytes(half(row, 40))?;
+        let payload = self.bytes(read_u32(row, 40))?;
         let header: &[u8; HEADER_LEN] = row[8..8 + HEADER_LEN].try_into().expect("the header's length");
         Ok(match Header::decode(header) {
-            Ok(header) => Ok(Entry { id, crc: half(row, 44), header, payload: payload.into() }),
+            Ok(header) => Ok(Entry { id, crc: read_u32(row, 44), header, payload: payload.into() }),
             Err(_) => Err(id),
         })
     }
@@ -284,8 +284,9 @@ impl<'a> Rows<'a> {
 
     fn add(&mut self) -> Result<ReceivedAdd, TableError> {
         let row = self.row()?;
-        let (count, attributes_len, attributes_crc) = (half(row, 32) as usize, half(row, 36), half(row, 40));
-        if half(row, 44) != 0 || count > self.left() {
+        let (count, attributes_len, attributes_crc) =
+            (read_u32(row, 32) as usize, read_u32(row, 36), read_u32(row, 40));
+        if read_u32(row, 44) != 0 || count > self.left() {
             return Err(TableError::Row(self.read));
         }
         let attributes = self.bytes(attributes_len)?;
@@ -305,8 +306,8 @@ impl<'a> Rows<'a> {
                 Err(id) => bad = bad.or(Some(id)),
             }
         }
-        let (ledger, term) = (LedgerId(word(row, 0)), Term(word(row, 8)));
-        let id = |at: usize| word(row, at).checked_sub(1).map(EntryId);
+        let (ledger, term) = (LedgerId(read_u64(row, 0)), Term(read_u64(row, 8)));
+        let id = |at: usize| read_u64(row, at).checked_sub(1).map(EntryId);
         let add = Add { ledger, term, lac: id(16), lafr: id(24), attributes, entries };
         Ok(bad.map_or(Ok(add), |id| Err(AddError::Corrupt(id))))
     }

@@ -29,7 +29,7 @@ struct Queued<D> {
     due: Instant,
 }
 
-struct Flying<D> {
+struct InFlight<D> {
     /// `None` once the add has completed.
     done: Option<D>,
     answered: bool,
@@ -54,7 +54,7 @@ pub(crate) struct Window<D> {
     limits: Limits,
     queue: VecDeque<Queued<D>>,
     queued_bytes: usize,
-    flight: VecDeque<Flying<D>>,
+    flight: VecDeque<InFlight<D>>,
     flight_bytes: usize,
     /// Sequence number of the first add in `flight`.
     first: u64,
@@ -119,7 +119,7 @@ impl<D> Window<D> {
             taken += bytes;
             self.queued_bytes -= bytes;
             self.flight_bytes += bytes;
-            self.flight.push_back(Flying { done: Some(done), answered: false, bytes, sent: now, due });
+            self.flight.push_back(InFlight { done: Some(done), answered: false, bytes, sent: now, due });
             adds.push(add);
         }
         (!adds.is_empty()).then_some((incarnation, adds))
@@ -132,7 +132,7 @@ impl<D> Window<D> {
         (first, count): (u64, u64),
         result: &Result<(), AddError>,
         now: Instant,
-        told: &mut Vec<Answer<D>>,
+        completions: &mut Vec<Answer<D>>,
     ) -> Result<Option<Duration>, Violation> {
         let from = first.checked_sub(self.first).filter(|from| *from < self.flight.len() as u64);
         let from = from.ok_or(Violation("response to an unknown add"))? as usize;
@@ -140,15 +140,15 @@ impl<D> Window<D> {
             return Err(Violation("response covers more adds than are in flight"));
         }
         let mut took = None;
-        for flying in self.flight.range_mut(from..from + count as usize) {
-            if std::mem::replace(&mut flying.answered, true) {
+        for in_flight in self.flight.range_mut(from..from + count as usize) {
+            if std::mem::replace(&mut in_flight.answered, true) {
                 return Err(Violation("duplicate response to an add"));
             }
-            self.flight_bytes -= flying.bytes;
-            took = Some(now.saturating_duration_since(flying.sent));
-            told.extend(flying.done.take().map(|done| (done, result.clone())));
+            self.flight_bytes -= in_flight.bytes;
+            took = Some(now.saturating_duration_since(in_flight.sent));
+            completions.extend(in_flight.done.take().map(|done| (done, result.clone())));
         }
-        while self.flight.front().is_some_and(|flying| flying.answered) {
+        while self.flight.front().is_some_and(|in_flight| in_flight.answered) {
             self.flight.pop_front();
             self.first += 1;
         }
@@ -157,8 +157,9 @@ impl<D> Window<D> {
 
     /// Returns the earliest deadline of any incomplete add.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let flying = self.flight.iter().find(|flying| flying.done.is_some()).map(|flying| flying.due);
-        flying.or_else(|| self.queue.front().map(|queued| queued.due))
+        let in_flight =
+            self.flight.iter().find(|in_flight| in_flight.done.is_some()).map(|in_flight| in_flight.due);
+        in_flight.or_else(|| self.queue.front().map(|queued| queued.due))
     }
 
     pub(crate) fn deadline(&self) -> Duration {
@@ -166,26 +167,26 @@ impl<D> Window<D> {
     }
 
     /// Fails the adds whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Instant, told: &mut Vec<Answer<D>>) {
+    pub(crate) fn expire(&mut self, now: Instant, completions: &mut Vec<Answer<D>>) {
         let late = || Err(AddError::Unknown("timed out"));
-        for flying in self.flight.iter_mut().take_while(|flying| flying.due <= now) {
-            told.extend(flying.done.take().map(|done| (done, late())));
+        for in_flight in self.flight.iter_mut().take_while(|in_flight| in_flight.due <= now) {
+            completions.extend(in_flight.done.take().map(|done| (done, late())));
         }
         while let Some(queued) = self.queue.pop_front_if(|queued| queued.due <= now) {
             self.queued_bytes -= queued.bytes;
-            told.push((queued.done, late()));
+            completions.push((queued.done, late()));
         }
     }
 
     /// Fails all queued and in-flight adds because the stream ended or could not be opened.
-    pub(crate) fn broken(&mut self, why: &'static str, told: &mut Vec<Answer<D>>) {
-        let flying = self.flight.drain(..).filter_map(|flying| flying.done);
+    pub(crate) fn broken(&mut self, why: &'static str, completions: &mut Vec<Answer<D>>) {
+        let in_flight = self.flight.drain(..).filter_map(|in_flight| in_flight.done);
         let queued = self.queue.drain(..).map(|queued| queued.done);
-        told.extend(flying.chain(queued).map(|done| (done, Err(AddError::Unknown(why)))));
+        completions.extend(in_flight.chain(queued).map(|done| (done, Err(AddError::Unknown(why)))));
         (self.queued_bytes, self.flight_bytes, self.first, self.credit) = (0, 0, 0, 0);
     }
 
-    pub(crate) fn wanting(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 }
@@ -227,17 +228,17 @@ mod tests {
         assert_eq!(sent(window.next_batch(now)), [0, 1, 2]);
         assert_eq!(sent(window.next_batch(now)), [3, 4]);
         assert!(sent(window.next_batch(now)).is_empty());
-        let mut told = vec![];
-        window.answered((0, 1), &Ok(()), now, &mut told).unwrap();
+        let mut completions = vec![];
+        window.answered((0, 1), &Ok(()), now, &mut completions).unwrap();
         assert_eq!(sent(window.next_batch(now)), [5]);
         window.offer(Incarnation(2), add(9), 9, now).unwrap();
-        window.answered((1, 5), &Ok(()), now, &mut told).unwrap();
+        window.answered((1, 5), &Ok(()), now, &mut completions).unwrap();
         assert_eq!(sent(window.next_batch(now)), [6, 7]);
         assert_eq!(window.next_batch(now).unwrap().0, Incarnation(2));
     }
 
     #[test]
-    fn an_add_above_the_credit_goes_alone_and_one_above_the_window_too() {
+    fn add_larger_than_credit_or_window_is_sent_alone() {
         let now = Instant::now();
         let mut window = filled(limits(10 * ROW, ROW / 2), 1, now);
         assert!(window.offer(Incarnation(1), add(1), 1, now).is_err(), "not beside another");
@@ -249,24 +250,24 @@ mod tests {
     }
 
     #[test]
-    fn what_ran_out_of_time_keeps_its_credit() {
+    fn timed_out_add_keeps_its_credit() {
         let now = Instant::now();
         let mut window = filled(limits(10 * ROW, 100 * ROW), 2, now);
         window.opened(2 * ROW);
         window.next_batch(now);
         let later = now + Duration::from_secs(3);
-        let mut told = vec![];
-        window.expire(later, &mut told);
-        assert_eq!(told.len(), 2);
+        let mut completions = vec![];
+        window.expire(later, &mut completions);
+        assert_eq!(completions.len(), 2);
         window.offer(Incarnation(1), add(2), 2, later).unwrap();
         assert!(sent(window.next_batch(later)).is_empty(), "the bookie still holds the bytes");
-        window.answered((0, 2), &Ok(()), later, &mut told).unwrap();
-        assert_eq!(told.len(), 2, "told once");
+        window.answered((0, 2), &Ok(()), later, &mut completions).unwrap();
+        assert_eq!(completions.len(), 2, "told once");
         assert_eq!(sent(window.next_batch(later)), [2]);
     }
 
     #[test]
-    fn answers_to_nothing_are_noticed() {
+    fn unexpected_responses_are_protocol_violations() {
         let now = Instant::now();
         let mut window = filled(limits(10 * ROW, 100 * ROW), 3, now);
         window.opened(10 * ROW);
@@ -302,14 +303,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_add_is_told_once_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
+        fn every_add_completes_once_and_limits_hold(steps in prop::collection::vec(step(), 0..200)) {
             let (mut window, mut now, mut offered) = (Window::new(limits(3 * ROW, 8 * ROW)), Instant::now(), 0);
-            let (mut told, mut counts, mut last_sent, mut open) = (vec![], BTreeMap::<u64, u32>::new(), None, false);
+            let (mut completions, mut counts, mut last_sent, mut open) = (vec![], BTreeMap::<u64, u32>::new(), None, false);
             for step in steps {
                 match step {
                     Step::Offer(incarnation) => {
                         if let Err(refused) = window.offer(Incarnation(incarnation), add(offered), offered, now) {
-                            told.push(refused);
+                            completions.push(refused);
                         }
                         offered += 1;
                     }
@@ -319,21 +320,21 @@ mod tests {
                     },
                     Step::Answer(at, count) if !window.flight.is_empty() => {
                         let first = window.first + at.index(window.flight.len()) as u64;
-                        if window.answered((first, count), &Ok(()), now, &mut told).is_err() {
-                            window.broken("violation", &mut told);
+                        if window.answered((first, count), &Ok(()), now, &mut completions).is_err() {
+                            window.broken("violation", &mut completions);
                             open = false;
                         }
                     }
                     Step::Wait => {
                         now += Duration::from_secs(2);
-                        window.expire(now, &mut told);
+                        window.expire(now, &mut completions);
                     }
                     Step::Open(rows) if !open => {
                         window.opened(rows as usize * ROW);
                         open = true;
                     }
                     Step::Break => {
-                        window.broken("test", &mut told);
+                        window.broken("test", &mut completions);
                         open = false;
                     }
                     _ => {}
@@ -342,8 +343,8 @@ mod tests {
                 prop_assert!(window.flight_bytes + window.queued_bytes <= 8 * ROW);
                 prop_assert!(window.due().is_none_or(|due| due > now), "nothing is overdue after a look");
             }
-            window.broken("end", &mut told);
-            told.iter().for_each(|(n, _)| *counts.entry(*n).or_default() += 1);
+            window.broken("end", &mut completions);
+            completions.iter().for_each(|(n, _)| *counts.entry(*n).or_default() += 1);
             prop_assert_eq!(counts.len() as u64, offered);
             prop_assert!(counts.values().all(|count| *count == 1));
         }

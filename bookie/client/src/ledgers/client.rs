@@ -7,7 +7,7 @@ use super::{
     read,
 };
 use crate::entry::Entry;
-use crate::placement::{Placement, with_room};
+use crate::placement::{Placement, without_full_bookies};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerAttributes, LedgerRecord, OpId};
 use crate::repair::former::{self, members};
@@ -177,9 +177,9 @@ impl Inner {
             // That incarnation is gone, but a released store keeps its readable data under a new incarnation.
             // Delete the ledger there too.
             Err(ControlError::WrongIncarnation) => {
-                match former::heir(&*self.meta, &self.keys, bookie).await {
+                match former::successor(&*self.meta, &self.keys, bookie).await {
                     Ok(None) => return true,
-                    Ok(Some(heir)) => self.rpc.delete(&heir, id).await,
+                    Ok(Some(successor)) => self.rpc.delete(&successor, id).await,
                     Err(_) => return false,
                 }
             }
@@ -216,7 +216,7 @@ impl Ledgers for LedgerClient {
         let quorum = self.inner.quorum;
         let placement = &*self.inner.placement;
         let found = placement.choose(quorum.ensemble() as usize, &[]);
-        let found = with_room(placement, attributes.kind, quorum.ack() as usize, found);
+        let found = without_full_bookies(placement, attributes.kind, quorum.ack() as usize, found);
         let available = found.len();
         let mut ensemble: Vec<Option<BookieRef>> = found.into_iter().map(Some).collect();
         ensemble.resize(quorum.ensemble() as usize, None);

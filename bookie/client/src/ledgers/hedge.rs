@@ -10,16 +10,16 @@ use parking_lot::Mutex;
 use std::time::Duration;
 
 /// After this delay, the next bookie is asked regardless of the budget.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
 /// The minimum hedge delay, and the delay used until there are enough samples.
-const SHORTEST: Duration = Duration::from_millis(2);
-const UNKNOWN: Duration = Duration::from_millis(100);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
+const HEDGE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 const SAMPLES_MIN: u32 = 64;
 /// At this many samples, all counts are halved so that old samples lose weight.
 const SAMPLES_MAX: u32 = 4096;
 /// The budget earned per read, and the maximum budget, in thousandths of a hedged request.
-const EARNED: u32 = 50;
-const SAVED_MAX: u32 = 10_000;
+const BUDGET_PER_READ: u32 = 50;
+const BUDGET_MAX: u32 = 10_000;
 /// The histogram has four buckets per power of two, starting at 4 µs.
 const BUCKETS: usize = 4 * 26;
 
@@ -27,12 +27,12 @@ const BUCKETS: usize = 4 * 26;
 struct Class {
     counts: [u32; BUCKETS],
     samples: u32,
-    saved: u32,
+    budget: u32,
 }
 
 impl Default for Class {
     fn default() -> Self {
-        Self { counts: [0; BUCKETS], samples: 0, saved: SAVED_MAX / 2 }
+        Self { counts: [0; BUCKETS], samples: 0, budget: BUDGET_MAX / 2 }
     }
 }
 
@@ -66,16 +66,16 @@ impl Hedge {
     /// Adds one read's share to the budget and returns the delay before asking a second bookie.
     pub(super) fn begin(&self, class: ReadClass) -> Duration {
         let mut class = self.class(class).lock();
-        class.saved = (class.saved + EARNED).min(SAVED_MAX);
+        class.budget = (class.budget + BUDGET_PER_READ).min(BUDGET_MAX);
         if class.samples < SAMPLES_MIN {
-            return UNKNOWN;
+            return HEDGE_DELAY_DEFAULT;
         }
         let (mut below, rank) = (0, class.samples - class.samples / 20);
         let at = class.counts.iter().position(|count| {
             below += count;
             below >= rank
         });
-        at.map_or(UNKNOWN, end).clamp(SHORTEST, PATIENCE)
+        at.map_or(HEDGE_DELAY_DEFAULT, end).clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
     }
 
     /// Records the latency of a successful read.
@@ -92,8 +92,8 @@ impl Hedge {
     /// Takes one hedged request from the budget. Returns false if the budget is exhausted.
     pub(super) fn spend(&self, class: ReadClass) -> bool {
         let mut class = self.class(class).lock();
-        let left = class.saved.checked_sub(1000);
-        class.saved = left.unwrap_or(class.saved);
+        let left = class.budget.checked_sub(1000);
+        class.budget = left.unwrap_or(class.budget);
         left.is_some()
     }
 }
@@ -117,22 +117,22 @@ mod tests {
     }
 
     #[test]
-    fn the_percentile_is_of_the_class_and_fades() {
+    fn percentile_is_per_class_and_old_samples_decay() {
         let hedge = Hedge::default();
-        assert_eq!(hedge.begin(ReadClass::Tail), UNKNOWN);
+        assert_eq!(hedge.begin(ReadClass::Tail), HEDGE_DELAY_DEFAULT);
         for n in 0..1000 {
             let millis = if n % 100 < 6 { 80 } else { 5 };
             hedge.found(ReadClass::Tail, Duration::from_millis(millis));
         }
         let after = hedge.begin(ReadClass::Tail);
         assert!(after > Duration::from_millis(79) && after < Duration::from_millis(110), "{after:?}");
-        assert_eq!(hedge.begin(ReadClass::CatchUp), UNKNOWN, "not of this class");
+        assert_eq!(hedge.begin(ReadClass::CatchUp), HEDGE_DELAY_DEFAULT, "not of this class");
         (0..20_000).for_each(|_| hedge.found(ReadClass::Tail, Duration::from_millis(5)));
         assert!(hedge.begin(ReadClass::Tail) < Duration::from_millis(8));
     }
 
     #[test]
-    fn one_read_of_twenty_may_be_asked_twice() {
+    fn budget_allows_one_hedge_in_twenty_reads() {
         let hedge = Hedge::default();
         let mut asked = 0;
         for _ in 0..10_000 {

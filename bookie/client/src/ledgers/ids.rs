@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_taken_from_a_block_that_was_leased_long_ago() {
+    fn expired_block_yields_no_ids() {
         let leased = |ago| Block { next: 5, end: 9, leased: Instant::now().checked_sub(ago) };
         assert_eq!(leased(ID_LIFE / 2).take(0), Some(LedgerId(5)));
         assert_eq!(leased(ID_LIFE).take(0), None);

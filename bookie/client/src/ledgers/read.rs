@@ -5,7 +5,7 @@
 //! one fails, or in parallel when one is slow (a hedged read). The first good response completes the read and
 //! cancels the others.
 
-use super::hedge::{Hedge, PATIENCE};
+use super::hedge::{HEDGE_DELAY_MAX, Hedge};
 use super::{LedgerView, ReadError};
 use crate::entry::Entry;
 use crate::mutant::{Mutant, active};
@@ -68,7 +68,7 @@ impl Plan {
 
     /// Returns whether any bookie has not been asked yet.
     #[must_use]
-    pub fn is_left(&self) -> bool {
+    pub fn has_untried(&self) -> bool {
         !self.untried.is_empty()
     }
 
@@ -123,7 +123,7 @@ pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> R
         async move { (bookie, reading.await) }
     };
     asked.extend(plan.ask().map(ask));
-    let mut patience = start + after;
+    let mut hedge_at = start + after;
     while !asked.is_empty() {
         tokio::select! {
             biased;
@@ -133,16 +133,16 @@ pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> R
                     return Ok(entries);
                 }
                 asked.extend(plan.ask().map(ask));
-                patience = Instant::now() + after;
+                hedge_at = Instant::now() + after;
             }
             // The last bookie needs no timer here, because the transport has its own deadline.
-            () = tokio::time::sleep_until(patience), if plan.is_left() => {
+            () = tokio::time::sleep_until(hedge_at), if plan.has_untried() => {
                 let now = Instant::now();
-                if now >= start + PATIENCE || hedge.spend(class) {
+                if now >= start + HEDGE_DELAY_MAX || hedge.spend(class) {
                     asked.extend(plan.ask().map(ask));
-                    patience = now + after;
+                    hedge_at = now + after;
                 } else {
-                    patience = start + PATIENCE;
+                    hedge_at = start + HEDGE_DELAY_MAX;
                 }
             }
         }

@@ -1,9 +1,9 @@
 //! Tests of the ledger client over in-memory bookies.
 
-mod full;
-mod obstacles;
-mod older;
+mod diagnostics;
+mod full_bookie;
 mod restarts;
+mod rollback;
 mod suspects;
 
 use super::*;
@@ -321,7 +321,7 @@ async fn recover_beside_a_hung_bookie() -> Result<Option<EntryId>, RecoverError>
 
 /// A bookie that never answers delays recovery only by `Timing::patience`.
 #[tokio::test]
-async fn t3_one_hung_bookie_does_not_block_recovery() {
+async fn one_hung_bookie_does_not_block_recovery() {
     assert_eq!(recover_beside_a_hung_bookie().await, Ok(Some(EntryId(0))));
 }
 
@@ -390,7 +390,7 @@ async fn no_ledger_is_created_at_or_below_the_watermark() {
 }
 
 #[tokio::test]
-async fn too_few_bookies_make_no_ledger_and_enough_make_a_flagged_one() {
+async fn creation_needs_an_ack_quorum_and_records_vacant_slots() {
     let w = world(1, THREE);
     let refused = w.client.plan_create(LedgerId(1), attributes()).unwrap_err();
     assert_eq!(refused, CreateError::NotEnoughBookies { available: 1, needed: 2 });
@@ -416,7 +416,7 @@ async fn a_striped_ledger_acknowledges_reads_and_recovers() {
 }
 
 #[tokio::test]
-async fn an_idle_ledger_replaces_a_member_that_is_gone_when_it_is_told() {
+async fn idle_ledger_replaces_a_suspect_that_fails_its_probe() {
     let w = world(4, THREE);
     let mut o = open(&w).await;
     o.append(&["a"]);
@@ -450,7 +450,7 @@ async fn an_idle_ledger_replaces_a_member_that_is_gone_when_it_is_told() {
 
 /// Such a bookie is in no fragment, but it may have received entries.
 #[tokio::test]
-async fn deletion_reaches_who_left_an_open_ledger_before_anything_was_acknowledged() {
+async fn deletion_reaches_a_bookie_replaced_before_the_first_ack() {
     let w = world(4, THREE);
     let mut o = open(&w).await;
     let slow = o.writer.view().fragments[0].ensemble[0].clone().unwrap();
@@ -470,7 +470,7 @@ async fn deletion_reaches_who_left_an_open_ledger_before_anything_was_acknowledg
 
 /// A bookie returns with its copies after repair has replaced it.
 #[tokio::test]
-async fn deletion_reaches_who_held_copies_until_repair_replaced_it() {
+async fn deletion_reaches_a_bookie_replaced_by_repair() {
     let w = world(4, THREE);
     let mut o = open(&w).await;
     o.append(&["a"]);
@@ -492,7 +492,7 @@ async fn deletion_reaches_who_held_copies_until_repair_replaced_it() {
     assert!(!w.client.delete(&new).await, "a former holder that cannot be read");
     commit(&w, vec![], vec![Op::delete(newer), Op::put(unreadable.clone(), "?")]).await;
     let wiped = BookieRef { incarnation: Incarnation(99), ..refs[2].clone() };
-    assert!(former::heir(&*w.meta, &w.keys, &wiped).await.is_err(), "whoever took its place");
+    assert!(former::successor(&*w.meta, &w.keys, &wiped).await.is_err(), "whoever took its place");
     commit(&w, vec![], vec![Op::delete(unreadable)]).await;
     assert!(w.client.delete(&new).await);
     assert_ne!(has(&left), Some(true));
@@ -513,7 +513,7 @@ impl crate::placement::Placement for GivenUp {
 }
 
 #[tokio::test]
-async fn deletion_waits_for_who_cannot_be_reached_and_not_for_who_is_given_up_or_wiped() {
+async fn deletion_waits_for_unreachable_bookies_but_not_for_removed_or_wiped_ones() {
     let w = world(3, THREE);
     let mut o = open(&w).await;
     o.append(&["a"]);
@@ -531,9 +531,9 @@ async fn deletion_waits_for_who_cannot_be_reached_and_not_for_who_is_given_up_or
     w.bookies.wipe(&refs[0].id, true);
     assert!(w.client.delete(&view).await, "the store that held it is gone");
     // If the bookie kept its data under a new incarnation, the deletion must reach that incarnation.
-    let heir = w.bookies.refs().into_iter().find(|bookie| bookie.id == refs[0].id).unwrap();
+    let successor = w.bookies.refs().into_iter().find(|bookie| bookie.id == refs[0].id).unwrap();
     let record = BookieRecord {
-        incarnation: heir.incarnation,
+        incarnation: successor.incarnation,
         boot: 1,
         address: "h:1".into(),
         labels: Default::default(),
@@ -543,9 +543,12 @@ async fn deletion_waits_for_who_cannot_be_reached_and_not_for_who_is_given_up_or
         damage: 0,
         room: Default::default(),
     };
-    commit(&w, vec![], vec![Op::put(w.keys.bookie(&heir.id), record.encode())]).await;
+    commit(&w, vec![], vec![Op::put(w.keys.bookie(&successor.id), record.encode())]).await;
     assert!(w.client.delete(&view).await);
     let ledger = view.id;
     let add = Add { ledger, term: Term(9), lac: None, lafr: None, attributes: None, entries: vec![] };
-    assert_eq!(w.bookies.with_store(&heir.id, |s| s.add(&heir, add)), Some(Err(AddError::Tombstoned)));
+    assert_eq!(
+        w.bookies.with_store(&successor.id, |s| s.add(&successor, add)),
+        Some(Err(AddError::Tombstoned))
+    );
 }

@@ -68,8 +68,8 @@ impl Store {
 
     /// Erases all data. With `new_incarnation` the store gets a new incarnation, as a real bookie must.
     /// Without it, the store hides the loss.
-    pub fn wipe(&mut self, tells: bool) {
-        let incarnation = Incarnation(self.me.incarnation.0 + u64::from(tells));
+    pub fn wipe(&mut self, new_incarnation: bool) {
+        let incarnation = Incarnation(self.me.incarnation.0 + u64::from(new_incarnation));
         *self = Self::new(BookieRef { incarnation, ..self.me.clone() });
     }
 

@@ -26,14 +26,14 @@ fn add(id: u64) -> Add {
 }
 
 fn send(bookies: &MemoryBookies, id: u64) -> mpsc::Receiver<Result<(), AddError>> {
-    let (told, answer) = mpsc::sync_channel(1);
+    let (sender, answer) = mpsc::sync_channel(1);
     let me = bookies.refs()[0].clone();
-    bookies.add(&me, add(id), Box::new(move |result| told.send(result).unwrap()));
+    bookies.add(&me, add(id), Box::new(move |result| sender.send(result).unwrap()));
     answer
 }
 
 #[test]
-fn faults_decide_between_executed_and_answered() {
+fn faults_control_execution_and_response_separately() {
     let bookies = MemoryBookies::new(1);
     let me = bookies.refs()[0].id.clone();
     let stored = |id| bookies.with_store(&me, |s| s.entry(LedgerId(1), EntryId(id)).is_some()).unwrap();

@@ -32,7 +32,7 @@ pub struct Candidate {
     pub capacity_bytes: u64,
     /// The bookie is slow or nearly full. It is chosen only if no other bookie gives an equally good zone
     /// spread.
-    pub spared: bool,
+    pub avoided: bool,
     /// The bookie rejects messages. It is chosen only if no other bookie is available.
     pub full: bool,
 }
@@ -51,7 +51,7 @@ pub fn pick(mut from: Vec<Candidate>, count: usize, kept: &[Labels], rng: &mut R
     while picked.len() < count && !from.is_empty() {
         let cost = |c: &Candidate| {
             let (zone, rack) = (zones.get(&c.labels.zone), racks.get(&place(&c.labels)));
-            (c.full, zone.copied().unwrap_or(0), c.spared, rack.copied().unwrap_or(0))
+            (c.full, zone.copied().unwrap_or(0), c.avoided, rack.copied().unwrap_or(0))
         };
         let least = from.iter().map(cost).min().unwrap_or_default();
         let best: Vec<usize> = (0..from.len()).filter(|at| cost(&from[*at]) == least).collect();
@@ -92,7 +92,7 @@ impl ZonePlacement {
                 && live.incarnation == record.incarnation
                 && !exclude.contains(&bookie);
             good.then(|| Candidate {
-                spared: slow.contains(id) || record.room == Room::NoNewLedgers,
+                avoided: slow.contains(id) || record.room == Room::NoNewLedgers,
                 full: record.room > Room::NoNewLedgers,
                 labels: record.labels.clone(),
                 capacity_bytes: record.capacity_bytes,
@@ -102,17 +102,17 @@ impl ZonePlacement {
         view.bookies.iter().filter_map(one).collect()
     }
 
-    fn judge(&self, view: &View, wanted: usize, ensemble: &[Labels]) {
+    fn check_policy(&self, view: &View, wanted: usize, ensemble: &[Labels]) {
         let in_service = |known: &&crate::registry::Known| {
             known.record.as_ref().is_some_and(|r| !matches!(r.state, NodeState::Gone | NodeState::Lost))
         };
         let known = view.bookies.values().filter(in_service).filter_map(|known| known.record.as_ref());
         let zones: BTreeSet<&str> = known.map(|record| record.labels.zone.as_str()).collect();
-        let stands: BTreeSet<&str> = ensemble.iter().map(|labels| labels.zone.as_str()).collect();
+        let used_zones: BTreeSet<&str> = ensemble.iter().map(|labels| labels.zone.as_str()).collect();
         let need = zones.len().min(self.write_quorum);
-        let short = ensemble.len() < wanted || stands.len() < need;
+        let short = ensemble.len() < wanted || used_zones.len() < need;
         let now =
-            short.then_some(Degraded { bookies: (wanted, ensemble.len()), zones: (need, stands.len()) });
+            short.then_some(Degraded { bookies: (wanted, ensemble.len()), zones: (need, used_zones.len()) });
         let before = std::mem::replace(&mut *self.degraded.lock(), now);
         match &now {
             Some(degraded) if before != now => {
@@ -141,7 +141,7 @@ impl Placement for ZonePlacement {
         // A full bookie accepts only cursor logs, so it does not count towards the policy.
         let takes_messages = picked.iter().filter(|candidate| !candidate.full);
         ensemble.extend(takes_messages.map(|candidate| candidate.labels.clone()));
-        self.judge(&view, keep.len() + count, &ensemble);
+        self.check_policy(&view, keep.len() + count, &ensemble);
         picked.into_iter().map(|candidate| candidate.bookie).collect()
     }
 
@@ -150,7 +150,7 @@ impl Placement for ZonePlacement {
     }
 
     fn slow_told(&self) -> u64 {
-        self.health.as_ref().map_or(0, |health| health.told())
+        self.health.as_ref().map_or(0, |health| health.generation())
     }
 
     fn instead_of_slow(
@@ -168,7 +168,7 @@ impl Placement for ZonePlacement {
         // Skip a new incarnation of a bookie whose old incarnation stays in the ensemble. The old one's data
         // is lost, so the slow member holds copies that matter.
         let stays = |c: &Candidate| keep.iter().any(|member| member.id == c.bookie.id);
-        let better = |c: &Candidate| !c.spared && !c.full && !stays(c);
+        let better = |c: &Candidate| !c.avoided && !c.full && !stays(c);
         let better = self.candidates(&view, exclude).into_iter().filter(better).collect();
         let one = pick(better, 1, &kept, &mut self.rng.lock()).pop()?;
         // Keep the slow bookie if its replacement would reduce the number of zones.
@@ -179,7 +179,7 @@ impl Placement for ZonePlacement {
     }
 
     fn slow_verdicts(&self) -> u64 {
-        self.health.as_ref().map_or(0, |health| health.verdicts())
+        self.health.as_ref().map_or(0, |health| health.quarantines())
     }
 
     fn full(&self, bookie: &BookieRef) -> bool {

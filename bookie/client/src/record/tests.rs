@@ -55,7 +55,7 @@ fn golden_bytes() {
 }
 
 #[test]
-fn what_is_not_known_is_refused() {
+fn invalid_records_are_rejected() {
     let good = sample().encode();
     let mut newer = good.to_vec();
     newer[0] = 2;
@@ -73,7 +73,7 @@ fn what_is_not_known_is_refused() {
 }
 
 #[test]
-fn closing_ends_what_grows_and_drops_what_lies_beyond() {
+fn closing_truncates_repair_ranges_at_the_last_entry() {
     let range =
         |first, last: Option<u64>, slot| RepairRange { first: EntryId(first), last: last.map(EntryId), slot };
     let repair = [range(2, None, 0), range(9, None, 1), range(1, Some(8), 2), range(1, Some(3), 2)];

@@ -6,7 +6,7 @@
 //! again at a higher term. The deadline applies to each attempt. An attempt that cannot determine the last
 //! entry never closes the ledger.
 
-mod obstacles;
+mod diagnostics;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -17,6 +17,7 @@ use crate::record::{ClosedLedger, LedgerRecord, LedgerState};
 use crate::repair::former::{self, members};
 use crate::rpc::{Add, AddError, BookieRef, ControlError, IdRange, Read, ReadAnswer, ReadClass, Tail};
 use crate::writer::state::ChangeOutcome;
+use diagnostics::Diagnostics;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
@@ -25,7 +26,6 @@ use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
 use geminga_common::retry::Backoff;
 use geminga_common::tasks::OnFailure;
-use obstacles::Obstacles;
 use state::{BATCH_BYTES, Effect, State, Verdict};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl Default for Timing {
 }
 
 /// A response or timer that the recovery driver waits for.
-enum Happened {
+enum Event {
     Tail(u32, Result<Tail, ControlError>),
     Read(u32, EntryId, ReadAnswer),
     Last(Option<crate::entry::Entry>),
@@ -64,7 +64,7 @@ enum Happened {
     Deadline,
 }
 
-type Waiting = FuturesUnordered<BoxFuture<'static, Happened>>;
+type Waiting = FuturesUnordered<BoxFuture<'static, Event>>;
 
 /// How one attempt ended.
 enum Attempt {
@@ -88,7 +88,7 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
         }
         let term = record.term.next();
         let ours = LedgerRecord { state: LedgerState::Recovering, term, op_id: inner.op_id(), ..record };
-        let Some(revision) = settle(&inner, &ours, revision, &[]).await? else { continue };
+        let Some(revision) = write_record(&inner, &ours, revision, &[]).await? else { continue };
         let (members, before) = (members(&ours.fragments), ours.fragments.clone());
         match attempt(&inner, ours, revision).await {
             Attempt::Undecided(why) => {
@@ -100,7 +100,7 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
             Attempt::Close(record, state, bookies) => {
                 let closed = LedgerRecord { op_id: inner.op_id(), ..*record };
                 let notes = former::noted(&inner.keys, id, &before, &closed.fragments);
-                let Some(revision) = settle(&inner, &closed, revision, &notes).await? else { continue };
+                let Some(revision) = write_record(&inner, &closed, revision, &notes).await? else { continue };
                 let last = closed.closed().expect("`Effect::Close` carries a closed record").last;
                 let sealing = inner.clone();
                 inner.tasks.spawn(
@@ -117,7 +117,7 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
 
 /// Writes the record if the stored one is at revision `over`. Returns `None` if another write came first.
 /// Retries a few times while the outcome is unknown.
-async fn settle(
+async fn write_record(
     inner: &Inner,
     record: &LedgerRecord,
     over: Revision,
@@ -128,14 +128,14 @@ async fn settle(
         match inner.replace_once(record, over, notes).await {
             Ok(ChangeOutcome::Committed(revision)) => return Ok(Some(revision)),
             Ok(ChangeOutcome::Lost(_)) => return Ok(None),
-            Err(error) => once_more(inner, error, &mut tries).await?,
+            Err(error) => back_off_or_fail(inner, error, &mut tries).await?,
         }
     }
 }
 
 /// Sleeps before retrying an idempotent write whose outcome is unknown. Returns the error if it is of another
 /// kind or after five retries.
-async fn once_more(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(), MetaError> {
+async fn back_off_or_fail(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(), MetaError> {
     if !matches!(error, MetaError::Unknown(_)) || *tries >= 5 {
         return Err(error);
     }
@@ -146,14 +146,19 @@ async fn once_more(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(
 
 /// Writes former-holder keys if the ledger record is still at revision `over`. Returns false if the record
 /// has changed.
-async fn note(inner: &Inner, id: &LedgerId, over: Revision, notes: Vec<Op>) -> Result<bool, MetaError> {
+async fn record_holders(
+    inner: &Inner,
+    id: &LedgerId,
+    over: Revision,
+    notes: Vec<Op>,
+) -> Result<bool, MetaError> {
     let mut tries = 0;
     while !notes.is_empty() {
         let compares = vec![Compare::ModRevision(inner.keys.ledger(*id), over)];
         match inner.meta.txn(Txn { compares, ops: notes.clone() }).await {
             Ok(TxnOutcome::Committed(_)) => break,
             Ok(TxnOutcome::CompareFailed) => return Ok(false),
-            Err(error) => once_more(inner, error, &mut tries).await?,
+            Err(error) => back_off_or_fail(inner, error, &mut tries).await?,
         }
     }
     Ok(true)
@@ -163,18 +168,18 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
     let mut effects = Vec::new();
     let mut bookies = members(&record.fragments);
     let mut state = State::start(record, &mut effects);
-    let (mut waiting, mut obstacles) = (Waiting::new(), Obstacles::default());
+    let (mut waiting, mut diagnostics) = (Waiting::new(), Diagnostics::default());
     let Timing { patience, deadline } = inner.recovery.clone();
-    waiting.push(tokio::time::sleep(patience).map(|()| Happened::Patience).boxed());
-    waiting.push(tokio::time::sleep(deadline).map(|()| Happened::Deadline).boxed());
+    waiting.push(tokio::time::sleep(patience).map(|()| Event::Patience).boxed());
+    waiting.push(tokio::time::sleep(deadline).map(|()| Event::Deadline).boxed());
     loop {
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
-                obstacles.on_call(&effect);
+                diagnostics.on_call(&effect);
                 match effect {
                     Effect::Close(record) => return Attempt::Close(record, Box::new(state), bookies),
                     Effect::Stop(Verdict::Undecided) => {
-                        return Attempt::Undecided(obstacles.in_words(state.record()));
+                        return Attempt::Undecided(diagnostics.describe(state.record()));
                     }
                     Effect::Stop(Verdict::Superseded) => return Attempt::Superseded,
                     Effect::Place(slots) => {
@@ -184,7 +189,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         // Record them as former holders first: they receive copies even if this attempt
                         // fails.
                         let notes = found.iter().map(|to| former::note(&inner.keys, state.record().id, to));
-                        match note(inner, &state.record().id, over, notes.collect()).await {
+                        match record_holders(inner, &state.record().id, over, notes.collect()).await {
                             Ok(true) => {}
                             Ok(false) => return Attempt::Superseded,
                             Err(error) => {
@@ -199,40 +204,40 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         bookies.extend(found.iter().map(|(_, bookie)| bookie.clone()));
                         state.on_replacements(&found, &mut effects);
                     }
-                    effect => waiting.push(carry_out(inner, state.record(), effect)),
+                    effect => waiting.push(start_call(inner, state.record(), effect)),
                 }
             }
         }
         // The deadline timer keeps the stream open until it fires, and it ends every waiting phase.
-        match waiting.next().await.inspect(|answer| obstacles.on_answer(state.record().id, answer)) {
-            Some(Happened::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
-            Some(Happened::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
-            Some(Happened::Last(entry)) => state.on_last(entry, &mut effects),
-            Some(Happened::Added(slot, generation, ids, result)) => {
+        match waiting.next().await.inspect(|answer| diagnostics.on_answer(state.record().id, answer)) {
+            Some(Event::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
+            Some(Event::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
+            Some(Event::Last(entry)) => state.on_last(entry, &mut effects),
+            Some(Event::Added(slot, generation, ids, result)) => {
                 state.on_added(slot, generation, ids, result, &mut effects);
             }
-            Some(Happened::Patience) => state.on_patience_over(&mut effects),
-            Some(Happened::Deadline) => state.on_deadline(&mut effects),
-            None => return Attempt::Undecided(obstacles.in_words(state.record())),
+            Some(Event::Patience) => state.on_patience_over(&mut effects),
+            Some(Event::Deadline) => state.on_deadline(&mut effects),
+            None => return Attempt::Undecided(diagnostics.describe(state.record())),
         }
     }
 }
 
 /// Starts the bookie call for an effect.
-fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Happened> {
+fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Event> {
     let (ledger, term) = (record.id, record.term);
     match effect {
         Effect::Fence { slot, to, from } => {
             let fence = inner.rpc.fence_tail(&to, ledger, term, from);
-            fence.map(move |result| Happened::Tail(slot, result)).boxed()
+            fence.map(move |result| Event::Tail(slot, result)).boxed()
         }
         Effect::Read { slot, to, first, last } => {
             let read = Read { ledger, first, last, bytes_max: BATCH_BYTES, class: ReadClass::Tail };
-            inner.rpc.read(&to, read).map(move |answer| Happened::Read(slot, first, answer)).boxed()
+            inner.rpc.read(&to, read).map(move |answer| Event::Read(slot, first, answer)).boxed()
         }
         Effect::ReadLast(id) => {
             let (inner, record) = (inner.clone(), record.clone());
-            async move { Happened::Last(read_one(&inner, &record, id).await) }.boxed()
+            async move { Event::Last(read_one(&inner, &record, id).await) }.boxed()
         }
         Effect::Add(back) => {
             let ids = (back.entries[0].id, back.entries[back.entries.len() - 1].id);
@@ -245,14 +250,14 @@ fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFu
                 attributes: Some(record.attributes.clone()),
                 entries: back.entries,
             };
-            let (told, answer) = futures::channel::oneshot::channel();
+            let (sender, answer) = futures::channel::oneshot::channel();
             // The receiver is gone if the recovery has ended.
-            let done = Box::new(move |result| drop(told.send(result)));
+            let done = Box::new(move |result| drop(sender.send(result)));
             inner.rpc.add(&back.to, add, done);
             answer
                 .map(move |result| {
                     let result = result.unwrap_or(Err(AddError::Unknown("add was dropped")));
-                    Happened::Added(slot, generation, ids, result)
+                    Event::Added(slot, generation, ids, result)
                 })
                 .boxed()
         }
@@ -269,7 +274,7 @@ async fn read_one(inner: &Inner, record: &LedgerRecord, id: EntryId) -> Option<c
     read::run(&*inner.rpc, &inner.hedge, plan).await.ok()?.into_iter().next()
 }
 
-fn tell_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
+fn log_accepted_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
     let runs: Vec<String> = lost.iter().map(|run| format!("{}..={}", run.first, run.last)).collect();
     let entries: u64 = lost.iter().map(|run| run.last.0 - run.first.0 + 1).sum();
     let last = closed.last.map_or_else(|| "none".to_owned(), |last| last.to_string());
@@ -293,7 +298,7 @@ async fn recovered(
         (None, _) => None,
         (Some(_), Some(entry)) => Some(entry.header),
         (Some(last), None) => {
-            let unreadable = || RecoverError::Undecided(record.id, obstacles::unreadable(&record, last));
+            let unreadable = || RecoverError::Undecided(record.id, diagnostics::unreadable(&record, last));
             Some(read_one(inner, &record, last).await.ok_or_else(unreadable)?.header)
         }
     };
@@ -304,7 +309,7 @@ async fn recovered(
     let attributes = state.as_ref().and_then(State::attributes).cloned().unwrap_or(record.attributes);
     let lost = state.as_ref().and_then(State::lost);
     if let Some(lost) = lost {
-        tell_loss(&attributes.owner, &closed, lost);
+        log_accepted_loss(&attributes.owner, &closed, lost);
     }
     let lost = lost.unwrap_or_default().to_vec();
     let term = record.term;

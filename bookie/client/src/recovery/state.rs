@@ -67,7 +67,7 @@ struct Member {
 
 /// Whether a slot has a given entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Say {
+enum EntryStatus {
     Present,
     Absent,
     Unknown,
@@ -75,29 +75,29 @@ enum Say {
 
 /// Finds the range that contains `id`. The ranges must be ascending and disjoint, as in [`Tail`]: stores
 /// merge them, and the gRPC transport rejects any others.
-pub(super) fn run_of(runs: &[IdRange], id: EntryId) -> Option<&IdRange> {
+pub(super) fn range_containing(runs: &[IdRange], id: EntryId) -> Option<&IdRange> {
     runs.get(runs.partition_point(|run| run.last < id)).filter(|run| run.first <= id)
 }
 
 impl Member {
-    fn says(&self, id: EntryId) -> Say {
-        let within = |runs: &[IdRange]| run_of(runs, id).is_some();
+    fn status_of(&self, id: EntryId) -> EntryStatus {
+        let within = |runs: &[IdRange]| range_containing(runs, id).is_some();
         match &self.reply {
-            Reply::Waiting | Reply::Unknown => Say::Unknown,
-            Reply::Vacant => Say::Absent,
+            Reply::Waiting | Reply::Unknown => EntryStatus::Unknown,
+            Reply::Vacant => EntryStatus::Absent,
             Reply::Fenced { doubtful, .. } if within(doubtful) || self.unreadable.contains(&id) => {
-                Say::Unknown
+                EntryStatus::Unknown
             }
-            Reply::Fenced { present, .. } if within(present) => Say::Present,
-            Reply::Fenced { lacks: true, .. } => Say::Unknown,
-            Reply::Fenced { .. } => Say::Absent,
+            Reply::Fenced { present, .. } if within(present) => EntryStatus::Present,
+            Reply::Fenced { lacks: true, .. } => EntryStatus::Unknown,
+            Reply::Fenced { .. } => EntryStatus::Absent,
         }
     }
 
     /// Returns the last id of the present range that contains `id`.
     fn run_end(&self, id: EntryId) -> EntryId {
         let Reply::Fenced { present, .. } = &self.reply else { return id };
-        run_of(present, id).map_or(id, |run| run.last)
+        range_containing(present, id).map_or(id, |run| run.last)
     }
 }
 
@@ -305,7 +305,7 @@ impl State {
                     [&present, &doubtful].iter().all(|runs| runs.is_sorted_by(|a, b| a.last < b.first))
                 );
                 self.members[slot as usize].reply = Reply::Fenced { present, doubtful, lacks };
-                self.learn(slot, tail.entries);
+                self.keep_valid_entries(slot, tail.entries);
             }
             Err(ControlError::StaleTerm(_) | ControlError::Tombstoned) => {
                 return self.stop(Verdict::Superseded, out);
@@ -322,7 +322,7 @@ impl State {
         }
         self.phase = Phase::Deciding;
         if let ReadAnswer::Found(entries) = answer {
-            self.learn(slot, entries);
+            self.keep_valid_entries(slot, entries);
         }
         if !self.known.contains_key(&first) {
             // The bookie listed the entry but cannot return it, so it counts as unknown, not absent.
@@ -446,7 +446,7 @@ impl State {
     }
 
     /// Keeps the entries of the last fragment that have a valid checksum and whose write set contains `slot`.
-    fn learn(&mut self, slot: u32, entries: Vec<Entry>) {
+    fn keep_valid_entries(&mut self, slot: u32, entries: Vec<Entry>) {
         for entry in entries {
             let belongs = self.record.quorum.write_set(entry.id).contains(slot);
             if belongs && entry.id >= self.record.last_fragment().first && entry.verify(self.record.id) {
@@ -475,8 +475,8 @@ impl State {
             }
             return;
         }
-        if let Some(end) = self.end_of_what_is_left() {
-            return self.close_behind_loss(end, out);
+        if let Some(end) = self.end_after_accepted_loss() {
+            return self.close_after_accepted_loss(end, out);
         }
         let known = self.lac.map_or(EntryId(0), EntryId::next);
         let floor = self.record.last_fragment().first;
@@ -488,15 +488,15 @@ impl State {
                 continue;
             }
             let slots: Vec<u32> = self.record.quorum.write_order(id).collect();
-            let says = |slot: &u32| self.members[*slot as usize].says(id);
-            if let Some(slot) = slots.iter().copied().find(|slot| says(slot) == Say::Present) {
+            let status_of = |slot: &u32| self.members[*slot as usize].status_of(id);
+            if let Some(slot) = slots.iter().copied().find(|slot| status_of(slot) == EntryStatus::Present) {
                 let member = &self.members[slot as usize];
                 let Some(to) = member.bookie.clone() else { return };
                 let last = member.run_end(id);
                 self.phase = Phase::Reading { slot, first: id };
                 return out.push(Effect::Read { slot, to, first: id, last });
             }
-            let absent = slots.iter().filter(|slot| says(slot) == Say::Absent).count() as u32;
+            let absent = slots.iter().filter(|slot| status_of(slot) == EntryStatus::Absent).count() as u32;
             if absent >= self.record.quorum.negative() {
                 break;
             }
@@ -521,7 +521,7 @@ impl State {
 
     /// Returns the exclusive end of the ledger if its only copy has an accepted loss: just after the last
     /// entry that remains. Any acknowledged entries beyond that are lost.
-    fn end_of_what_is_left(&self) -> Option<EntryId> {
+    fn end_after_accepted_loss(&self) -> Option<EntryId> {
         let (mut end, mut lacking) = (self.record.last_fragment().first, false);
         for member in &self.members {
             match &member.reply {
@@ -537,7 +537,7 @@ impl State {
         lacking.then_some(end)
     }
 
-    fn close_behind_loss(&mut self, end: EntryId, out: &mut Vec<Effect>) {
+    fn close_after_accepted_loss(&mut self, end: EntryId, out: &mut Vec<Effect>) {
         let runs = |of: fn(&Reply) -> &[IdRange]| self.members.iter().flat_map(move |m| of(&m.reply));
         let doubtful = runs(|reply| match reply {
             Reply::Fenced { doubtful, .. } => doubtful,
@@ -573,7 +573,8 @@ impl State {
         let ensemble: Vec<Option<BookieRef>> = self.members.iter().map(|m| m.bookie.clone()).collect();
         let quorum = self.record.quorum;
         let holders = |id: u64| -> SlotSet {
-            let has = |slot: &u32| self.members[*slot as usize].says(EntryId(id)) == Say::Present;
+            let has =
+                |slot: &u32| self.members[*slot as usize].status_of(EntryId(id)) == EntryStatus::Present;
             quorum.write_order(EntryId(id)).filter(has).collect()
         };
         let mut writing = Writing {
@@ -703,7 +704,7 @@ impl State {
 #[cfg(test)]
 impl State {
     /// Returns whether [`State::on_patience_over`] could change the state.
-    pub(crate) fn is_patient(&self) -> bool {
+    pub(crate) fn awaits_slow_bookies(&self) -> bool {
         self.phase == Phase::Deciding && !self.patience_over
     }
 

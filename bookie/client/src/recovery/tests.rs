@@ -1,7 +1,7 @@
 //! Tests of recovery after an accepted loss of the only copy, and of striped ledgers. The explorers in
 //! `exploration` cover the rest of the state machine.
 
-use super::state::{Effect, State, Verdict, run_of};
+use super::state::{Effect, State, Verdict, range_containing};
 use crate::entry::{Entry, Header, Kind};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
@@ -61,7 +61,7 @@ fn fenced(copies: u32) -> State {
 }
 
 #[test]
-fn a_ledger_ends_behind_what_is_left_and_tells_what_is_known_to_be_lost() {
+fn accepted_loss_closes_at_the_last_remaining_entry_and_reports_lost_ranges() {
     let (mut state, mut out) = (fenced(1), Vec::new());
     state.on_tail(0, Ok(tail(&[run(0, 3), run(6, 8)], &[], Some(12), true)), &mut out);
     assert_eq!(out, [Effect::ReadLast(EntryId(8))]);
@@ -84,7 +84,7 @@ fn a_ledger_of_which_nothing_is_left_closes_empty() {
 }
 
 #[test]
-fn bytes_that_are_there_and_do_not_check_are_not_given_up() {
+fn corrupt_entries_are_not_treated_as_an_accepted_loss() {
     let (mut state, mut out) = (fenced(1), Vec::new());
     state.on_tail(0, Ok(tail(&[run(0, 3)], &[run(4, 6)], Some(6), true)), &mut out);
     assert_eq!(out, [Effect::Stop(Verdict::Undecided)]);
@@ -95,7 +95,7 @@ fn bytes_that_are_there_and_do_not_check_are_not_given_up() {
 }
 
 #[test]
-fn with_other_copies_it_is_one_that_knows_nothing() {
+fn accepted_loss_counts_as_unknown_when_other_copies_exist() {
     let (mut state, mut out) = (fenced(3), Vec::new());
     state.on_tail(0, Ok(tail(&[run(0, 1)], &[], Some(1), true)), &mut out);
     state.on_tail(1, Ok(tail(&[run(0, 1)], &[], Some(1), true)), &mut out);
@@ -132,11 +132,11 @@ fn a_long_striped_tail_is_decided() {
 }
 
 #[test]
-fn the_run_that_holds_an_id_is_found_wherever_it_lies() {
+fn range_lookup_matches_linear_search() {
     let runs = [run(2, 4), run(6, 6), run(9, 12)];
     for id in (0..15).map(EntryId) {
         let held = runs.iter().find(|run| run.first <= id && id <= run.last);
-        assert_eq!(run_of(&runs, id), held, "{id}");
-        assert_eq!(run_of(&[], id), None);
+        assert_eq!(range_containing(&runs, id), held, "{id}");
+        assert_eq!(range_containing(&[], id), None);
     }
 }

@@ -56,7 +56,7 @@ pub struct Observed {
 }
 
 #[derive(Debug, Default)]
-struct Past {
+struct History {
     incarnation: Option<Incarnation>,
     unusable: bool,
     given_up: bool,
@@ -78,7 +78,7 @@ pub struct Patience {
 #[derive(Debug)]
 pub struct Absence {
     patience: Patience,
-    past: BTreeMap<BookieId, Past>,
+    past: BTreeMap<BookieId, History>,
     begun: bool,
 }
 
@@ -121,13 +121,13 @@ impl Absence {
                 observed.settled |= past.absent.take().is_some();
                 continue;
             }
-            let (since, told) = past.absent.get_or_insert((now, None));
+            let (since, reported) = past.absent.get_or_insert((now, None));
             let Patience { grace, repair_after } = self.patience;
             for (due, why) in [(*since + repair_after, Suspicion::Lost), (*since + grace, Suspicion::Away)] {
-                if *told < Some(why) && due <= now {
-                    *told = Some(why);
+                if *reported < Some(why) && due <= now {
+                    *reported = Some(why);
                     suspect(None, why);
-                } else if *told < Some(why) {
+                } else if *reported < Some(why) {
                     observed.again = Some(observed.again.map_or(due, |at| at.min(due)));
                 }
             }
@@ -196,20 +196,20 @@ mod tests {
     }
 
     #[test]
-    fn damage_that_a_serving_store_finds_is_told_once_for_each_start() {
+    fn corruption_is_reported_once_per_boot() {
         let mut absence = Absence::new(PATIENCE);
-        let told = [(1, 0), (1, 1), (1, 1), (1, 2), (2, 2), (2, 0), (3, 0)].map(|(boot, damage)| {
+        let reported = [(1, 0), (1, 1), (1, 1), (1, 2), (2, 2), (2, 0), (3, 0)].map(|(boot, damage)| {
             let mut view = view(1, NodeState::ReadWrite, true);
             let record = view.bookies.get_mut(&id()).unwrap().record.as_mut().unwrap();
             (record.boot, record.damage) = (boot, damage);
             absence.observe(&view, at(0)).suspects.pop().map(|suspect| suspect.why)
         });
         let damaged = Some(Suspicion::Damaged);
-        assert_eq!(told, [None, damaged, None, damaged, damaged, None, None]);
+        assert_eq!(reported, [None, damaged, None, damaged, damaged, None, None]);
     }
 
     #[test]
-    fn a_new_incarnation_makes_the_old_ones_suspect_and_damage_all() {
+    fn new_incarnation_makes_old_ones_suspect_and_data_loss_makes_all_suspect() {
         let mut absence = Absence::new(PATIENCE);
         assert_eq!(absence.observe(&view(1, NodeState::ReadWrite, true), at(0)), Observed::default());
         let observed = absence.observe(&view(2, NodeState::ReadWrite, true), at(1));

@@ -109,12 +109,12 @@ impl Registry {
         tasks: &TaskGroup,
     ) -> Result<Self, MetaError> {
         let first = list(&*meta, &keys).await?;
-        let (tell, view) = watch::channel(Arc::new(first));
+        let (sender, view) = watch::channel(Arc::new(first));
         let stop = tasks.token();
         tasks.spawn("bookie-registry", OnFailure::StopProcess, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = follow_always(&*meta, &keys, &tell) => {}
+                () = follow_always(&*meta, &keys, &sender) => {}
             }
         });
         Ok(Self { view })
@@ -182,10 +182,10 @@ pub async fn list(meta: &dyn MetadataStore, keys: &Keys) -> Result<View, MetaErr
     Ok(view)
 }
 
-async fn follow_always(meta: &dyn MetadataStore, keys: &Keys, tell: &watch::Sender<Arc<View>>) {
+async fn follow_always(meta: &dyn MetadataStore, keys: &Keys, sender: &watch::Sender<Arc<View>>) {
     let (mut rng, mut failures) = (Rng::from_system(), 0);
     loop {
-        match follow(meta, keys, tell).await {
+        match follow(meta, keys, sender).await {
             Ok(()) => failures = 0,
             Err(error) => {
                 tracing::warn!(%error, "cannot list bookies; using the last known list");
@@ -200,12 +200,12 @@ async fn follow_always(meta: &dyn MetadataStore, keys: &Keys, tell: &watch::Send
 async fn follow(
     meta: &dyn MetadataStore,
     keys: &Keys,
-    tell: &watch::Sender<Arc<View>>,
+    sender: &watch::Sender<Arc<View>>,
 ) -> Result<(), MetaError> {
     // Start the watches before listing, so that no change is missed.
     let mut records = meta.watch(&keys.bookies_prefix()).await?;
     let mut lives = meta.watch(&keys.live_bookies_prefix()).await?;
-    publish(tell, list(meta, keys).await?);
+    publish(sender, list(meta, keys).await?);
     let until = tokio::time::Instant::now() + LIST_AGAIN;
     loop {
         let event = tokio::select! {
@@ -213,19 +213,19 @@ async fn follow(
             event = lives.recv() => event,
             () = tokio::time::sleep_until(until) => return Ok(()),
         };
-        let mut view = View::clone(&tell.borrow());
+        let mut view = View::clone(&sender.borrow());
         match event {
             Some(WatchEvent::Put(record)) => view.apply(keys, &record.key, Some(&record.value)),
             Some(WatchEvent::Deleted(key, _)) => view.apply(keys, &key, None),
             Some(WatchEvent::Resync) => return Ok(()),
             None => return Err(MetaError::Unavailable("the watch on bookies ended".to_owned())),
         }
-        publish(tell, view);
+        publish(sender, view);
     }
 }
 
-fn publish(tell: &watch::Sender<Arc<View>>, view: View) {
-    tell.send_if_modified(|current| {
+fn publish(sender: &watch::Sender<Arc<View>>, view: View) {
+    sender.send_if_modified(|current| {
         let differs = **current != view;
         if differs {
             *current = Arc::new(view);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_full_watch_missed_is_listed() {
+    async fn events_missed_by_an_overflowed_watch_are_relisted() {
         let store = Arc::new(MemoryStore::new(Arc::new(ManualClock::default())));
         let (keys, tasks) = (Keys::new("test"), TaskGroup::new());
         let registry = Registry::start(store.clone(), keys.clone(), &tasks).await.unwrap();

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these() {
+    fn golden_bytes() {
         assert_eq!(hex(&record().encode()), "0109110000000000000010031a03683a3122017a2a0172300438ac02");
         let damaged = BookieRecord { damage: 3, ..record() };
         assert_eq!(hex(&damaged.encode()), "0109110000000000000010031a03683a3122017a2a0172300438ac024003");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn states_come_back_and_newer_ones_are_errors() {
+    fn states_round_trip_and_unknown_ones_are_errors() {
         for state in NodeState::ALL {
             let record = BookieRecord { state, ..record() };
             assert_eq!(BookieRecord::decode(&record.encode()), Ok(record));
@@ -298,7 +298,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_may_be_decoded(bytes: Vec<u8>) {
+        fn decoding_never_panics(bytes: Vec<u8>) {
             let (_record, _live) = (BookieRecord::decode(&bytes), LiveRecord::decode(&bytes));
         }
     }

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_are_behind_by_their_count_or_by_their_ids() {
+    fn metadata_rollback_is_detected_by_counter_or_ledger_ids() {
         let record = SeenRecord { count: 7, ..SeenRecord::default() };
         let behind = |next, mine| record.is_behind(LedgerId(next), None, mine);
         assert!(!behind(1, sight(7, 0)));
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_behind_only_by_what_that_very_store_is_known_to_have_kept() {
+    fn disk_rollback_is_detected_only_against_the_same_incarnation() {
         let (store, other) = (Incarnation(1), Incarnation(2));
         let record = SeenRecord { count: 7, waits: None, kept: Some((store, 7)) }.counted(9);
         assert!(record.is_ahead(store, 6));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these() {
+    fn golden_bytes() {
         let record = SeenRecord { count: 300, waits: Some(sight(2, 3)), kept: None };
         assert_eq!(record.encode().as_ref(), [1, 8, 0xac, 2, 16, 2, 24, 3]);
         assert_eq!(SeenRecord::decode(&record.encode()), Ok(record));
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_goes_on_once_it_is_accepted_and_no_id_is_given_twice() {
+    async fn accepting_a_rollback_resumes_bookies_and_reuses_no_id() {
         let meta = MemoryStore::new(Arc::new(ManualClock::default()));
         let (keys, id) = (Keys::new("c"), BookieId::new("b").unwrap());
         let saw = sight(9, 25_000);

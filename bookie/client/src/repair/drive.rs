@@ -107,7 +107,7 @@ pub async fn make_good(
         for (slot, member) in members.iter().enumerate() {
             let Some(member) = member.as_ref().filter(|member| damaged(member)) else { continue };
             let job = Job { fragment, slot: slot as u32, ids, keep: Some(member.clone()), copies: 0 };
-            match prove(means, ledger, &job, member).await {
+            match verify(means, ledger, &job, member).await {
                 Ok(()) => {}
                 Err(Stuck::Unproven(..)) => {
                     run(means, ledger, &job).await?;
@@ -137,7 +137,7 @@ pub async fn held_elsewhere(means: &Means<'_>, ledger: &ClosedLedger, lost: &Boo
             // A bookie that does not answer counts as having no entries.
             held.push((slot, means.rpc.presence(member, ledger.id, ids).await.unwrap_or_default().present));
         }
-        if plan::first_alone(ledger.quorum, &job, &held).is_some() {
+        if plan::first_without_other_copy(ledger.quorum, &job, &held).is_some() {
             return false;
         }
     }
@@ -157,7 +157,7 @@ async fn run(means: &Means<'_>, ledger: &ClosedLedger, job: &Job) -> Result<Book
         }
     };
     copy(means, ledger, job, &to).await?;
-    prove(means, ledger, job, &to).await?;
+    verify(means, ledger, job, &to).await?;
     if let Err(error) = means.rpc.seal(&to, ledger.id, ledger.last).await {
         // Sealing is only a hint to the store. Safety does not depend on it.
         tracing::debug!(ledger = %ledger.id, bookie = %to, %error, "cannot seal the repaired copy");
@@ -205,7 +205,7 @@ async fn copy(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRe
     }
 }
 
-async fn prove(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> Result<(), Stuck> {
+async fn verify(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> Result<(), Stuck> {
     let presence = means.rpc.presence(to, ledger.id, job.ids).await;
     let presence = presence.map_err(|error| Stuck::Unreachable(to.clone(), error))?;
     match plan::first_missing(ledger.quorum, job, &presence.present) {

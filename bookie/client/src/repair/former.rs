@@ -59,7 +59,7 @@ pub(crate) async fn holders(
 
 /// Returns the bookie's current incarnation if it differs from `store`. An undecodable record is an error,
 /// because it may name one.
-pub(crate) async fn heir(
+pub(crate) async fn successor(
     meta: &dyn MetadataStore,
     keys: &Keys,
     store: &BookieRef,
@@ -67,8 +67,8 @@ pub(crate) async fn heir(
     let Some(stored) = meta.get(&keys.bookie(&store.id)).await? else { return Ok(None) };
     let record = BookieRecord::decode(&stored.value);
     let record = record.map_err(|_| MetaError::Invalid("cannot decode the bookie record"))?;
-    let heir = BookieRef { id: store.id.clone(), incarnation: record.incarnation };
-    Ok(Some(heir).filter(|heir| heir != store))
+    let successor = BookieRef { id: store.id.clone(), incarnation: record.incarnation };
+    Ok(Some(successor).filter(|successor| successor != store))
 }
 
 /// Deletes former-holder keys. Call it after all these bookies have deleted their copies.
@@ -98,7 +98,7 @@ mod tests {
     /// Two fragments may contain different incarnations of one bookie, but a transaction must not name a key
     /// twice.
     #[test]
-    fn each_name_is_noted_once_with_its_latest_store() {
+    fn each_bookie_is_recorded_once_with_its_latest_incarnation() {
         let (keys, ledger) = (Keys::new("c"), LedgerId(5));
         let old = [fragment(&[("a", 1), ("x", 1)]), fragment(&[("a", 1), ("x", 2)])];
         let new = [fragment(&[("a", 3), ("d", 1)]), fragment(&[("a", 4), ("d", 1)])];

@@ -172,7 +172,11 @@ pub fn first_missing(quorum: QuorumSpec, job: &Job, present: &[IdRange]) -> Opti
 /// ascending ranges of the other slots. A copy outside the write set, left from an earlier slot assignment,
 /// does not count because readers never ask for it.
 #[must_use]
-pub fn first_alone(quorum: QuorumSpec, job: &Job, present: &[(u32, Vec<IdRange>)]) -> Option<EntryId> {
+pub fn first_without_other_copy(
+    quorum: QuorumSpec,
+    job: &Job,
+    present: &[(u32, Vec<IdRange>)],
+) -> Option<EntryId> {
     let lists = |runs: &[IdRange], id| {
         runs.get(runs.partition_point(|run| run.last < id)).is_some_and(|run| run.first <= id)
     };

@@ -98,7 +98,7 @@ mod tests {
     use crate::quorum::QuorumSpec;
 
     #[test]
-    fn gaps_are_what_the_slot_wants_and_lacks() {
+    fn gaps_are_the_missing_entries_of_the_slot() {
         let ids = |first, last| IdRange { first: EntryId(first), last: EntryId(last) };
         let request = |quorum: QuorumSpec, slot| Replicate {
             ledger: LedgerId(1),

@@ -195,7 +195,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn only_a_known_bookie_that_does_not_run_is_given_up() {
+    async fn only_a_registered_stopped_bookie_can_be_removed() {
         let store = MemoryStore::new(Arc::new(ManualClock::default()));
         let (keys, id) = (Keys::new("c"), BookieId::new("b1").unwrap());
         let put = async |op| {

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_away_is_waited_for_and_then_given_up_and_counts_again_when_back() {
+    fn unreachable_bookie_is_gone_after_the_grace_period_until_it_returns() {
         use NodeState::ReadWrite;
         let mut absences = Absences::default();
         let at = |secs| Mono::ZERO + Duration::from_secs(secs);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_that_a_store_has_found_is_a_reason_to_look_at_it_and_none_to_replace_it() {
+    fn corruption_triggers_a_scan_but_no_replacement() {
         let mut absences = Absences::default();
         let mut seen =
             View::clone(&view(&[("a", 1, NodeState::ReadWrite, true), ("b", 1, NodeState::ReadWrite, true)]));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_news_only_of_a_store_with_damage() {
+    fn restart_invalidates_a_scan_only_if_the_store_has_corruption() {
         let started = |boot, damage| {
             let mut seen = View::clone(&view(&[("a", 1, NodeState::ReadWrite, true)]));
             let record = seen.bookies.values_mut().find_map(|known| known.record.as_mut()).unwrap();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn another_store_under_the_name_a_state_and_a_stranger() {
+    fn status_depends_on_incarnation_state_and_registration() {
         let mut absences = Absences::default();
         let seen = view(&[
             ("a", 2, NodeState::ReadWrite, true),

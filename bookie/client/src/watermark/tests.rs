@@ -51,7 +51,7 @@ async fn perform(meta: &MemoryStore, effect: Effect) -> Event {
     match effect {
         Effect::Get(key) => Event::Got(meta.get(&key).await.unwrap().map(|record| record.value)),
         Effect::List => {
-            Event::Listed(lowest_living(&keys(), &list_all(meta, &keys().ledgers_prefix()).await.unwrap()))
+            Event::Listed(lowest_open(&keys(), &list_all(meta, &keys().ledgers_prefix()).await.unwrap()))
         }
         Effect::Txn(txn) => Event::Txn(matches!(meta.txn(txn).await.unwrap(), TxnOutcome::Committed(_))),
         Effect::Done(_) => unreachable!("the machine has ended"),
@@ -59,7 +59,7 @@ async fn perform(meta: &MemoryStore, effect: Effect) -> Event {
 }
 
 #[tokio::test]
-async fn no_ledger_is_made_that_bookies_refuse() {
+async fn no_ledger_is_created_below_the_bookie_watermark() {
     let mut outcomes = (0, 0);
     for moment in 0..12 {
         let meta = store();
@@ -85,7 +85,7 @@ async fn no_ledger_is_made_that_bookies_refuse() {
 }
 
 #[tokio::test]
-async fn living_ledgers_hold_the_watermark_and_closed_ones_do_not() {
+async fn open_ledgers_hold_back_the_watermark_and_closed_ones_do_not() {
     let meta = store();
     let closed = LedgerState::Closed { last: None, length: 0 };
     for (id, state) in [(3, closed), (5, LedgerState::Recovering), (8, LedgerState::Open)] {
@@ -128,7 +128,7 @@ async fn two_controllers_end_at_the_higher_mark() {
 }
 
 #[test]
-fn ids_are_dead_only_once_they_were_leased_for_long() {
+fn ids_expire_only_after_three_id_lifetimes() {
     let (mut leased, hour) = (Leased::default(), ID_LIFE);
     let at = |hours: u32| Mono::ZERO + hour * hours;
     assert_eq!(leased.saw(at(0), LedgerId(10_001)), None);

@@ -60,7 +60,7 @@ pub fn a_change_begins_at_the_lac(s: &State) -> bool {
 #[must_use]
 pub fn what_is_owed_is_acknowledged(s: &State) -> bool {
     let ended = s.record.last_fragment().first;
-    s.owed.iter().all(|range| range.last.is_some_and(|last| range.first <= last && last < ended))
+    s.unrecorded_losses.iter().all(|range| range.last.is_some_and(|last| range.first <= last && last < ended))
 }
 
 /// Asserts all invariants in debug builds.

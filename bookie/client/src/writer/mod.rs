@@ -14,7 +14,7 @@ use crate::ledgers::client::{Inner, replace_record};
 use crate::ledgers::{
     AppendError, ClosePlan, Copies, LedgerView, NewEntry, Progress, Writer, WriterEvent, WriterEvents,
 };
-use crate::placement::with_room;
+use crate::placement::without_full_bookies;
 use crate::record::{LedgerRecord, LedgerState, OpId};
 use crate::registry::absence::{Suspect, Suspicion};
 use crate::repair::former;
@@ -81,7 +81,7 @@ impl LedgerWriter {
         writer
     }
 
-    fn carry_out(&mut self) {
+    fn run_effects(&mut self) {
         let mut effects = std::mem::take(&mut self.effects);
         while !effects.is_empty() {
             for effect in effects.drain(..) {
@@ -94,7 +94,7 @@ impl LedgerWriter {
                         let found = placement.replace(slots.len() as usize, &staying, &members);
                         let record = self.state.record();
                         let enough = (record.quorum.ack() as usize).saturating_sub(staying.len());
-                        let found = with_room(placement, record.attributes.kind, enough, found);
+                        let found = without_full_bookies(placement, record.attributes.kind, enough, found);
                         let found: Vec<_> = slots.iter().zip(found).collect();
                         self.state.on_replacements(&found, &mut self.effects);
                     }
@@ -109,12 +109,12 @@ impl LedgerWriter {
     }
 
     /// Replaces at most one slow ensemble member, if placement offers a better bookie.
-    fn leave_slow(&mut self) {
-        let told = self.client.placement.slow_told();
-        if told == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
+    fn replace_slow_member(&mut self) {
+        let generation = self.client.placement.slow_told();
+        if generation == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
             return;
         }
-        self.slow_told = told;
+        self.slow_told = generation;
         let members: Vec<BookieRef> = self.state.members().cloned().collect();
         for slot in 0..self.state.record().quorum.ensemble() {
             let Some(bookie) = self.state.slot(slot).bookie.clone() else { continue };
@@ -175,7 +175,7 @@ impl LedgerWriter {
     }
 
     /// Sends an empty add to check that the slot's bookie is reachable and has the same incarnation.
-    fn ask(&self, slot: u32, bookie: &BookieRef) {
+    fn send_probe(&self, slot: u32, bookie: &BookieRef) {
         let (generation, introduced) = (self.state.slot(slot).generation, self.state.slot(slot).introduced);
         let (ledger, events) = (self.state.ledger(), self.events.clone());
         let add = Add {
@@ -193,7 +193,7 @@ impl LedgerWriter {
     }
 
     /// Remembers the first error from a current ensemble member, for the ensemble change log line.
-    fn note(&mut self, slot: u32, generation: u32, result: &Result<(), AddError>) {
+    fn remember_error(&mut self, slot: u32, generation: u32, result: &Result<(), AddError>) {
         if let Err(error) = result
             && self.state.slot(slot).generation == generation
         {
@@ -252,7 +252,7 @@ impl Writer for LedgerWriter {
 
     fn append(&mut self, entries: Vec<NewEntry>) -> Result<EntryId, AppendError> {
         let first = self.state.append(entries, &mut self.effects)?;
-        self.carry_out();
+        self.run_effects();
         Ok(first)
     }
 
@@ -260,11 +260,11 @@ impl Writer for LedgerWriter {
         if event.ledger == self.state.ledger() {
             match event.kind {
                 EventKind::Added { slot, generation, first, last, result } => {
-                    self.note(slot, generation, &result);
+                    self.remember_error(slot, generation, &result);
                     self.state.on_added(slot, generation, (first, last), result, &mut self.effects);
                 }
                 EventKind::Probed { slot, generation, result } => {
-                    self.note(slot, generation, &result);
+                    self.remember_error(slot, generation, &result);
                     self.state.on_probed(slot, generation, result, &mut self.effects);
                 }
                 EventKind::Changed(outcome) => self.state.on_change(outcome, &mut self.effects),
@@ -273,8 +273,8 @@ impl Writer for LedgerWriter {
                     self.state.on_readmit(&mut self.effects);
                 }
             }
-            self.leave_slow();
-            self.carry_out();
+            self.replace_slow_member();
+            self.run_effects();
             if !self.state.changing() {
                 // The error caused no ensemble change, so do not attribute a later one to it.
                 self.why = None;
@@ -309,7 +309,7 @@ impl Writer for LedgerWriter {
         self.suspicion = self.suspicion.max(named.iter().filter_map(against).max());
         for slot in 0..self.state.record().quorum.ensemble() {
             if let Some(bookie) = self.state.slot(slot).bookie.as_ref().filter(|b| against(b).is_some()) {
-                self.ask(slot, bookie);
+                self.send_probe(slot, bookie);
             }
         }
     }

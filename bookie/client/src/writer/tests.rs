@@ -31,12 +31,12 @@ fn record((e, w, a): (u32, u32, u32)) -> LedgerRecord {
 }
 
 /// The state machine and the effects of the last event.
-struct Story {
+struct Harness {
     state: State,
     out: Vec<Effect>,
 }
 
-impl Story {
+impl Harness {
     fn new(quorum: (u32, u32, u32), limits: Limits) -> Self {
         Self { state: State::new(record(quorum), Revision(1), limits), out: vec![] }
     }
@@ -117,7 +117,7 @@ fn slots<const N: usize>(slots: [u32; N]) -> Option<SlotSet> {
 
 #[test]
 fn an_entry_is_acknowledged_in_order_at_its_ack_quorum_and_kept_until_all_have_it() {
-    let mut s = Story::of_three();
+    let mut s = Harness::of_three();
     assert_eq!(s.append(&[1, 1]), Ok(EntryId(0)));
     assert_eq!(s.sent(), [(0, 0, 1), (1, 0, 1), (2, 0, 1)]);
     s.append(&[1]).unwrap();
@@ -132,8 +132,8 @@ fn an_entry_is_acknowledged_in_order_at_its_ack_quorum_and_kept_until_all_have_i
 }
 
 #[test]
-fn a_change_holds_the_lac_records_what_lags_and_sends_the_rest_again() {
-    let mut s = Story::of_three();
+fn ensemble_change_holds_the_lac_records_lag_and_resends_pending_entries() {
+    let mut s = Harness::of_three();
     s.append(&[1, 1]).unwrap();
     s.acks(0, 0, 0, 0);
     s.acks(1, 0, 0, 0);
@@ -156,7 +156,7 @@ fn a_change_holds_the_lac_records_what_lags_and_sends_the_rest_again() {
 
 #[test]
 fn acks_of_a_replaced_slot_are_void_above_the_lac() {
-    let mut s = Story::of_three();
+    let mut s = Harness::of_three();
     s.append(&[1]).unwrap();
     s.acks(2, 0, 0, 0);
     s.fails(2, GONE);
@@ -170,8 +170,8 @@ fn acks_of_a_replaced_slot_are_void_above_the_lac() {
 }
 
 #[test]
-fn failures_during_a_change_are_the_next_change() {
-    let mut s = Story::of_three();
+fn failure_during_an_ensemble_change_starts_the_next_one() {
+    let mut s = Harness::of_three();
     s.append(&[1]).unwrap();
     s.fails(0, GONE);
     s.replaced_by(&[(0, 7)]).unwrap();
@@ -184,9 +184,9 @@ fn failures_during_a_change_are_the_next_change() {
 }
 
 #[test]
-fn a_slot_that_lags_beyond_the_window_is_replaced_not_buffered_for() {
+fn bookie_beyond_the_lag_limit_is_replaced() {
     let limits = Limits { lag_bytes_max: 1000, ..Limits::default() };
-    let mut s = Story::new((3, 3, 2), limits);
+    let mut s = Harness::new((3, 3, 2), limits);
     for id in 0..3 {
         s.append(&[400]).unwrap();
         s.acks(0, 0, id, id);
@@ -200,9 +200,9 @@ fn a_slot_that_lags_beyond_the_window_is_replaced_not_buffered_for() {
 }
 
 #[test]
-fn a_lost_change_ends_the_writer_unless_only_members_of_old_fragments_moved() {
+fn lost_race_fences_the_writer_unless_only_repair_changed_the_record() {
     let begin = || {
-        let mut s = Story::of_three();
+        let mut s = Harness::of_three();
         s.append(&[1]).unwrap();
         s.fails(0, GONE);
         s.replaced_by(&[(0, 7)]).unwrap();
@@ -222,9 +222,9 @@ fn a_lost_change_ends_the_writer_unless_only_members_of_old_fragments_moved() {
 }
 
 #[test]
-fn every_refusal_has_its_meaning() {
+fn each_add_error_fails_the_writer_or_replaces_the_bookie() {
     let after = |error: AddError| {
-        let mut s = Story::of_three();
+        let mut s = Harness::of_three();
         s.append(&[1]).unwrap();
         s.fails(0, error);
         (s.state.status().clone(), s.asks_for())
@@ -248,15 +248,15 @@ fn every_refusal_has_its_meaning() {
 }
 
 #[test]
-fn an_entry_above_the_limit_is_refused_and_harms_nobody() {
-    let mut s = Story::new((1, 1, 1), Limits { entry_bytes_max: 100, ..Limits::default() });
+fn oversized_entry_is_rejected_without_failing_the_writer() {
+    let mut s = Harness::new((1, 1, 1), Limits { entry_bytes_max: 100, ..Limits::default() });
     assert_eq!(s.append(&[1, 69]), Err(AppendError::TooLarge { size: 101, limit: 100 }));
     assert_eq!(s.append(&[68]), Ok(EntryId(0)));
 }
 
 #[test]
 fn fragments_are_bounded() {
-    let mut s = Story::new((1, 1, 1), Limits { fragments_max: 2, ..Limits::default() });
+    let mut s = Harness::new((1, 1, 1), Limits { fragments_max: 2, ..Limits::default() });
     for (id, spare) in [(0, 7), (1, 8)] {
         s.append(&[1]).unwrap();
         let generation = s.state.slot(0).generation;
@@ -272,7 +272,7 @@ fn fragments_are_bounded() {
 
 #[test]
 fn closing_freezes_the_lac_and_lists_what_lags() {
-    let mut s = Story::of_three();
+    let mut s = Harness::of_three();
     s.append(&[1, 2]).unwrap();
     s.acks(0, 0, 0, 1);
     s.acks(1, 0, 0, 0);
@@ -286,7 +286,7 @@ fn closing_freezes_the_lac_and_lists_what_lags() {
 
 #[test]
 fn an_idle_slot_whose_bookie_was_wiped_is_replaced_and_what_it_held_is_recorded() {
-    let mut s = Story::of_three();
+    let mut s = Harness::of_three();
     s.append(&[1, 1]).unwrap();
     (0..3).for_each(|slot| s.acks(slot, 0, 0, 1));
     assert_eq!(s.bounds(), (Some(1), Some(1)));
@@ -305,7 +305,7 @@ fn an_idle_slot_whose_bookie_was_wiped_is_replaced_and_what_it_held_is_recorded(
 
 #[test]
 fn a_dead_bookie_leaves_a_vacancy_and_repair_is_due_once_that_is_filled() {
-    let mut s = Story::of_three();
+    let mut s = Harness::of_three();
     s.append(&[1]).unwrap();
     (0..3).for_each(|slot| s.acks(slot, 0, 0, 0));
     s.probed(2, Err(GONE));
@@ -321,8 +321,8 @@ fn a_dead_bookie_leaves_a_vacancy_and_repair_is_due_once_that_is_filled() {
 }
 
 #[test]
-fn hearsay_never_ends_a_writer() {
-    let mut s = Story::of_three();
+fn failed_probe_never_fails_the_writer_unless_it_is_fenced() {
+    let mut s = Harness::of_three();
     s.append(&[1]).unwrap();
     s.acks(0, 0, 0, 0);
     for error in [AddError::DiskFull, AddError::Corrupt(EntryId(0))] {
@@ -341,7 +341,7 @@ fn hearsay_never_ends_a_writer() {
     s.out.clear();
     s.state.on_probed(2, 9, Err(GONE), &mut s.out);
     assert_eq!(s.asks_for(), None, "stale generation");
-    let mut s = Story::new((1, 1, 1), Limits { fragments_max: 1, ..Limits::default() });
+    let mut s = Harness::new((1, 1, 1), Limits { fragments_max: 1, ..Limits::default() });
     s.append(&[1]).unwrap();
     s.acks(0, 0, 0, 0);
     s.probed(0, Err(AddError::WrongIncarnation));
@@ -351,8 +351,8 @@ fn hearsay_never_ends_a_writer() {
 }
 
 #[test]
-fn a_slow_bookie_leaves_for_another_and_what_it_lacks_is_recorded() {
-    let mut s = Story::of_three();
+fn slow_bookie_is_replaced_and_its_missing_entries_are_recorded() {
+    let mut s = Harness::of_three();
     s.append(&[10]).unwrap();
     s.acks(0, 0, 0, 0);
     s.acks(1, 0, 0, 0);
@@ -370,8 +370,8 @@ fn a_slow_bookie_leaves_for_another_and_what_it_lacks_is_recorded() {
 }
 
 #[test]
-fn a_slow_bookie_stays_when_a_repair_crosses_or_fragments_run_out() {
-    let mut s = Story::of_three();
+fn slow_bookie_stays_after_a_race_with_repair_or_at_the_fragment_limit() {
+    let mut s = Harness::of_three();
     assert!(s.state.on_slow(2, bookie(3), &mut s.out));
     s.append(&[10]).unwrap();
     s.acks(0, 0, 0, 0);
@@ -381,6 +381,6 @@ fn a_slow_bookie_stays_when_a_repair_crosses_or_fragments_run_out() {
     s.state.on_change(ChangeOutcome::Lost(Some((crossed, Revision(7)))), &mut s.out);
     assert!(!s.state.changing() && s.out.is_empty(), "a slow member stays: {:?}", s.out);
     assert_eq!((s.state.slot(2).bookie.clone(), s.state.lac()), (Some(bookie(2)), Some(EntryId(0))));
-    let mut s = Story::new((3, 3, 2), Limits { fragments_max: 2, ..Limits::default() });
+    let mut s = Harness::new((3, 3, 2), Limits { fragments_max: 2, ..Limits::default() });
     assert!(!s.state.on_slow(2, bookie(3), &mut s.out), "the last fragment is for failures");
 }

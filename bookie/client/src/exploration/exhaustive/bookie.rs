@@ -5,8 +5,8 @@
 //! resets the store to its durable state. Requests from one caller stay in order, as `BookieRpc` guarantees.
 //! Responses may be reordered.
 
-use super::caller::{CALLERS, Who};
-use super::kept::{Kept, keep};
+use super::caller::{CALLERS, CallerId};
+use super::intern::{Interned, intern};
 use crate::memory::store::Store;
 use crate::rpc::{Add, AddError, BookieRef, ControlError, Tail};
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
@@ -58,7 +58,7 @@ impl Request {
 
 /// The kinds of response that can still affect a caller. Once a caller has started, this set only shrinks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Hears {
+pub(super) enum Relevant {
     All,
     Adds,
     Nothing,
@@ -67,31 +67,31 @@ pub(super) enum Hears {
 /// A transition of a bookie.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Event {
-    Sent(Who, Kept<Request>),
+    Sent(CallerId, Interned<Request>),
     /// The first request of this caller arrives.
-    Serves(Who),
+    Serves(CallerId),
     Syncs,
     Crashes,
     /// This answer has arrived at its caller.
-    Answered(Who, Kept<Answer>),
+    Answered(CallerId, Interned<Answer>),
     /// Drops the messages that can no longer have any effect.
-    Forgets([Hears; CALLERS]),
+    Forgets([Relevant; CALLERS]),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Bookie {
-    live: Kept<Store>,
-    pub(super) durable: Kept<Store>,
+    live: Interned<Store>,
+    pub(super) durable: Interned<Store>,
     /// Sorted by caller, and in sending order for each caller.
-    pub(super) requests: Vec<(Who, Kept<Request>)>,
+    pub(super) requests: Vec<(CallerId, Interned<Request>)>,
     /// Responses that wait for a sync.
-    held: Vec<(Who, Kept<Answer>)>,
-    pub(super) answers: Vec<(Who, Kept<Answer>)>,
+    held: Vec<(CallerId, Interned<Answer>)>,
+    pub(super) answers: Vec<(CallerId, Interned<Answer>)>,
 }
 
 impl Bookie {
     pub(super) fn new() -> Self {
-        let store = keep(Store::new(a_bookie()));
+        let store = intern(Store::new(a_bookie()));
         Self { live: store, durable: store, requests: Vec::new(), held: Vec::new(), answers: Vec::new() }
     }
 
@@ -103,8 +103,8 @@ impl Bookie {
     pub(super) fn after(&self, event: Event) -> Self {
         let mut next = self.clone();
         match event {
-            Event::Sent(who, request) => next.requests.push((who, request)),
-            Event::Serves(who) => next.serve(who),
+            Event::Sent(caller_id, request) => next.requests.push((caller_id, request)),
+            Event::Serves(caller_id) => next.serve(caller_id),
             Event::Syncs => {
                 next.durable = next.live;
                 next.answers.append(&mut next.held);
@@ -113,21 +113,22 @@ impl Bookie {
                 next.live = next.durable;
                 next.held.clear();
             }
-            Event::Answered(who, answer) => {
-                let at = self.answers.iter().position(|a| *a == (who, answer)).expect("it was on its way");
+            Event::Answered(caller_id, answer) => {
+                let at =
+                    self.answers.iter().position(|a| *a == (caller_id, answer)).expect("it was on its way");
                 next.answers.remove(at);
             }
             Event::Forgets(hearing) => next.forget(hearing),
         }
-        next.requests.sort_by_key(|(who, _)| *who);
+        next.requests.sort_by_key(|(caller_id, _)| *caller_id);
         for answers in [&mut next.held, &mut next.answers] {
-            answers.sort_by_key(|(who, answer)| (*who, answer.number()));
+            answers.sort_by_key(|(caller_id, answer)| (*caller_id, answer.number()));
         }
         next
     }
 
-    fn serve(&mut self, who: Who) {
-        let first = self.requests.iter().position(|(of, _)| *of == who).expect("it was on its way");
+    fn serve(&mut self, caller_id: CallerId) {
+        let first = self.requests.iter().position(|(of, _)| *of == caller_id).expect("it was on its way");
         let mut store = Store::clone(&self.live);
         let answer = match &*self.requests.remove(first).1 {
             Request::Add { generation, add } => {
@@ -137,27 +138,27 @@ impl Bookie {
                 Answer::Fenced(store.fence_tail(&a_bookie(), LEDGER, *term, *from))
             }
         };
-        self.live = keep(store);
+        self.live = intern(store);
         match answer {
             Answer::Added { result: Err(_), .. } | Answer::Fenced(Err(_)) => {
-                self.answers.push((who, keep(answer)))
+                self.answers.push((caller_id, intern(answer)))
             }
-            _ => self.held.push((who, keep(answer))),
+            _ => self.held.push((caller_id, intern(answer))),
         }
     }
 
     /// Drops responses that their caller ignores, and requests whose only effect would be such a response.
     /// The durable term never decreases, so a request that it rejects now will always be rejected.
-    fn forget(&mut self, hearing: [Hears; CALLERS]) {
+    fn forget(&mut self, hearing: [Relevant; CALLERS]) {
         let durable = self.durable.term(LEDGER);
-        self.requests.retain(|(who, request)| match &**request {
-            Request::Add { add, .. } => hearing[*who] != Hears::Nothing || add.term >= durable,
-            Request::Fence { term, .. } => hearing[*who] == Hears::All || *term > durable,
+        self.requests.retain(|(caller_id, request)| match &**request {
+            Request::Add { add, .. } => hearing[*caller_id] != Relevant::Nothing || add.term >= durable,
+            Request::Fence { term, .. } => hearing[*caller_id] == Relevant::All || *term > durable,
         });
         for answers in [&mut self.held, &mut self.answers] {
-            answers.retain(|(who, answer)| match **answer {
-                Answer::Added { .. } => hearing[*who] != Hears::Nothing,
-                Answer::Fenced(_) => hearing[*who] == Hears::All,
+            answers.retain(|(caller_id, answer)| match **answer {
+                Answer::Added { .. } => hearing[*caller_id] != Relevant::Nothing,
+                Answer::Fenced(_) => hearing[*caller_id] == Relevant::All,
             });
         }
     }

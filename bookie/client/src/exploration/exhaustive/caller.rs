@@ -3,8 +3,8 @@
 //!
 //! There is no spare bookie. A failed bookie leaves its slot vacant until it is readmitted.
 
-use super::bookie::{Answer, Hears, LEDGER, Request, a_bookie};
-use super::kept::{Kept, keep};
+use super::bookie::{Answer, LEDGER, Relevant, Request, a_bookie};
+use super::intern::{Interned, intern};
 use crate::entry::Entry;
 use crate::ledgers::{AppendError, NewEntry};
 use crate::record::LedgerRecord;
@@ -17,8 +17,8 @@ use geminga_common::ids::EntryId;
 use geminga_common::metadata::Revision;
 
 /// A caller's index: the writer, then the recoveries in the order in which they start.
-pub(super) type Who = usize;
-pub(super) const WRITER: Who = 0;
+pub(super) type CallerId = usize;
+pub(super) const WRITER: CallerId = 0;
 pub(super) const CALLERS: usize = 3;
 pub(super) const PAYLOAD: &[u8] = b"x";
 
@@ -36,7 +36,7 @@ pub(super) enum Machine {
 pub(super) struct Caller {
     pub(super) machine: Machine,
     /// A record write in flight, and the revision that it expects.
-    pub(super) txn: Option<(Kept<LedgerRecord>, Revision)>,
+    pub(super) txn: Option<(Interned<LedgerRecord>, Revision)>,
     /// The outcome of that write, in flight back to the writer.
     pub(super) outcome: Option<ChangeOutcome>,
 }
@@ -48,40 +48,40 @@ pub(super) enum Event {
     Closes,
     Readmits,
     /// The caller has set the record to `Recovering` at this revision.
-    Recovers(Kept<LedgerRecord>, Revision),
+    Recovers(Interned<LedgerRecord>, Revision),
     PatienceOver,
     Deadline,
-    Answer(u32, Kept<Answer>),
+    Answer(u32, Interned<Answer>),
     /// This request to this slot times out, but is still delivered later.
-    RequestLate(u32, Kept<Request>),
+    RequestLate(u32, Interned<Request>),
     /// This response times out, but is still delivered later.
-    AnswerLate(u32, Kept<Answer>),
-    LastRead(Option<Kept<Entry>>),
+    AnswerLate(u32, Interned<Answer>),
+    LastRead(Option<Interned<Entry>>),
     TxnCommitted(Revision),
-    TxnLost(Kept<LedgerRecord>, Revision),
+    TxnLost(Interned<LedgerRecord>, Revision),
     OutcomeArrives,
 }
 
 /// The externally visible effects of a caller's step.
 #[derive(Default)]
 pub(super) struct Effects {
-    pub(super) requests: Vec<(u32, Kept<Request>)>,
+    pub(super) requests: Vec<(u32, Interned<Request>)>,
     pub(super) acked: Option<EntryId>,
     pub(super) read_last: Option<EntryId>,
 }
 
 impl Caller {
-    pub(super) fn hears(&self) -> Hears {
+    pub(super) fn relevant_answers(&self) -> Relevant {
         match &self.machine {
-            Machine::Recoverer(state, _) if !state.has_decided() => Hears::All,
-            Machine::Recoverer(..) => Hears::Adds,
-            Machine::Writer(state) if *state.status() == Status::Open => Hears::Adds,
-            Machine::Writer(_) | Machine::None => Hears::Nothing,
+            Machine::Recoverer(state, _) if !state.has_decided() => Relevant::All,
+            Machine::Recoverer(..) => Relevant::Adds,
+            Machine::Writer(state) if *state.status() == Status::Open => Relevant::Adds,
+            Machine::Writer(_) | Machine::None => Relevant::Nothing,
         }
     }
 
     /// Returns whether the caller can still acknowledge an entry or write the record, which is at `revision`.
-    pub(super) fn has_a_say(&self, revision: Revision) -> bool {
+    pub(super) fn can_affect_outcome(&self, revision: Revision) -> bool {
         match self.machine {
             Machine::Writer(_) => true,
             Machine::Recoverer(_, over) => over == revision,
@@ -99,17 +99,17 @@ impl Caller {
         if let Some(ChangeOutcome::Lost(Some((record, _)))) = &mut outcome {
             **record = record.permuted(to);
         }
-        Self { machine, txn: self.txn.map(|(record, over)| (keep(record.permuted(to)), over)), outcome }
+        Self { machine, txn: self.txn.map(|(record, over)| (intern(record.permuted(to)), over)), outcome }
     }
 
     pub(super) fn after(&self, event: Event) -> (Self, Effects) {
         let (mut next, mut seen) = (self.clone(), Effects::default());
         match (event, self.machine.clone()) {
             (Event::RequestLate(slot, request), _) => {
-                return self.after(Event::Answer(slot, keep(request.late())));
+                return self.after(Event::Answer(slot, intern(request.late())));
             }
             (Event::AnswerLate(slot, answer), _) => {
-                return self.after(Event::Answer(slot, keep(answer.late())));
+                return self.after(Event::Answer(slot, intern(answer.late())));
             }
             (Event::TxnCommitted(at), _) => {
                 (next.txn, next.outcome) = (None, Some(ChangeOutcome::Committed(at)))
@@ -124,11 +124,11 @@ impl Caller {
                 seen = next.recovery_effects(state, over, out);
             }
             (_, Machine::Writer(mut state)) => {
-                let out = next.tell_writer(&mut state, event);
+                let out = next.step_writer(&mut state, event);
                 seen = next.writer_effects(state, out);
             }
             (_, Machine::Recoverer(mut state, over)) => {
-                let out = tell_recoverer(&mut state, event);
+                let out = step_recoverer(&mut state, event);
                 seen = next.recovery_effects(state, over, out);
             }
             (_, Machine::None) => {}
@@ -139,7 +139,7 @@ impl Caller {
         (next, seen)
     }
 
-    fn tell_writer(&mut self, state: &mut writer::State, event: Event) -> Vec<writer::Effect> {
+    fn step_writer(&mut self, state: &mut writer::State, event: Event) -> Vec<writer::Effect> {
         let mut out = Vec::new();
         match event {
             Event::Appends => drop(state.append(vec![an_entry()], &mut out).expect("it is open")),
@@ -168,7 +168,7 @@ impl Caller {
                 writer::Effect::Send(writer::SlotAdd { slot, generation, entries, .. }) => {
                     let (term, lac, lafr) = (state.term(), state.lac(), state.lafr());
                     let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
-                    seen.requests.push((slot, keep(Request::Add { generation, add })));
+                    seen.requests.push((slot, intern(Request::Add { generation, add })));
                 }
                 writer::Effect::Place(slots) => {
                     let found: Vec<_> =
@@ -194,13 +194,13 @@ impl Caller {
         while !out.is_empty() {
             match out.remove(0) {
                 recovery::Effect::Fence { slot, from, .. } => {
-                    seen.requests.push((slot, keep(Request::Fence { term, from })));
+                    seen.requests.push((slot, intern(Request::Fence { term, from })));
                 }
                 recovery::Effect::Add(recovery::WriteBack {
                     slot, generation, lac, lafr, entries, ..
                 }) => {
                     let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries };
-                    seen.requests.push((slot, keep(Request::Add { generation, add })));
+                    seen.requests.push((slot, intern(Request::Add { generation, add })));
                 }
                 recovery::Effect::Place(_) => state.on_replacements(&[], &mut out),
                 recovery::Effect::ReadLast(id) => seen.read_last = Some(id),
@@ -211,7 +211,7 @@ impl Caller {
         }
         let silent = seen.requests.is_empty();
         assert!(
-            silent || self.hears() != Hears::Adds,
+            silent || self.relevant_answers() != Relevant::Adds,
             "the reduction assumes that a recovery sends nothing after its write-backs"
         );
         self.machine = if state.over() { Machine::None } else { Machine::Recoverer(state, over) };
@@ -219,12 +219,12 @@ impl Caller {
     }
 
     fn commit(&mut self, record: LedgerRecord, over: Revision) {
-        let before = self.txn.replace((keep(record), over));
+        let before = self.txn.replace((intern(record), over));
         assert!(before.is_none() && self.outcome.is_none(), "one transaction at a time");
     }
 }
 
-fn tell_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Effect> {
+fn step_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Effect> {
     let mut out = Vec::new();
     match event {
         Event::PatienceOver => state.on_patience_over(&mut out),

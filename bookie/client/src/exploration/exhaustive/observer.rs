@@ -9,7 +9,7 @@ use crate::record::{LedgerRecord, LedgerState, RepairRange};
 use geminga_common::ids::EntryId;
 
 /// The error names the violated invariant.
-pub(super) type Held = Result<(), String>;
+pub(super) type CheckResult = Result<(), String>;
 
 fn up_to(last: Option<EntryId>) -> impl Iterator<Item = EntryId> {
     (0..last.map_or(0, |last| last.0 + 1)).map(EntryId)
@@ -27,14 +27,14 @@ pub(super) fn holders(state: &State, id: EntryId) -> SlotSet {
 }
 
 /// Checks the invariants after the LAC has advanced.
-pub(super) fn check_acks(state: &State) -> Held {
+pub(super) fn check_acks(state: &State) -> CheckResult {
     match up_to(state.acked).find(|id| copies(state, *id).len() < state.record.quorum.ack()) {
         Some(id) => Err(format!("I1: {id} is acknowledged below its ack quorum")),
         None => check_end(state),
     }
 }
 
-fn check_end(state: &State) -> Held {
+fn check_end(state: &State) -> CheckResult {
     match state.record.state {
         LedgerState::Closed { last, .. } if last < state.acked => {
             Err(format!("I2: closed at {last:?}, acknowledged {:?}", state.acked))
@@ -44,7 +44,7 @@ fn check_end(state: &State) -> Held {
 }
 
 /// Checks the invariants after the record was written.
-pub(super) fn check_record(before: &LedgerRecord, state: &State) -> Held {
+pub(super) fn check_record(before: &LedgerRecord, state: &State) -> CheckResult {
     let record = &state.record;
     if matches!(before.state, LedgerState::Closed { .. }) && before.state != record.state {
         return Err("I3: a closed ledger was written over".into());

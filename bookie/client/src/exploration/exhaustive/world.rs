@@ -1,9 +1,9 @@
 //! The exhaustive model: one ledger with E = Qw = 3 and Qa = 2, and the transitions from each state.
 
-use super::bookie::{self, Bookie, Hears, LEDGER, Request, a_bookie};
-use super::caller::{CALLERS, Caller, Effects, Event, Machine, WRITER, Who};
-use super::kept::{Kept, PERMUTATIONS, Table, keep};
-use super::observer::{self, Held};
+use super::bookie::{self, Bookie, LEDGER, Relevant, Request, a_bookie};
+use super::caller::{CALLERS, Caller, CallerId, Effects, Event, Machine, WRITER};
+use super::intern::{Interned, PERMUTATIONS, Table, intern};
+use super::observer::{self, CheckResult};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
 use crate::samples;
@@ -28,10 +28,10 @@ pub(super) struct Bounds {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    Caller(Who, Event),
+    Caller(CallerId, Event),
     RecoveryStarts,
-    TxnArrives(Who),
-    Serves { slot: u32, request: (Who, Kept<Request>) },
+    TxnArrives(CallerId),
+    Serves { slot: u32, request: (CallerId, Interned<Request>) },
     Syncs(u32),
     Crashes(u32),
 }
@@ -39,9 +39,9 @@ pub(super) enum Step {
 #[derive(Clone, Copy)]
 pub(super) struct State {
     left: Bounds,
-    pub(super) bookies: [Kept<Bookie>; SLOTS as usize],
-    callers: [Kept<Caller>; CALLERS],
-    pub(super) record: Kept<LedgerRecord>,
+    pub(super) bookies: [Interned<Bookie>; SLOTS as usize],
+    callers: [Interned<Caller>; CALLERS],
+    pub(super) record: Interned<LedgerRecord>,
     revision: Revision,
     pub(super) acked: Option<EntryId>,
 }
@@ -61,9 +61,16 @@ impl State {
         let revision = Revision(1);
         let machine =
             Machine::Writer(writer::State::new(record.clone(), revision, writer::Limits::default()));
-        let mut callers = [keep(Caller::default()); CALLERS];
-        callers[WRITER] = keep(Caller { machine, ..Caller::default() });
-        Self { left, bookies: [keep(Bookie::new()); _], callers, record: keep(record), revision, acked: None }
+        let mut callers = [intern(Caller::default()); CALLERS];
+        callers[WRITER] = intern(Caller { machine, ..Caller::default() });
+        Self {
+            left,
+            bookies: [intern(Bookie::new()); _],
+            callers,
+            record: intern(record),
+            revision,
+            acked: None,
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -85,7 +92,7 @@ impl State {
         let record = self.record.numbers(LedgerRecord::permuted)[n];
         let [a, b, c] = self.bookies_under(n);
         let [writer, first, second] = self.callers;
-        let pair = |caller: Kept<Caller>, bookie| {
+        let pair = |caller: Interned<Caller>, bookie| {
             u64::from(caller.numbers(Caller::permuted)[n]) << 32 | u64::from(bookie)
         };
         let words = [pair(writer, a), pair(first, b), pair(second, c), record.into()];
@@ -107,11 +114,11 @@ impl State {
         if self.may_recover() {
             may(Step::RecoveryStarts);
         }
-        for (who, caller) in self.callers.iter().enumerate() {
+        for (caller_id, caller) in self.callers.iter().enumerate() {
             if caller.txn.is_some() {
-                may(Step::TxnArrives(who));
+                may(Step::TxnArrives(caller_id));
             }
-            self.events_of(caller, |event| may(Step::Caller(who, event)));
+            self.events_of(caller, |event| may(Step::Caller(caller_id, event)));
         }
         for (slot, bookie) in (0..).zip(&self.bookies) {
             if bookie.is_unsynced() {
@@ -123,14 +130,18 @@ impl State {
             for of_one in bookie.requests.chunk_by(|a, b| a.0 == b.0) {
                 may(Step::Serves { slot, request: of_one[0] });
             }
-            let may_be_late = |who: Who| self.left.faults > 0 && self.callers[who].hears() != Hears::Nothing;
-            for &(who, request) in bookie.requests.iter().filter(|(who, _)| may_be_late(*who)) {
-                may(Step::Caller(who, Event::RequestLate(slot, request)));
+            let may_be_late = |caller_id: CallerId| {
+                self.left.faults > 0 && self.callers[caller_id].relevant_answers() != Relevant::Nothing
+            };
+            for &(caller_id, request) in
+                bookie.requests.iter().filter(|(caller_id, _)| may_be_late(*caller_id))
+            {
+                may(Step::Caller(caller_id, Event::RequestLate(slot, request)));
             }
-            for &(who, answer) in &bookie.answers {
-                may(Step::Caller(who, Event::Answer(slot, answer)));
-                if may_be_late(who) {
-                    may(Step::Caller(who, Event::AnswerLate(slot, answer)));
+            for &(caller_id, answer) in &bookie.answers {
+                may(Step::Caller(caller_id, Event::Answer(slot, answer)));
+                if may_be_late(caller_id) {
+                    may(Step::Caller(caller_id, Event::AnswerLate(slot, answer)));
                 }
             }
         }
@@ -155,7 +166,7 @@ impl State {
                 when(caller.outcome.is_some(), Event::OutcomeArrives);
             }
             Machine::Recoverer(recoverer, _) => {
-                when(recoverer.is_patient(), Event::PatienceOver);
+                when(recoverer.awaits_slow_bookies(), Event::PatienceOver);
                 when(self.left.faults > 0, Event::Deadline);
             }
             Machine::None => {}
@@ -172,14 +183,14 @@ fn scramble(x: u64) -> u64 {
 
 /// Memoized bookie transitions.
 #[derive(Default)]
-struct Bookies(Table<(u32, bookie::Event), Kept<Bookie>>);
+struct Bookies(Table<(u32, bookie::Event), Interned<Bookie>>);
 
 impl Bookies {
-    fn tell(&mut self, bookie: &mut Kept<Bookie>, event: bookie::Event) {
+    fn apply(&mut self, bookie: &mut Interned<Bookie>, event: bookie::Event) {
         let key = (bookie.number(), event);
         *bookie = match self.0.get(&key) {
             Some(known) => *known,
-            None => *self.0.entry(key).or_insert(keep(bookie.after(event))),
+            None => *self.0.entry(key).or_insert(intern(bookie.after(event))),
         };
     }
 }
@@ -192,9 +203,9 @@ pub(super) struct World {
     pub(super) reduces: bool,
     /// Whether record writes check the revision. An injected bug can turn this off.
     compares: bool,
-    nobody: Kept<Caller>,
+    nobody: Interned<Caller>,
     bookies: Bookies,
-    callers: Table<(u32, Event), (Kept<Caller>, Effects)>,
+    callers: Table<(u32, Event), (Interned<Caller>, Effects)>,
 }
 
 impl World {
@@ -203,23 +214,23 @@ impl World {
         let start = State::new(bounds);
         let compares = !start.record.replacing(String::new(), start.revision).compares.is_empty();
         let (bookies, callers) = Default::default();
-        Self { start, reduces: true, compares, nobody: keep(Caller::default()), bookies, callers }
+        Self { start, reduces: true, compares, nobody: intern(Caller::default()), bookies, callers }
     }
 
     /// Applies a step. The error names the invariant that it violates.
     pub(super) fn after(&mut self, before: &State, step: Step) -> Result<State, String> {
         let mut state = *before;
-        let mut at = |slot: u32, event| self.bookies.tell(&mut state.bookies[slot as usize], event);
+        let mut at = |slot: u32, event| self.bookies.apply(&mut state.bookies[slot as usize], event);
         match step {
-            Step::Serves { slot, request: (who, _) } => at(slot, bookie::Event::Serves(who)),
+            Step::Serves { slot, request: (caller_id, _) } => at(slot, bookie::Event::Serves(caller_id)),
             Step::Syncs(slot) => at(slot, bookie::Event::Syncs),
             Step::Crashes(slot) => {
                 at(slot, bookie::Event::Crashes);
                 state.left.crashes -= 1;
             }
-            Step::Caller(who, event) => {
+            Step::Caller(caller_id, event) => {
                 match event {
-                    Event::Answer(slot, answer) => at(slot, bookie::Event::Answered(who, answer)),
+                    Event::Answer(slot, answer) => at(slot, bookie::Event::Answered(caller_id, answer)),
                     Event::Appends => state.left.entries -= 1,
                     Event::Readmits => state.left.readmissions -= 1,
                     Event::Deadline | Event::RequestLate(..) | Event::AnswerLate(..) => {
@@ -227,10 +238,10 @@ impl World {
                     }
                     _ => {}
                 }
-                self.tell(&mut state, who, event)?;
+                self.apply(&mut state, caller_id, event)?;
             }
             Step::RecoveryStarts => self.start_recovery(&mut state)?,
-            Step::TxnArrives(who) => self.transact(&mut state, who)?,
+            Step::TxnArrives(caller_id) => self.transact(&mut state, caller_id)?,
         }
         if self.reduces {
             self.reduce(before, &mut state);
@@ -238,15 +249,15 @@ impl World {
         Ok(state)
     }
 
-    fn tell(&mut self, state: &mut State, who: Who, event: Event) -> Held {
-        let caller = state.callers[who];
+    fn apply(&mut self, state: &mut State, caller_id: CallerId, event: Event) -> CheckResult {
+        let caller = state.callers[caller_id];
         let (next, effects) = self.callers.entry((caller.number(), event)).or_insert_with(|| {
             let (next, effects) = caller.after(event);
-            (keep(next), effects)
+            (intern(next), effects)
         });
-        state.callers[who] = *next;
+        state.callers[caller_id] = *next;
         for &(slot, request) in &effects.requests {
-            self.bookies.tell(&mut state.bookies[slot as usize], bookie::Event::Sent(who, request));
+            self.bookies.apply(&mut state.bookies[slot as usize], bookie::Event::Sent(caller_id, request));
         }
         if effects.acked > state.acked {
             state.acked = effects.acked;
@@ -255,46 +266,48 @@ impl World {
         let Some(id) = effects.read_last else { return Ok(()) };
         let holder = observer::holders(state, id).iter().next();
         let entry = holder.and_then(|slot| state.bookies[slot as usize].durable.entry(LEDGER, id).cloned());
-        self.tell(state, who, Event::LastRead(entry.map(keep)))
+        self.apply(state, caller_id, Event::LastRead(entry.map(intern)))
     }
 
-    fn start_recovery(&mut self, state: &mut State) -> Held {
+    fn start_recovery(&mut self, state: &mut State) -> CheckResult {
         state.left.recoverers -= 1;
-        let who = usize::from(self.start.left.recoverers - state.left.recoverers);
+        let caller_id = usize::from(self.start.left.recoverers - state.left.recoverers);
         let before = LedgerRecord::clone(&state.record);
         state.record =
-            keep(LedgerRecord { state: LedgerState::Recovering, term: before.term.next(), ..before });
+            intern(LedgerRecord { state: LedgerState::Recovering, term: before.term.next(), ..before });
         state.revision.0 += 1;
-        self.tell(state, who, Event::Recovers(state.record, state.revision))
+        self.apply(state, caller_id, Event::Recovers(state.record, state.revision))
     }
 
-    fn transact(&mut self, state: &mut State, who: Who) -> Held {
-        let (record, over) = state.callers[who].txn.expect("it was on its way");
+    fn transact(&mut self, state: &mut State, caller_id: CallerId) -> CheckResult {
+        let (record, over) = state.callers[caller_id].txn.expect("it was on its way");
         if self.compares && over != state.revision {
-            return self.tell(state, who, Event::TxnLost(state.record, state.revision));
+            return self.apply(state, caller_id, Event::TxnLost(state.record, state.revision));
         }
         let before = std::mem::replace(&mut state.record, record);
         state.revision.0 += 1;
         observer::check_record(&before, state)?;
-        self.tell(state, who, Event::TxnCommitted(state.revision))
+        self.apply(state, caller_id, Event::TxnCommitted(state.revision))
     }
 
     /// Removes the parts of the state that can no longer affect the outcome, so that equivalent states merge.
     fn reduce(&mut self, before: &State, state: &mut State) {
-        let has_a_say = state.callers.map(|caller| !self.compares || caller.has_a_say(state.revision));
-        if !has_a_say.contains(&true) && !state.may_recover() {
+        let can_affect_outcome =
+            state.callers.map(|caller| !self.compares || caller.can_affect_outcome(state.revision));
+        if !can_affect_outcome.contains(&true) && !state.may_recover() {
             (state.left, state.bookies, state.callers) =
                 (Bounds::default(), self.start.bookies, [self.nobody; _]);
             return;
         }
-        for (caller, has_a_say) in state.callers.iter_mut().zip(has_a_say) {
+        for (caller, can_affect_outcome) in state.callers.iter_mut().zip(can_affect_outcome) {
             // A superseded recovery matters until it has sent its write-backs.
-            if !has_a_say && caller.hears() != Hears::All {
+            if !can_affect_outcome && caller.relevant_answers() != Relevant::All {
                 *caller = self.nobody;
             }
         }
-        let [heard, hearing] = [before, state].map(|state| state.callers.map(|caller| caller.hears()));
-        if hearing[WRITER] == Hears::Nothing {
+        let [heard, hearing] =
+            [before, state].map(|state| state.callers.map(|caller| caller.relevant_answers()));
+        if hearing[WRITER] == Relevant::Nothing {
             (state.left.entries, state.left.readmissions) = (0, 0);
         }
         // An accepted write is effectively durable unless a crash undoes it. The number of unsynced bookies
@@ -304,10 +317,10 @@ impl World {
             state.bookies.iter().filter(|bookie| bookie.is_unsynced()).count() > state.left.crashes.into();
         for (bookie, was) in state.bookies.iter_mut().zip(before.bookies) {
             if too_many && bookie.is_unsynced() && !was.is_unsynced() {
-                self.bookies.tell(bookie, bookie::Event::Syncs);
+                self.bookies.apply(bookie, bookie::Event::Syncs);
             }
             if *bookie != was || hearing != heard {
-                self.bookies.tell(bookie, bookie::Event::Forgets(hearing));
+                self.bookies.apply(bookie, bookie::Event::Forgets(hearing));
             }
         }
     }

@@ -28,7 +28,7 @@ fn slow_is_four_times_the_median_for_five_seconds() {
 }
 
 #[test]
-fn a_short_pause_is_not_slow_and_neither_is_fast_against_faster() {
+fn short_pause_or_latency_below_the_floor_is_not_slow() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 2, &[1, 1, 900]);
     let now = run(&health, now, 20, &[1, 1, 4]);
@@ -36,83 +36,86 @@ fn a_short_pause_is_not_slow_and_neither_is_fast_against_faster() {
 }
 
 #[test]
-fn only_the_slowest_is_slow_and_silence_is_forgotten() {
+fn only_the_slowest_is_quarantined_and_old_samples_expire() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 20, &[1, 1, 1, 50, 60]);
     assert_eq!(health.slow(now), [id(4)]);
-    assert_eq!(health.slow(now + FORGOTTEN), []);
-    assert_eq!(health.latency(&id(4), now + FORGOTTEN), None);
+    assert_eq!(health.slow(now + SAMPLE_TTL), []);
+    assert_eq!(health.latency(&id(4), now + SAMPLE_TTL), None);
 }
 
 /// Returns whether bookie b2 is quarantined.
-fn standing(health: &Health, now: Instant) -> bool {
+fn quarantined(health: &Health, now: Instant) -> bool {
     health.slow(now).contains(&id(2))
 }
 
 #[test]
-fn whoever_is_still_slow_when_taken_back_stays_away_twice_as_long_each_time() {
+fn consecutive_quarantines_double_up_to_an_hour() {
     let (health, mut now) = (Health::default(), Instant::now());
     for minutes in [1, 2, 4, 8, 16, 32, 60, 60] {
         let begun = run(&health, now, 6, &[2, 2, 40]);
-        assert!(standing(&health, begun), "before {minutes} min");
+        assert!(quarantined(&health, begun), "before {minutes} min");
         // The quarantined bookie receives no adds.
         let hold = Duration::from_secs(60 * minutes);
-        assert!(standing(&health, begun + hold - Duration::from_secs(2)), "{minutes} min");
-        assert!(!standing(&health, begun + hold), "it is tried again after {minutes} min");
+        assert!(quarantined(&health, begun + hold - Duration::from_secs(2)), "{minutes} min");
+        assert!(!quarantined(&health, begun + hold), "it is tried again after {minutes} min");
         now = begun + hold;
     }
-    assert_eq!(health.verdicts(), 8);
+    assert_eq!(health.quarantines(), 8);
 }
 
 #[test]
-fn whoever_was_fast_for_as_long_as_it_was_away_begins_anew() {
+fn doubling_resets_after_being_fast_for_the_quarantine_duration() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 6, &[2, 2, 40]) + QUARANTINE.first;
     let now = run(&health, now, 6, &[2, 2, 40]) + QUARANTINE.first * 2;
     let short = run(&health, now, 60, &[2, 2, 2]);
     let begun = run(&health, short, 12, &[2, 2, 40]);
-    assert!(standing(&health, begun + QUARANTINE.first * 3), "one fast minute proves nothing after two away");
+    assert!(
+        quarantined(&health, begun + QUARANTINE.first * 3),
+        "one fast minute proves nothing after two away"
+    );
     let now = run(&health, begun + QUARANTINE.first * 4, 245, &[2, 2, 2]);
     let begun = run(&health, now, 12, &[2, 2, 40]);
-    assert!(standing(&health, begun));
-    assert!(!standing(&health, begun + QUARANTINE.first), "four fast minutes do after four");
+    assert!(quarantined(&health, begun));
+    assert!(!quarantined(&health, begun + QUARANTINE.first), "four fast minutes do after four");
 }
 
 #[test]
-fn whoever_stays_because_there_is_nobody_else_is_cleared_by_being_fast() {
+fn quarantined_bookie_that_becomes_fast_is_released_early() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 6, &[2, 2, 40]);
     // Release requires a fast average for a full five seconds.
     let now = run(&health, now, 5, &[2, 2, 2]);
-    assert!(standing(&health, now));
+    assert!(quarantined(&health, now));
     let now = run(&health, now, 8, &[2, 2, 2]);
-    assert!(!standing(&health, now));
+    assert!(!quarantined(&health, now));
 }
 
 #[test]
-fn a_verdict_is_told_when_it_comes_and_again_while_it_stands() {
+fn generation_advances_at_and_during_a_quarantine() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 4, &[2, 2, 40]);
-    assert_eq!(health.told(), 0);
+    assert_eq!(health.generation(), 0);
     let now = run(&health, now, 3, &[2, 2, 40]);
-    assert_eq!((health.told(), health.verdicts()), (1, 1));
+    assert_eq!((health.generation(), health.quarantines()), (1, 1));
     run(&health, now, 10, &[2, 2, 40]);
-    assert_eq!((health.told(), health.verdicts()), (3, 1));
+    assert_eq!((health.generation(), health.quarantines()), (3, 1));
 }
 
 #[test]
-fn the_median_is_reckoned_once_a_tick_and_not_for_every_answer() {
+fn median_is_cached() {
     let (health, start) = (Health::default(), Instant::now());
     run(&health, start, 1, &[2, 2, 2]);
-    let reckoned = || health.tracks.lock().median;
+    let computed = || health.tracks.lock().median;
     let at = start + Duration::from_secs(1);
     health.answered(&id(0), Duration::from_millis(2), at);
-    assert_eq!(reckoned(), Some((at, Some(Duration::from_millis(2)))));
+    assert_eq!(computed(), Some((at, Some(Duration::from_millis(2)))));
     for n in 0..1000 {
-        health.answered(&id(n % 3), Duration::from_millis(80), at + TICK / 2);
+        health.answered(&id(n % 3), Duration::from_millis(80), at + MEDIAN_CACHE_TTL / 2);
     }
-    assert_eq!(reckoned(), Some((at, Some(Duration::from_millis(2)))), "the tick is not over");
-    health.answered(&id(0), Duration::from_millis(80), at + TICK);
-    let (when, median) = reckoned().unwrap();
-    assert!(when == at + TICK && median > Some(Duration::from_millis(70)), "{median:?}");
+    assert_eq!(computed(), Some((at, Some(Duration::from_millis(2)))), "the tick is not over");
+    health.answered(&id(0), Duration::from_millis(80), at + MEDIAN_CACHE_TTL);
+    let (when, median) = computed().unwrap();
+    assert!(when == at + MEDIAN_CACHE_TTL && median > Some(Duration::from_millis(70)), "{median:?}");
 }

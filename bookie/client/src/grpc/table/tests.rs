@@ -62,7 +62,7 @@ fn two() -> Packed {
 }
 
 #[test]
-fn the_bytes_are_these() {
+fn golden_bytes() {
     let add = Add {
         ledger: LedgerId(0x0102),
         term: Term(3),
@@ -83,7 +83,7 @@ fn the_bytes_are_these() {
 }
 
 #[test]
-fn what_is_no_table_is_told_apart() {
+fn each_kind_of_malformed_table_has_its_own_error() {
     let good = two();
     assert!(received(good.clone()).is_ok());
     assert_eq!(received(changed(&good, 0, b"GMEN")), Err(TableError::Magic));
@@ -108,7 +108,7 @@ fn what_is_no_table_is_told_apart() {
 }
 
 #[test]
-fn a_count_without_rows_costs_nothing() {
+fn oversized_counts_are_rejected_before_allocating() {
     let good = two();
     assert_eq!(received(changed(&good, 8, &[0xff; 4])), Err(TableError::Short));
     assert_eq!(received(changed(&good, HEAD + 32, &[0xff; 4])), Err(TableError::Row(1)));
@@ -120,7 +120,7 @@ fn a_count_without_rows_costs_nothing() {
 }
 
 #[test]
-fn the_highest_number_is_no_id() {
+fn u64_max_is_not_a_valid_entry_id() {
     let good = two();
     assert!(received(changed(&good, HEAD + ROW, &(u64::MAX - 1).to_le_bytes())).is_ok());
     assert_eq!(received(changed(&good, HEAD + ROW, &[0xff; 8])), Err(TableError::Row(2)));
@@ -135,7 +135,7 @@ fn an_entry_of_an_unknown_kind_is_refused_alone() {
 }
 
 #[test]
-fn damaged_attributes_are_no_attributes() {
+fn corrupt_attributes_fail_their_checksum() {
     let add = Add {
         ledger: LedgerId(1),
         term: Term(1),
@@ -174,14 +174,14 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn adds_come_back(incarnation: u64, adds in prop::collection::vec(any_add(), 0..5)) {
+    fn adds_round_trip(incarnation: u64, adds in prop::collection::vec(any_add(), 0..5)) {
         let (of, back) = received(pack_adds(Incarnation(incarnation), &adds)).unwrap();
         prop_assert_eq!(of, Incarnation(incarnation));
         prop_assert_eq!(back, adds.into_iter().map(Ok).collect::<Vec<_>>());
     }
 
     #[test]
-    fn it_does_not_matter_where_the_data_were_cut(adds in prop::collection::vec(any_add(), 1..5), cuts in prop::collection::vec(1..80_usize, 1..9)) {
+    fn buffer_boundaries_do_not_affect_decoding(adds in prop::collection::vec(any_add(), 1..5), cuts in prop::collection::vec(1..80_usize, 1..9)) {
         let (table, mut data) = pack_adds(Incarnation(1), &adds).into_blob();
         let mut cuts = cuts.into_iter().cycle();
         let mut pieces = Vec::new();
@@ -193,7 +193,7 @@ proptest! {
     }
 
     #[test]
-    fn entries_come_back(ledger: u64, entries in prop::collection::vec(any_entry(), 0..5)) {
+    fn entries_round_trip(ledger: u64, entries in prop::collection::vec(any_entry(), 0..5)) {
         let entries: Vec<Entry> = entries.into_iter().map(|(id, payload)| entry(ledger, id, payload)).collect();
         let back = unpack_entries(pack_entries(LedgerId(ledger), &entries)).unwrap();
         prop_assert_eq!(back, (LedgerId(ledger), entries));
@@ -201,7 +201,7 @@ proptest! {
 
     /// Random rows with a valid header and checksum never cause a panic or yield more entries than rows.
     #[test]
-    fn noise_is_survived(adds: bool, count in 0_u32..6, rows in prop::collection::vec(any::<u8>(), 0..300), data in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn random_rows_never_panic(adds: bool, count in 0_u32..6, rows in prop::collection::vec(any::<u8>(), 0..300), data in prop::collection::vec(any::<u8>(), 0..100)) {
         let mut table = BytesMut::new();
         head(&mut table, if adds { ADDS } else { ENTRIES }, count as usize, data.len(), 1);
         table.put_slice(&rows);

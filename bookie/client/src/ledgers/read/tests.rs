@@ -43,7 +43,7 @@ fn slow(bookies: &MemoryBookies, at: usize) {
 }
 
 #[tokio::test]
-async fn a_slow_holder_costs_a_percentile_and_not_a_deadline() {
+async fn slow_bookie_delays_a_read_only_by_the_hedge_delay() {
     let (bookies, view) = world(&[0, 1, 2]).await;
     let hedge = Hedge::default();
     for _ in 0..100 {
@@ -59,18 +59,18 @@ async fn a_slow_holder_costs_a_percentile_and_not_a_deadline() {
 }
 
 #[tokio::test]
-async fn when_the_budget_is_spent_a_slow_holder_costs_its_patience() {
+async fn without_budget_the_hedge_waits_for_the_maximum_delay() {
     let (bookies, view) = world(&[0, 1, 2]).await;
     slow(&bookies, 0);
     let hedge = Hedge::default();
     while hedge.spend(ReadClass::Tail) {}
     let start = Instant::now();
     assert_eq!(read(&bookies, &view, &hedge).await, Ok(vec![entry()]));
-    assert!(start.elapsed() >= PATIENCE);
+    assert!(start.elapsed() >= HEDGE_DELAY_MAX);
 }
 
 #[tokio::test]
-async fn a_no_asks_the_next_at_once_and_absence_needs_a_quorum() {
+async fn not_found_tries_the_next_bookie_and_absence_needs_a_quorum() {
     let (bookies, view) = world(&[2]).await;
     let (hedge, start) = (Hedge::default(), Instant::now());
     assert_eq!(read(&bookies, &view, &hedge).await, Ok(vec![entry()]));

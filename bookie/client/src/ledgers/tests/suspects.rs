@@ -15,23 +15,23 @@ async fn left_by_one(w: &World) -> Open {
     o
 }
 
-fn told(w: &World, o: &mut Open, bookie: usize, why: Suspicion) -> Copies {
+fn copies_after_probe(w: &World, o: &mut Open, bookie: usize, why: Suspicion) -> Copies {
     o.writer.probe(&[suspect(&w.bookies.refs()[bookie], why)]);
     o.writer.progress().copies
 }
 
 #[tokio::test]
-async fn repair_is_due_when_a_former_member_is_lost_and_not_for_a_stranger() {
+async fn repair_is_due_for_a_lost_former_member_but_not_for_an_unrelated_bookie() {
     let w = world(5, THREE);
     let mut o = left_by_one(&w).await;
-    assert_eq!(told(&w, &mut o, 4, Suspicion::Lost), Copies::Full);
-    assert_eq!(told(&w, &mut o, 1, Suspicion::Lost), Copies::RepairDue);
+    assert_eq!(copies_after_probe(&w, &mut o, 4, Suspicion::Lost), Copies::Full);
+    assert_eq!(copies_after_probe(&w, &mut o, 1, Suspicion::Lost), Copies::RepairDue);
 }
 
 #[tokio::test]
 async fn without_a_spare_lost_copies_wait_and_damaged_ones_do_not() {
     let w = world(3, THREE);
     let mut o = left_by_one(&w).await;
-    assert_eq!(told(&w, &mut o, 1, Suspicion::Lost), Copies::Vacant);
-    assert_eq!(told(&w, &mut o, 0, Suspicion::Damaged), Copies::RepairDue);
+    assert_eq!(copies_after_probe(&w, &mut o, 1, Suspicion::Lost), Copies::Vacant);
+    assert_eq!(copies_after_probe(&w, &mut o, 0, Suspicion::Damaged), Copies::RepairDue);
 }

@@ -106,7 +106,7 @@ fn slow_among(slow: &str, others: &[&str]) -> Arc<Health> {
 }
 
 #[tokio::test]
-async fn a_slow_member_is_replaced_by_somebody_better_or_by_nobody() {
+async fn slow_member_is_replaced_only_by_a_better_bookie() {
     let health = slow_among("a1", &["a2", "b1", "c1"]);
     let instead = |names: &[&str], member: &str, room: Room| {
         let mut view = view(names);
@@ -129,7 +129,7 @@ async fn a_slow_member_is_replaced_by_somebody_better_or_by_nobody() {
 }
 
 #[tokio::test]
-async fn nobody_slow_is_left_for_the_new_store_of_a_machine_that_is_still_a_member() {
+async fn slow_member_is_not_replaced_by_a_new_incarnation_of_another_member() {
     let health = slow_among("a1", &["a2", "a3"]);
     let members = refs(&["a1", "a2", "a3"]);
     let mut view = view(&["a1", "a2", "a3"]);
@@ -155,7 +155,7 @@ async fn a_slow_bookie_is_taken_only_when_there_is_no_other() {
 }
 
 #[test]
-fn a_nearly_full_bookie_is_spared_and_a_full_one_comes_last() {
+fn nearly_full_bookie_is_avoided_and_a_full_one_comes_last() {
     let of = |room: Room, names: &[&str], seed| {
         let mut view = view(names);
         view.bookies.get_mut(&id("a1")).unwrap().record.as_mut().unwrap().room = room;
@@ -179,7 +179,7 @@ fn a_nearly_full_bookie_is_spared_and_a_full_one_comes_last() {
 }
 
 #[test]
-fn racks_differ_within_a_zone_and_room_draws() {
+fn racks_differ_within_a_zone_and_larger_volumes_are_preferred() {
     let mut view = view(&["a1", "a2", "a3", "a4"]);
     for (name, rack) in [("a1", "r1"), ("a2", "r1"), ("a3", "r2"), ("a4", "r2")] {
         view.bookies.get_mut(&id(name)).unwrap().record.as_mut().unwrap().labels.rack = rack.into();
@@ -199,7 +199,7 @@ proptest! {
     /// For any set of bookies, the chosen ones are distinct and the first of them cover as many zones as
     /// possible.
     #[test]
-    fn the_rule_holds(counts in prop::collection::vec(0_usize..4, 1..6), wanted in 1_usize..8, seed: u64) {
+    fn chosen_bookies_are_distinct_and_spread_over_zones(counts in prop::collection::vec(0_usize..4, 1..6), wanted in 1_usize..8, seed: u64) {
         let names: Vec<String> = counts.iter().enumerate()
             .flat_map(|(zone, count)| (0..*count).map(move |n| format!("{}{n}", char::from(b'a' + zone as u8))))
             .collect();
@@ -216,7 +216,7 @@ proptest! {
 }
 
 #[test]
-fn only_who_is_gone_or_lost_is_given_up() {
+fn only_gone_and_lost_bookies_count_as_removed() {
     for (state, given_up) in [
         (NodeState::ReadWrite, false),
         (NodeState::ReadOnly, false),

@@ -122,7 +122,7 @@ async fn without_a_spare_nothing_is_published_and_the_reason_is_named() {
 }
 
 #[tokio::test]
-async fn an_entry_that_no_holder_can_give_stops_its_job_and_damage_is_not_copied() {
+async fn unreadable_entry_stops_its_job_and_corruption_is_not_copied() {
     let bookies = MemoryBookies::new(4);
     let refs = bookies.refs();
     give(&bookies, &refs[0], 0..=LAST);
@@ -144,7 +144,7 @@ async fn an_entry_that_no_holder_can_give_stops_its_job_and_damage_is_not_copied
 }
 
 #[tokio::test]
-async fn terms_stay_and_a_destination_that_lies_is_found_out() {
+async fn repair_keeps_terms_and_detects_a_hidden_loss_on_the_destination() {
     let bookies = MemoryBookies::new(3);
     let refs = bookies.refs();
     give(&bookies, &refs[0], 0..=LAST);
@@ -170,7 +170,7 @@ async fn terms_stay_and_a_destination_that_lies_is_found_out() {
     bookies.wipe(&refs[2].id, false);
     let placement = StaticPlacement::new(refs.clone());
     let means = means(&bookies, &placement);
-    let proof = prove(&means, &before, &job, &refs[2]).await;
+    let proof = verify(&means, &before, &job, &refs[2]).await;
     assert_eq!(proof, Err(Stuck::Unproven(refs[2].clone(), EntryId(0))));
 }
 

@@ -67,7 +67,7 @@ fn a_vacancy_a_lag_and_a_lost_store_each_make_a_job() {
 }
 
 #[test]
-fn who_is_away_is_waited_for() {
+fn repair_waits_for_an_unreachable_member() {
     let l = ledger(9, &[(0, [Some(1), Some(2), Some(3)])], &[(3, None, 2)]);
     let found = needs(&l, |b| if *b == bookie(3) { Standing::Away } else { Standing::Sound });
     assert_eq!(found, Needs { jobs: Vec::new(), waiting: 1 });
@@ -84,7 +84,7 @@ fn an_empty_ledger_and_a_fragment_beyond_the_end_need_nothing() {
 }
 
 #[test]
-fn what_is_missing_is_found_by_the_write_sets() {
+fn missing_entries_follow_the_write_sets() {
     let job = Job { fragment: 0, slot: 1, ids: ids(10, 20), keep: None, copies: 1 };
     let all = QuorumSpec::new(3, 3, 2).unwrap();
     assert_eq!(first_missing(all, &job, &[ids(0, 12), ids(13, 30)]), None);
@@ -99,16 +99,19 @@ fn what_is_missing_is_found_by_the_write_sets() {
 }
 
 #[test]
-fn what_a_member_has_from_another_slot_counts_for_nobody() {
+fn copies_outside_the_write_set_do_not_count() {
     // Slot 1 of 3 should hold entries 3, 4, 6, 7 and 9. The bookie in slot 0 has them all, because they were
     // in flight to the slot that it had before.
     let job = Job { fragment: 1, slot: 1, ids: ids(3, 9), keep: None, copies: 0 };
     let striped = QuorumSpec::new(3, 2, 2).unwrap();
     let before = (0, vec![ids(3, 9)]);
-    assert_eq!(first_alone(striped, &job, std::slice::from_ref(&before)), Some(EntryId(4)));
-    assert_eq!(first_alone(striped, &job, &[before.clone(), (2, vec![ids(4, 5)])]), Some(EntryId(7)));
-    assert_eq!(first_alone(striped, &job, &[before, (2, vec![ids(4, 5), ids(7, 8)])]), None);
-    assert_eq!(first_alone(striped, &job, &[]), Some(EntryId(3)));
+    assert_eq!(first_without_other_copy(striped, &job, std::slice::from_ref(&before)), Some(EntryId(4)));
+    assert_eq!(
+        first_without_other_copy(striped, &job, &[before.clone(), (2, vec![ids(4, 5)])]),
+        Some(EntryId(7))
+    );
+    assert_eq!(first_without_other_copy(striped, &job, &[before, (2, vec![ids(4, 5), ids(7, 8)])]), None);
+    assert_eq!(first_without_other_copy(striped, &job, &[]), Some(EntryId(3)));
 }
 
 #[test]

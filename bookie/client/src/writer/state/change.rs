@@ -99,7 +99,7 @@ impl State {
             return;
         }
         // Do this even if no slot is vacant: an excluded bookie may be the only spare at the next failure.
-        self.shunned.clear();
+        self.excluded.clear();
         let vacant = self.vacant();
         let room = self.record.fragments.len() < self.limits.fragments_max;
         if !vacant.is_empty() && room {
@@ -141,7 +141,7 @@ impl State {
             range.last.is_none_or(|last| range.first <= last)
                 && (range.last.is_some() || vacant.contains(range.slot))
         });
-        repair.extend(&self.owed);
+        repair.extend(&self.unrecorded_losses);
         for slot in self.quorum.all().iter() {
             let lagging = |p: &&Pending| {
                 p.entry.id < self.acked_end
@@ -189,7 +189,7 @@ impl State {
     /// Returns the ranges lost by `leaving` bookies that reported the loss while their removal was being
     /// committed, so that `recorded` omits them. The record and the LAC are unchanged since the change was
     /// planned, so ranges that it did record compare equal.
-    fn lost_meanwhile(&self, leaving: SlotSet, recorded: &[RepairRange]) -> Vec<RepairRange> {
+    fn lost_during_commit(&self, leaving: SlotSet, recorded: &[RepairRange]) -> Vec<RepairRange> {
         let lost = self.lost.and(leaving);
         let ranges = lost.iter().flat_map(|slot| self.lost_ranges(slot));
         ranges.filter(|range| !recorded.contains(range)).collect()
@@ -217,9 +217,9 @@ impl State {
     ) {
         // The committed record includes the previous unrecorded losses. Save those reported during the commit
         // before the slots are overwritten.
-        self.owed = self.lost_meanwhile(replaced, &repair);
+        self.unrecorded_losses = self.lost_during_commit(replaced, &repair);
         if active(Mutant::LateLossForgotten) {
-            self.owed.clear();
+            self.unrecorded_losses.clear();
         }
         self.record.fragments = fragments;
         self.record.repair = repair;
@@ -227,7 +227,7 @@ impl State {
         let ensemble = self.record.last_fragment().ensemble.clone();
         for slot in replaced.iter() {
             let generation = self.slots[slot as usize].generation + 1;
-            self.shunned.extend(self.slots[slot as usize].bookie.take());
+            self.excluded.extend(self.slots[slot as usize].bookie.take());
             self.slots[slot as usize] =
                 Slot { bookie: ensemble[slot as usize].clone(), generation, introduced: false };
         }

@@ -168,10 +168,10 @@ pub struct State {
     pub(super) lost: SlotSet,
     /// Losses that bookies reported while the change that removed them was being committed. The next change
     /// or the close records them. They are kept as ranges because these bookies no longer occupy a slot.
-    pub(super) owed: Vec<RepairRange>,
+    pub(super) unrecorded_losses: Vec<RepairRange>,
     /// Bookies replaced since the last readmission. Without this list, two broken bookies would replace each
     /// other forever.
-    pub(super) shunned: Vec<BookieRef>,
+    pub(super) excluded: Vec<BookieRef>,
     pub(super) disk_full: bool,
     pub(super) change: Option<Change>,
     pub(super) status: Status,
@@ -209,8 +209,8 @@ impl State {
             bytes_lagging: 0,
             failed: SlotSet::EMPTY,
             lost: SlotSet::EMPTY,
-            owed: Vec::new(),
-            shunned: Vec::new(),
+            unrecorded_losses: Vec::new(),
+            excluded: Vec::new(),
             disk_full: false,
             change: None,
             status: Status::Open,
@@ -294,12 +294,12 @@ impl State {
     /// Returns whether [`State::on_readmit`] has work to do. The driver then starts the readmission timer.
     #[must_use]
     pub fn awaits_readmission(&self) -> bool {
-        self.status == Status::Open && !(self.shunned.is_empty() && self.vacant().is_empty())
+        self.status == Status::Open && !(self.excluded.is_empty() && self.vacant().is_empty())
     }
 
     /// Returns the bookies that placement must exclude: the current ensemble and recently replaced members.
     pub fn members(&self) -> impl Iterator<Item = &BookieRef> {
-        self.slots.iter().filter_map(|slot| slot.bookie.as_ref()).chain(&self.shunned)
+        self.slots.iter().filter_map(|slot| slot.bookie.as_ref()).chain(&self.excluded)
     }
 
     /// Bookies that stay when `leaving` are replaced.
@@ -312,7 +312,7 @@ impl State {
     /// Returns the replication status of the acknowledged entries.
     #[must_use]
     pub fn copies(&self) -> Copies {
-        let none_due = self.record.repair.is_empty() && self.owed.is_empty();
+        let none_due = self.record.repair.is_empty() && self.unrecorded_losses.is_empty();
         match (self.vacant().is_empty(), none_due) {
             (false, _) => Copies::Vacant,
             (true, false) => Copies::RepairDue,

@@ -7,8 +7,8 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
 }
 
 /// Entries 0 and 1 are on all three slots.
-fn of_three_with_two_entries() -> Story {
-    let mut s = Story::of_three();
+fn of_three_with_two_entries() -> Harness {
+    let mut s = Harness::of_three();
     s.append(&[1, 1]).unwrap();
     (0..3).for_each(|slot| s.acks(slot, 0, 0, 1));
     s
@@ -16,7 +16,7 @@ fn of_three_with_two_entries() -> Story {
 
 /// The bookie in slot 2 is unreachable. While its replacement is being committed, it answers with a new
 /// incarnation.
-fn told_meanwhile() -> Story {
+fn loss_reported_during_commit() -> Harness {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
     assert_eq!(s.replaced_by(&[(2, 7)]).unwrap().repair, [], "an unreachable bookie keeps its data");
@@ -28,8 +28,8 @@ fn told_meanwhile() -> Story {
 }
 
 #[test]
-fn a_loss_told_while_its_slot_is_being_replaced_is_recorded_by_the_close() {
-    let mut s = told_meanwhile();
+fn late_loss_is_recorded_by_the_close() {
+    let mut s = loss_reported_during_commit();
     assert_eq!((s.asks_for(), s.state.changing()), (None, false), "no write of metadata for this alone");
     assert_eq!(s.state.copies(), Copies::RepairDue, "its owner closes it early");
     s.append(&[1]).unwrap();
@@ -40,8 +40,8 @@ fn a_loss_told_while_its_slot_is_being_replaced_is_recorded_by_the_close() {
 }
 
 #[test]
-fn a_loss_told_while_its_slot_is_being_replaced_is_recorded_by_the_next_change_and_once() {
-    let mut s = told_meanwhile();
+fn late_loss_is_recorded_once_by_the_next_change() {
+    let mut s = loss_reported_during_commit();
     s.fails(0, GONE);
     assert_eq!(s.replaced_by(&[(0, 8)]).unwrap().repair, [range(0, 1, 2)]);
     s.outcome(ChangeOutcome::Committed(Revision(3)));
@@ -50,8 +50,8 @@ fn a_loss_told_while_its_slot_is_being_replaced_is_recorded_by_the_next_change_a
 }
 
 #[test]
-fn a_loss_told_meanwhile_is_kept_when_the_next_change_is_lost_to_a_repair() {
-    let mut s = told_meanwhile();
+fn late_loss_survives_a_race_with_repair() {
+    let mut s = loss_reported_during_commit();
     s.fails(0, GONE);
     s.replaced_by(&[(0, 8)]).unwrap();
     let swapped = Box::new(s.state.record().clone());
@@ -60,7 +60,7 @@ fn a_loss_told_meanwhile_is_kept_when_the_next_change_is_lost_to_a_repair() {
 }
 
 #[test]
-fn a_loss_told_meanwhile_is_in_the_change_that_waits_already() {
+fn late_loss_is_recorded_by_an_already_queued_change() {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
     s.replaced_by(&[(2, 7)]).unwrap();
@@ -72,7 +72,7 @@ fn a_loss_told_meanwhile_is_in_the_change_that_waits_already() {
 }
 
 #[test]
-fn a_loss_that_the_change_records_is_not_owed_beside_it() {
+fn recorded_loss_is_not_recorded_again() {
     let mut s = of_three_with_two_entries();
     s.fails(2, AddError::WrongIncarnation);
     assert_eq!(s.replaced_by(&[(2, 7)]).unwrap().repair, [range(0, 1, 2)]);
@@ -83,7 +83,7 @@ fn a_loss_that_the_change_records_is_not_owed_beside_it() {
 }
 
 #[test]
-fn a_slow_bookie_that_turns_out_to_have_lost_its_store_owes_all_of_it() {
+fn data_loss_of_a_slow_bookie_marks_all_its_entries_for_repair() {
     let mut s = of_three_with_two_entries();
     s.out.clear();
     assert!(s.state.on_slow(2, bookie(7), &mut s.out));
@@ -94,7 +94,7 @@ fn a_slow_bookie_that_turns_out_to_have_lost_its_store_owes_all_of_it() {
 }
 
 #[test]
-fn a_loss_told_meanwhile_is_in_the_close_of_a_writer_that_failed() {
+fn late_loss_is_recorded_when_a_failed_writer_closes() {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
     s.replaced_by(&[(2, 7)]).unwrap();
@@ -106,8 +106,8 @@ fn a_loss_told_meanwhile_is_in_the_close_of_a_writer_that_failed() {
 }
 
 #[test]
-fn nothing_is_owed_by_who_held_nothing() {
-    let mut s = Story::of_three();
+fn loss_without_acknowledged_entries_needs_no_repair() {
+    let mut s = Harness::of_three();
     s.append(&[1]).unwrap();
     s.fails(2, GONE);
     s.replaced_by(&[(2, 7)]).unwrap();
@@ -120,7 +120,7 @@ fn nothing_is_owed_by_who_held_nothing() {
 }
 
 #[test]
-fn who_left_came_back_and_lost_its_store_owes_its_first_tenure_as_well() {
+fn data_loss_after_rejoining_also_covers_earlier_fragments() {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
     s.replaced_by(&[]).unwrap();

@@ -50,7 +50,7 @@ struct Original<T> {
 
 /// An interned value, which is never freed. Within a thread, two values of one type are equal exactly if
 /// their numbers are.
-pub(super) struct Kept<T: 'static> {
+pub(super) struct Interned<T: 'static> {
     original: &'static Original<T>,
 }
 
@@ -58,31 +58,32 @@ thread_local! {
     static ALL: RefCell<Table<TypeId, Box<dyn Any>>> = RefCell::default();
 }
 
-pub(super) fn keep<T: Hash + Eq>(value: T) -> Kept<T> {
+pub(super) fn intern<T: Hash + Eq>(value: T) -> Interned<T> {
     ALL.with_borrow_mut(|all| {
-        let of_type = all.entry(TypeId::of::<T>()).or_insert_with(|| Box::<Table<&T, Kept<T>>>::default());
-        let of_type: &mut Table<&T, Kept<T>> = of_type.downcast_mut().expect("the key is the type");
-        if let Some(kept) = of_type.get(&value) {
-            return *kept;
+        let of_type =
+            all.entry(TypeId::of::<T>()).or_insert_with(|| Box::<Table<&T, Interned<T>>>::default());
+        let of_type: &mut Table<&T, Interned<T>> = of_type.downcast_mut().expect("the key is the type");
+        if let Some(interned) = of_type.get(&value) {
+            return *interned;
         }
         let number = u32::try_from(of_type.len()).expect("memory ends sooner");
         let original = &*Box::leak(Box::new(Original { number, value, permuted: OnceCell::new() }));
-        *of_type.entry(&original.value).or_insert(Kept { original })
+        *of_type.entry(&original.value).or_insert(Interned { original })
     })
 }
 
-impl<T: Hash + Eq> Kept<T> {
+impl<T: Hash + Eq> Interned<T> {
     pub(super) fn number(self) -> u32 {
         self.original.number
     }
 
     /// Returns the numbers of this value under each of the [`PERMUTATIONS`].
     pub(super) fn numbers(self, permuted: fn(&T, &[u32]) -> T) -> &'static [u32; PERMUTATIONS.len()] {
-        self.original.permuted.get_or_init(|| PERMUTATIONS.map(|to| keep(permuted(&self, &to)).number()))
+        self.original.permuted.get_or_init(|| PERMUTATIONS.map(|to| intern(permuted(&self, &to)).number()))
     }
 }
 
-impl<T> Deref for Kept<T> {
+impl<T> Deref for Interned<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -90,29 +91,29 @@ impl<T> Deref for Kept<T> {
     }
 }
 
-impl<T> Clone for Kept<T> {
+impl<T> Clone for Interned<T> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<T> Copy for Kept<T> {}
+impl<T> Copy for Interned<T> {}
 
-impl<T> PartialEq for Kept<T> {
+impl<T> PartialEq for Interned<T> {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self.original, other.original)
     }
 }
 
-impl<T> Eq for Kept<T> {}
+impl<T> Eq for Interned<T> {}
 
-impl<T> Hash for Kept<T> {
+impl<T> Hash for Interned<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u32(self.original.number);
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Kept<T> {
+impl<T: fmt::Debug> fmt::Debug for Interned<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.original.value.fmt(f)
     }

@@ -26,7 +26,7 @@ fn with_a_full_one(quorum: (u32, u32, u32)) -> (World, Arc<LastIsFull>) {
 }
 
 #[tokio::test]
-async fn messages_go_around_a_full_bookie_where_the_others_are_enough() {
+async fn topic_ledgers_skip_a_full_bookie_if_the_ack_quorum_remains() {
     let members = |quorum, kind| {
         let (w, _) = with_a_full_one(quorum);
         let plan = w.client.plan_create(LedgerId(1), LedgerAttributes { kind, ..attributes() }).unwrap();

@@ -1,7 +1,7 @@
 //! Collects the failed and unanswered calls of a recovery attempt, so that its error can name the bookies
 //! that need attention. No protocol decision depends on this.
 
-use super::Happened;
+use super::Event;
 use super::state::Effect;
 use crate::record::LedgerRecord;
 use crate::rpc::{AddError, ControlError, ReadAnswer};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 const STORE_LOST: &str = "has lost its data (incarnation mismatch)";
 
 #[derive(Default)]
-pub(super) struct Obstacles {
+pub(super) struct Diagnostics {
     /// Outstanding calls: slot, generation and bookie.
     unanswered: Vec<((u32, u32), BookieId)>,
     refusals: BTreeSet<(BookieId, String)>,
@@ -19,7 +19,7 @@ pub(super) struct Obstacles {
     last: Option<EntryId>,
 }
 
-impl Obstacles {
+impl Diagnostics {
     pub(super) fn on_call(&mut self, call: &Effect) {
         match call {
             Effect::Fence { slot, to, .. } | Effect::Read { slot, to, .. } => {
@@ -31,12 +31,12 @@ impl Obstacles {
         }
     }
 
-    pub(super) fn on_answer(&mut self, ledger: LedgerId, answer: &Happened) {
+    pub(super) fn on_answer(&mut self, ledger: LedgerId, answer: &Event) {
         let tenure = match answer {
-            Happened::Tail(slot, _) | Happened::Read(slot, ..) => (*slot, 0),
-            Happened::Added(slot, generation, ..) => (*slot, *generation),
-            Happened::Last(Some(_)) => return self.last = None,
-            Happened::Last(None) | Happened::Patience | Happened::Deadline => return,
+            Event::Tail(slot, _) | Event::Read(slot, ..) => (*slot, 0),
+            Event::Added(slot, generation, ..) => (*slot, *generation),
+            Event::Last(Some(_)) => return self.last = None,
+            Event::Last(None) | Event::Patience | Event::Deadline => return,
         };
         if let Some(at) = self.unanswered.iter().position(|(asked, _)| *asked == tenure) {
             let (_, bookie) = self.unanswered.remove(at);
@@ -44,7 +44,7 @@ impl Obstacles {
         }
     }
 
-    pub(super) fn in_words(mut self, record: &LedgerRecord) -> String {
+    pub(super) fn describe(mut self, record: &LedgerRecord) -> String {
         for (_, bookie) in self.unanswered {
             self.refusals.insert((bookie, "has not answered".to_owned()));
         }
@@ -53,23 +53,21 @@ impl Obstacles {
     }
 }
 
-fn refusal(ledger: LedgerId, answer: &Happened) -> Option<String> {
+fn refusal(ledger: LedgerId, answer: &Event) -> Option<String> {
     Some(match answer {
-        Happened::Tail(_, Err(ControlError::WrongIncarnation))
-        | Happened::Added(.., Err(AddError::WrongIncarnation)) => STORE_LOST.to_owned(),
-        Happened::Tail(_, Err(ControlError::Unknown(why))) => format!("has not confirmed the fence ({why})"),
-        Happened::Tail(_, Err(error)) => format!("has not confirmed the fence ({error})"),
+        Event::Tail(_, Err(ControlError::WrongIncarnation))
+        | Event::Added(.., Err(AddError::WrongIncarnation)) => STORE_LOST.to_owned(),
+        Event::Tail(_, Err(ControlError::Unknown(why))) => format!("has not confirmed the fence ({why})"),
+        Event::Tail(_, Err(error)) => format!("has not confirmed the fence ({error})"),
         // Corruption at or below the LAC does not affect where the ledger ends.
-        Happened::Tail(_, Ok(tail)) if tail.lacks || tail.doubtful.last().map(|run| run.last) > tail.lac => {
+        Event::Tail(_, Ok(tail)) if tail.lacks || tail.doubtful.last().map(|run| run.last) > tail.lac => {
             "has corrupt or missing data at the end of the ledger".to_owned()
         }
-        Happened::Read(.., ReadAnswer::Found(entries))
-            if entries.first().is_some_and(|e| e.verify(ledger)) =>
-        {
+        Event::Read(.., ReadAnswer::Found(entries)) if entries.first().is_some_and(|e| e.verify(ledger)) => {
             return None;
         }
-        Happened::Read(_, id, _) => format!("cannot read entry {id}"),
-        Happened::Added(.., Err(error)) => format!("rejected the write-back ({error})"),
+        Event::Read(_, id, _) => format!("cannot read entry {id}"),
+        Event::Added(.., Err(error)) => format!("rejected the write-back ({error})"),
         _ => return None,
     })
 }

@@ -27,38 +27,38 @@ use tonic::{Status, Streaming};
 
 /// The request queue and message types of one kind of stream. Methods that take `self` run under the stream's
 /// lock and must be short.
-pub(super) trait Traffic: Send + Sized + 'static {
+pub(super) trait StreamProtocol: Send + Sized + 'static {
     /// The request message.
-    type Up: Send + 'static;
+    type Request: Send + 'static;
     /// The response message.
-    type Down: Send + 'static;
+    type Response: Send + 'static;
     /// Requests taken from the queue and not yet encoded.
     type Batch;
     /// A result together with the means of delivering it to the caller.
-    type Told: Send;
+    type Completion: Send;
     /// Used in the task's name and in logs.
     const NAME: &'static str;
 
     fn open(
         client: BookieClient<Channel>,
         outgoing: Outgoing<Self>,
-    ) -> impl Future<Output = Result<Streaming<Self::Down>, Status>> + Send;
-    fn hello(&self, hello: Hello) -> Self::Up;
-    fn welcome(first: Self::Down) -> Option<Welcome>;
+    ) -> impl Future<Output = Result<Streaming<Self::Response>, Status>> + Send;
+    fn hello(&self, hello: Hello) -> Self::Request;
+    fn welcome(first: Self::Response) -> Option<Welcome>;
     fn opened(&mut self, welcome: &Welcome);
     fn next_batch(&mut self, now: Instant) -> Option<Self::Batch>;
-    fn encode(batch: Self::Batch) -> Self::Up;
+    fn encode(batch: Self::Batch) -> Self::Request;
     fn receive(
         &mut self,
-        down: Self::Down,
+        response: Self::Response,
         now: Instant,
-        told: &mut Vec<Self::Told>,
+        completions: &mut Vec<Self::Completion>,
     ) -> Result<(), Violation>;
-    fn broken(&mut self, why: &'static str, told: &mut Vec<Self::Told>);
-    fn expire(&mut self, now: Instant, told: &mut Vec<Self::Told>);
+    fn broken(&mut self, why: &'static str, completions: &mut Vec<Self::Completion>);
+    fn expire(&mut self, now: Instant, completions: &mut Vec<Self::Completion>);
     fn due(&self) -> Option<Instant>;
-    fn wanting(&self) -> bool;
-    fn tell(told: Self::Told);
+    fn has_queued(&self) -> bool;
+    fn complete(completion: Self::Completion);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,78 +66,84 @@ enum Link {
     Idle,
     Opening,
     Up,
-    Resting,
+    Backoff,
     /// The task group has stopped, so rejected requests complete on the caller's thread.
     Stopped,
 }
 
-struct Inner<T: Traffic> {
-    traffic: T,
+struct Inner<T: StreamProtocol> {
+    protocol: T,
     link: Link,
     /// Incremented when a stream opens or ends. The outgoing half of an older stream ends when it sees the
     /// change.
-    stream: u64,
+    generation: u64,
     /// Wakes the outgoing half when it is waiting for requests.
-    sleeper: Option<Waker>,
+    waker: Option<Waker>,
     /// The time of the task's timer; never later than the earliest request deadline. It stays set when the
     /// queue drains, so that a sequence of single adds does not reset the timer for each add.
     armed: Option<Instant>,
     /// Rejected requests, which the stream's task completes. The calling thread must not, because it may hold
     /// locks that the callback takes.
-    refused: Vec<T::Told>,
+    refused: Vec<T::Completion>,
 }
 
 /// State shared by the callers, the stream's task and the outgoing half.
-pub(super) struct Lane<T: Traffic> {
+pub(super) struct BookieStream<T: StreamProtocol> {
     inner: Mutex<Inner<T>>,
     /// Wakes the task to open the stream, set its timer or complete rejected requests.
     notify: Notify,
 }
 
-impl<T: Traffic> Lane<T> {
+impl<T: StreamProtocol> BookieStream<T> {
     /// Creates the stream and spawns its task.
-    pub(super) fn start(shared: &Arc<Shared>, endpoint: Arc<Endpoint>, traffic: T) -> Arc<Self> {
-        let inner =
-            Inner { traffic, link: Link::Idle, stream: 0, sleeper: None, armed: None, refused: Vec::new() };
-        let lane = Arc::new(Self { inner: Mutex::new(inner), notify: Notify::new() });
-        let (task, shared_) = (lane.clone(), shared.clone());
+    pub(super) fn start(shared: &Arc<Shared>, endpoint: Arc<Endpoint>, protocol: T) -> Arc<Self> {
+        let inner = Inner {
+            protocol,
+            link: Link::Idle,
+            generation: 0,
+            waker: None,
+            armed: None,
+            refused: Vec::new(),
+        };
+        let stream = Arc::new(Self { inner: Mutex::new(inner), notify: Notify::new() });
+        let (task, shared_) = (stream.clone(), shared.clone());
         let _entered = shared.runtime.enter();
         shared.tasks.spawn(format!("bookie-{}", T::NAME), OnFailure::StopProcess, async move {
             task.run(&shared_, &endpoint).await;
         });
-        lane
+        stream
     }
 
     /// Runs `offer` under the lock to queue a request. Its second argument is whether the bookie is
     /// considered reachable. The stream's task completes the request if `offer` rejects it.
-    pub(super) fn offer(&self, offer: impl FnOnce(&mut T, bool) -> Option<T::Told>) {
+    pub(super) fn offer(&self, offer: impl FnOnce(&mut T, bool) -> Option<T::Completion>) {
         let mut inner = self.inner.lock();
-        let reachable = !matches!(inner.link, Link::Resting | Link::Stopped);
-        let mut refused = offer(&mut inner.traffic, reachable);
+        let reachable = !matches!(inner.link, Link::Backoff | Link::Stopped);
+        let mut refused = offer(&mut inner.protocol, reachable);
         if inner.link == Link::Stopped {
             drop(inner);
-            return refused.into_iter().for_each(T::tell);
+            return refused.into_iter().for_each(T::complete);
         }
         let for_task = refused.is_some() || inner.armed.is_none() || inner.link != Link::Up;
         inner.refused.extend(refused.take());
-        let sleeper = inner.sleeper.take();
+        let waker = inner.waker.take();
         drop(inner);
         if for_task {
             self.notify.notify_one();
         }
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
-    fn tell(&self, act: impl FnOnce(&mut Inner<T>, &mut Vec<T::Told>)) {
-        let mut told = Vec::new();
+    fn update(&self, act: impl FnOnce(&mut Inner<T>, &mut Vec<T::Completion>)) {
+        let mut completions = Vec::new();
         {
             let mut inner = self.inner.lock();
-            told.append(&mut inner.refused);
-            act(&mut inner, &mut told);
+            completions.append(&mut inner.refused);
+            act(&mut inner, &mut completions);
         }
-        told.into_iter().for_each(T::tell);
+        completions.into_iter().for_each(T::complete);
     }
 
     async fn run(self: Arc<Self>, shared: &Shared, endpoint: &Endpoint) {
@@ -146,7 +152,7 @@ impl<T: Traffic> Lane<T> {
             let mut failures = 0;
             let mut rng = shared.config.seed.map_or_else(Rng::from_system, Rng::seeded);
             loop {
-                self.wanted().await;
+                self.wait_for_request().await;
                 let why = match self.open(shared, endpoint).await {
                     Ok((mut answers, credit)) => {
                         failures = 0;
@@ -161,8 +167,8 @@ impl<T: Traffic> Lane<T> {
                     }
                 };
                 tracing::info!(bookie = %endpoint.id, lane = T::NAME, %why, "stream to bookie ended");
-                self.rest("bookie cannot be reached");
-                self.resting(shared.config.backoff.delay(failures, &mut rng)).await;
+                self.disconnect("bookie cannot be reached");
+                self.back_off(shared.config.backoff.delay(failures, &mut rng)).await;
                 failures += 1;
             }
         };
@@ -170,32 +176,32 @@ impl<T: Traffic> Lane<T> {
             () = stop.cancelled() => {}
             () = served => {}
         }
-        self.rest("shutting down");
-        self.tell(|inner, _| inner.link = Link::Stopped);
+        self.disconnect("shutting down");
+        self.update(|inner, _| inner.link = Link::Stopped);
     }
 
     fn arm(&self) -> Option<Instant> {
         let mut inner = self.inner.lock();
-        inner.armed = inner.armed.or(inner.traffic.due());
+        inner.armed = inner.armed.or(inner.protocol.due());
         inner.armed
     }
 
     fn expire(&self) {
-        self.tell(|inner, told| {
+        self.update(|inner, completions| {
             inner.armed = None;
-            inner.traffic.expire(Instant::now(), told);
+            inner.protocol.expire(Instant::now(), completions);
         });
     }
 
     /// Waits until a request is queued, then enters `Opening`.
-    async fn wanted(&self) {
+    async fn wait_for_request(&self) {
         loop {
-            let mut wanting = false;
-            self.tell(|inner, _| {
-                wanting = inner.traffic.wanting();
-                inner.link = if wanting { Link::Opening } else { Link::Idle };
+            let mut has_queued = false;
+            self.update(|inner, _| {
+                has_queued = inner.protocol.has_queued();
+                inner.link = if has_queued { Link::Opening } else { Link::Idle };
             });
-            if wanting {
+            if has_queued {
                 return;
             }
             self.notify.notified().await;
@@ -206,13 +212,13 @@ impl<T: Traffic> Lane<T> {
         self: &Arc<Self>,
         shared: &Shared,
         endpoint: &Endpoint,
-    ) -> Result<(Streaming<T::Down>, Welcome), String> {
+    ) -> Result<(Streaming<T::Response>, Welcome), String> {
         let opening = async {
             let channel = endpoint.channel(shared)?;
             let client = shared.client(channel);
             let outgoing = self.outgoing(shared.hello(&endpoint.id));
-            let mut answers = T::open(client, outgoing).await.map_err(|status| said(&status))?;
-            let first = answers.message().await.map_err(|status| said(&status))?;
+            let mut answers = T::open(client, outgoing).await.map_err(|status| describe(&status))?;
+            let first = answers.message().await.map_err(|status| describe(&status))?;
             let welcome = first.and_then(T::welcome).ok_or("the first response was not a welcome message")?;
             shared.check(&endpoint.id, &welcome)?;
             Ok((answers, welcome))
@@ -224,31 +230,31 @@ impl<T: Traffic> Lane<T> {
             tokio::select! {
                 opened = &mut limited => return opened.unwrap_or_else(|_| Err("timed out".to_owned())),
                 () = at(due) => self.expire(),
-                () = self.notify.notified() => self.tell(|_, _| ()),
+                () = self.notify.notified() => self.update(|_, _| ()),
             }
         }
     }
 
     fn outgoing(self: &Arc<Self>, hello: Hello) -> Outgoing<T> {
         let mut inner = self.inner.lock();
-        inner.stream += 1;
-        let hello = Some(inner.traffic.hello(hello));
-        Outgoing { lane: self.clone(), stream: inner.stream, hello }
+        inner.generation += 1;
+        let hello = Some(inner.protocol.hello(hello));
+        Outgoing { stream: self.clone(), generation: inner.generation, hello }
     }
 
     fn up(&self, welcome: &Welcome) {
         let mut inner = self.inner.lock();
         inner.link = Link::Up;
-        inner.traffic.opened(welcome);
-        let sleeper = inner.sleeper.take();
+        inner.protocol.opened(welcome);
+        let waker = inner.waker.take();
         drop(inner);
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
     /// Processes responses until the stream ends, and returns the reason.
-    async fn serve(&self, answers: &mut Streaming<T::Down>) -> String {
+    async fn serve(&self, answers: &mut Streaming<T::Response>) -> String {
         loop {
             let due = self.arm();
             tokio::select! {
@@ -261,47 +267,47 @@ impl<T: Traffic> Lane<T> {
                         }
                     }
                     Ok(None) => return "closed by the bookie".to_owned(),
-                    Err(status) => return said(&status),
+                    Err(status) => return describe(&status),
                 },
-                () = self.notify.notified() => self.tell(|_, _| ()),
+                () = self.notify.notified() => self.update(|_, _| ()),
                 () = at(due) => self.expire(),
             }
         }
     }
 
-    fn take(&self, answer: T::Down) -> Result<(), Violation> {
-        let (mut outcome, mut sleeper) = (Ok(()), None);
-        self.tell(|inner, told| {
-            outcome = inner.traffic.receive(answer, Instant::now(), told);
+    fn take(&self, answer: T::Response) -> Result<(), Violation> {
+        let (mut outcome, mut waker) = (Ok(()), None);
+        self.update(|inner, completions| {
+            outcome = inner.protocol.receive(answer, Instant::now(), completions);
             // The response may have freed flow-control credit.
-            sleeper = inner.sleeper.take_if(|_| inner.traffic.wanting());
+            waker = inner.waker.take_if(|_| inner.protocol.has_queued());
         });
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
         outcome
     }
 
     /// Fails all waiting requests, ends the outgoing half and enters `Backoff`.
-    fn rest(&self, why: &'static str) {
-        let mut sleeper = None;
-        self.tell(|inner, told| {
-            inner.link = Link::Resting;
-            inner.stream += 1;
-            inner.traffic.broken(why, told);
-            sleeper = inner.sleeper.take();
+    fn disconnect(&self, why: &'static str) {
+        let mut waker = None;
+        self.update(|inner, completions| {
+            inner.link = Link::Backoff;
+            inner.generation += 1;
+            inner.protocol.broken(why, completions);
+            waker = inner.waker.take();
         });
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
-    async fn resting(&self, pause: Duration) {
+    async fn back_off(&self, pause: Duration) {
         let end = Instant::now() + pause;
         loop {
             tokio::select! {
                 () = tokio::time::sleep_until(end) => return,
-                () = self.notify.notified() => self.tell(|_, _| ()),
+                () = self.notify.notified() => self.update(|_, _| ()),
             }
         }
     }
@@ -314,35 +320,35 @@ async fn at(due: Option<Instant>) {
     }
 }
 
-fn said(status: &Status) -> String {
+fn describe(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
 /// The outgoing half of a stream. It yields the hello message, then a batch of queued requests on each poll.
-pub(super) struct Outgoing<T: Traffic> {
-    lane: Arc<Lane<T>>,
-    stream: u64,
-    hello: Option<T::Up>,
+pub(super) struct Outgoing<T: StreamProtocol> {
+    stream: Arc<BookieStream<T>>,
+    generation: u64,
+    hello: Option<T::Request>,
 }
 
-impl<T: Traffic> Unpin for Outgoing<T> {}
+impl<T: StreamProtocol> Unpin for Outgoing<T> {}
 
-impl<T: Traffic> futures::Stream for Outgoing<T> {
-    type Item = T::Up;
+impl<T: StreamProtocol> futures::Stream for Outgoing<T> {
+    type Item = T::Request;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T::Up>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T::Request>> {
         if let Some(hello) = self.hello.take() {
             return Poll::Ready(Some(hello));
         }
         let batch = {
-            let mut inner = self.lane.inner.lock();
-            if inner.stream != self.stream {
+            let mut inner = self.stream.inner.lock();
+            if inner.generation != self.generation {
                 return Poll::Ready(None);
             }
-            match inner.traffic.next_batch(Instant::now()) {
+            match inner.protocol.next_batch(Instant::now()) {
                 Some(batch) => batch,
                 None => {
-                    inner.sleeper = Some(context.waker().clone());
+                    inner.waker = Some(context.waker().clone());
                     return Poll::Pending;
                 }
             }

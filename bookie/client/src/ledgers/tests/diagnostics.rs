@@ -5,7 +5,7 @@ use geminga_common::ids::BookieId;
 
 /// Applies `harm` to the bookies of a one-entry ledger and returns why recovery is undecided. The bookies are
 /// named A, B and C in the result.
-async fn told_after(harm: impl AsyncFnOnce(&World, LedgerId, &[BookieId])) -> String {
+async fn undecided_reason_after(harm: impl AsyncFnOnce(&World, LedgerId, &[BookieId])) -> String {
     let w = world(3, THREE);
     let mut o = open(&w).await;
     o.append(&["a"]);
@@ -22,34 +22,34 @@ async fn told_after(harm: impl AsyncFnOnce(&World, LedgerId, &[BookieId])) -> St
 }
 
 #[tokio::test]
-async fn one_that_hangs_and_one_that_lost_its_store_are_named() {
-    let told = told_after(async |w, _, names| {
+async fn hung_and_wiped_bookies_are_named() {
+    let reason = undecided_reason_after(async |w, _, names| {
         w.bookies.faults(&names[0], |f| f.hold_answers = true);
         w.bookies.wipe(&names[2], true);
     });
-    assert_eq!(told.await, "A has not answered, C has lost its data (incarnation mismatch)");
+    assert_eq!(reason.await, "A has not answered, C has lost its data (incarnation mismatch)");
 }
 
 #[tokio::test]
-async fn one_that_is_damaged_and_one_that_is_down_are_named() {
-    let told = told_after(async |w, ledger, names| {
+async fn corrupt_and_unreachable_bookies_are_named() {
+    let reason = undecided_reason_after(async |w, ledger, names| {
         w.bookies.with_store(&names[1], |store| store.damage(ledger, EntryId(1)));
         w.bookies.faults(&names[2], |f| f.down = true);
     });
-    let told = told.await;
+    let reason = reason.await;
     assert!(
-        told.starts_with(
+        reason.starts_with(
             "B has corrupt or missing data at the end of the ledger, C has not confirmed the fence ("
         ),
-        "{told}"
+        "{reason}"
     );
 }
 
 #[tokio::test]
 async fn the_holders_of_a_last_entry_that_cannot_be_read_are_named() {
-    let told = told_after(async |w, ledger, names| {
+    let reason = undecided_reason_after(async |w, ledger, names| {
         w.client.recover(ledger).await.unwrap();
         names.iter().for_each(|name| w.bookies.faults(name, |f| f.down = true));
     });
-    assert_eq!(told.await, "entry 0 cannot be read from A or B or C");
+    assert_eq!(reason.await, "entry 0 cannot be read from A or B or C");
 }

@@ -21,7 +21,7 @@ fn over_older(w: &World, up_to: u64, end_empty: Option<BTreeSet<LedgerId>>) -> L
 }
 
 #[tokio::test]
-async fn an_open_ledger_that_was_deleted_since_ends_empty_whoever_missed_the_deletion() {
+async fn open_ledger_deleted_after_the_backup_closes_empty_even_if_a_bookie_has_it() {
     let w = world(3, THREE);
     let mut o = open(&w).await;
     o.append(&["a", "b"]);
