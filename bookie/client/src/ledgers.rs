@@ -99,8 +99,8 @@ pub enum AppendError {
 }
 
 /// Advice appended to errors about an unreplicated ledger that is corrupt.
-const ONLY_COPY_DAMAGED: &str = "this is the only copy. Stop the server and restore the file from a backup, or \
-    run `geminga admin accept-loss` to list the lost entries and continue without them";
+const ONLY_COPY_DAMAGED: &str = "this is the only copy. Stop the server and restore the file from a \
+    backup, or run `geminga admin accept-loss` to list the lost entries and continue without them";
 
 /// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -161,7 +161,10 @@ impl<T: StreamProtocol> BookieStream<T> {
                     }
                     Err(why) => {
                         if failures == 0 {
-                            tracing::warn!(bookie = %endpoint.id, lane = T::NAME, %why, "bookie cannot be reached");
+                            tracing::warn!(
+                                bookie = %endpoint.id, lane = T::NAME, %why,
+                                "bookie cannot be reached"
+                            );
                         }
                         why
                     }
@@ -262,7 +265,7 @@ impl<T: StreamProtocol> BookieStream<T> {
                 answer = answers.message() => match answer {
                     Ok(Some(answer)) => {
                         if let Err(violation) = self.take(answer) {
-                            tracing::error!(why = violation.0, lane = T::NAME, "protocol violation by the bookie");
+                            tracing::error!(why = violation.0, lane = T::NAME, "bookie protocol violation");
                             return violation.0.to_owned();
                         }
                     }

@@ -305,7 +305,8 @@ mod tests {
         #[test]
         fn every_add_completes_once_and_limits_hold(steps in prop::collection::vec(step(), 0..200)) {
             let (mut window, mut now, mut offered) = (Window::new(limits(3 * ROW, 8 * ROW)), Instant::now(), 0);
-            let (mut completions, mut counts, mut last_sent, mut open) = (vec![], BTreeMap::<u64, u32>::new(), None, false);
+            let (mut completions, mut counts) = (vec![], BTreeMap::<u64, u32>::new());
+            let (mut last_sent, mut open) = (None, false);
             for step in steps {
                 match step {
                     Step::Offer(incarnation) => {

@@ -167,7 +167,7 @@ impl LedgerWriter {
         };
         let done = Box::new(move |result: Result<(), AddError>| {
             if let Err(AddError::Conflict(entry)) = &result {
-                tracing::error!(%ledger, %entry, slot, "bookie already has this entry with different content");
+                tracing::error!(%ledger, %entry, slot, "bookie has this entry with different content");
             }
             events(WriterEvent { ledger, kind: EventKind::Added { slot, generation, first, last, result } });
         });

@@ -216,7 +216,7 @@ fn lost_race_fences_the_writer_unless_only_repair_changed_the_record() {
     let repaired = vec![RepairRange { first: EntryId(0), last: Some(EntryId(0)), slot: 1 }];
     let swapped = LedgerRecord { repair: repaired.clone(), ..record((3, 3, 2)) };
     s.outcome(ChangeOutcome::Lost(Some((Box::new(swapped), Revision(9)))));
-    assert_eq!(s.asks_for(), slots([0]), "planned anew over the other's write");
+    assert_eq!(s.asks_for(), slots([0]), "replanned on top of the other write");
     assert_eq!(s.state.revision(), Revision(9));
     assert_eq!(s.replaced_by(&[(0, 7)]).unwrap().repair, repaired);
 }

@@ -181,7 +181,10 @@ proptest! {
     }
 
     #[test]
-    fn buffer_boundaries_do_not_affect_decoding(adds in prop::collection::vec(any_add(), 1..5), cuts in prop::collection::vec(1..80_usize, 1..9)) {
+    fn buffer_boundaries_do_not_affect_decoding(
+        adds in prop::collection::vec(any_add(), 1..5),
+        cuts in prop::collection::vec(1..80_usize, 1..9),
+    ) {
         let (table, mut data) = pack_adds(Incarnation(1), &adds).into_blob();
         let mut cuts = cuts.into_iter().cycle();
         let mut pieces = Vec::new();
@@ -201,7 +204,12 @@ proptest! {
 
     /// Random rows with a valid header and checksum never cause a panic or yield more entries than rows.
     #[test]
-    fn random_rows_never_panic(adds: bool, count in 0_u32..6, rows in prop::collection::vec(any::<u8>(), 0..300), data in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn random_rows_never_panic(
+        adds: bool,
+        count in 0_u32..6,
+        rows in prop::collection::vec(any::<u8>(), 0..300),
+        data in prop::collection::vec(any::<u8>(), 0..100),
+    ) {
         let mut table = BytesMut::new();
         head(&mut table, if adds { ADDS } else { ENTRIES }, count as usize, data.len(), 1);
         table.put_slice(&rows);
@@ -217,7 +225,11 @@ proptest! {
 
     /// Flipping any bit of the table makes decoding fail.
     #[test]
-    fn a_flipped_byte_of_the_table_is_noticed(adds in prop::collection::vec(any_add(), 1..4), at: prop::sample::Index, bit in 0_u8..8) {
+    fn a_flipped_byte_of_the_table_is_noticed(
+        adds in prop::collection::vec(any_add(), 1..4),
+        at: prop::sample::Index,
+        bit in 0_u8..8,
+    ) {
         let packed = pack_adds(Incarnation(1), &adds);
         let mut table = packed.table.to_vec();
         let at = at.index(table.len());

@@ -199,7 +199,11 @@ proptest! {
     /// For any set of bookies, the chosen ones are distinct and the first of them cover as many zones as
     /// possible.
     #[test]
-    fn chosen_bookies_are_distinct_and_spread_over_zones(counts in prop::collection::vec(0_usize..4, 1..6), wanted in 1_usize..8, seed: u64) {
+    fn chosen_bookies_are_distinct_and_spread_over_zones(
+        counts in prop::collection::vec(0_usize..4, 1..6),
+        wanted in 1_usize..8,
+        seed: u64,
+    ) {
         let names: Vec<String> = counts.iter().enumerate()
             .flat_map(|(zone, count)| (0..*count).map(move |n| format!("{}{n}", char::from(b'a' + zone as u8))))
             .collect();
