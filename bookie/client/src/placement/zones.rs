@@ -179,7 +179,7 @@ impl Placement for ZonePlacement {
     }
 
     fn slow_verdicts(&self) -> u64 {
-        self.health.as_ref().map_or(0, |health| health.quarantines())
+        self.health.as_ref().map_or(0, |health| health.verdicts())
     }
 
     fn full(&self, bookie: &BookieRef) -> bool {
