@@ -1,4 +1,4 @@
-//! The world of the exploration: machines, messages on their way, and the observer.
+//! The model of the randomized explorer: state machines, messages in flight and the invariant checks.
 
 use crate::entry::{Header, Kind};
 use crate::ledgers::NewEntry;
@@ -21,17 +21,17 @@ const RECOVERIES_MAX: usize = 4;
 
 /// The writer, or a recoverer by number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Who {
+enum Caller {
     Writer,
     Recoverer(usize),
 }
 
 #[derive(Clone, Debug)]
 struct AddTag {
-    who: Who,
+    caller: Caller,
     slot: u32,
     generation: u32,
-    /// `None`: without entries, to see whether the bookie still is who it was.
+    /// `None` for a probe, which has no entries.
     ids: Option<(EntryId, EntryId)>,
 }
 
@@ -44,9 +44,9 @@ enum Msg {
     Read(usize, u32, BookieRef, Read),
     HasRead(usize, u32, EntryId, ReadAnswer),
     ReadLast(usize, EntryId),
-    /// A record to be put over a revision.
-    Txn(Who, Box<LedgerRecord>, Revision),
-    Settled(Who, writer::ChangeOutcome),
+    /// A record write, conditional on a revision.
+    Txn(Caller, Box<LedgerRecord>, Revision),
+    Settled(Caller, writer::ChangeOutcome),
 }
 
 struct Recoverer {
@@ -55,9 +55,9 @@ struct Recoverer {
     alive: bool,
 }
 
-/// What the schedules came across.
+/// Counts of the events that the schedules reached.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Coverage {
     pub(super) acked: u64,
     pub(super) fenced_writers: u64,
     pub(super) changes: u64,
@@ -69,8 +69,8 @@ pub(super) struct Seen {
     pub(super) probed_out: u64,
 }
 
-impl Seen {
-    pub(super) fn add(&mut self, other: &Seen) {
+impl Coverage {
+    pub(super) fn add(&mut self, other: &Coverage) {
         self.acked += other.acked;
         self.fenced_writers += other.fenced_writers;
         self.changes += other.changes;
@@ -95,10 +95,10 @@ pub(super) struct World {
     acked: Option<EntryId>,
     closed: Option<(Option<EntryId>, u64)>,
     wiped: u32,
-    /// Members of which the writer was told, while they were members, that their stores are lost.
-    told_lost: Vec<BookieRef>,
+    /// Bookies that reported a data loss to the writer while they were in its ensemble.
+    reported_lost: Vec<BookieRef>,
     broken: Option<String>,
-    pub(super) seen: Seen,
+    pub(super) coverage: Coverage,
 }
 
 impl World {
@@ -132,13 +132,13 @@ impl World {
             acked: None,
             closed: None,
             wiped: 0,
-            told_lost: Vec::new(),
+            reported_lost: Vec::new(),
             broken: None,
-            seen: Seen::default(),
+            coverage: Coverage::default(),
         }
     }
 
-    // What may happen.
+    // Events that a schedule can choose.
 
     pub(super) fn append(&mut self, count: u64) {
         let next = self.writer.last_sent().map_or(0, |id| id.0 + 1);
@@ -156,7 +156,7 @@ impl World {
             return;
         }
         let mut out = Vec::new();
-        // A writer that is over refuses: that is part of the story.
+        // A failed or closing writer rejects the append, which is a valid outcome.
         let _ = self.writer.append((0..count).map(entry).collect(), &mut out);
         self.writer_effects(out);
     }
@@ -207,7 +207,7 @@ impl World {
         self.with_recoverer(n, |state, out| state.on_deadline(out));
     }
 
-    /// Up to Qa−1 bookies may lose their data for good: more is beyond what quorums promise.
+    /// Wipes a random bookie. At most Qa−1 are wiped, because the protocol tolerates no more.
     pub(super) fn wipe(&mut self, rng: &mut Rng) {
         if self.wiped + 1 < self.spec.ack() {
             self.wipe_bookie(rng.below(self.stores.len() as u64) as usize);
@@ -224,7 +224,7 @@ impl World {
             return;
         }
         if let Ok(record) = self.writer.close() {
-            self.net.push(Msg::Txn(Who::Writer, Box::new(record), self.writer.revision()));
+            self.net.push(Msg::Txn(Caller::Writer, Box::new(record), self.writer.revision()));
         }
     }
 
@@ -234,7 +234,7 @@ impl World {
         self.writer_effects(out);
     }
 
-    /// Somebody says that the bookie of a slot is gone; true or not.
+    /// Probes the bookie of a random slot, whether or not it has failed.
     pub(super) fn probe(&mut self, rng: &mut Rng) {
         let slot = rng.below(u64::from(self.spec.ensemble())) as u32;
         let Some(to) = self.writer.slot(slot).bookie.clone() else { return };
@@ -242,11 +242,11 @@ impl World {
             let generation = self.writer.slot(slot).generation;
             let (term, lac, lafr) = (self.writer.term(), self.writer.lac(), self.writer.lafr());
             let add = Add { ledger: LEDGER, term, lac, lafr, attributes: None, entries: vec![] };
-            self.net.push(Msg::Add(AddTag { who: Who::Writer, slot, generation, ids: None }, to, add));
+            self.net.push(Msg::Add(AddTag { caller: Caller::Writer, slot, generation, ids: None }, to, add));
         }
     }
 
-    /// A call or an answer to one is lost: the caller is told that it cannot know.
+    /// Drops a request or response. The caller sees an unknown outcome.
     pub(super) fn lose(&mut self, rng: &mut Rng) {
         if self.net.is_empty() {
             return;
@@ -260,7 +260,7 @@ impl World {
             Msg::Read(n, slot, _, read) => {
                 Msg::HasRead(*n, *slot, read.first, ReadAnswer::Unknown(Doubt::Unreachable))
             }
-            // Transactions are asked about until their outcome is known.
+            // Transactions are retried until their outcome is known, so they are never dropped.
             _ => return,
         };
         let index = self.first_of_its_pipeline(index);
@@ -278,7 +278,7 @@ impl World {
     /// Adds of one sender to one bookie keep their order.
     fn first_of_its_pipeline(&self, index: usize) -> usize {
         let Msg::Add(tag, to, _) = &self.net[index] else { return index };
-        let same = |m: &Msg| matches!(m, Msg::Add(t, b, _) if t.who == tag.who && b == to);
+        let same = |m: &Msg| matches!(m, Msg::Add(t, b, _) if t.caller == tag.caller && b == to);
         self.net.iter().position(same).unwrap_or(index)
     }
 
@@ -307,7 +307,9 @@ impl World {
         self.deliver_where(|m| {
             matches!(
                 m,
-                Msg::Txn(Who::Recoverer(_), ..) | Msg::Settled(Who::Recoverer(_), _) | Msg::ReadLast(..)
+                Msg::Txn(Caller::Recoverer(_), ..)
+                    | Msg::Settled(Caller::Recoverer(_), _)
+                    | Msg::ReadLast(..)
             )
         });
     }
@@ -316,7 +318,7 @@ impl World {
         self.deliver_where(|_| true);
     }
 
-    /// No more faults: whatever is on its way arrives, and the ledger must close (I20).
+    /// Stops injecting faults and delivers all messages. The ledger must then close (I20).
     pub(super) fn settle(&mut self, rng: &mut Rng) -> Result<(), String> {
         for _ in 0..6 {
             for _ in 0..10_000 {
@@ -338,7 +340,7 @@ impl World {
         Err("I20: the ledger does not close although every bookie answers".into())
     }
 
-    // How it happens.
+    // Message delivery and effects.
 
     fn store_of(&mut self, to: &BookieRef) -> &mut Store {
         self.stores.iter_mut().find(|s| s.me().id == to.id).expect("only known bookies are placed")
@@ -350,22 +352,22 @@ impl World {
                 let result = self.store_of(&to).add(&to, add);
                 self.net.push(Msg::Added(tag, result));
             }
-            Msg::Added(AddTag { who: Who::Writer, slot, generation, ids, .. }, result) => {
+            Msg::Added(AddTag { caller: Caller::Writer, slot, generation, ids, .. }, result) => {
                 let mut out = Vec::new();
                 if result == Err(AddError::WrongIncarnation) && ids.is_some() {
-                    self.tell_loss(slot, generation);
+                    self.record_reported_loss(slot, generation);
                 }
                 match ids {
                     Some(ids) => self.writer.on_added(slot, generation, ids, result, &mut out),
                     None => {
                         let before = self.writer.changing();
                         self.writer.on_probed(slot, generation, result, &mut out);
-                        self.seen.probed_out += u64::from(!before && self.writer.changing());
+                        self.coverage.probed_out += u64::from(!before && self.writer.changing());
                     }
                 }
                 self.writer_effects(out);
             }
-            Msg::Added(AddTag { who: Who::Recoverer(n), slot, generation, ids }, result) => {
+            Msg::Added(AddTag { caller: Caller::Recoverer(n), slot, generation, ids }, result) => {
                 let ids = ids.expect("recoverers add entries");
                 self.with_recoverer(n, |state, out| state.on_added(slot, generation, ids, result, out));
             }
@@ -387,37 +389,37 @@ impl World {
                 let entry = self.holders(&self.record.fragments, id).next().cloned();
                 self.with_recoverer(n, |state, out| state.on_last(entry, out));
             }
-            Msg::Txn(who, record, over) => self.txn(who, *record, over),
-            Msg::Settled(Who::Writer, outcome) => {
+            Msg::Txn(caller, record, over) => self.txn(caller, *record, over),
+            Msg::Settled(Caller::Writer, outcome) => {
                 let mut out = Vec::new();
                 self.writer.on_change(outcome, &mut out);
                 self.writer_effects(out);
             }
-            Msg::Settled(Who::Recoverer(_), _) => {}
+            Msg::Settled(Caller::Recoverer(_), _) => {}
         }
     }
 
-    fn txn(&mut self, who: Who, record: LedgerRecord, over: Revision) {
+    fn txn(&mut self, caller: Caller, record: LedgerRecord, over: Revision) {
         let outcome = if over == self.revision {
             if self.closed.is_some() {
                 self.broken = Some("I3: a closed ledger was written over".into());
             }
             self.revision = Revision(self.revision.0 + 1);
             self.record = record;
-            self.seen.changes += u64::from(self.record.state == LedgerState::Open);
+            self.coverage.changes += u64::from(self.record.state == LedgerState::Open);
             if let LedgerState::Closed { last, length } = self.record.state {
                 self.closed = Some((last, length));
-                match who {
-                    Who::Writer => self.seen.closed_by_writer += 1,
-                    Who::Recoverer(_) => self.seen.closed_by_recovery += 1,
+                match caller {
+                    Caller::Writer => self.coverage.closed_by_writer += 1,
+                    Caller::Recoverer(_) => self.coverage.closed_by_recovery += 1,
                 }
-                self.check_closed(who);
+                self.check_closed(caller);
             }
             writer::ChangeOutcome::Committed(self.revision)
         } else {
             writer::ChangeOutcome::Lost(Some((Box::new(self.record.clone()), self.revision)))
         };
-        self.net.push(Msg::Settled(who, outcome));
+        self.net.push(Msg::Settled(caller, outcome));
     }
 
     fn writer_effects(&mut self, mut effects: Vec<writer::Effect>) {
@@ -432,7 +434,7 @@ impl World {
                         self.writer.on_replacements(&found, &mut more);
                     }
                     writer::Effect::Commit(record) => {
-                        self.net.push(Msg::Txn(Who::Writer, record, self.writer.revision()));
+                        self.net.push(Msg::Txn(Caller::Writer, record, self.writer.revision()));
                     }
                 }
             }
@@ -456,7 +458,7 @@ impl World {
             entries,
         };
         self.net.push(Msg::Add(
-            AddTag { who: Who::Writer, slot, generation, ids: Some((first, last)) },
+            AddTag { caller: Caller::Writer, slot, generation, ids: Some((first, last)) },
             to,
             add,
         ));
@@ -502,10 +504,10 @@ impl World {
                     }
                     recovery::Effect::Close(record) => {
                         let over = self.recoverers[n].revision;
-                        self.net.push(Msg::Txn(Who::Recoverer(n), record, over));
+                        self.net.push(Msg::Txn(Caller::Recoverer(n), record, over));
                     }
-                    recovery::Effect::Stop(recovery::Verdict::Undecided) => self.seen.undecided += 1,
-                    recovery::Effect::Stop(recovery::Verdict::Superseded) => self.seen.superseded += 1,
+                    recovery::Effect::Stop(recovery::Verdict::Undecided) => self.coverage.undecided += 1,
+                    recovery::Effect::Stop(recovery::Verdict::Superseded) => self.coverage.superseded += 1,
                 }
             }
             effects = more;
@@ -513,10 +515,14 @@ impl World {
     }
 
     fn send_back(&mut self, n: usize, back: recovery::WriteBack) {
-        self.seen.written_back += 1;
+        self.coverage.written_back += 1;
         let ids = (back.entries[0].id, back.entries[back.entries.len() - 1].id);
-        let tag =
-            AddTag { who: Who::Recoverer(n), slot: back.slot, generation: back.generation, ids: Some(ids) };
+        let tag = AddTag {
+            caller: Caller::Recoverer(n),
+            slot: back.slot,
+            generation: back.generation,
+            ids: Some(ids),
+        };
         let add = Add {
             ledger: LEDGER,
             term: self.recoverers[n].state.record().term,
@@ -530,7 +536,7 @@ impl World {
 
     // The observer.
 
-    /// Copies of an entry on the bookies that its fragment names, under the incarnations it names.
+    /// Returns the copies of an entry on the bookies and incarnations that its fragment names.
     fn holders<'a>(
         &'a self,
         fragments: &'a [Fragment],
@@ -545,12 +551,12 @@ impl World {
 
     fn observe_acks(&mut self) {
         if *self.writer.status() == writer::Status::Failed(crate::ledgers::AppendError::Fenced) {
-            self.seen.fenced_writers += 1;
+            self.coverage.fenced_writers += 1;
         }
         while self.acked < self.writer.lac() {
             let id = self.acked.map_or(EntryId(0), EntryId::next);
             self.acked = Some(id);
-            self.seen.acked += 1;
+            self.coverage.acked += 1;
             let fragments = &self.writer.record().fragments;
             let copies = self.holders(fragments, id).count() as u32;
             if copies + self.wiped < self.spec.ack() {
@@ -562,15 +568,15 @@ impl World {
         }
     }
 
-    /// The writer is told that a member's store is lost.
-    fn tell_loss(&mut self, slot: u32, generation: u32) {
-        let told = self.writer.slot(slot);
-        if told.generation == generation && *self.writer.status() == writer::Status::Open {
-            self.told_lost.extend(told.bookie.clone());
+    /// Records that a current member has reported a data loss to the writer.
+    fn record_reported_loss(&mut self, slot: u32, generation: u32) {
+        let reported = self.writer.slot(slot);
+        if reported.generation == generation && *self.writer.status() == writer::Status::Open {
+            self.reported_lost.extend(reported.bookie.clone());
         }
     }
 
-    fn check_closed(&mut self, by: Who) {
+    fn check_closed(&mut self, by: Caller) {
         let Some((last, length)) = self.closed else { return };
         if last < self.acked {
             self.broken = Some(format!("I2: closed at {last:?}, acknowledged {:?}", self.acked));
@@ -583,7 +589,7 @@ impl World {
                 return;
             }
             bytes += copies.first().map_or(0, |entry| entry.size() as u64);
-            if !self.recorded_or_whole(id, copies.len(), by) {
+            if !self.recorded_or_replicated(id, copies.len(), by) {
                 self.broken = Some(format!("I15: {id:?} is below its write quorum and not in repair"));
                 return;
             }
@@ -593,17 +599,17 @@ impl World {
         }
     }
 
-    /// I15: all of the write set hold the entry, or its missing slots are in repair, or their bookies were wiped since, and whoever
-    /// closes was not told so.
-    fn recorded_or_whole(&self, id: EntryId, copies: usize, by: Who) -> bool {
+    /// I15: each slot of the write set holds the entry, is listed for repair, or was wiped without the
+    /// closing process knowing.
+    fn recorded_or_replicated(&self, id: EntryId, copies: usize, by: Caller) -> bool {
         let fragments = &self.record.fragments;
         let fragment = fragments.iter().rfind(|f| f.first <= id).expect("the first fragment begins at 0");
         copies as u32 == self.spec.write()
             || self.spec.write_order(id).all(|slot| {
                 let bookie = fragment.ensemble[slot as usize].as_ref();
                 let store = bookie.and_then(|b| self.stores.iter().find(|s| s.me() == b));
-                let told = by == Who::Writer && bookie.is_some_and(|b| self.told_lost.contains(b));
-                let gone = bookie.is_some() && store.is_none() && !told;
+                let reported = by == Caller::Writer && bookie.is_some_and(|b| self.reported_lost.contains(b));
+                let gone = bookie.is_some() && store.is_none() && !reported;
                 let held = store.is_some_and(|s| s.entry(LEDGER, id).is_some());
                 let listed =
                     |r: &RepairRange| r.slot == slot && r.first <= id && r.last.is_none_or(|last| id <= last);
@@ -611,7 +617,7 @@ impl World {
             })
     }
 
-    /// What must hold after every step.
+    /// Checks the invariants that must hold after every step.
     pub(super) fn check(&self) -> Result<(), String> {
         if let Some(broken) = &self.broken {
             return Err(broken.clone());
@@ -641,8 +647,8 @@ impl World {
         self.record.fragments.clone()
     }
 
-    /// Everything that a replay must repeat.
+    /// Returns the state that a replay of the same seed must reproduce.
     pub(super) fn digest(&self) -> String {
-        format!("{:?} {:?} {:?} {:?}", self.record, self.stores, self.writer, self.seen)
+        format!("{:?} {:?} {:?} {:?}", self.record, self.stores, self.writer, self.coverage)
     }
 }

@@ -1,8 +1,8 @@
-//! The lane of adds.
+//! The add stream to one bookie: connects the flow-control window to the gRPC messages.
 
 use super::convert::add_error;
 use super::health::Health;
-use super::lane::{Outgoing, Traffic};
+use super::stream::{Outgoing, StreamProtocol};
 use super::table::pack_adds;
 use super::window::{Answer, Limits, Violation, Window};
 use crate::rpc::{Add, AddDone};
@@ -26,7 +26,7 @@ impl Adds {
         Self { window: Window::new(limits), bookie, health }
     }
 
-    /// Takes an add in, or answers how it is refused.
+    /// Queues an add. If the add is rejected, returns its callback with the error.
     pub(super) fn offer(
         &mut self,
         to: Incarnation,
@@ -41,11 +41,11 @@ impl Adds {
     }
 }
 
-impl Traffic for Adds {
-    type Up = AddRequest;
-    type Down = AddAnswers;
+impl StreamProtocol for Adds {
+    type Request = AddRequest;
+    type Response = AddAnswers;
     type Batch = (Incarnation, Vec<Add>);
-    type Told = Answer<AddDone>;
+    type Completion = Answer<AddDone>;
     const NAME: &'static str = "adds";
 
     async fn open(
@@ -77,17 +77,17 @@ impl Traffic for Adds {
 
     fn receive(
         &mut self,
-        down: AddAnswers,
+        response: AddAnswers,
         now: Instant,
-        told: &mut Vec<Self::Told>,
+        completions: &mut Vec<Self::Completion>,
     ) -> Result<(), Violation> {
         let mut took = None;
-        for range in down.durable {
-            took = self.window.answered((range.first, range.count), &Ok(()), now, told)?.or(took);
+        for range in response.durable {
+            took = self.window.answered((range.first, range.count), &Ok(()), now, completions)?.or(took);
         }
-        for refused in down.refused {
-            let refusal = refused.refusal.ok_or(Violation("a refusal without a reason"))?;
-            self.window.answered((refused.number, 1), &Err(add_error(&refusal)), now, told)?;
+        for refused in response.refused {
+            let refusal = refused.refusal.ok_or(Violation("add refusal without a reason"))?;
+            self.window.answered((refused.number, 1), &Err(add_error(&refusal)), now, completions)?;
         }
         if let Some(took) = took {
             self.health.answered(&self.bookie, took, now);
@@ -95,15 +95,15 @@ impl Traffic for Adds {
         Ok(())
     }
 
-    fn broken(&mut self, why: &'static str, told: &mut Vec<Self::Told>) {
-        self.window.broken(why, told);
+    fn broken(&mut self, why: &'static str, completions: &mut Vec<Self::Completion>) {
+        self.window.broken(why, completions);
     }
 
-    fn expire(&mut self, now: Instant, told: &mut Vec<Self::Told>) {
-        let before = told.len();
-        self.window.expire(now, told);
-        if told.len() > before {
-            // No answer at all is the slowest of answers.
+    fn expire(&mut self, now: Instant, completions: &mut Vec<Self::Completion>) {
+        let before = completions.len();
+        self.window.expire(now, completions);
+        if completions.len() > before {
+            // Count a timeout as a latency sample equal to the deadline.
             self.health.answered(&self.bookie, self.window.deadline(), now);
         }
     }
@@ -112,11 +112,11 @@ impl Traffic for Adds {
         self.window.due()
     }
 
-    fn wanting(&self) -> bool {
-        self.window.wanting()
+    fn has_queued(&self) -> bool {
+        self.window.has_queued()
     }
 
-    fn tell((done, result): Self::Told) {
+    fn complete((done, result): Self::Completion) {
         done(result);
     }
 }

@@ -1,26 +1,27 @@
-//! [`BookieRpc`] over gRPC: what reaches bookies that are processes of their own.
+//! [`BookieRpc`] over gRPC, for bookies that run as separate processes.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | [`table`] | the bytes of batches: many adds, or many entries, in one message |
-//! | [`convert`] | words of the wire and words of the room |
-//! | [`health`] | which bookies are slow |
-//! | [`connect`] | how connections are made |
-//! | `window` | adds queued, in flight, answered: a machine |
-//! | `lane` | one stream to one bookie, opened again when it breaks |
-//! | `adds`, `reads` | what travels on lanes |
+//! | [`table`] | binary format for many adds or entries in one message |
+//! | [`convert`] | conversions between gRPC messages and this crate's types |
+//! | [`health`] | slow bookie detection |
+//! | [`connect`] | pluggable connector |
+//! | `window` | flow control and deadlines for adds |
+//! | `stream` | one reconnecting stream to one bookie |
+//! | `adds`, `reads` | the two kinds of stream |
 //! | `control` | unary calls |
 //!
-//! Three connections for each bookie: adds, reads (a stream for each class), control. Adds for one ledger go over one stream, so they
-//! arrive in call order; every add is answered once, by the bookie, by its deadline or by the end of its stream.
+//! Each bookie has three connections: adds, reads (one stream per class) and control. All adds to a bookie
+//! share one stream, so they arrive in call order. Every add completes exactly once: with the bookie's
+//! response, at its deadline, or when its stream ends.
 
 mod adds;
 pub mod connect;
 mod control;
 pub mod convert;
 pub mod health;
-mod lane;
 mod reads;
+mod stream;
 pub mod table;
 mod window;
 
@@ -39,55 +40,59 @@ use geminga_common::tasks::TaskGroup;
 use geminga_proto::bookie::bookie_client::BookieClient;
 use geminga_proto::bookie::{Hello, Welcome};
 use health::Health;
-use lane::Lane;
 use parking_lot::{Mutex, RwLock};
 use reads::Reads;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use stream::BookieStream;
 use tonic::transport::Channel;
 
-/// The protocol version this build speaks, lowest and highest.
+/// The only protocol version that this build supports.
 pub const PROTOCOL: u32 = 1;
 /// HTTP/2 window of a stream, in bytes.
 pub const STREAM_WINDOW: u32 = 8 << 20;
 /// HTTP/2 window of a connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 32 << 20;
-/// Largest message taken from a bookie: a tail with many runs, or one large entry: brokers may be set to take messages of 64 MiB.
+/// Maximum size of a message from a bookie. It must fit a fence response with many ranges, and the largest
+/// entry: brokers can be configured for messages of 64 MiB.
 const MESSAGE_MAX: usize = 66 << 20;
-/// An unanswered ping of this age ends a connection.
+/// The HTTP/2 ping interval, and the time after which an unanswered ping closes the connection.
 const PING: Duration = Duration::from_secs(4);
 
-/// Tells where a bookie is, `host:port`; `None` while nobody knows. Asked at every connection.
+/// Returns a bookie's `host:port`, or `None` if it is unknown. Called for each stream that is opened and each
+/// control call.
 pub type Resolve = Arc<dyn Fn(&BookieId) -> Option<String> + Send + Sync>;
 
 /// Settings of the transport.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Cluster; a bookie of another one refuses.
+    /// Cluster name. Bookies of other clusters reject the connection.
     pub cluster: String,
-    /// Who calls, for the bookies' logs.
+    /// Name of this client, for the bookies' logs.
     pub client: String,
-    /// Time from an add's call to `Unknown`. Default 3 s. Shorter replaces bookies that only breathe in, longer holds publishers up.
+    /// Time until an unanswered add fails with `Unknown`. Default 3 s. A shorter deadline replaces bookies
+    /// that only pause briefly; a longer one stalls producers.
     pub add_deadline: Duration,
-    /// Time from a read's call to `Unknown`. Default 10 s.
+    /// Time until an unanswered read returns `Unknown`. Default 10 s.
     pub read_deadline: Duration,
-    /// Time from a control call to `Unknown`. Default 10 s.
+    /// Time until an unanswered control call fails with `Unknown`. Default 10 s.
     pub control_deadline: Duration,
-    /// Time for a connection and its hello. Default 2 s.
+    /// Timeout for connecting and exchanging the hello and welcome messages. Default 2 s.
     pub connect_timeout: Duration,
-    /// Bytes queued and in flight for one bookie; what is above is refused, and its writer looks for another bookie. Default 128 MiB. Must be
-    /// above what the owner lets publishers have in flight, or a burst looks like a slow bookie.
+    /// Maximum bytes queued and in flight for one bookie. Further adds fail, and their writers pick another
+    /// bookie. Default 128 MiB. It must exceed the bytes that the broker lets producers have in flight, or a
+    /// burst looks like a slow bookie.
     pub window_bytes: usize,
-    /// A batch of adds is closed at this many bytes. Default 512 KiB, 64 KiB to 4 MiB.
+    /// Maximum size of a batch of adds. Default 512 KiB; useful values are 64 KiB to 4 MiB.
     pub batch_bytes: usize,
-    /// Reads of one class waiting for one bookie; more are `Unknown`. Default 4096.
+    /// Maximum outstanding reads per class and bookie. Further reads return `Unknown`. Default 4096.
     pub reads_waiting_max: usize,
-    /// Pauses between attempts to reach a bookie. Default 50 ms, doubled up to 2 s.
+    /// Delay between connection attempts. Default 50 ms, doubling up to 2 s.
     pub backoff: Backoff,
-    /// Makes connections; `None`: TCP.
+    /// Custom connector; `None` uses TCP.
     pub connector: Option<Connector>,
-    /// Seed of what is random in the pauses; `None` takes the system's randomness.
+    /// Seed for the backoff jitter; `None` seeds from the operating system.
     pub seed: Option<u64>,
 }
 
@@ -105,18 +110,14 @@ impl Config {
             window_bytes: 128 << 20,
             batch_bytes: 512 << 10,
             reads_waiting_max: 4096,
-            backoff: Backoff {
-                first: Duration::from_millis(50),
-                max: Duration::from_secs(2),
-                attempts_max: None,
-            },
+            backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(2)),
             connector: None,
             seed: None,
         }
     }
 }
 
-/// What the parts of one transport share.
+/// Configuration and runtime handles shared by all connections.
 struct Shared {
     config: Config,
     resolve: Resolve,
@@ -139,10 +140,13 @@ impl Shared {
 
     fn check(&self, bookie: &BookieId, welcome: &Welcome) -> Result<(), String> {
         if welcome.protocol != PROTOCOL {
-            return Err(format!("it speaks protocol {}", welcome.protocol));
+            return Err(format!("the bookie uses unsupported protocol version {}", welcome.protocol));
         }
         if welcome.cluster != self.config.cluster || welcome.bookie != bookie.as_str() {
-            return Err(format!("bookie {} of cluster {} is there", welcome.bookie, welcome.cluster));
+            return Err(format!(
+                "the address belongs to bookie {} of cluster {}",
+                welcome.bookie, welcome.cluster
+            ));
         }
         Ok(())
     }
@@ -154,25 +158,26 @@ impl Shared {
     }
 }
 
-/// A connection to one bookie, made when first used, made again when it breaks or the bookie moves.
+/// A connection to one bookie. It is opened on first use, and reopened when it breaks or the bookie's address
+/// changes.
 struct Endpoint {
     id: BookieId,
-    made: Mutex<Option<(String, Channel)>>,
+    cached: Mutex<Option<(String, Channel)>>,
 }
 
 impl Endpoint {
     fn new(id: &BookieId) -> Arc<Self> {
-        Arc::new(Self { id: id.clone(), made: Mutex::new(None) })
+        Arc::new(Self { id: id.clone(), cached: Mutex::new(None) })
     }
 
     fn channel(&self, shared: &Shared) -> Result<Channel, String> {
-        let address = (shared.resolve)(&self.id).ok_or("nobody knows where it is")?;
-        let mut made = self.made.lock();
-        if let Some((_, channel)) = made.as_ref().filter(|(of, _)| *of == address) {
+        let address = (shared.resolve)(&self.id).ok_or("the bookie has no registered address")?;
+        let mut cached = self.cached.lock();
+        if let Some((_, channel)) = cached.as_ref().filter(|(of, _)| *of == address) {
             return Ok(channel.clone());
         }
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|_| format!("{address} is no address"))?
+            .map_err(|_| format!("invalid bookie address {address}"))?
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -184,38 +189,39 @@ impl Endpoint {
             Some(connector) => endpoint.connect_with_connector_lazy(connector.clone()),
             None => endpoint.connect_lazy(),
         };
-        *made = Some((address, channel.clone()));
+        *cached = Some((address, channel.clone()));
         Ok(channel)
     }
 }
 
-/// Everything about one bookie.
-struct Pair {
-    adds: Arc<Lane<Adds>>,
+/// The connections and streams to one bookie.
+struct BookieConnections {
+    adds: Arc<BookieStream<Adds>>,
     reads: Arc<Endpoint>,
-    lanes: [OnceLock<Arc<Lane<Reads>>>; 3],
+    read_streams: [OnceLock<Arc<BookieStream<Reads>>>; 3],
     control: Arc<Endpoint>,
 }
 
-impl Pair {
-    fn reads(&self, shared: &Arc<Shared>, class: ReadClass) -> &Arc<Lane<Reads>> {
+impl BookieConnections {
+    fn reads(&self, shared: &Arc<Shared>, class: ReadClass) -> &Arc<BookieStream<Reads>> {
         let at = match class {
             ReadClass::Tail => 0,
             ReadClass::CatchUp => 1,
             ReadClass::Repair => 2,
         };
-        self.lanes[at].get_or_init(|| {
+        self.read_streams[at].get_or_init(|| {
             let reads = Reads::new(class, shared.config.reads_waiting_max);
-            Lane::start(shared, self.reads.clone(), reads)
+            BookieStream::start(shared, self.reads.clone(), reads)
         })
     }
 }
 
-/// Bookies over gRPC. Cheap to clone; ends with its task group, after which everything is `Unknown`.
+/// The gRPC client for all bookies. Cheap to clone. After its task group stops, adds and reads return
+/// `Unknown`.
 #[derive(Clone)]
 pub struct GrpcBookies {
     shared: Arc<Shared>,
-    pairs: Arc<RwLock<HashMap<BookieId, Arc<Pair>>>>,
+    bookies: Arc<RwLock<HashMap<BookieId, Arc<BookieConnections>>>>,
     health: Arc<Health>,
 }
 
@@ -223,25 +229,25 @@ impl GrpcBookies {
     /// A transport whose tasks run in `tasks` on the current runtime.
     ///
     /// # Panics
-    /// Outside of a runtime.
+    /// If called outside a Tokio runtime.
     #[must_use]
     pub fn new(config: Config, resolve: Resolve, tasks: TaskGroup) -> Self {
         let runtime = tokio::runtime::Handle::current();
         let shared = Arc::new(Shared { config, resolve, tasks, runtime });
-        Self { shared, pairs: Arc::default(), health: Arc::default() }
+        Self { shared, bookies: Arc::default(), health: Arc::default() }
     }
 
-    /// Which bookies are slow, as adds of this transport tell.
+    /// Returns the slow bookie detector that this client's adds feed.
     #[must_use]
     pub fn health(&self) -> &Arc<Health> {
         &self.health
     }
 
-    fn pair(&self, id: &BookieId) -> Arc<Pair> {
-        if let Some(pair) = self.pairs.read().get(id) {
-            return pair.clone();
+    fn connections(&self, id: &BookieId) -> Arc<BookieConnections> {
+        if let Some(connections) = self.bookies.read().get(id) {
+            return connections.clone();
         }
-        let mut pairs = self.pairs.write();
+        let mut bookies = self.bookies.write();
         let make = || {
             let config = &self.shared.config;
             let limits = window::Limits {
@@ -250,14 +256,14 @@ impl GrpcBookies {
                 deadline: config.add_deadline,
             };
             let adds = Adds::new(limits, id.clone(), self.health.clone());
-            Arc::new(Pair {
-                adds: Lane::start(&self.shared, Endpoint::new(id), adds),
+            Arc::new(BookieConnections {
+                adds: BookieStream::start(&self.shared, Endpoint::new(id), adds),
                 reads: Endpoint::new(id),
-                lanes: Default::default(),
+                read_streams: Default::default(),
                 control: Endpoint::new(id),
             })
         };
-        pairs.entry(id.clone()).or_insert_with(make).clone()
+        bookies.entry(id.clone()).or_insert_with(make).clone()
     }
 
     fn control<T: Send + 'static, F: Future<Output = Result<T, ControlError>> + Send + 'static>(
@@ -265,9 +271,9 @@ impl GrpcBookies {
         to: &BookieRef,
         call: impl FnOnce(Control) -> F,
     ) -> BoxFuture<'static, Result<T, ControlError>> {
-        match Control::new(&self.shared, &self.pair(&to.id).control) {
+        match Control::new(&self.shared, &self.connections(&to.id).control) {
             Some(control) => call(control).boxed(),
-            None => ready(Err(ControlError::Unknown("nobody knows where the bookie is"))).boxed(),
+            None => ready(Err(ControlError::Unknown("the bookie has no registered address"))).boxed(),
         }
     }
 }
@@ -275,14 +281,15 @@ impl GrpcBookies {
 impl BookieRpc for GrpcBookies {
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
         let incarnation = to.incarnation;
-        self.pair(&to.id).adds.offer(|adds, reachable| adds.offer(incarnation, add, done, reachable));
+        self.connections(&to.id).adds.offer(|adds, reachable| adds.offer(incarnation, add, done, reachable));
     }
 
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer> {
         let (answer, answered) = tokio::sync::oneshot::channel();
         let incarnation = to.incarnation;
-        let pair = self.pair(&to.id);
-        pair.reads(&self.shared, read.class)
+        let connections = self.connections(&to.id);
+        connections
+            .reads(&self.shared, read.class)
             .offer(|reads, reachable| reads.offer(incarnation, read, answer, reachable));
         let deadline = self.shared.config.read_deadline;
         async move {
@@ -331,9 +338,9 @@ impl BookieRpc for GrpcBookies {
         to: &BookieRef,
         request: Replicate,
     ) -> BoxFuture<'static, Result<Replicated, ReplicateError>> {
-        match Control::new(&self.shared, &self.pair(&to.id).control) {
+        match Control::new(&self.shared, &self.connections(&to.id).control) {
             Some(control) => control.replicate(to.incarnation, &request).boxed(),
-            None => ready(Err(ControlError::Unknown("nobody knows where the bookie is").into())).boxed(),
+            None => ready(Err(ControlError::Unknown("the bookie has no registered address").into())).boxed(),
         }
     }
 

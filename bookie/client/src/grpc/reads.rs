@@ -1,9 +1,9 @@
-//! The lane of reads of one class.
+//! The read stream of one read class to one bookie.
 //!
-//! A caller that goes away takes its read back if it has not been sent; an answer that nobody waits for any more is dropped.
+//! If the caller drops its future, an unsent read is cancelled and a late response is discarded.
 
 use super::convert::{class_out, doubt_in};
-use super::lane::{Outgoing, Traffic};
+use super::stream::{Outgoing, StreamProtocol};
 use super::table::unpack_entries;
 use super::window::Violation;
 use crate::rpc::{Doubt, Proof, Read, ReadAnswer, ReadClass};
@@ -36,7 +36,7 @@ pub(super) struct Reads {
     most: usize,
 }
 
-type Told = (oneshot::Sender<ReadAnswer>, ReadAnswer);
+type Completion = (oneshot::Sender<ReadAnswer>, ReadAnswer);
 
 impl Reads {
     /// At most `most` reads wait at once.
@@ -44,14 +44,14 @@ impl Reads {
         Self { class, queue: VecDeque::new(), waiting: BTreeMap::new(), next: 0, most }
     }
 
-    /// Takes a read in, or answers how it is refused.
+    /// Queues a read. If the read is rejected, returns its channel with the result.
     pub(super) fn offer(
         &mut self,
         to: Incarnation,
         read: Read,
         answer: oneshot::Sender<ReadAnswer>,
         reachable: bool,
-    ) -> Option<Told> {
+    ) -> Option<Completion> {
         if !reachable || self.waiting.len() >= self.most {
             return Some((answer, ReadAnswer::Unknown(Doubt::Unreachable)));
         }
@@ -70,11 +70,11 @@ impl Reads {
     }
 }
 
-impl Traffic for Reads {
-    type Up = ReadRequest;
-    type Down = ReadAnswers;
+impl StreamProtocol for Reads {
+    type Request = ReadRequest;
+    type Response = ReadAnswers;
     type Batch = Vec<wire::Read>;
-    type Told = Told;
+    type Completion = Completion;
     const NAME: &'static str = "reads";
 
     async fn open(
@@ -105,7 +105,7 @@ impl Traffic for Reads {
         {
             match self.waiting.get(&read.number) {
                 Some(waiting) if !waiting.answer.is_closed() => reads.push(read),
-                // Nobody waits for it any more.
+                // The caller has cancelled the read.
                 _ => drop(self.waiting.remove(&read.number)),
             }
         }
@@ -116,11 +116,16 @@ impl Traffic for Reads {
         ReadRequest { kind: Some(read_request::Kind::Reads(wire::Reads { reads })) }
     }
 
-    fn receive(&mut self, down: ReadAnswers, _now: Instant, told: &mut Vec<Told>) -> Result<(), Violation> {
-        let Some(read_answers::Kind::Answer(answer)) = down.kind else {
-            return Err(Violation("an answer to nothing"));
+    fn receive(
+        &mut self,
+        response: ReadAnswers,
+        _now: Instant,
+        completions: &mut Vec<Completion>,
+    ) -> Result<(), Violation> {
+        let Some(read_answers::Kind::Answer(answer)) = response.kind else {
+            return Err(Violation("read response without a result"));
         };
-        let waiting = self.waiting.remove(&answer.number).ok_or(Violation("an answer to no read"))?;
+        let waiting = self.waiting.remove(&answer.number).ok_or(Violation("response to an unknown read"))?;
         let answer = match answer.kind {
             Some(read_answer::Kind::Found(packed)) => match unpack_entries(packed) {
                 Ok((ledger, entries)) if ledger == waiting.ledger && !entries.is_empty() => {
@@ -128,34 +133,34 @@ impl Traffic for Reads {
                 }
                 _ => ReadAnswer::Unknown(Doubt::Damaged),
             },
-            // The proof was made by the bookie's index; this carries it on.
+            // The bookie's index produced the proof; this only relays it.
             Some(read_answer::Kind::NotFound(_)) => ReadAnswer::NotFound(Proof::from_intact_index()),
             Some(read_answer::Kind::Unknown(doubt)) => ReadAnswer::Unknown(doubt_in(doubt)),
             None => ReadAnswer::Unknown(Doubt::Unreachable),
         };
-        told.push((waiting.answer, answer));
+        completions.push((waiting.answer, answer));
         Ok(())
     }
 
-    fn broken(&mut self, _why: &'static str, told: &mut Vec<Told>) {
+    fn broken(&mut self, _why: &'static str, completions: &mut Vec<Completion>) {
         self.queue.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        told.extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(Doubt::Unreachable))));
+        completions.extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(Doubt::Unreachable))));
     }
 
-    // A read's deadline is its caller's future.
-    fn expire(&mut self, _now: Instant, _told: &mut Vec<Told>) {}
+    // The caller's future enforces the read deadline.
+    fn expire(&mut self, _now: Instant, _told: &mut Vec<Completion>) {}
 
     fn due(&self) -> Option<Instant> {
         None
     }
 
-    fn wanting(&self) -> bool {
+    fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    fn tell((answer, told): Told) {
-        // A caller that went away does not want to know.
-        let _gone = answer.send(told);
+    fn complete((sender, answer): Completion) {
+        // Sending fails only if the caller has cancelled the read.
+        let _gone = sender.send(answer);
     }
 }

@@ -1,5 +1,5 @@
-//! Tables of fixed layout: many adds, or many entries, in one message. Beside a table travels one blob of data that holds
-//! attributes and payloads in the table's order. All numbers little endian.
+//! The wire format for many adds or many entries in one message. A message has a fixed-layout table and a
+//! data blob that holds attributes and payloads in table order. All numbers are little-endian.
 //!
 //! | table | bytes |
 //! |---|---|
@@ -33,12 +33,12 @@
 //! | 40 | 4 | bytes of payload |
 //! | 44 | 4 | CRC32C of the entry, over ledger, id, header and payload |
 //!
-//! The checksum is the CRC32C of all of the table before it, 4 bytes. The data needs none of its own: every byte of it is under an
-//! entry's or the attributes' checksum.
+//! The trailing checksum is the 4-byte CRC32C of the table before it. The data blob needs none, because the
+//! entry and attribute checksums cover all of it.
 //!
-//! Decoding trusts nothing: a count is believed only as far as rows are there for it, lengths must add up to the data exactly, and
-//! nothing is allocated for what is not there. Payloads are slices of the buffers in which the blob came; only one that lies in two of
-//! them is copied.
+//! Decoding validates each count against the rows present before allocating, and the lengths must add up to
+//! the size of the blob exactly. Payloads are slices of the receive buffers; a payload is copied only if it
+//! spans several buffers.
 
 use crate::entry::{Entry, HEADER_LEN, Header};
 use crate::record::LedgerAttributes;
@@ -56,36 +56,37 @@ const HEAD: usize = 24;
 const ROW: usize = 48;
 const CRC: usize = 4;
 
-/// Bytes that are no table. The peer broke the protocol, or the bytes were damaged on the way: nothing of the message counts.
+/// A malformed table, caused by a protocol violation or by corruption in transit. The whole message is
+/// discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TableError {
-    /// Shorter than its rows.
-    #[error("table is cut short")]
+    /// The table is shorter than its header or row count requires.
+    #[error("table is truncated")]
     Short,
-    /// Not the table expected.
-    #[error("no such table")]
+    /// The magic number is wrong.
+    #[error("wrong table magic number")]
     Magic,
     /// Written by a newer version.
-    #[error("table version {0} is not known")]
+    #[error("unsupported table version {0}")]
     Version(u8),
-    /// Checksum of the table.
-    #[error("table fails its checksum")]
+    /// The checksum of the table or of the attributes does not match.
+    #[error("table checksum mismatch")]
     Checksum,
     /// Bytes after the last row, or reserved bytes in use.
-    #[error("table has more than its rows")]
+    #[error("table has trailing bytes or nonzero reserved bytes")]
     Surplus,
     /// Lengths do not add up to the data.
-    #[error("lengths do not match the data")]
+    #[error("table lengths do not match the data size")]
     Data,
-    /// A row that cannot be.
-    #[error("row {0} is impossible")]
+    /// A row has an invalid field.
+    #[error("invalid table row {0}")]
     Row(usize),
 }
 
-/// An add as received. One whose own bytes are bad is refused by itself, its neighbours are not.
+/// A decoded add. An add with an invalid entry header fails alone, without affecting the others in its batch.
 pub type ReceivedAdd = Result<Add, AddError>;
 
-/// Bytes an add takes on the wire: what credits and windows count.
+/// Returns the size of an add on the wire, as counted by flow control. The size of attributes is an estimate.
 #[must_use]
 pub fn wire_size(add: &Add) -> usize {
     let entries: usize = add.entries.iter().map(|e| ROW + e.payload.len()).sum();
@@ -161,14 +162,14 @@ pub fn pack_entries(ledger: LedgerId, entries: &[Entry]) -> Packed {
     finish(table, payloads.collect())
 }
 
-/// A table being read: rows from the front, payloads from the front of the data.
+/// A cursor over the rows of a table and the corresponding payloads.
 struct Rows<'a> {
     rows: &'a [u8],
     data: Data,
     read: usize,
 }
 
-/// The data in the pieces in which they came.
+/// The data blob, as the buffers in which it arrived.
 struct Data {
     front: Bytes,
     rest: std::vec::IntoIter<Bytes>,
@@ -181,7 +182,7 @@ impl Data {
         Self { front: Bytes::new(), rest: pieces.into_iter(), left }
     }
 
-    /// The next `len` bytes, if there are so many.
+    /// Takes the next `len` bytes, or returns `None` if fewer remain.
     fn take(&mut self, len: usize) -> Option<Bytes> {
         self.left = self.left.checked_sub(len)?;
         if self.front.is_empty() {
@@ -202,16 +203,17 @@ impl Data {
     }
 }
 
-fn word(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-fn half(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
 impl<'a> Rows<'a> {
-    /// Checks head and checksum; answers the rows, how many are announced, and the head's last word.
+    /// Validates the header and checksum. Returns the cursor, the declared row count, and the incarnation or
+    /// ledger id from the header.
     fn open(magic: &[u8; 4], table: &'a [u8], data: Vec<Bytes>) -> Result<(Self, usize, u64), TableError> {
         let data = Data::new(data);
         if table.len() < HEAD + CRC {
@@ -224,21 +226,21 @@ impl<'a> Rows<'a> {
             return Err(TableError::Version(table[4]));
         }
         let (body, crc) = table.split_at(table.len() - CRC);
-        if half(crc, 0) != crc32c(body) {
+        if read_u32(crc, 0) != crc32c(body) {
             return Err(TableError::Checksum);
         }
         if table[5..8] != [0; 3] {
             return Err(TableError::Surplus);
         }
-        if half(table, 12) as usize != data.left {
+        if read_u32(table, 12) as usize != data.left {
             return Err(TableError::Data);
         }
         let rows = &body[HEAD..];
-        let count = half(table, 8) as usize;
+        let count = read_u32(table, 8) as usize;
         if count > rows.len() / ROW {
             return Err(TableError::Short);
         }
-        Ok((Self { rows, data, read: 0 }, count, word(table, 16)))
+        Ok((Self { rows, data, read: 0 }, count, read_u64(table, 16)))
     }
 
     fn row(&mut self) -> Result<&'a [u8], TableError> {
@@ -256,18 +258,18 @@ impl<'a> Rows<'a> {
         self.data.take(len as usize).ok_or(TableError::Data)
     }
 
-    /// An entry, or the id of one whose header this build cannot read.
+    /// Reads an entry. The inner error is the id of an entry whose header this version cannot decode.
     fn entry(&mut self) -> Result<Result<Entry, EntryId>, TableError> {
         let row = self.row()?;
-        let id = EntryId(word(row, 0));
+        let id = EntryId(read_u64(row, 0));
         if id.0 == u64::MAX {
             // No ledger is that long, and ids are stored plus one.
             return Err(TableError::Row(self.read));
         }
-        let payload = self.bytes(half(row, 40))?;
+        let payload = self.bytes(read_u32(row, 40))?;
         let header: &[u8; HEADER_LEN] = row[8..8 + HEADER_LEN].try_into().expect("the header's length");
         Ok(match Header::decode(header) {
-            Ok(header) => Ok(Entry { id, crc: half(row, 44), header, payload: payload.into() }),
+            Ok(header) => Ok(Entry { id, crc: read_u32(row, 44), header, payload: payload.into() }),
             Err(_) => Err(id),
         })
     }
@@ -282,8 +284,9 @@ impl<'a> Rows<'a> {
 
     fn add(&mut self) -> Result<ReceivedAdd, TableError> {
         let row = self.row()?;
-        let (count, attributes_len, attributes_crc) = (half(row, 32) as usize, half(row, 36), half(row, 40));
-        if half(row, 44) != 0 || count > self.left() {
+        let (count, attributes_len, attributes_crc) =
+            (read_u32(row, 32) as usize, read_u32(row, 36), read_u32(row, 40));
+        if read_u32(row, 44) != 0 || count > self.left() {
             return Err(TableError::Row(self.read));
         }
         let attributes = self.bytes(attributes_len)?;
@@ -303,17 +306,17 @@ impl<'a> Rows<'a> {
                 Err(id) => bad = bad.or(Some(id)),
             }
         }
-        let (ledger, term) = (LedgerId(word(row, 0)), Term(word(row, 8)));
-        let id = |at: usize| word(row, at).checked_sub(1).map(EntryId);
+        let (ledger, term) = (LedgerId(read_u64(row, 0)), Term(read_u64(row, 8)));
+        let id = |at: usize| read_u64(row, at).checked_sub(1).map(EntryId);
         let add = Add { ledger, term, lac: id(16), lafr: id(24), attributes, entries };
         Ok(bad.map_or(Ok(add), |id| Err(AddError::Corrupt(id))))
     }
 }
 
-/// Reads a table of adds: the incarnation they expect, and they.
+/// Decodes a table of adds. Returns the incarnation that they expect, and the adds.
 ///
 /// # Errors
-/// Anything but a sound table.
+/// The table is malformed.
 pub fn unpack_adds(packed: Packed) -> Result<(Incarnation, Vec<ReceivedAdd>), TableError> {
     let (mut rows, count, incarnation) = Rows::open(ADDS, &packed.table, packed.data)?;
     let mut adds = Vec::with_capacity(count);
@@ -324,10 +327,11 @@ pub fn unpack_adds(packed: Packed) -> Result<(Incarnation, Vec<ReceivedAdd>), Ta
     Ok((Incarnation(incarnation), adds))
 }
 
-/// Reads a table of entries: their ledger, and they. Their own checksums are the reader's to verify.
+/// Decodes a table of entries. Returns their ledger and the entries. The caller must verify the entry
+/// checksums.
 ///
 /// # Errors
-/// Anything but a sound table, or an entry whose header this build cannot read.
+/// The table is malformed, or this version cannot decode an entry header.
 pub fn unpack_entries(packed: Packed) -> Result<(LedgerId, Vec<Entry>), TableError> {
     let (mut rows, count, ledger) = Rows::open(ENTRIES, &packed.table, packed.data)?;
     let mut entries = Vec::with_capacity(count);

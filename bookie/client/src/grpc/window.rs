@@ -1,11 +1,14 @@
-//! The adds of one pair of processes, as a machine: queued, in flight, answered. Pure; time comes in as an argument.
+//! Flow control and deadlines for the adds from one client to one bookie. It is a pure state machine that
+//! takes the time as an argument. The *credit* is the bookie's limit on unanswered bytes; the *window* is the
+//! client's limit on queued and unanswered bytes.
 //!
-//! Owner: the add lane, under its lock. Invariants, each held by a test below:
-//! - every add that was taken in is told exactly once: by an answer, by its deadline, or by the end of its stream;
-//! - adds leave in the order in which they came, and an add's number is its place on the stream;
-//! - what is in flight never exceeds the credit, but for one add that alone is larger;
-//! - what is queued and in flight never exceeds the window, but for one add that alone is larger;
-//! - an add that its deadline ended keeps its credit until the bookie answers or the stream ends: the bookie still holds its bytes.
+//! The add stream calls it under its lock. The tests below check these invariants:
+//! - Every accepted add completes exactly once: with a response, at its deadline, or when its stream ends.
+//! - Adds are sent in the order in which they were queued. An add's number is its position in the stream.
+//! - Bytes in flight never exceed the credit, except for a single larger add.
+//! - Bytes queued and in flight never exceed the window, except for a single larger add.
+//! - An add that timed out keeps its credit until the bookie answers or the stream ends, because the bookie
+//!   still holds its bytes.
 
 use super::table::wire_size;
 use crate::rpc::{Add, AddError};
@@ -14,7 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A bookie answered what was not asked: the stream is of no more use.
+/// A protocol violation by the bookie, such as a response to no request. The stream must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Violation(pub(crate) &'static str);
 
@@ -26,8 +29,8 @@ struct Queued<D> {
     due: Instant,
 }
 
-struct Flying<D> {
-    /// `None` once told.
+struct InFlight<D> {
+    /// `None` once the add has completed.
     done: Option<D>,
     answered: bool,
     bytes: usize,
@@ -35,25 +38,25 @@ struct Flying<D> {
     due: Instant,
 }
 
-/// Limits of a pair.
+/// Limits for the adds to one bookie.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// A batch is closed at this many bytes.
+    /// Maximum bytes in one batch.
     pub(crate) batch: usize,
-    /// Most bytes queued and in flight.
+    /// Maximum bytes queued and in flight.
     pub(crate) window: usize,
-    /// Time from the call to `Unknown`.
+    /// Time until an unanswered add fails with `Unknown`.
     pub(crate) deadline: Duration,
 }
 
-/// `D` is what an add is told through.
+/// The queued and in-flight adds. `D` is the type of an add's completion callback.
 pub(crate) struct Window<D> {
     limits: Limits,
     queue: VecDeque<Queued<D>>,
     queued_bytes: usize,
-    flight: VecDeque<Flying<D>>,
+    flight: VecDeque<InFlight<D>>,
     flight_bytes: usize,
-    /// Number of the front of `flight`.
+    /// Sequence number of the first add in `flight`.
     first: u64,
     credit: usize,
 }
@@ -73,7 +76,7 @@ impl<D> Window<D> {
         }
     }
 
-    /// Takes an add in, or gives its handle back with the reason.
+    /// Queues an add. If the window is full, returns its callback with the error.
     pub(crate) fn offer(
         &mut self,
         to: Incarnation,
@@ -84,7 +87,7 @@ impl<D> Window<D> {
         let bytes = wire_size(&add);
         let used = self.queued_bytes + self.flight_bytes;
         if used > 0 && used + bytes > self.limits.window {
-            return Err((done, Err(AddError::Unknown("too much is waiting for this bookie"))));
+            return Err((done, Err(AddError::Unknown("the add queue for this bookie is full"))));
         }
         self.queued_bytes += bytes;
         let due = now + self.limits.deadline;
@@ -92,14 +95,15 @@ impl<D> Window<D> {
         Ok(())
     }
 
-    /// A stream is open: `credit` bytes may be unanswered.
+    /// Starts a new stream on which up to `credit` bytes may be unanswered.
     pub(crate) fn opened(&mut self, credit: usize) {
-        debug_assert!(self.flight.is_empty(), "the last stream's adds were told at its end");
+        debug_assert!(self.flight.is_empty(), "the previous stream left adds in flight");
         self.credit = credit;
         self.first = 0;
     }
 
-    /// What goes out next: what is queued, up to a batch's size, the credit, and the next change of incarnation.
+    /// Takes the next batch from the queue. A batch ends at the batch size, at the credit, or where the
+    /// incarnation changes.
     pub(crate) fn next_batch(&mut self, now: Instant) -> Option<(Incarnation, Vec<Add>)> {
         let incarnation = self.queue.front()?.incarnation;
         let mut adds = Vec::new();
@@ -115,72 +119,74 @@ impl<D> Window<D> {
             taken += bytes;
             self.queued_bytes -= bytes;
             self.flight_bytes += bytes;
-            self.flight.push_back(Flying { done: Some(done), answered: false, bytes, sent: now, due });
+            self.flight.push_back(InFlight { done: Some(done), answered: false, bytes, sent: now, due });
             adds.push(add);
         }
         (!adds.is_empty()).then_some((incarnation, adds))
     }
 
-    /// The bookie answered `count` adds from number `first` on. Answers how long the last of them took.
+    /// Handles a response to `count` adds that start at sequence number `first`. Returns the latency of the
+    /// last one.
     pub(crate) fn answered(
         &mut self,
         (first, count): (u64, u64),
         result: &Result<(), AddError>,
         now: Instant,
-        told: &mut Vec<Answer<D>>,
+        completions: &mut Vec<Answer<D>>,
     ) -> Result<Option<Duration>, Violation> {
         let from = first.checked_sub(self.first).filter(|from| *from < self.flight.len() as u64);
-        let from = from.ok_or(Violation("an answer to no add"))? as usize;
+        let from = from.ok_or(Violation("response to an unknown add"))? as usize;
         if count == 0 || count > (self.flight.len() - from) as u64 {
-            return Err(Violation("an answer to more adds than are in flight"));
+            return Err(Violation("response covers more adds than are in flight"));
         }
         let mut took = None;
-        for flying in self.flight.range_mut(from..from + count as usize) {
-            if std::mem::replace(&mut flying.answered, true) {
-                return Err(Violation("a second answer to one add"));
+        for in_flight in self.flight.range_mut(from..from + count as usize) {
+            if std::mem::replace(&mut in_flight.answered, true) {
+                return Err(Violation("duplicate response to an add"));
             }
-            self.flight_bytes -= flying.bytes;
-            took = Some(now.saturating_duration_since(flying.sent));
-            told.extend(flying.done.take().map(|done| (done, result.clone())));
+            self.flight_bytes -= in_flight.bytes;
+            took = Some(now.saturating_duration_since(in_flight.sent));
+            completions.extend(in_flight.done.take().map(|done| (done, result.clone())));
         }
-        while self.flight.front().is_some_and(|flying| flying.answered) {
+        while self.flight.front().is_some_and(|in_flight| in_flight.answered) {
             self.flight.pop_front();
             self.first += 1;
         }
         Ok(took)
     }
 
-    /// When the next add runs out of time.
+    /// Returns the earliest deadline of any incomplete add.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let flying = self.flight.iter().find(|flying| flying.done.is_some()).map(|flying| flying.due);
-        flying.or_else(|| self.queue.front().map(|queued| queued.due))
+        let in_flight =
+            self.flight.iter().find(|in_flight| in_flight.done.is_some()).map(|in_flight| in_flight.due);
+        in_flight.or_else(|| self.queue.front().map(|queued| queued.due))
     }
 
     pub(crate) fn deadline(&self) -> Duration {
         self.limits.deadline
     }
 
-    /// Ends what ran out of time.
-    pub(crate) fn expire(&mut self, now: Instant, told: &mut Vec<Answer<D>>) {
-        let late = || Err(AddError::Unknown("no answer in time"));
-        for flying in self.flight.iter_mut().take_while(|flying| flying.due <= now) {
-            told.extend(flying.done.take().map(|done| (done, late())));
+    /// Fails the adds whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Instant, completions: &mut Vec<Answer<D>>) {
+        let late = || Err(AddError::Unknown("timed out"));
+        for in_flight in self.flight.iter_mut().take_while(|in_flight| in_flight.due <= now) {
+            completions.extend(in_flight.done.take().map(|done| (done, late())));
         }
         while let Some(queued) = self.queue.pop_front_if(|queued| queued.due <= now) {
             self.queued_bytes -= queued.bytes;
-            told.push((queued.done, late()));
+            completions.push((queued.done, late()));
         }
     }
 
-    /// The stream has ended, or none could be had: nothing that waits will be answered.
-    pub(crate) fn broken(&mut self, why: &'static str, told: &mut Vec<Answer<D>>) {
-        let flying = self.flight.drain(..).filter_map(|flying| flying.done);
+    /// Fails all queued and in-flight adds because the stream ended or could not be opened.
+    pub(crate) fn broken(&mut self, why: &'static str, completions: &mut Vec<Answer<D>>) {
+        let in_flight = self.flight.drain(..).filter_map(|in_flight| in_flight.done);
         let queued = self.queue.drain(..).map(|queued| queued.done);
-        told.extend(flying.chain(queued).map(|done| (done, Err(AddError::Unknown(why)))));
+        completions.extend(in_flight.chain(queued).map(|done| (done, Err(AddError::Unknown(why)))));
         (self.queued_bytes, self.flight_bytes, self.first, self.credit) = (0, 0, 0, 0);
     }
 
-    pub(crate) fn wanting(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 }
@@ -198,7 +204,7 @@ mod tests {
         Limits { batch, window, deadline: Duration::from_secs(3) }
     }
 
-    /// An add without entries weighs one row.
+    /// Returns an add without entries, whose wire size is one row.
     fn add(n: u64) -> Add {
         Add { ledger: LedgerId(n), term: Term(1), lac: None, lafr: None, attributes: None, entries: vec![] }
     }
@@ -222,17 +228,17 @@ mod tests {
         assert_eq!(sent(window.next_batch(now)), [0, 1, 2]);
         assert_eq!(sent(window.next_batch(now)), [3, 4]);
         assert!(sent(window.next_batch(now)).is_empty());
-        let mut told = vec![];
-        window.answered((0, 1), &Ok(()), now, &mut told).unwrap();
+        let mut completions = vec![];
+        window.answered((0, 1), &Ok(()), now, &mut completions).unwrap();
         assert_eq!(sent(window.next_batch(now)), [5]);
         window.offer(Incarnation(2), add(9), 9, now).unwrap();
-        window.answered((1, 5), &Ok(()), now, &mut told).unwrap();
+        window.answered((1, 5), &Ok(()), now, &mut completions).unwrap();
         assert_eq!(sent(window.next_batch(now)), [6, 7]);
         assert_eq!(window.next_batch(now).unwrap().0, Incarnation(2));
     }
 
     #[test]
-    fn an_add_above_the_credit_goes_alone_and_one_above_the_window_too() {
+    fn add_larger_than_credit_or_window_is_sent_alone() {
         let now = Instant::now();
         let mut window = filled(limits(10 * ROW, ROW / 2), 1, now);
         assert!(window.offer(Incarnation(1), add(1), 1, now).is_err(), "not beside another");
@@ -244,24 +250,24 @@ mod tests {
     }
 
     #[test]
-    fn what_ran_out_of_time_keeps_its_credit() {
+    fn timed_out_add_keeps_its_credit() {
         let now = Instant::now();
         let mut window = filled(limits(10 * ROW, 100 * ROW), 2, now);
         window.opened(2 * ROW);
         window.next_batch(now);
         let later = now + Duration::from_secs(3);
-        let mut told = vec![];
-        window.expire(later, &mut told);
-        assert_eq!(told.len(), 2);
+        let mut completions = vec![];
+        window.expire(later, &mut completions);
+        assert_eq!(completions.len(), 2);
         window.offer(Incarnation(1), add(2), 2, later).unwrap();
         assert!(sent(window.next_batch(later)).is_empty(), "the bookie still holds the bytes");
-        window.answered((0, 2), &Ok(()), later, &mut told).unwrap();
-        assert_eq!(told.len(), 2, "told once");
+        window.answered((0, 2), &Ok(()), later, &mut completions).unwrap();
+        assert_eq!(completions.len(), 2, "told once");
         assert_eq!(sent(window.next_batch(later)), [2]);
     }
 
     #[test]
-    fn answers_to_nothing_are_noticed() {
+    fn unexpected_responses_are_protocol_violations() {
         let now = Instant::now();
         let mut window = filled(limits(10 * ROW, 100 * ROW), 3, now);
         window.opened(10 * ROW);
@@ -297,14 +303,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_add_is_told_once_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
+        fn every_add_completes_once_and_limits_hold(steps in prop::collection::vec(step(), 0..200)) {
             let (mut window, mut now, mut offered) = (Window::new(limits(3 * ROW, 8 * ROW)), Instant::now(), 0);
-            let (mut told, mut counts, mut last_sent, mut open) = (vec![], BTreeMap::<u64, u32>::new(), None, false);
+            let (mut completions, mut counts) = (vec![], BTreeMap::<u64, u32>::new());
+            let (mut last_sent, mut open) = (None, false);
             for step in steps {
                 match step {
                     Step::Offer(incarnation) => {
                         if let Err(refused) = window.offer(Incarnation(incarnation), add(offered), offered, now) {
-                            told.push(refused);
+                            completions.push(refused);
                         }
                         offered += 1;
                     }
@@ -314,21 +321,21 @@ mod tests {
                     },
                     Step::Answer(at, count) if !window.flight.is_empty() => {
                         let first = window.first + at.index(window.flight.len()) as u64;
-                        if window.answered((first, count), &Ok(()), now, &mut told).is_err() {
-                            window.broken("violation", &mut told);
+                        if window.answered((first, count), &Ok(()), now, &mut completions).is_err() {
+                            window.broken("violation", &mut completions);
                             open = false;
                         }
                     }
                     Step::Wait => {
                         now += Duration::from_secs(2);
-                        window.expire(now, &mut told);
+                        window.expire(now, &mut completions);
                     }
                     Step::Open(rows) if !open => {
                         window.opened(rows as usize * ROW);
                         open = true;
                     }
                     Step::Break => {
-                        window.broken("test", &mut told);
+                        window.broken("test", &mut completions);
                         open = false;
                     }
                     _ => {}
@@ -337,8 +344,8 @@ mod tests {
                 prop_assert!(window.flight_bytes + window.queued_bytes <= 8 * ROW);
                 prop_assert!(window.due().is_none_or(|due| due > now), "nothing is overdue after a look");
             }
-            window.broken("end", &mut told);
-            told.iter().for_each(|(n, _)| *counts.entry(*n).or_default() += 1);
+            window.broken("end", &mut completions);
+            completions.iter().for_each(|(n, _)| *counts.entry(*n).or_default() += 1);
             prop_assert_eq!(counts.len() as u64, offered);
             prop_assert!(counts.values().all(|count| *count == 1));
         }

@@ -1,4 +1,5 @@
-//! [`LedgerClient`]: [`Ledgers`] over any bookies and any metadata store. Cheap to clone; shared by all owners in a process.
+//! [`LedgerClient`]: the implementation of [`Ledgers`] over a [`BookieRpc`] and a metadata store. It is cheap
+//! to clone, and all ledger owners in a process share one.
 
 use super::ids::IdBlocks;
 use super::{
@@ -6,7 +7,7 @@ use super::{
     read,
 };
 use crate::entry::Entry;
-use crate::placement::{Placement, with_room};
+use crate::placement::{Placement, without_full_bookies};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerAttributes, LedgerRecord, OpId};
 use crate::repair::former::{self, members};
@@ -18,6 +19,7 @@ use futures::future::{BoxFuture, join_all};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, TxnOutcome};
+use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use parking_lot::Mutex;
@@ -25,9 +27,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a ledger client is made of.
+/// Delay, before jitter, between attempts to write a ledger record.
+const RECORD_WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
+
+/// The dependencies and settings of a [`LedgerClient`].
 pub struct Parts {
-    /// The way to bookies.
+    /// Transport to the bookies.
     pub rpc: Arc<dyn BookieRpc>,
     /// Cluster metadata.
     pub meta: Arc<dyn MetadataStore>,
@@ -67,24 +72,26 @@ impl Inner {
         OpId(self.rng.lock().next_u64())
     }
 
-    /// A time between half of `base` and one and a half of it, so that rivals do not meet again and again.
+    /// Returns a random duration between 0.5 and 1.5 times `base`, so that competing clients do not retry in
+    /// step.
     pub(crate) fn jitter(&self, base: Duration) -> Duration {
         base / 2 + Duration::from_micros(self.rng.lock().below(base.as_micros() as u64 + 1))
     }
 
-    /// The record of a ledger.
+    /// Reads a ledger's record and its revision.
     pub(crate) async fn record(&self, id: LedgerId) -> Result<Option<(LedgerRecord, Revision)>, MetaError> {
         let Some(stored) = self.meta.get(&self.keys.ledger(id)).await? else { return Ok(None) };
         match LedgerRecord::decode(&stored.value) {
             Ok(record) => Ok(Some((record, stored.mod_revision))),
             Err(error) => {
-                tracing::error!(ledger = %id, %error, "ledger record cannot be read");
-                Err(MetaError::Invalid("ledger record cannot be read"))
+                tracing::error!(ledger = %id, %error, "cannot decode the ledger record");
+                Err(MetaError::Invalid("cannot decode the ledger record"))
             }
         }
     }
 
-    /// One attempt to put `record` over revision `over`, with what notes those who leave it ([`former`]).
+    /// Makes one attempt to write `record` if the stored one is at revision `over`. `notes` are the updates
+    /// to the [`former`] holder keys, which go into the same transaction.
     pub(crate) async fn replace_once(
         &self,
         record: &LedgerRecord,
@@ -100,7 +107,7 @@ impl Inner {
             Err(error @ MetaError::Unknown(_)) => Some(error),
             Err(error) => return Err(error),
         };
-        // An earlier attempt of ours may be what is stored: the op id tells.
+        // This attempt or an earlier one may have been applied. The op id shows whether it was.
         match (self.record(record.id).await?, unknown) {
             (Some((now, revision)), _) if now.op_id == record.op_id => Ok(ChangeOutcome::Committed(revision)),
             (Some((_, revision)), Some(error)) if revision == over => Err(error),
@@ -109,14 +116,14 @@ impl Inner {
     }
 }
 
-/// Puts `record` over revision `over`, for as long as it takes to learn the outcome.
+/// Writes `record` if the stored one is at revision `over`, retrying until the outcome is known.
 pub(crate) async fn replace_record(
     inner: &Inner,
     record: &LedgerRecord,
     over: Revision,
     notes: &[Op],
 ) -> ChangeOutcome {
-    let mut pause = Duration::from_millis(20);
+    let mut retries = RECORD_WRITE_BACKOFF.start();
     loop {
         match inner.replace_once(record, over, notes).await {
             Ok(outcome) => return outcome,
@@ -124,9 +131,8 @@ pub(crate) async fn replace_record(
                 return ChangeOutcome::Lost(None);
             }
             Err(error) => {
-                tracing::warn!(ledger = %record.id, %error, "ledger record not written yet, trying again");
-                tokio::time::sleep(inner.jitter(pause)).await;
-                pause = (pause * 2).min(Duration::from_secs(2));
+                tracing::warn!(ledger = %record.id, %error, "cannot write the ledger record; retrying");
+                tokio::time::sleep(inner.jitter(retries.next_delay())).await;
             }
         }
     }
@@ -149,28 +155,31 @@ impl LedgerClient {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Tells every bookie of a closed ledger where it ends, so that they refuse and drop what lies beyond. Best effort.
+    /// Sends a closed ledger's last entry id to all its bookies, so that they reject and drop later entries.
+    /// Best effort.
     pub async fn seal(&self, view: &LedgerView, last: Option<EntryId>) {
         seal(&self.inner, members(&view.fragments), view.id, last).await;
     }
 }
 
 impl Inner {
-    /// Where the only copy of a ledger is damaged.
+    /// Describes the location of corruption in a ledger that has only one copy.
     pub(crate) fn only_copy_damaged(&self, members: &BTreeSet<BookieRef>, id: LedgerId) -> Option<String> {
         members.iter().find_map(|bookie| self.rpc.only_copy_damaged(bookie, id))
     }
 }
 
 impl Inner {
-    /// Whether a bookie has nothing of a deleted ledger any more, or is given up.
+    /// Deletes a ledger from one bookie. Returns true if the bookie no longer has it or has been permanently
+    /// removed.
     async fn delete_at(&self, bookie: &BookieRef, id: LedgerId) -> bool {
         let deleted = match self.rpc.delete(bookie, id).await {
-            // That store is gone. One that was damaged and let go of lives on under another incarnation, with what could be read.
+            // That incarnation is gone, but a released store keeps its readable data under a new incarnation.
+            // Delete the ledger there too.
             Err(ControlError::WrongIncarnation) => {
-                match former::heir(&*self.meta, &self.keys, bookie).await {
+                match former::successor(&*self.meta, &self.keys, bookie).await {
                     Ok(None) => return true,
-                    Ok(Some(heir)) => self.rpc.delete(&heir, id).await,
+                    Ok(Some(successor)) => self.rpc.delete(&successor, id).await,
                     Err(_) => return false,
                 }
             }
@@ -184,12 +193,12 @@ impl Inner {
 pub(crate) async fn seal(inner: &Inner, bookies: BTreeSet<BookieRef>, id: LedgerId, last: Option<EntryId>) {
     let sealed = join_all(bookies.iter().map(|bookie| inner.rpc.seal(bookie, id, last))).await;
     for (bookie, error) in bookies.iter().zip(sealed).filter_map(|(b, r)| r.err().map(|e| (b, e))) {
-        tracing::debug!(ledger = %id, %bookie, %error, "bookie not told where the ledger ends");
+        tracing::debug!(ledger = %id, %bookie, %error, "cannot seal the ledger on a bookie");
     }
 }
 
-/// The fixed-width value that watermarks and the id counter are kept in: version 1, then the id, big endian, so that byte order
-/// is id order.
+/// Encodes a watermark or the id counter: version byte 1, then the id in big-endian order, so that comparing
+/// the bytes compares the ids.
 pub(crate) fn watermark_value(id: LedgerId) -> bytes::Bytes {
     let mut value = Vec::with_capacity(9);
     value.push(1);
@@ -207,7 +216,7 @@ impl Ledgers for LedgerClient {
         let quorum = self.inner.quorum;
         let placement = &*self.inner.placement;
         let found = placement.choose(quorum.ensemble() as usize, &[]);
-        let found = with_room(placement, attributes.kind, quorum.ack() as usize, found);
+        let found = without_full_bookies(placement, attributes.kind, quorum.ack() as usize, found);
         let available = found.len();
         let mut ensemble: Vec<Option<BookieRef>> = found.into_iter().map(Some).collect();
         ensemble.resize(quorum.ensemble() as usize, None);
@@ -233,7 +242,7 @@ impl Ledgers for LedgerClient {
     }
 
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer> {
-        // The op id only matters to whoever commits a record; the plan's was its owner's.
+        // The op id is used only when committing a record, and the owner has already committed this one.
         let record = open_record(&plan, OpId(0));
         let state = State::new(record, revision, self.inner.limits.clone());
         Box::new(LedgerWriter::new(state, self.inner.clone(), events))

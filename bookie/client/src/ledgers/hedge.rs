@@ -1,40 +1,42 @@
-//! When to ask a second holder: after the 95th percentile of reads of the same class, and in at most one read of twenty.
+//! The hedged read policy: ask a second bookie after the 95th percentile latency of the read class, in at
+//! most one of twenty reads.
 //!
-//! Pure but for its lock. A slow bookie then costs a reader one percentile instead of a deadline; a cluster that is slow as a whole
-//! is not asked everything twice, because the budget runs out: then a holder is passed over after [`PATIENCE`] only.
+//! A slow bookie then delays a read by that percentile instead of a full timeout. The budget keeps a
+//! cluster-wide slowdown from doubling the read load. Without budget, the second bookie is asked only after
+//! [`HEDGE_DELAY_MAX`].
 
 use crate::rpc::ReadClass;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// A holder that has not answered by then is passed over while others are left, whatever the budget.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
-/// Bounds of the percentile, and what it counts as before there are samples.
-const SHORTEST: Duration = Duration::from_millis(2);
-const UNKNOWN: Duration = Duration::from_millis(100);
+/// After this delay, the next bookie is asked regardless of the budget.
+pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
+/// The minimum hedge delay, and the delay used until there are enough samples.
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
+const HEDGE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 const SAMPLES_MIN: u32 = 64;
-/// Counts are halved here, so that old times fade.
+/// At this many samples, all counts are halved so that old samples lose weight.
 const SAMPLES_MAX: u32 = 4096;
-/// A read earns this many thousandths of a second question; so many may be saved.
-const EARNED: u32 = 50;
-const SAVED_MAX: u32 = 10_000;
-/// Four buckets for each doubling, from 1 µs up.
+/// The budget earned per read, and the maximum budget, in thousandths of a hedged request.
+const BUDGET_PER_READ: u32 = 50;
+const BUDGET_MAX: u32 = 10_000;
+/// The histogram has four buckets per power of two, starting at 4 µs.
 const BUCKETS: usize = 4 * 26;
 
 #[derive(Debug)]
 struct Class {
     counts: [u32; BUCKETS],
     samples: u32,
-    saved: u32,
+    budget: u32,
 }
 
 impl Default for Class {
     fn default() -> Self {
-        Self { counts: [0; BUCKETS], samples: 0, saved: SAVED_MAX / 2 }
+        Self { counts: [0; BUCKETS], samples: 0, budget: BUDGET_MAX / 2 }
     }
 }
 
-/// Times and budgets of one client's reads.
+/// The latency histogram and hedge budget of each read class.
 #[derive(Debug, Default)]
 pub(crate) struct Hedge([Mutex<Class>; 3]);
 
@@ -61,22 +63,22 @@ impl Hedge {
         }]
     }
 
-    /// A read begins; answers when to ask a second holder.
+    /// Adds one read's share to the budget and returns the delay before asking a second bookie.
     pub(super) fn begin(&self, class: ReadClass) -> Duration {
         let mut class = self.class(class).lock();
-        class.saved = (class.saved + EARNED).min(SAVED_MAX);
+        class.budget = (class.budget + BUDGET_PER_READ).min(BUDGET_MAX);
         if class.samples < SAMPLES_MIN {
-            return UNKNOWN;
+            return HEDGE_DELAY_DEFAULT;
         }
         let (mut below, rank) = (0, class.samples - class.samples / 20);
         let at = class.counts.iter().position(|count| {
             below += count;
             below >= rank
         });
-        at.map_or(UNKNOWN, end).clamp(SHORTEST, PATIENCE)
+        at.map_or(HEDGE_DELAY_DEFAULT, end).clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
     }
 
-    /// A read found what it wanted.
+    /// Records the latency of a successful read.
     pub(super) fn found(&self, class: ReadClass, took: Duration) {
         let mut class = self.class(class).lock();
         class.counts[bucket(took)] += 1;
@@ -87,11 +89,11 @@ impl Hedge {
         }
     }
 
-    /// Whether a second question may be asked now; counts it.
+    /// Takes one hedged request from the budget. Returns false if the budget is exhausted.
     pub(super) fn spend(&self, class: ReadClass) -> bool {
         let mut class = self.class(class).lock();
-        let left = class.saved.checked_sub(1000);
-        class.saved = left.unwrap_or(class.saved);
+        let left = class.budget.checked_sub(1000);
+        class.budget = left.unwrap_or(class.budget);
         left.is_some()
     }
 }
@@ -115,22 +117,22 @@ mod tests {
     }
 
     #[test]
-    fn the_percentile_is_of_the_class_and_fades() {
+    fn percentile_is_per_class_and_old_samples_decay() {
         let hedge = Hedge::default();
-        assert_eq!(hedge.begin(ReadClass::Tail), UNKNOWN);
+        assert_eq!(hedge.begin(ReadClass::Tail), HEDGE_DELAY_DEFAULT);
         for n in 0..1000 {
             let millis = if n % 100 < 6 { 80 } else { 5 };
             hedge.found(ReadClass::Tail, Duration::from_millis(millis));
         }
         let after = hedge.begin(ReadClass::Tail);
         assert!(after > Duration::from_millis(79) && after < Duration::from_millis(110), "{after:?}");
-        assert_eq!(hedge.begin(ReadClass::CatchUp), UNKNOWN, "not of this class");
+        assert_eq!(hedge.begin(ReadClass::CatchUp), HEDGE_DELAY_DEFAULT, "not of this class");
         (0..20_000).for_each(|_| hedge.found(ReadClass::Tail, Duration::from_millis(5)));
         assert!(hedge.begin(ReadClass::Tail) < Duration::from_millis(8));
     }
 
     #[test]
-    fn one_read_of_twenty_may_be_asked_twice() {
+    fn budget_allows_one_hedge_in_twenty_reads() {
         let hedge = Hedge::default();
         let mut asked = 0;
         for _ in 0..10_000 {

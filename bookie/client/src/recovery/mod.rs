@@ -1,10 +1,12 @@
-//! Recovery of a ledger: [`state`] decides, [`recover`] carries the effects out.
+//! Ledger recovery. [`state`] makes the decisions and `recover` performs the I/O. Steps R0 to R7 are
+//! specified in `docs/ledger-protocol.md`.
 //!
-//! For a healthy ledger it is one metadata write, one round to the bookies, one metadata write. It can be dropped at any point:
-//! the ledger stays `Recovering`, and the next recovery starts over at a higher term. The deadline bounds one attempt; an
-//! undecided attempt never closes.
+//! Recovering a healthy ledger takes one metadata write, one round trip to the bookies and a second metadata
+//! write. The future can be dropped at any point: the ledger stays `Recovering`, and the next recovery starts
+//! again at a higher term. The deadline applies to each attempt. An attempt that cannot determine the last
+//! entry never closes the ledger.
 
-mod obstacles;
+mod diagnostics;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -15,26 +17,32 @@ use crate::record::{ClosedLedger, LedgerRecord, LedgerState};
 use crate::repair::former::{self, members};
 use crate::rpc::{Add, AddError, BookieRef, ControlError, IdRange, Read, ReadAnswer, ReadClass, Tail};
 use crate::writer::state::ChangeOutcome;
+use diagnostics::Diagnostics;
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, Txn, TxnOutcome};
+use geminga_common::retry::Backoff;
 use geminga_common::tasks::OnFailure;
-use obstacles::Obstacles;
 use state::{BATCH_BYTES, Effect, State, Verdict};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often one call starts over because somebody else moved the record.
-const ROUNDS_MAX: usize = 8;
+/// Maximum number of attempts in one call, when other processes keep changing the record.
+const ROUNDS_MAX: u32 = 8;
+/// Delay, before jitter, between those attempts.
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(2560));
+/// Delay, before jitter, between retries of a metadata write whose outcome is unknown.
+const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
-/// Timing of recoveries.
+/// Recovery timeouts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// How long slots that are merely slow are waited for once the others decide.
+    /// How long after the start of an attempt recovery waits for all fence responses. After that, it proceeds
+    /// as soon as it has enough.
     pub patience: Duration,
     /// How long one attempt may take.
     pub deadline: Duration,
@@ -46,8 +54,8 @@ impl Default for Timing {
     }
 }
 
-/// What the shell waits for.
-enum Happened {
+/// A response or timer that the recovery driver waits for.
+enum Event {
     Tail(u32, Result<Tail, ControlError>),
     Read(u32, EntryId, ReadAnswer),
     Last(Option<crate::entry::Entry>),
@@ -56,12 +64,12 @@ enum Happened {
     Deadline,
 }
 
-type Waiting = FuturesUnordered<BoxFuture<'static, Happened>>;
+type Waiting = FuturesUnordered<BoxFuture<'static, Event>>;
 
 /// How one attempt ended.
 enum Attempt {
     Close(Box<LedgerRecord>, Box<State>, BTreeSet<BookieRef>),
-    /// With what stood in its way, in words.
+    /// The last entry could not be determined. The string lists the bookies that failed.
     Undecided(String),
     Superseded,
 }
@@ -70,7 +78,7 @@ enum Attempt {
 pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered, RecoverError> {
     for round in 0..ROUNDS_MAX {
         if round > 0 {
-            tokio::time::sleep(inner.jitter(Duration::from_millis(20 << round))).await;
+            tokio::time::sleep(inner.jitter(ROUND_BACKOFF.bound(round - 1))).await;
         }
         let Some((record, revision)) = inner.record(id).await? else {
             return Err(RecoverError::NoRecord(id));
@@ -80,7 +88,7 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
         }
         let term = record.term.next();
         let ours = LedgerRecord { state: LedgerState::Recovering, term, op_id: inner.op_id(), ..record };
-        let Some(revision) = settle(&inner, &ours, revision, &[]).await? else { continue };
+        let Some(revision) = write_record(&inner, &ours, revision, &[]).await? else { continue };
         let (members, before) = (members(&ours.fragments), ours.fragments.clone());
         match attempt(&inner, ours, revision).await {
             Attempt::Undecided(why) => {
@@ -92,8 +100,8 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
             Attempt::Close(record, state, bookies) => {
                 let closed = LedgerRecord { op_id: inner.op_id(), ..*record };
                 let notes = former::noted(&inner.keys, id, &before, &closed.fragments);
-                let Some(revision) = settle(&inner, &closed, revision, &notes).await? else { continue };
-                let last = closed.closed().expect("the machine has closed it").last;
+                let Some(revision) = write_record(&inner, &closed, revision, &notes).await? else { continue };
+                let last = closed.closed().expect("`Effect::Close` carries a closed record").last;
                 let sealing = inner.clone();
                 inner.tasks.spawn(
                     "seal",
@@ -107,8 +115,9 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
     Err(RecoverError::Superseded(id))
 }
 
-/// Writes the record; `None` when somebody else was first. Unknown outcomes are read back a few times.
-async fn settle(
+/// Writes the record if the stored one is at revision `over`. Returns `None` if another write came first.
+/// Retries a few times while the outcome is unknown.
+async fn write_record(
     inner: &Inner,
     record: &LedgerRecord,
     over: Revision,
@@ -119,30 +128,37 @@ async fn settle(
         match inner.replace_once(record, over, notes).await {
             Ok(ChangeOutcome::Committed(revision)) => return Ok(Some(revision)),
             Ok(ChangeOutcome::Lost(_)) => return Ok(None),
-            Err(error) => once_more(inner, error, &mut tries).await?,
+            Err(error) => back_off_or_fail(inner, error, &mut tries).await?,
         }
     }
 }
 
-/// Waits for another try of what does no harm twice, a few times, while nobody knows the outcome; else it is the error that was met.
-async fn once_more(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(), MetaError> {
+/// Sleeps before retrying an idempotent write whose outcome is unknown. Returns the error if it is of another
+/// kind or after five retries.
+async fn back_off_or_fail(inner: &Inner, error: MetaError, tries: &mut u32) -> Result<(), MetaError> {
     if !matches!(error, MetaError::Unknown(_)) || *tries >= 5 {
         return Err(error);
     }
+    tokio::time::sleep(inner.jitter(WRITE_BACKOFF.bound(*tries))).await;
     *tries += 1;
-    tokio::time::sleep(inner.jitter(Duration::from_millis(10 << *tries))).await;
     Ok(())
 }
 
-/// Writes notes while the ledger's record is still what it was; false if it is not.
-async fn note(inner: &Inner, id: &LedgerId, over: Revision, notes: Vec<Op>) -> Result<bool, MetaError> {
+/// Writes former-holder keys if the ledger record is still at revision `over`. Returns false if the record
+/// has changed.
+async fn record_holders(
+    inner: &Inner,
+    id: &LedgerId,
+    over: Revision,
+    notes: Vec<Op>,
+) -> Result<bool, MetaError> {
     let mut tries = 0;
     while !notes.is_empty() {
         let compares = vec![Compare::ModRevision(inner.keys.ledger(*id), over)];
         match inner.meta.txn(Txn { compares, ops: notes.clone() }).await {
             Ok(TxnOutcome::Committed(_)) => break,
             Ok(TxnOutcome::CompareFailed) => return Ok(false),
-            Err(error) => once_more(inner, error, &mut tries).await?,
+            Err(error) => back_off_or_fail(inner, error, &mut tries).await?,
         }
     }
     Ok(true)
@@ -152,31 +168,35 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
     let mut effects = Vec::new();
     let mut bookies = members(&record.fragments);
     let mut state = State::start(record, &mut effects);
-    let (mut waiting, mut obstacles) = (Waiting::new(), Obstacles::default());
+    let (mut waiting, mut diagnostics) = (Waiting::new(), Diagnostics::default());
     let Timing { patience, deadline } = inner.recovery.clone();
-    waiting.push(tokio::time::sleep(patience).map(|()| Happened::Patience).boxed());
-    waiting.push(tokio::time::sleep(deadline).map(|()| Happened::Deadline).boxed());
+    waiting.push(tokio::time::sleep(patience).map(|()| Event::Patience).boxed());
+    waiting.push(tokio::time::sleep(deadline).map(|()| Event::Deadline).boxed());
     loop {
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
-                obstacles.on_call(&effect);
+                diagnostics.on_call(&effect);
                 match effect {
                     Effect::Close(record) => return Attempt::Close(record, Box::new(state), bookies),
                     Effect::Stop(Verdict::Undecided) => {
-                        return Attempt::Undecided(obstacles.in_words(state.record()));
+                        return Attempt::Undecided(diagnostics.describe(state.record()));
                     }
                     Effect::Stop(Verdict::Superseded) => return Attempt::Superseded,
                     Effect::Place(slots) => {
                         let members: Vec<BookieRef> = state.members().cloned().collect();
                         let staying = state.staying(slots);
                         let mut found = inner.placement.replace(slots.len() as usize, &staying, &members);
-                        // They get copies, and this attempt may come to nothing.
+                        // Record them as former holders first: they receive copies even if this attempt
+                        // fails.
                         let notes = found.iter().map(|to| former::note(&inner.keys, state.record().id, to));
-                        match note(inner, &state.record().id, over, notes.collect()).await {
+                        match record_holders(inner, &state.record().id, over, notes.collect()).await {
                             Ok(true) => {}
                             Ok(false) => return Attempt::Superseded,
                             Err(error) => {
-                                tracing::warn!(ledger = %state.record().id, %error, "no other bookie is drawn: it cannot be noted");
+                                tracing::warn!(
+                                    ledger = %state.record().id, %error,
+                                    "cannot record a replacement bookie; recovery continues without it"
+                                );
                                 found.clear();
                             }
                         }
@@ -184,40 +204,40 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         bookies.extend(found.iter().map(|(_, bookie)| bookie.clone()));
                         state.on_replacements(&found, &mut effects);
                     }
-                    effect => waiting.push(carry_out(inner, state.record(), effect)),
+                    effect => waiting.push(start_call(inner, state.record(), effect)),
                 }
             }
         }
-        // The two timers keep the stream alive until the deadline, which ends every phase that waits.
-        match waiting.next().await.inspect(|answer| obstacles.on_answer(state.record().id, answer)) {
-            Some(Happened::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
-            Some(Happened::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
-            Some(Happened::Last(entry)) => state.on_last(entry, &mut effects),
-            Some(Happened::Added(slot, generation, ids, result)) => {
+        // The deadline timer keeps the stream open until it fires, and it ends every waiting phase.
+        match waiting.next().await.inspect(|answer| diagnostics.on_answer(state.record().id, answer)) {
+            Some(Event::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
+            Some(Event::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),
+            Some(Event::Last(entry)) => state.on_last(entry, &mut effects),
+            Some(Event::Added(slot, generation, ids, result)) => {
                 state.on_added(slot, generation, ids, result, &mut effects);
             }
-            Some(Happened::Patience) => state.on_patience_over(&mut effects),
-            Some(Happened::Deadline) => state.on_deadline(&mut effects),
-            None => return Attempt::Undecided(obstacles.in_words(state.record())),
+            Some(Event::Patience) => state.on_patience_over(&mut effects),
+            Some(Event::Deadline) => state.on_deadline(&mut effects),
+            None => return Attempt::Undecided(diagnostics.describe(state.record())),
         }
     }
 }
 
-/// Starts the call an effect asks for.
-fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Happened> {
+/// Starts the bookie call for an effect.
+fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Event> {
     let (ledger, term) = (record.id, record.term);
     match effect {
         Effect::Fence { slot, to, from } => {
             let fence = inner.rpc.fence_tail(&to, ledger, term, from);
-            fence.map(move |result| Happened::Tail(slot, result)).boxed()
+            fence.map(move |result| Event::Tail(slot, result)).boxed()
         }
         Effect::Read { slot, to, first, last } => {
             let read = Read { ledger, first, last, bytes_max: BATCH_BYTES, class: ReadClass::Tail };
-            inner.rpc.read(&to, read).map(move |answer| Happened::Read(slot, first, answer)).boxed()
+            inner.rpc.read(&to, read).map(move |answer| Event::Read(slot, first, answer)).boxed()
         }
         Effect::ReadLast(id) => {
             let (inner, record) = (inner.clone(), record.clone());
-            async move { Happened::Last(read_one(&inner, &record, id).await) }.boxed()
+            async move { Event::Last(read_one(&inner, &record, id).await) }.boxed()
         }
         Effect::Add(back) => {
             let ids = (back.entries[0].id, back.entries[back.entries.len() - 1].id);
@@ -230,19 +250,19 @@ fn carry_out(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFu
                 attributes: Some(record.attributes.clone()),
                 entries: back.entries,
             };
-            let (told, answer) = futures::channel::oneshot::channel();
-            // A recovery that has ended no longer listens.
-            let done = Box::new(move |result| drop(told.send(result)));
+            let (sender, answer) = futures::channel::oneshot::channel();
+            // The receiver is gone if the recovery has ended.
+            let done = Box::new(move |result| drop(sender.send(result)));
             inner.rpc.add(&back.to, add, done);
             answer
                 .map(move |result| {
                     let result = result.unwrap_or(Err(AddError::Unknown("add was dropped")));
-                    Happened::Added(slot, generation, ids, result)
+                    Event::Added(slot, generation, ids, result)
                 })
                 .boxed()
         }
         Effect::Place(_) | Effect::Close(_) | Effect::Stop(_) => {
-            // Handled by the caller; a future that never answers is what they amount to here.
+            // The caller handles these effects, so they never produce an event.
             futures::future::pending().boxed()
         }
     }
@@ -254,42 +274,42 @@ async fn read_one(inner: &Inner, record: &LedgerRecord, id: EntryId) -> Option<c
     read::run(&*inner.rpc, &inner.hedge, plan).await.ok()?.into_iter().next()
 }
 
-fn tell_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
+fn log_accepted_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
     let runs: Vec<String> = lost.iter().map(|run| format!("{}..={}", run.first, run.last)).collect();
     let entries: u64 = lost.iter().map(|run| run.last.0 - run.first.0 + 1).sum();
     let last = closed.last.map_or_else(|| "none".to_owned(), |last| last.to_string());
     tracing::warn!(
         code = %Code::LOST_FOR_GOOD, %owner, ledger = %closed.id, %last, entries, lost = %runs.join(" "),
-        "a ledger is closed behind an accepted loss, at the last entry that is left: what followed is gone for good, and of what was \
-         acknowledged at least these entries"
+        "ledger closed after an accepted loss, at its last remaining entry; the listed acknowledged entries \
+         and any later ones are permanently lost"
     );
 }
 
-/// What the owner gets of a closed record.
+/// Builds the result for the owner from a closed record.
 async fn recovered(
     inner: &Arc<Inner>,
     record: LedgerRecord,
     revision: Revision,
     state: Option<State>,
 ) -> Result<Recovered, RecoverError> {
-    let closed = record.closed().expect("only closed records come here");
+    let closed = record.closed().expect("the record is closed");
     let known = state.as_ref().zip(closed.last).and_then(|(state, last)| state.entry(last));
     let last_header = match (closed.last, known) {
         (None, _) => None,
         (Some(_), Some(entry)) => Some(entry.header),
         (Some(last), None) => {
-            let unreadable = || RecoverError::Undecided(record.id, obstacles::unreadable(&record, last));
+            let unreadable = || RecoverError::Undecided(record.id, diagnostics::unreadable(&record, last));
             Some(read_one(inner, &record, last).await.ok_or_else(unreadable)?.header)
         }
     };
     let key = inner.keys.ledger(record.id);
     let compares = vec![Compare::ModRevision(key.clone(), revision)];
-    // With repair due the record stays, closed as it is, for the repairer to find.
+    // If repair is due, the closed record stays so that the repair task finds it.
     let ops = if closed.repair.is_empty() { vec![Op::delete(key)] } else { Vec::new() };
     let attributes = state.as_ref().and_then(State::attributes).cloned().unwrap_or(record.attributes);
     let lost = state.as_ref().and_then(State::lost);
     if let Some(lost) = lost {
-        tell_loss(&attributes.owner, &closed, lost);
+        log_accepted_loss(&attributes.owner, &closed, lost);
     }
     let lost = lost.unwrap_or_default().to_vec();
     let term = record.term;

@@ -1,8 +1,8 @@
-//! The single writer of an open ledger: [`state`] decides, [`LedgerWriter`] carries the effects out.
+//! The single writer of an open ledger. [`state`] makes the decisions and [`LedgerWriter`] performs the I/O.
 //!
-//! Owned by one task (the topic's owner), which also hands events back in: nothing here locks or blocks. For a single copy an
-//! append is one `Add` and one callback. A change of the ensemble needs a metadata transaction; it runs as a task of the
-//! client's group and comes back as an event.
+//! The topic's task owns the writer and passes events to it, so the writer never blocks. With one copy, an
+//! append costs one `Add` and one callback. An ensemble change needs a metadata transaction, which runs in
+//! the client's task group and reports its outcome as an event.
 
 pub mod invariants;
 pub mod state;
@@ -14,52 +14,53 @@ use crate::ledgers::client::{Inner, replace_record};
 use crate::ledgers::{
     AppendError, ClosePlan, Copies, LedgerView, NewEntry, Progress, Writer, WriterEvent, WriterEvents,
 };
-use crate::placement::with_room;
+use crate::placement::without_full_bookies;
 use crate::record::{LedgerRecord, LedgerState, OpId};
 use crate::registry::absence::{Suspect, Suspicion};
 use crate::repair::former;
 use crate::rpc::{Add, AddError, BookieRef};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, Op};
+use geminga_common::retry::{Backoff, Retries};
 use geminga_common::tasks::OnFailure;
 use state::{ChangeOutcome, Effect, SlotAdd, State, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long until a bookie that failed may be placed again, and one is looked for where a slot is vacant; doubled each time, because
-/// every bookie that is found and then fails costs two metadata writes.
-const READMIT_FIRST: Duration = Duration::from_secs(1);
-const READMIT_MAX: Duration = Duration::from_secs(64);
-/// Bytes of one add. More is cut into several: a message has a largest size, beyond which a bookie ends the stream, and a journal can begin
-/// with the first while the others are on their way.
+/// Delay before failed bookies become eligible again and the writer tries to fill vacant slots. It doubles
+/// each time, because a bookie that is readmitted and then fails costs two metadata writes.
+const READMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
+/// Target size of one add, in bytes. Larger batches are split, because a bookie closes the stream on an
+/// oversized message, and because its journal can write the first part while the rest is in transit.
 const ADD_BYTES: usize = 512 << 10;
 
-/// What happened to a writer.
+/// An input to the writer from a completed call or a timer.
 #[derive(Debug)]
 pub(crate) enum EventKind {
     /// A bookie answered an add.
     Added { slot: u32, generation: u32, first: EntryId, last: EntryId, result: Result<(), AddError> },
-    /// A bookie answered an add without entries.
+    /// A bookie answered a probe (an add without entries).
     Probed { slot: u32, generation: u32, result: Result<(), AddError> },
-    /// A change of the ensemble was committed or lost.
+    /// An ensemble change was committed or lost a race.
     Changed(ChangeOutcome),
-    /// Time to place bookies again that failed, and to fill vacant slots.
+    /// The readmission timer fired: failed bookies become eligible again, and vacant slots are retried.
     Readmit,
 }
 
-/// The shell around the writer machine.
+/// Drives the writer state machine and performs its effects.
 pub struct LedgerWriter {
     state: State,
     client: Arc<Inner>,
     events: WriterEvents,
     effects: Vec<Effect>,
     readmit_due: bool,
-    readmit_after: Duration,
-    /// Why the ensemble has to change, for the log.
+    readmit_retries: Retries,
+    /// The error that triggered the next ensemble change, for logging.
     why: Option<AddError>,
-    /// What [`crate::placement::Placement::slow_told`] was when members were last asked about.
+    /// The value of [`crate::placement::Placement::slow_told`] at the last check for slow members.
     slow_told: u64,
-    /// The worst that was told of a bookie in any fragment. It is not recorded: repair knows it from the registry as well.
+    /// The most severe suspicion reported for a bookie in any fragment. It is not stored, because repair also
+    /// learns it from the registry.
     suspicion: Option<Suspicion>,
 }
 
@@ -71,7 +72,7 @@ impl LedgerWriter {
             events,
             effects: Vec::new(),
             readmit_due: false,
-            readmit_after: READMIT_FIRST,
+            readmit_retries: READMIT_BACKOFF.start(),
             why: None,
             slow_told: 0,
             suspicion: None,
@@ -80,7 +81,7 @@ impl LedgerWriter {
         writer
     }
 
-    fn carry_out(&mut self) {
+    fn run_effects(&mut self) {
         let mut effects = std::mem::take(&mut self.effects);
         while !effects.is_empty() {
             for effect in effects.drain(..) {
@@ -93,27 +94,27 @@ impl LedgerWriter {
                         let found = placement.replace(slots.len() as usize, &staying, &members);
                         let record = self.state.record();
                         let enough = (record.quorum.ack() as usize).saturating_sub(staying.len());
-                        let found = with_room(placement, record.attributes.kind, enough, found);
+                        let found = without_full_bookies(placement, record.attributes.kind, enough, found);
                         let found: Vec<_> = slots.iter().zip(found).collect();
                         self.state.on_replacements(&found, &mut self.effects);
                     }
                     Effect::Commit(record) => self.commit(*record),
                 }
             }
-            // Keep the larger buffer: it is reused for every append.
+            // Swap in the effects produced by this pass. Both buffers keep their allocations.
             std::mem::swap(&mut effects, &mut self.effects);
         }
         self.effects = effects;
         self.arm_readmission();
     }
 
-    /// Has another bookie take the place of a member that is slow, one at a time.
-    fn leave_slow(&mut self) {
-        let told = self.client.placement.slow_told();
-        if told == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
+    /// Replaces at most one slow ensemble member, if placement offers a better bookie.
+    fn replace_slow_member(&mut self) {
+        let generation = self.client.placement.slow_told();
+        if generation == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
             return;
         }
-        self.slow_told = told;
+        self.slow_told = generation;
         let members: Vec<BookieRef> = self.state.members().cloned().collect();
         for slot in 0..self.state.record().quorum.ensemble() {
             let Some(bookie) = self.state.slot(slot).bookie.clone() else { continue };
@@ -122,7 +123,7 @@ impl LedgerWriter {
                 && self.state.on_slow(slot, by.clone(), &mut self.effects)
             {
                 let ledger = self.state.ledger();
-                tracing::info!(%ledger, slow = %bookie, %by, "open ledger leaves a slow bookie");
+                tracing::info!(%ledger, slow = %bookie, %by, "replacing a slow bookie in an open ledger");
                 return;
             }
         }
@@ -166,15 +167,15 @@ impl LedgerWriter {
         };
         let done = Box::new(move |result: Result<(), AddError>| {
             if let Err(AddError::Conflict(entry)) = &result {
-                tracing::error!(%ledger, %entry, slot, "bookie holds other bytes under an id of this writer");
+                tracing::error!(%ledger, %entry, slot, "bookie has this entry with different content");
             }
             events(WriterEvent { ledger, kind: EventKind::Added { slot, generation, first, last, result } });
         });
         self.client.rpc.add(bookie, add, done);
     }
 
-    /// Asks the slot's bookie whether it still is who it was.
-    fn ask(&self, slot: u32, bookie: &BookieRef) {
+    /// Sends an empty add to check that the slot's bookie is reachable and has the same incarnation.
+    fn send_probe(&self, slot: u32, bookie: &BookieRef) {
         let (generation, introduced) = (self.state.slot(slot).generation, self.state.slot(slot).introduced);
         let (ledger, events) = (self.state.ledger(), self.events.clone());
         let add = Add {
@@ -191,8 +192,8 @@ impl LedgerWriter {
         self.client.rpc.add(bookie, add, done);
     }
 
-    /// Keeps why a member is given up.
-    fn note(&mut self, slot: u32, generation: u32, result: &Result<(), AddError>) {
+    /// Remembers the first error from a current ensemble member, for the ensemble change log line.
+    fn remember_error(&mut self, slot: u32, generation: u32, result: &Result<(), AddError>) {
         if let Err(error) = result
             && self.state.slot(slot).generation == generation
         {
@@ -209,7 +210,7 @@ impl LedgerWriter {
         let why = self
             .why
             .take()
-            .map_or("a copy lags behind, or another bookie can be had".into(), |e| e.to_string());
+            .map_or("a bookie is slow, or a vacant slot can be filled".into(), |e| e.to_string());
         tracing::warn!(%ledger, fragments = record.fragments.len(), %why, "changing the ensemble");
         self.client.tasks.spawn("ensemble-change", OnFailure::Log, async move {
             let stop = client.tasks.token();
@@ -226,8 +227,7 @@ impl LedgerWriter {
             return;
         }
         self.readmit_due = true;
-        let after = self.readmit_after;
-        self.readmit_after = (after * 2).min(READMIT_MAX);
+        let after = self.readmit_retries.next_delay();
         let (events, ledger, stop) = (self.events.clone(), self.state.ledger(), self.client.tasks.token());
         self.client.tasks.spawn("readmission", OnFailure::Log, async move {
             tokio::select! {
@@ -252,7 +252,7 @@ impl Writer for LedgerWriter {
 
     fn append(&mut self, entries: Vec<NewEntry>) -> Result<EntryId, AppendError> {
         let first = self.state.append(entries, &mut self.effects)?;
-        self.carry_out();
+        self.run_effects();
         Ok(first)
     }
 
@@ -260,11 +260,11 @@ impl Writer for LedgerWriter {
         if event.ledger == self.state.ledger() {
             match event.kind {
                 EventKind::Added { slot, generation, first, last, result } => {
-                    self.note(slot, generation, &result);
+                    self.remember_error(slot, generation, &result);
                     self.state.on_added(slot, generation, (first, last), result, &mut self.effects);
                 }
                 EventKind::Probed { slot, generation, result } => {
-                    self.note(slot, generation, &result);
+                    self.remember_error(slot, generation, &result);
                     self.state.on_probed(slot, generation, result, &mut self.effects);
                 }
                 EventKind::Changed(outcome) => self.state.on_change(outcome, &mut self.effects),
@@ -273,10 +273,10 @@ impl Writer for LedgerWriter {
                     self.state.on_readmit(&mut self.effects);
                 }
             }
-            self.leave_slow();
-            self.carry_out();
+            self.replace_slow_member();
+            self.run_effects();
             if !self.state.changing() {
-                // It led to no change, and explains no later one.
+                // The error caused no ensemble change, so do not attribute a later one to it.
                 self.why = None;
             }
         }
@@ -309,14 +309,14 @@ impl Writer for LedgerWriter {
         self.suspicion = self.suspicion.max(named.iter().filter_map(against).max());
         for slot in 0..self.state.record().quorum.ensemble() {
             if let Some(bookie) = self.state.slot(slot).bookie.as_ref().filter(|b| against(b).is_some()) {
-                self.ask(slot, bookie);
+                self.send_probe(slot, bookie);
             }
         }
     }
 
     fn plan_close(&mut self) -> Result<ClosePlan, AppendError> {
         let record = LedgerRecord { op_id: self.client.op_id(), ..self.state.close()? };
-        let closed = record.closed().expect("the machine answers a closed record");
+        let closed = record.closed().expect("`close` returns a closed record");
         let key = self.client.keys.ledger(record.id);
         let compares = vec![Compare::ModRevision(key.clone(), self.state.revision())];
         let op = if closed.repair.is_empty() { Op::delete(key) } else { Op::put(key, record.encode()) };
@@ -324,7 +324,7 @@ impl Writer for LedgerWriter {
     }
 }
 
-/// The record of a ledger about to be created: vacant slots are recorded from the first entry on.
+/// Builds the initial record of a new ledger. Each vacant slot gets an open-ended repair range from entry 0.
 pub(crate) fn open_record(plan: &crate::ledgers::CreatePlan, op_id: OpId) -> LedgerRecord {
     let repair = plan.fragment.vacant().iter().map(|slot| crate::record::RepairRange {
         first: EntryId(0),

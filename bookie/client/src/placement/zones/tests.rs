@@ -1,4 +1,4 @@
-//! Placement: the zone rule, who is avoided, and the flag.
+//! Tests of zone-aware placement: zone spread, avoided bookies and the degraded flag.
 
 use super::*;
 use crate::registry::Known;
@@ -93,7 +93,7 @@ fn only_live_writable_bookies_of_the_recorded_incarnation_are_chosen() {
     assert_eq!(placement(view, 1).choose(2, &[]), refs(&["b1"]));
 }
 
-/// Under which `slow` has a verdict now.
+/// Returns a detector in which `slow` is quarantined.
 fn slow_among(slow: &str, others: &[&str]) -> Arc<Health> {
     let health = Arc::new(Health::default());
     let mut now = tokio::time::Instant::now() - std::time::Duration::from_secs(10);
@@ -106,7 +106,7 @@ fn slow_among(slow: &str, others: &[&str]) -> Arc<Health> {
 }
 
 #[tokio::test]
-async fn a_slow_member_is_replaced_by_somebody_better_or_by_nobody() {
+async fn slow_member_is_replaced_only_by_a_better_bookie() {
     let health = slow_among("a1", &["a2", "b1", "c1"]);
     let instead = |names: &[&str], member: &str, room: Room| {
         let mut view = view(names);
@@ -129,7 +129,7 @@ async fn a_slow_member_is_replaced_by_somebody_better_or_by_nobody() {
 }
 
 #[tokio::test]
-async fn nobody_slow_is_left_for_the_new_store_of_a_machine_that_is_still_a_member() {
+async fn slow_member_is_not_replaced_by_a_new_incarnation_of_another_member() {
     let health = slow_among("a1", &["a2", "a3"]);
     let members = refs(&["a1", "a2", "a3"]);
     let mut view = view(&["a1", "a2", "a3"]);
@@ -138,7 +138,7 @@ async fn nobody_slow_is_left_for_the_new_store_of_a_machine_that_is_still_a_memb
     reborn.live.as_mut().unwrap().incarnation = Incarnation(2);
     let placement = ZonePlacement::new(Registry::fixed(view), Some(health), 3, Rng::seeded(1));
     assert_eq!(placement.instead_of_slow(&members[0], &members[1..], &members), None);
-    assert_eq!(placement.replace(1, &members[1..], &members).len(), 1, "who is dead is left for it");
+    assert_eq!(placement.replace(1, &members[1..], &members).len(), 1, "a dead member is replaced by it");
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn a_slow_bookie_is_taken_only_when_there_is_no_other() {
 }
 
 #[test]
-fn a_nearly_full_bookie_is_spared_and_a_full_one_comes_last() {
+fn nearly_full_bookie_is_avoided_and_a_full_one_comes_last() {
     let of = |room: Room, names: &[&str], seed| {
         let mut view = view(names);
         view.bookies.get_mut(&id("a1")).unwrap().record.as_mut().unwrap().room = room;
@@ -179,7 +179,7 @@ fn a_nearly_full_bookie_is_spared_and_a_full_one_comes_last() {
 }
 
 #[test]
-fn racks_differ_within_a_zone_and_room_draws() {
+fn racks_differ_within_a_zone_and_larger_volumes_are_preferred() {
     let mut view = view(&["a1", "a2", "a3", "a4"]);
     for (name, rack) in [("a1", "r1"), ("a2", "r1"), ("a3", "r2"), ("a4", "r2")] {
         view.bookies.get_mut(&id(name)).unwrap().record.as_mut().unwrap().labels.rack = rack.into();
@@ -196,9 +196,14 @@ fn racks_differ_within_a_zone_and_room_draws() {
 }
 
 proptest! {
-    /// Whatever the bookies, the chosen stand in as many zones as they can, consecutive ones apart, none twice.
+    /// For any set of bookies, the chosen ones are distinct and the first of them cover as many zones as
+    /// possible.
     #[test]
-    fn the_rule_holds(counts in prop::collection::vec(0_usize..4, 1..6), wanted in 1_usize..8, seed: u64) {
+    fn chosen_bookies_are_distinct_and_spread_over_zones(
+        counts in prop::collection::vec(0_usize..4, 1..6),
+        wanted in 1_usize..8,
+        seed: u64,
+    ) {
         let names: Vec<String> = counts.iter().enumerate()
             .flat_map(|(zone, count)| (0..*count).map(move |n| format!("{}{n}", char::from(b'a' + zone as u8))))
             .collect();
@@ -215,7 +220,7 @@ proptest! {
 }
 
 #[test]
-fn only_who_is_gone_or_lost_is_given_up() {
+fn only_gone_and_lost_bookies_count_as_removed() {
     for (state, given_up) in [
         (NodeState::ReadWrite, false),
         (NodeState::ReadOnly, false),
@@ -230,5 +235,5 @@ fn only_who_is_gone_or_lost_is_given_up() {
         known.live = None;
         assert_eq!(placement(view, 1).given_up(&refs(&["a1"])[0]), given_up, "{state:?}");
     }
-    assert!(!placement(view(&[]), 1).given_up(&refs(&["a1"])[0]), "who is not known may come back");
+    assert!(!placement(view(&[]), 1).given_up(&refs(&["a1"])[0]), "an unregistered bookie may return");
 }

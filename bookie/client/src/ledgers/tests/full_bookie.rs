@@ -1,9 +1,9 @@
-//! A bookie without room for messages.
+//! Tests with a bookie whose disk is too full for messages.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The last of three has no room until told otherwise.
+/// A placement that reports one bookie as full while the flag is set.
 struct LastIsFull(StaticPlacement, BookieRef, AtomicBool);
 
 impl crate::placement::Placement for LastIsFull {
@@ -26,7 +26,7 @@ fn with_a_full_one(quorum: (u32, u32, u32)) -> (World, Arc<LastIsFull>) {
 }
 
 #[tokio::test]
-async fn messages_go_around_a_full_bookie_where_the_others_are_enough() {
+async fn topic_ledgers_skip_a_full_bookie_if_the_ack_quorum_remains() {
     let members = |quorum, kind| {
         let (w, _) = with_a_full_one(quorum);
         let plan = w.client.plan_create(LedgerId(1), LedgerAttributes { kind, ..attributes() }).unwrap();
@@ -34,7 +34,7 @@ async fn messages_go_around_a_full_bookie_where_the_others_are_enough() {
     };
     assert_eq!(members(THREE, LedgerKind::TopicData), 2);
     assert_eq!(members(THREE, LedgerKind::CursorLog), 3, "it still takes cursor logs");
-    assert_eq!(members((3, 3, 3), LedgerKind::TopicData), 3, "who publishes is told of the full disk");
+    assert_eq!(members((3, 3, 3), LedgerKind::TopicData), 3, "producers see the disk-full error");
 }
 
 #[tokio::test]
