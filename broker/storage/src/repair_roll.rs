@@ -1,6 +1,9 @@
-//! When an open ledger that lacks copies from before is closed, so that repair may begin: some seconds after its last vacant slot was
-//! filled, by chance a bit later, and later with each time it happens again soon: a bookie that comes and goes must not roll ledgers
-//! all the time. Pure; without anything due there is no deadline, so that healthy ledgers cost no timer.
+//! Schedules the early close of an under-replicated open ledger, because only closed ledgers are repaired.
+//! Pure.
+//!
+//! The close comes a few seconds, plus jitter, after the last vacant ensemble slot was filled. The delay
+//! doubles with each repeat, so that a flapping bookie does not cause constant rollovers. A healthy ledger
+//! has no deadline and needs no timer.
 
 use geminga_common::clock::Mono;
 use geminga_common::retry::Backoff;
@@ -9,10 +12,10 @@ use std::time::Duration;
 
 /// The delay before jitter, which adds up to the same amount again.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
-/// Without such a roll for so long the delay is short again.
+/// The delay resets after this long without a rollover for repair.
 const QUIET: Duration = Duration::from_secs(1200);
 
-/// The delay of one owner's rolls.
+/// The schedule of one topic or cursor log.
 #[derive(Debug, Default)]
 pub(crate) struct RepairRoll {
     due: Option<Mono>,
@@ -21,7 +24,8 @@ pub(crate) struct RepairRoll {
 }
 
 impl RepairRoll {
-    /// Whether repair is due for the open ledger now; when it no longer is, a new vacancy say, waiting starts anew.
+    /// Reports whether the open ledger is ready for repair. If it stops being ready, for example because
+    /// another slot is vacant, the wait starts over.
     pub(crate) fn observe(&mut self, wanted: bool, now: Mono, rng: &mut Rng) {
         if !wanted {
             self.due = None;
@@ -40,12 +44,12 @@ impl RepairRoll {
         self.due
     }
 
-    /// Whether that is now.
+    /// Whether the ledger is to be closed now.
     pub(crate) fn is_due(&self, now: Mono) -> bool {
         self.due.is_some_and(|due| due <= now)
     }
 
-    /// It is being closed.
+    /// Records that the ledger is being closed.
     pub(crate) fn rolled(&mut self, now: Mono) {
         *self = Self { due: None, rolled: Some(now), times: self.times + 1 };
     }
@@ -72,7 +76,7 @@ mod tests {
         }
         assert!((3.0..=6.0).contains(&delays[0]) && (6.0..=12.0).contains(&delays[1]), "{delays:?}");
         assert!(delays[8] <= 600.0, "{delays:?}");
-        // A vacancy in between: from the start.
+        // A new vacancy restarts the wait.
         roll.observe(true, now, &mut rng);
         roll.observe(false, now, &mut rng);
         assert_eq!(roll.due(), None);

@@ -1,4 +1,4 @@
-//! A topic's ledgers as cursors see them.
+//! Implements the cursors' view of a topic, [`Log`], for [`ManagedLedger`].
 
 use crate::cursor::{Log, Span};
 use crate::managed_ledger::ManagedLedger;

@@ -1,5 +1,8 @@
-//! `geminga admin accept-loss`: a standalone whose store lost something, or holds what does not check, and of which there is no copy, goes on
-//! with what is left. All that is stored is read for it. Offline and deliberate: without `--yes` it tells what that means and changes nothing. The states and the steps: `bookie/src/store/accept.rs`.
+//! `geminga admin accept-loss`: lets a standalone server continue after its store lost or corrupted data that
+//! has no backup.
+//!
+//! The command runs offline and reads all stored data. Without `--yes` it reports the loss and changes
+//! nothing. The store's part is [`geminga_bookie::accept_loss`].
 
 use crate::cli::AcceptLossArgs;
 use crate::failure;
@@ -22,10 +25,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two lines of progress.
+/// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
-/// What a look has found; `cut`: the end of the journal is missing besides, and whatever was open may have been in it.
+/// The surviving entries according to a scan of the store. `cut` means that the end of the journal is missing
+/// too, which may affect any open ledger.
 struct OfView<'v> {
     view: &'v View,
     cut: bool,
@@ -48,7 +52,7 @@ impl Left for OfView<'_> {
     }
 }
 
-/// Of which nothing can be looked at.
+/// Stands in for a store that cannot be scanned before the loss is accepted.
 struct Untold;
 
 impl Left for Untold {
@@ -65,19 +69,20 @@ impl Left for Untold {
     }
 }
 
-/// What a look has found.
+/// The result of the report.
 enum Told {
-    /// All is there, and checks.
+    /// Nothing is missing or corrupt.
     Nothing,
-    /// Something is lost; with what was found, as far as that could be looked for.
+    /// Data is lost. Holds the scan's result, if a scan was possible.
     Lost(Option<Seen>),
 }
 
-/// Incarnations of the store that ledgers in metadata name. `LOSSES` has to name all of them, also those of acceptances of which it told
-/// once and was lost itself: who counts on one that nobody knows would wait for ever.
+/// The incarnations of the store that ledgers in the metadata name. The `LOSSES` file must list all of them,
+/// including those from an earlier `LOSSES` file that was itself lost. A read from an unlisted incarnation
+/// would wait forever.
 type Named = Mutex<BTreeSet<Incarnation>>;
 
-/// Tells what is lost; accepts it with `--yes`.
+/// Reports the loss, and accepts it if `--yes` was given.
 pub(crate) async fn main(args: AcceptLossArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let data_dir = args.data_dir.as_deref();
@@ -107,7 +112,7 @@ fn disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk)
 }
 
-/// Says how far the reading of all that is stored has come, to whoever watches.
+/// Returns a callback that prints the scan's progress to stderr.
 fn progress() -> impl FnMut(u64, u64) {
     let clock = SystemClock::shared();
     let mut last = clock.mono();
@@ -115,13 +120,13 @@ fn progress() -> impl FnMut(u64, u64) {
         let now = clock.mono();
         if done == all || now.saturating_sub(last) >= PROGRESS_EVERY {
             last = now;
-            // Nobody may be watching.
+            // Ignore a closed stderr.
             let _told = writeln!(std::io::stderr(), "checked {} of {} MiB", done >> 20, all >> 20);
         }
     }
 }
 
-/// Says what is lost; whether anything is.
+/// Scans the store and prints what is lost.
 async fn tell(
     settings: &Config,
     halves: &Halves,
@@ -171,8 +176,11 @@ async fn tell(
     Ok(Told::Lost(Some(view.into_seen(cut.into_iter().collect()))))
 }
 
-/// What metadata tell of a store that knows of no loss: closed ledgers lack entries, so its disk took back the end of the journal that it had
-/// called synced. Of what was accepted before, ledgers name a former incarnation; ledgers that the store deleted are not lost.
+/// Detects a loss that only the metadata reveals. If closed ledgers lack entries although the store knows of
+/// no loss, the disk has dropped the end of the journal after reporting it as synced.
+///
+/// Ledgers from a previously accepted loss name an earlier incarnation and do not count. Neither do ledgers
+/// that the store has deleted.
 fn cut(view: &View, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
     let (is, known) = (view.incarnation()?, OfView { view, cut: false });
     let all = owners.iter().flat_map(|owner| &owner.ledgers);
@@ -186,7 +194,8 @@ fn cut(view: &View, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
     })
 }
 
-/// What owners of ledgers lost; takes in which incarnations their ledgers name.
+/// Surveys the losses of all topics and cursor logs, and adds the incarnations that their ledgers name to
+/// `named`.
 async fn owners_of(
     halves: &Halves,
     named: &Named,

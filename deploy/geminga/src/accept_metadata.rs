@@ -1,4 +1,5 @@
-//! `geminga admin accept-metadata`: going on with cluster metadata that are older than what bookies have seen of them.
+//! `geminga admin accept-metadata`: reports which bookies have detected a metadata rollback, and lets them
+//! resume.
 
 use crate::cli::AcceptMetadataArgs;
 use crate::failure;
@@ -11,7 +12,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::{Duration, SystemTime};
 
-/// Runs it.
+/// Reports the rollback, and accepts it if `--yes` was given.
 pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let storage = crate::broker::storage(args.config.as_deref(), &tasks).await?;

@@ -1,5 +1,5 @@
-//! `geminga admin`: looking after what runs, or does not: the object store, offloading by hand (`offload.rs`), and losses of a standalone
-//! (`accept_loss.rs`), older metadata of a cluster (`accept_metadata.rs`).
+//! `geminga admin`: dispatches the subcommands, and implements `remove-bookie`, `storage fsck` and `storage
+//! rebuild`.
 
 use crate::cli::{
     AdminCommand, FsckArgs, RebuildArgs, RemoveBookieArgs, StorageArgs, StorageCommand, StorageRole,
@@ -79,16 +79,16 @@ async fn remove(args: RemoveBookieArgs) -> anyhow::Result<()> {
     Err(failure::coded(code, why))
 }
 
-/// Where a role's metadata and bucket are.
+/// The metadata store and object store settings of a broker or standalone server.
 pub(crate) struct Storage {
     pub(crate) metadata: Arc<dyn MetadataStore>,
     pub(crate) cluster: String,
     pub(crate) offload: geminga_offload::Config,
-    /// Held while the metadata is open: nobody else has it open then.
+    /// A standalone server's data directory lock. While it is held, no other process can open the metadata.
     pub(crate) lock: Option<Box<dyn std::any::Any + Send + Sync>>,
 }
 
-/// Exit codes of a look that was made and found something; one that could not be made ends with 1.
+/// Exit codes for a completed run with findings. A run that fails exits with 1.
 const MESSAGES_AT_STAKE: u8 = 3;
 const ONLY_SPACE: u8 = 4;
 
@@ -100,7 +100,7 @@ fn exit_code(graves: impl Iterator<Item = bool>) -> ExitCode {
     }
 }
 
-/// The metadata and the bucket of a role, and what the bucket is called.
+/// Opens the metadata and the bucket. Also returns the bucket's name for messages.
 async fn opened(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<(Storage, Arc<dyn Blobs>, String)> {
     let storage = match args.role {
         StorageRole::Broker => crate::broker::storage(args.config.as_deref(), tasks).await?,
@@ -122,7 +122,7 @@ async fn opened(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<(Storag
     Ok((storage, blobs, place))
 }
 
-/// Writes the report to stdout. The exit code says whether something differs.
+/// Runs `storage fsck` and prints the report to stdout.
 async fn check(args: FsckArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
     let (storage, blobs, place) = opened(&args.storage, &tasks).await?;
@@ -137,7 +137,7 @@ async fn check(args: FsckArgs) -> anyhow::Result<ExitCode> {
     Ok(exit_code(report.findings.iter().map(fsck::Finding::is_grave)))
 }
 
-/// Attaches topics from the bucket, or says what it would do; writes that to stdout, how far it is to stderr.
+/// Runs `storage rebuild`. Prints the plan or the result to stdout, and progress to stderr.
 async fn attach(args: RebuildArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
     let (storage, blobs, place) = opened(&args.storage, &tasks).await?;
@@ -167,10 +167,10 @@ async fn attach(args: RebuildArgs) -> anyhow::Result<ExitCode> {
     Ok(exit_code(plan.findings.iter().map(rebuild::Finding::is_grave)))
 }
 
-/// Tells how far a long run is, every few seconds.
+/// Prints progress at most every two seconds.
 struct Progress {
     begun: Instant,
-    /// Seconds after which it was told last.
+    /// Seconds from the start to the last progress line.
     told: AtomicU64,
 }
 

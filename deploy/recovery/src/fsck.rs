@@ -1,8 +1,10 @@
-//! `geminga admin storage fsck`: the bucket held against the metadata. It reports and never removes: what nobody names may be
-//! named by a metadata store that was rolled back, or by another cluster.
+//! `geminga admin storage fsck`: compares the object store with the metadata. It only reports and never
+//! deletes, because an unreferenced object may belong to metadata that was rolled back, or to another
+//! cluster.
 //!
-//! It may run beside brokers. The bucket is listed first and the metadata read behind it, so that what a listing shows is named by
-//! the time it is looked for; what still does not fit is looked at once more before it is told.
+//! It is safe to run while brokers run. The bucket is listed before the metadata is read, so a listed object
+//! already has its metadata. Missing and unreferenced objects are checked a second time before they are
+//! reported.
 
 use geminga_broker_storage::managed_ledger::record::{self, RecordError};
 use geminga_common::error::{Code, Coded};
@@ -19,7 +21,7 @@ use geminga_offload::writer::Closed;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Objects listed at a time.
+/// Objects per listing request.
 const PAGE: usize = 1000;
 
 /// Why the check could not be made.
@@ -30,13 +32,13 @@ pub enum FsckError {
         "the metadata cannot be read: {0}; is the metadata store running, and may this machine reach it?"
     )]
     Meta(#[from] MetaError),
-    /// It is another store.
+    /// The bucket does not belong to this cluster.
     #[error(transparent)]
     Wrong(Refusal),
-    /// The store does not answer, or refuses.
+    /// The object store is unreachable or refuses the request.
     #[error("{_0}{}", next_step(.0))]
     Blob(#[from] BlobError),
-    /// What the metadata says of the store.
+    /// The metadata record with the bucket's identity cannot be decoded.
     #[error(
         "the record {0} of the object store's identity cannot be read: {1}; use a build as new as the brokers'"
     )]
@@ -63,15 +65,15 @@ fn next_step(error: &BlobError) -> &'static str {
         BlobError::Failed { .. } => {
             "; look at offload.url and offload.endpoint, the network, and whether the store runs"
         }
-        // It says so itself.
+        // These messages need no further advice.
         BlobError::Wrong(_) | BlobError::Absent(_) | BlobError::Short(_) => "",
     }
 }
 
-/// Something that should not be.
+/// A discrepancy between the bucket and the metadata.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Finding {
-    /// A topic's ledger has an object that is not there.
+    /// The object of an offloaded ledger does not exist.
     #[error("missing: {key} of {owner}; {}", left(.on_bookies))]
     Missing {
         /// The object.
@@ -81,7 +83,7 @@ pub enum Finding {
         /// Whether bookies hold the ledger too.
         on_bookies: bool,
     },
-    /// An object is not what the topic record says.
+    /// An object does not match the topic record.
     #[error("damaged: {key} of {owner}: {what}")]
     Damaged {
         /// The object.
@@ -91,7 +93,7 @@ pub enum Finding {
         /// What differs.
         what: String,
     },
-    /// A topic's object is also listed for removal.
+    /// An object is both referenced by a topic and scheduled for deletion.
     #[error(
         "condemned: {key} of {owner} is listed for removal although it is referenced; stop the brokers before the sweep comes"
     )]
@@ -111,7 +113,7 @@ pub enum Finding {
         /// Which version.
         what: String,
     },
-    /// An object that no metadata names.
+    /// An object that no metadata refers to.
     #[error(
         "unknown: {key}, {size} bytes, is named by no metadata of this cluster; it is never removed by itself"
     )]
@@ -121,17 +123,17 @@ pub enum Finding {
         /// Its bytes.
         size: u64,
     },
-    /// An unfinished upload that no metadata names.
+    /// An unfinished multipart upload that no metadata refers to.
     #[error(
         "unknown upload: {id} of {key} is named by no metadata of this cluster; it is never ended by itself"
     )]
     UnknownUpload {
-        /// The object that it would become.
+        /// The key of the object being uploaded.
         key: String,
-        /// The store's name for it.
+        /// The upload id.
         id: String,
     },
-    /// A record that cannot be read: what it names counts as unknown.
+    /// A metadata record cannot be decoded. Its objects are reported as unknown.
     #[error("unreadable record: {record}: {why}; what it names is told as unknown")]
     Unreadable {
         /// Its key.
@@ -156,7 +158,7 @@ impl Coded for Finding {
 }
 
 impl Finding {
-    /// Whether messages are at stake; else it is only space.
+    /// Whether the finding puts messages at risk. Otherwise it only wastes space.
     #[must_use]
     pub fn is_grave(&self) -> bool {
         !matches!(self, Finding::Unknown { .. } | Finding::UnknownUpload { .. })
@@ -167,10 +169,10 @@ fn left(on_bookies: &bool) -> &'static str {
     if *on_bookies { "bookies still have the ledger" } else { "its messages cannot be read" }
 }
 
-/// Whose object it is.
+/// The topic and ledger that an object belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Owner {
-    /// The topic; its record's key where that is no topic's name.
+    /// The topic's name, or its record's key if that is not a valid name.
     pub topic: String,
     /// The ledger.
     pub ledger: LedgerId,
@@ -182,18 +184,18 @@ impl fmt::Display for Owner {
     }
 }
 
-/// What was looked at and found.
+/// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// Objects that topics reference and that are as they should be.
+    /// Referenced objects that passed the check.
     pub referenced: usize,
     /// Their bytes.
     pub bytes: u64,
-    /// Attempts under way, or left by a broker that is gone: their topic's next owner gives them up.
+    /// Uploads in progress, or left by a stopped broker. The topic's next owner finishes or abandons them.
     pub under_way: usize,
-    /// Removals that wait for their time.
+    /// Objects that are scheduled for deletion.
     pub to_be_removed: usize,
-    /// What should not be.
+    /// The discrepancies.
     pub findings: Vec<Finding>,
 }
 
@@ -212,9 +214,9 @@ impl fmt::Display for Report {
     }
 }
 
-/// Why a key may be there.
+/// How the metadata refers to an object key.
 enum Named {
-    /// For these ledgers of a topic; one, unless several went together.
+    /// The object holds these ledgers of a topic. Small ledgers may share one object.
     Object(Vec<Held>),
     UnderWay,
     ToBeRemoved,
@@ -230,7 +232,8 @@ struct Held {
 
 type Names = BTreeMap<String, Named>;
 
-/// Holds the bucket (called `place`) against the metadata; `whole` also reads every referenced object back and checks every byte.
+/// Compares the bucket with the metadata. `place` names the bucket in messages. With `read_back`, also reads
+/// every referenced object and verifies its checksums.
 ///
 /// # Errors
 /// See [`FsckError`].
@@ -266,7 +269,8 @@ pub async fn fsck(
     Ok(report)
 }
 
-/// Refuses to look at another bucket than the cluster's: all of it would be missing. One that is nobody's is looked at.
+/// Rejects another cluster's bucket, in which every object would be reported missing. An unclaimed bucket is
+/// accepted.
 async fn identity(
     meta: &dyn MetadataStore,
     cluster: &str,
@@ -284,7 +288,7 @@ async fn identity(
 
 pub(super) type Bucket = (BTreeMap<String, u64>, Vec<(String, UploadId)>);
 
-/// All that lies below the cluster's prefix.
+/// Lists the objects, with their sizes, and the unfinished uploads under the cluster's prefix.
 pub(super) async fn bucket(blobs: &dyn Blobs, cluster: &str) -> Result<Bucket, BlobError> {
     let below = key::below(cluster);
     let uploads = blobs.uploads(&format!("{below}/")).await?;
@@ -300,7 +304,8 @@ pub(super) async fn bucket(blobs: &dyn Blobs, cluster: &str) -> Result<Bucket, B
     }
 }
 
-/// All that metadata names. Topics before removals: what moves from the one to the other meanwhile is seen in one at least.
+/// Collects all object keys that the metadata refers to. Topics are read before garbage records, so that an
+/// object that moves from a topic to the garbage in between is seen at least once.
 async fn named(meta: &dyn MetadataStore, cluster: &str, report: &mut Report) -> Result<Names, MetaError> {
     let (keys, mut names) = (Keys::new(cluster), Names::new());
     for stored in list_all(meta, &keys.all_topics_prefix()).await? {
@@ -380,7 +385,7 @@ impl Looked {
     }
 }
 
-/// Looks at what a referenced object holds of one ledger; `listed` is its size in the listing.
+/// Checks one ledger in a referenced object. `listed` is the object's size in the listing.
 async fn object(
     blobs: &dyn Blobs,
     key: &str,
@@ -388,7 +393,7 @@ async fn object(
     listed: Option<u64>,
     whole: bool,
 ) -> Result<Looked, BlobError> {
-    // Uploaded behind the listing, or not there.
+    // An unlisted object may have been uploaded after the listing.
     let size = match listed {
         Some(size) => size,
         None => match blobs.size(key).await {
@@ -415,7 +420,7 @@ async fn object(
     }
 }
 
-/// What the bucket holds and no metadata names, if it is still there.
+/// Reports the unreferenced objects and uploads that still exist.
 async fn unnamed(
     blobs: &dyn Blobs,
     names: &Names,

@@ -1,5 +1,5 @@
-//! What a lost part of the only store means: every ledger that metadata name, held against what is left. Reads metadata and asks `left`,
-//! changes nothing.
+//! The survey behind `geminga admin accept-loss`: compares every ledger in the metadata with the entries that
+//! survive in a standalone server's only store. Read-only.
 
 use geminga_bookie_client::record::{ClosedLedger, DecodeError, Fragment, LedgerRecord};
 use geminga_bookie_client::rpc::{BookieRef, IdRange};
@@ -12,26 +12,28 @@ use geminga_common::metadata::{MetaError, MetadataStore, list_all};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What is left of ledgers.
+/// The entries that survive in the store.
 pub trait Left {
-    /// Which of these entries are there, or may be; rising.
+    /// The ranges within `ids` that are present or may be, ascending.
     fn left(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange>;
-    /// The last entry that is there of an open ledger, and how far it is known to have gone: what was acknowledged, or lay in what is damaged.
+    /// For an open ledger: its last present entry, and the last entry known to have existed because it was
+    /// acknowledged or lay in a corrupt region.
     fn tail(&self, ledger: LedgerId) -> (Option<EntryId>, Option<EntryId>);
-    /// Whether something of a ledger may be among what was lost.
+    /// Whether the loss may include entries of this ledger.
     fn may_lack(&self, ledger: LedgerId) -> bool;
 }
 
-/// One ledger that lost something, or may have.
+/// A ledger that has lost entries, or may have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerLoss {
     /// The ledger.
     pub ledger: LedgerId,
-    /// Entries that were there and are not, rising.
+    /// Lost entry ranges, ascending.
     pub lost: Vec<IdRange>,
-    /// It was open: what followed the last entry that is left (`None`: the ledger is empty) may be lost besides.
+    /// `Some` if the ledger was open, so that later entries may be lost too. Holds the last surviving entry,
+    /// or `None` if no entry survives.
     pub open_behind: Option<Option<EntryId>>,
-    /// Incarnations of the store that hold it, by its record.
+    /// The incarnations of the store that the ledger's ensembles name.
     pub counts_on: BTreeSet<Incarnation>,
 }
 
@@ -43,12 +45,12 @@ impl LedgerLoss {
     }
 }
 
-/// What an owner of ledgers lost.
+/// The losses of one topic or cursor log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnerLoss {
-    /// A topic, or a cursor log by its key.
+    /// The topic's name, or the cursor log's key.
     pub owner: String,
-    /// Whether it is a cursor log: what is lost then are positions of subscriptions.
+    /// Whether it is a cursor log, which holds subscription positions instead of messages.
     pub cursors: bool,
     /// Its ledgers that lost something or were open.
     pub ledgers: Vec<LedgerLoss>,
@@ -83,7 +85,7 @@ impl fmt::Display for OwnerLoss {
     }
 }
 
-/// Why the loss cannot be told.
+/// Why the survey failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
     /// Metadata cannot be read.
@@ -92,7 +94,7 @@ pub enum SurveyError {
     /// A record cannot be read.
     #[error("the record {0} cannot be read: {1}")]
     Record(String, String),
-    /// A ledger has other copies: they heal the store, and nothing is to be given up.
+    /// A ledger has copies on other bookies. Repair can restore it, so no loss needs to be accepted.
     #[error(
         "ledger {0} has copies on other bookies; start this store as a bookie of its cluster, and repair copies back what it lacks"
     )]
@@ -109,7 +111,8 @@ impl Coded for SurveyError {
     }
 }
 
-/// Holds every ledger that metadata name against what is left. `me`: whether a member of an ensemble is the store in question.
+/// Compares every ledger in the metadata with the surviving entries. `me` returns whether an ensemble member
+/// is the surveyed store.
 ///
 /// # Errors
 /// See [`SurveyError`].
@@ -125,7 +128,7 @@ pub async fn survey(
         let (state, _) = record::decode(&stored.value).map_err(failed)?;
         let owner = keys.topic_of_key(&stored.key).map_or(stored.key.clone(), |name| name.to_string());
         let on_bookies = state.segments().iter().filter(|segment| segment.offload.on_bookies());
-        // What the object store has as well is read from there.
+        // An offloaded ledger is not lost, because it can be read from the object store.
         let closed: Vec<Held<'_>> =
             on_bookies.map(|segment| (segment.ledger(), segment.offload.object().is_some())).collect();
         let open = state.open().map(|open| open.id);
@@ -140,7 +143,7 @@ pub async fn survey(
     Ok(all)
 }
 
-/// A closed ledger that bookies hold, and whether the object store does as well.
+/// A closed ledger on bookies, and whether it is also in the object store.
 type Held<'l> = (&'l ClosedLedger, bool);
 
 async fn look(
@@ -182,7 +185,7 @@ async fn look(
     Ok((!ledgers.is_empty()).then_some(OwnerLoss { owner, cursors, ledgers }))
 }
 
-/// Incarnations of the store that hold a ledger of which there is no other copy.
+/// The incarnations of the store in a ledger's ensembles. Fails if they include another bookie.
 fn counted_on(
     ledger: LedgerId,
     fragments: &[Fragment],
@@ -193,7 +196,7 @@ fn counted_on(
     mine.collect::<Option<_>>().ok_or(SurveyError::OtherCopies(ledger))
 }
 
-/// What of `ids` is in none of the runs, which rise.
+/// The parts of `ids` that the ascending `runs` do not cover.
 fn gaps(ids: IdRange, runs: &[IdRange]) -> Vec<IdRange> {
     let (mut out, mut next) = (Vec::new(), ids.first);
     for run in runs {

@@ -1,5 +1,5 @@
-//! Going on with cluster metadata that are older than what bookies have seen of them. Bookies notice by themselves and wait (`registry::seen`
-//! of the client); a person decides.
+//! `geminga admin accept-metadata`: resumes a cluster whose metadata was rolled back, for example by
+//! restoring a backup. Bookies detect the rollback themselves and wait until an operator accepts it.
 
 use crate::brokers::live_brokers;
 use geminga_bookie_client::registry::seen::{self, Waiting};
@@ -8,16 +8,16 @@ use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
 
-/// Why older metadata were not accepted.
+/// Why the rolled-back metadata was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
-    /// Brokers run: they know topics as newer metadata had them.
+    /// Brokers are running. They still hold topic state from the newer metadata.
     #[error("stop the brokers first, and wait for their leases to end: {0}")]
     Running(String),
-    /// Metadata failed; what was done may be done again.
+    /// The metadata store failed. Running the command again is safe.
     #[error(transparent)]
     Metadata(#[from] MetaError),
-    /// The counter of topic ids.
+    /// The topic id counter could not be advanced.
     #[error("the counter of topic ids: {0}")]
     TopicIds(#[from] RaiseError),
 }
@@ -32,16 +32,16 @@ impl Coded for AcceptError {
     }
 }
 
-/// Has these bookies go on. No ledger and no topic gets an id that was given before.
+/// Lets the waiting bookies resume. Advances the id counters, so that no ledger or topic id is issued twice.
 ///
 /// # Errors
-/// See [`AcceptError`]; asking again is safe.
+/// See [`AcceptError`]. Calling it again is safe.
 pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, waiting: &[Waiting]) -> Result<(), AcceptError> {
     let live = live_brokers(meta, keys).await?;
     if !live.is_empty() {
         return Err(AcceptError::Running(live.join(", ")));
     }
-    // A topic with the id of one that is forgotten would have its subscriptions.
+    // A new topic with a forgotten topic's id would inherit that topic's subscriptions.
     topic_ids::pass_over(meta, keys).await?;
     Ok(seen::accept(meta, keys, waiting).await?)
 }

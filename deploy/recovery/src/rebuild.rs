@@ -1,23 +1,30 @@
-//! `geminga admin storage rebuild`: topics whose metadata are gone are attached again from the bucket alone, after the loss of every
-//! bookie and all metadata. What was offloaded comes back; what was on bookies alone, subscriptions, schemas and policies do not.
+//! `geminga admin storage rebuild`: recreates topics from the object store after all bookies and all metadata
+//! are lost. Offloaded messages are restored. Messages that were only on bookies, subscriptions, schemas and
+//! policies are not.
 //!
-//! | step | what it does | cut short here |
+//! | Step | Action | If interrupted |
 //! |---|---|---|
-//! | 1 whose bucket it is | its identity is read; metadata that name another store, and a bucket without an identity, are refused | nothing was written |
-//! | 2 plan ([`plan`]) | objects are listed and read; for each ledger one whole attempt is chosen; ledgers are ordered along their topics; holes are told | nothing was written |
-//! | 3 counters | ids of ledgers and topics are leased above all that the bucket names | done again, it raises nothing |
-//! | 4 for each topic | tenant, namespace and partition count where they are missing; retention without bound; then, in one transaction that compares that there is no such topic, its record, all ledgers `Released` | a topic is there as a whole or not at all; the next run finds it and goes on |
-//! | 5 adoption | the metadata name the bucket's identity | brokers with this bucket do not start before it (`GM-6010`), so that nobody is served half of it |
+//! | 1 Identity | Reads the bucket's identity. Refuses a foreign or unclaimed bucket | Nothing was written |
+//! | 2 [`plan`] | Picks one intact object per ledger, orders ledgers, reports gaps | Nothing was written |
+//! | 3 Counters | Raises the ledger and topic id counters above all ids in the bucket | Idempotent |
+//! | 4 Topics | Creates each topic with one transaction, all ledgers `Released` | The next run continues |
+//! | 5 Adoption | Stores the bucket's identity in the metadata | Brokers refuse to start (`GM-6010`) |
 //!
-//! Invariants: no object and no upload is ever written, replaced or removed; a topic that is there is never changed: it is the same
-//! already, or it is left alone and told; nothing is written unless a person has named the bucket's identity or the metadata do; a
-//! ledger that is made later has an id above all that were found, so that no bookie and no key ever sees one twice.
+//! Step 4 first creates a missing tenant, namespace and partition count, and sets infinite retention. Step 5
+//! comes last so that no broker serves a partly rebuilt cluster.
 //!
-//! Retention: a topic without a subscription is trimmed as soon as it is loaded, and its objects removed. So each topic that is attached
-//! keeps everything until a person sets its policy back. Removals that the old metadata had listed are forgotten with them:
-//! ledgers that had been trimmed, and topics that had been deleted, shortly before the loss come back.
+//! Invariants:
 //!
-//! Brokers must not run: they lease ids in blocks and would give away ids from before step 3.
+//! - No object or upload is written, replaced or deleted.
+//! - An existing topic is never changed. If it differs from the bucket, that is reported.
+//! - Nothing is written unless the operator or the metadata names the bucket's identity.
+//! - New ledgers get ids above all ids found, so no bookie or object key sees an id twice.
+//!
+//! Infinite retention is needed because a topic without subscriptions would be trimmed, and its objects
+//! deleted, as soon as it is loaded. Pending deletions are lost with the old metadata, so ledgers and topics
+//! that were deleted shortly before the loss reappear.
+//!
+//! Brokers must be stopped. They lease ids in blocks, and would hand out ids from before step 3.
 
 mod apply;
 mod finding;
@@ -42,22 +49,22 @@ use objects::{Found, Read};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Objects that are read at a time.
+/// Number of objects that are read concurrently.
 const READS: usize = 8;
 
-/// Why there is no plan, or it was not carried out to its end. What was done is found done by the next run.
+/// Why planning or applying a rebuild failed. The next run skips the work that was completed.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// Metadata or bucket, as the check has it.
+    /// The metadata or the bucket cannot be read, or they do not belong together.
     #[error(transparent)]
     Look(#[from] FsckError),
-    /// There is nothing to take over.
+    /// The bucket has no identity for this cluster name.
     #[error(
         "the object store {0} carries no identity of a cluster called {1}: nothing was ever offloaded there under that name; look at \
          offload.url and the cluster's name"
     )]
     Nobodys(String, String),
-    /// A person has to say so.
+    /// The operator must confirm the takeover with `--adopt`.
     #[error(
         "the object store {here} belongs to {owner}, of which these metadata know nothing; if its metadata are lost and no broker uses \
          it any more, pass --adopt {id}"
@@ -65,23 +72,23 @@ pub enum RebuildError {
     NotAdopted {
         /// The store.
         here: String,
-        /// Whom it belongs to.
+        /// The cluster that it belongs to.
         owner: String,
-        /// What to pass.
+        /// The value for `--adopt`.
         id: StoreId,
     },
-    /// Brokers are alive.
+    /// Brokers are running.
     #[error(
         "brokers of this cluster run ({0}); stop them first: they would give away ids that the bucket's ledgers have"
     )]
     Running(String),
-    /// Tenants, namespaces, partition counts, policies.
+    /// A tenant, namespace, partition count or policy record cannot be read or written.
     #[error("{0}: {1}")]
     Namespace(String, NamespaceError),
-    /// A counter of ids.
+    /// An id counter cannot be decoded.
     #[error("the counter {0} cannot be read: {1}; use a build as new as the brokers'")]
     Counter(String, RecordError),
-    /// Somebody else writes the same records.
+    /// Another process is writing the same records.
     #[error("others change {0} at the same time; look who, then run it again")]
     Contended(String),
 }
@@ -111,21 +118,21 @@ impl Coded for RebuildError {
     }
 }
 
-/// How to look.
+/// Options for planning.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
-    /// Read every object whole and check every byte.
+    /// Read every object completely and verify its checksums.
     pub whole: bool,
-    /// Names of topics whose objects hold none.
+    /// Names for topics whose objects contain no name.
     pub names: BTreeMap<TopicId, TopicName>,
 }
 
-/// A topic that can be attached.
+/// A topic that can be rebuilt.
 #[derive(Clone, Debug)]
 pub struct Topic {
     /// Its name.
     pub name: TopicName,
-    /// Whether it is attached: before, or by now.
+    /// Whether the topic exists in the metadata, from before or from this run.
     pub attached: bool,
     state: State,
 }
@@ -145,18 +152,18 @@ impl fmt::Display for Topic {
     }
 }
 
-/// What is to be done, or was.
+/// The planned rebuild. Applying it updates it with the results.
 #[derive(Debug, Default)]
 pub struct Plan {
     /// Topics, by name.
     pub topics: Vec<Topic>,
-    /// What is not attached.
+    /// Objects and topics that are not restored.
     pub findings: Vec<Finding>,
-    /// The bucket's identity, where the metadata do not name it yet.
+    /// The bucket's identity, if the metadata does not name it yet.
     pub to_adopt: Option<StoreId>,
-    /// The highest ids that the bucket names.
+    /// The highest ids in the bucket.
     highest: Option<(LedgerId, TopicId)>,
-    /// What the metadata say of a store so far, and the bucket's identity.
+    /// The current identity record in the metadata, and the bucket's identity. Set if adoption is needed.
     identity: Option<(Option<Record>, Tag)>,
 }
 
@@ -174,8 +181,8 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Reads the bucket (called `place`) and says what is to be done; writes nothing. `progress` is told how many objects of how many
-/// were read.
+/// Reads the bucket and plans the rebuild, without writing anything. `place` names the bucket in messages.
+/// `progress` receives the number of objects read and the total.
 ///
 /// # Errors
 /// See [`RebuildError`].
@@ -220,7 +227,7 @@ pub async fn plan(
     Ok(plan)
 }
 
-/// Whose bucket it is: the metadata's own, or one that a person may take over.
+/// Checks that the bucket belongs to this metadata or can be adopted.
 async fn whose(
     meta: &dyn MetadataStore,
     cluster: &str,
@@ -235,7 +242,7 @@ async fn whose(
     let bucket = look(blobs, cluster).await?;
     match (decide(cluster, place, recorded.as_ref(), &bucket), bucket) {
         (Step::Good, _) => {}
-        // Nobody has confirmed another store: it may be taken over.
+        // The metadata is not bound to another bucket, so this one can be adopted.
         (Step::Confirm | Step::Refuse(Refusal::Taken { .. }), InBucket::Is(tag)) => {
             plan.to_adopt = Some(tag.id);
             plan.identity = Some((stored, tag));
@@ -246,12 +253,12 @@ async fn whose(
     Ok(())
 }
 
-/// What lies under a topic's name in the metadata.
+/// What the metadata holds under a topic's name.
 enum There {
     Nothing,
-    /// All of its ledgers, in the same objects.
+    /// The same topic, with all ledgers in the same objects.
     Same,
-    /// Something else, and why that is not touched.
+    /// A different topic, with the reason why it is left unchanged.
     Other(String),
 }
 
@@ -306,7 +313,7 @@ impl Gathered {
         }
     }
 
-    /// Makes topics of it.
+    /// Assembles the ledgers into topics.
     async fn topics(self, blobs: &dyn Blobs, options: &Options, plan: &mut Plan) -> Result<(), BlobError> {
         let mut chosen: BTreeMap<TopicId, Vec<Found>> = BTreeMap::new();
         for (topic, ledgers) in self.ledgers {
@@ -347,7 +354,8 @@ impl Plan {
     }
 }
 
-/// One whole attempt of a ledger. Of several the last owner's, and only after all of its bytes were checked.
+/// Picks one intact upload of a ledger. If there are several, prefers the latest owner's, and verifies all of
+/// its checksums first.
 async fn choose(
     blobs: &dyn Blobs,
     mut attempts: Vec<Found>,
@@ -371,7 +379,7 @@ async fn choose(
     Ok(chosen)
 }
 
-/// What a topic is called: by its objects, else by the one who asks.
+/// The topic's name from its objects, or else from the options.
 fn name_of(id: TopicId, found: &[Found], options: &Options) -> Result<TopicName, Finding> {
     let told = found.iter().rev().find_map(|found| TopicName::parse(found.name.as_ref()?).ok());
     told.or_else(|| options.names.get(&id).cloned()).ok_or_else(|| Finding::Nameless {
@@ -381,7 +389,7 @@ fn name_of(id: TopicId, found: &[Found], options: &Options) -> Result<TopicName,
     })
 }
 
-/// A topic's chain of ledgers, with its holes told; `None` when they do not follow each other.
+/// Builds a topic's chain of ledgers and reports its gaps. Returns `None` if message indexes overlap.
 fn chain(id: TopicId, name: &TopicName, found: Vec<Found>, plan: &mut Plan) -> Option<State> {
     for pair in found.windows(2) {
         let (end, next) = (pair[0].end, pair[1].segment.first_index);
@@ -408,7 +416,7 @@ fn chain(id: TopicId, name: &TopicName, found: Vec<Found>, plan: &mut Plan) -> O
     Some(state)
 }
 
-/// Of several topics that had one name the one that was written last.
+/// Of several topics with the same name, picks the one that was written last.
 fn latest(name: TopicName, mut states: Vec<State>, findings: &mut Vec<Finding>) -> Option<Topic> {
     states.sort_by_key(|state| (state.last_stamp_ms, state.topic_id));
     let state = states.pop()?;

@@ -1,13 +1,18 @@
-//! The record `cl/{bundle}`: which ledgers a bundle's cursor log consists of. Pure; this file owns its format.
+//! The metadata record `cl/{bundle}`, which lists the ledgers of a bundle's cursor log. Pure; this file
+//! defines its format.
 //!
-//! The steps of a roll, each one transaction; after any of them a crash loses nothing:
-//! 1. [`Chain::rolled`]: the old ledger closes, the new one opens. Replay: old ledgers, then the (empty) new one.
-//! 2. The snapshot is appended to the new ledger. Replay: a part of it is ignored.
-//! 3. [`Chain::dropped`]: the closed ledgers leave the record, a tombstone for each enters. Replay: the snapshot alone.
-//! 4. Bookies confirm the deletion, the tombstones go. Until then any deleter may finish the work.
+//! A rollover has four steps. A crash after any of them loses nothing:
 //!
-//! Stored as protobuf: 1 version (1), 2 op id, 3 log id, 4 next ordinal, 5 closed ledgers (each as
-//! [`ClosedLedger::encode`] writes it), 6 open ledger + 1.
+//! 1. [`Chain::rolled`]: one transaction closes the old ledger and opens the new one. Replay reads the old
+//!    ledgers, then the empty new one.
+//! 2. The snapshot is appended to the new ledger. Replay ignores an incomplete snapshot.
+//! 3. [`Chain::dropped`]: one transaction replaces the closed ledgers with tombstones. Replay starts at the
+//!    snapshot.
+//! 4. Bookies confirm the deletion, and the tombstones are removed. Until then any broker's sweep may finish
+//!    it.
+//!
+//! Protobuf fields: 1 version (1), 2 op id, 3 log id, 4 next ordinal, 5 closed ledgers (each encoded by
+//! [`ClosedLedger::encode`]), 6 open ledger id + 1.
 
 use bytes::Bytes;
 use geminga_bookie_client::record::ClosedLedger;
@@ -19,7 +24,7 @@ const VERSION: u32 = 1;
 /// A record that cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChainError {
-    /// Not protobuf of this shape.
+    /// Invalid protobuf.
     #[error("cursor log record is damaged: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// Written by a newer version.
@@ -28,7 +33,7 @@ pub enum ChainError {
     /// A closed ledger in it cannot be read.
     #[error("cursor log record: {0}")]
     Ledger(#[from] geminga_bookie_client::record::DecodeError),
-    /// Ledger ids do not rise.
+    /// Ledger ids are not in ascending order.
     #[error("ledger ids of the cursor log do not rise")]
     Order,
 }
@@ -52,9 +57,9 @@ struct Stored {
 /// The ledgers of a cursor log.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Chain {
-    /// The write that made this version: decides unknown outcomes.
+    /// Identifies the write that produced this version. Used to resolve unknown transaction outcomes.
     pub op_id: u64,
-    /// The log's id, in its ledgers' attributes: the number of its first ledger.
+    /// The log's id, as stored in its ledgers' attributes. It equals the id of its first ledger.
     pub log_id: TopicId,
     /// Ordinal of the next ledger.
     pub next_ordinal: u64,
@@ -65,16 +70,16 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// The last ledger of the chain; a new one's id must lie above.
+    /// The last ledger of the chain. A new ledger needs a higher id.
     #[must_use]
     pub fn last(&self) -> Option<LedgerId> {
         self.open.or(self.closed.last().map(|ledger| ledger.id))
     }
 
-    /// The open ledger was closed, by its writer or by recovery.
+    /// The chain after the open ledger was closed, by its writer or by recovery.
     ///
     /// # Panics
-    /// When another ledger than the open one is handed in.
+    /// If `ledger` is not the open ledger.
     #[must_use]
     pub fn closed(&self, ledger: ClosedLedger) -> Self {
         assert_eq!(self.open, Some(ledger.id), "only the open ledger can close");
@@ -84,10 +89,10 @@ impl Chain {
         next
     }
 
-    /// A new ledger opens; `old` is the one that closes with it.
+    /// The chain after ledger `new` was opened and `old`, if any, was closed.
     ///
     /// # Panics
-    /// When an open ledger would be left behind, or ids do not rise.
+    /// If another ledger would stay open, or `new` is not the highest id.
     #[must_use]
     pub fn rolled(&self, old: Option<ClosedLedger>, new: LedgerId) -> Self {
         assert!(self.last().is_none_or(|last| last < new), "ledger ids of a chain rise");
@@ -101,7 +106,8 @@ impl Chain {
         next
     }
 
-    /// The snapshot in the open ledger is durable: all before it may go. Answers those.
+    /// The chain without its first `count` closed ledgers, and those ledgers. Call it only after the snapshot
+    /// in the open ledger is durable.
     #[must_use]
     pub fn dropped(&self, count: usize) -> (Self, Vec<ClosedLedger>) {
         let mut next = self.clone();
@@ -109,8 +115,9 @@ impl Chain {
         (next, gone)
     }
 
-    /// Takes over where closed ledgers are, from what a repairer made of this record. False when one of them differs in anything
-    /// else, or is not here: then nothing is taken over, and the record is not ours.
+    /// Copies the ensembles and repair ranges of the closed ledgers from a repaired version of this record.
+    /// If a stored ledger differs in any other way or is not in this chain, changes nothing and returns
+    /// false.
     #[must_use]
     pub fn adopt(&mut self, stored: &Self) -> bool {
         let at = |moved: &ClosedLedger| self.closed.iter().position(|own| own.is_repaired(moved));
@@ -140,7 +147,7 @@ impl Chain {
     /// Reads the stored form.
     ///
     /// # Errors
-    /// Unknown version, damage.
+    /// The record is corrupt or has an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, ChainError> {
         let stored = Stored::decode(bytes)?;
         if stored.version != VERSION {

@@ -1,6 +1,8 @@
-//! Bytes of the values inside cursor log records: varints, strings, positions, holes, batches. Owner: [`super::record`], which
-//! documents the tables. Input comes from disk: nothing here panics on it, and nothing is allocated by a claimed length that
-//! the bytes do not bear out.
+//! Encodes and decodes the values inside cursor log records: varints, strings, positions, holes and batches.
+//! [`super::record`] has the byte tables.
+//!
+//! The input comes from disk and may be corrupt. Decoding never panics, and never allocates for a length that
+//! the input does not contain.
 
 use super::holes::{ENTRY_LIMIT, Holes};
 use super::state::{Acked, BATCH_WORDS_MAX, Batch};
@@ -8,7 +10,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 
-/// Bytes that are no record.
+/// Why an entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version.
@@ -22,7 +24,7 @@ pub enum DecodeError {
     Damaged(&'static str),
 }
 
-/// Properties of a cursor: text by text.
+/// A subscription's properties.
 pub type Properties = BTreeMap<String, String>;
 
 const RANGES: u8 = 0;

@@ -1,7 +1,8 @@
 //! [`DurableFloor`]: how far a topic may be trimmed. Pure; owned by the topic's task.
 //!
-//! Trimming obeys what is *durable* of every cursor, never what memory knows: acks that are lost in a crash are redelivered, so
-//! the entries must still be there (Pulsar #24855, #25087: a ledger was trimmed while the stored cursor pointed into it).
+//! Trimming follows each cursor's *persisted* position, never the one in memory. Acks that are lost in a
+//! crash lead to redelivery, so those entries must still exist. (In Pulsar #24855 and #25087, a ledger was
+//! trimmed while the stored cursor still pointed into it.)
 
 use super::record::CursorId;
 use geminga_common::ids::Position;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 struct Floors {
     durable: Position,
     memory: Position,
-    /// Where a reset that is on its way leads: it and deltas queued before it are confirmed in order, one after the other.
+    /// The target of a seek that is not durable yet. Deltas queued before the seek are confirmed before it.
     resetting: Option<Position>,
 }
 
@@ -23,13 +24,13 @@ pub struct DurableFloor {
 }
 
 impl DurableFloor {
-    /// A cursor is there, loaded or created, durably at `floor`. Call it *before* a creation is queued: the entries from its
-    /// start on must not go while it is on its way.
+    /// Registers a loaded or new cursor at `floor`. Call it *before* queueing a creation, so that the
+    /// cursor's entries are not trimmed while the write is in flight.
     pub fn add(&mut self, cursor: CursorId, floor: Position) {
         self.floors.insert(cursor, Floors { durable: floor, memory: floor, resetting: None });
     }
 
-    /// A cursor is durably gone.
+    /// The deletion of a cursor is durable.
     pub fn remove(&mut self, cursor: CursorId) {
         self.floors.remove(&cursor);
     }
@@ -41,28 +42,29 @@ impl DurableFloor {
         }
     }
 
-    /// A delta with this floor is durable. Confirmations may come late: the durable floor only rises.
+    /// A delta with this floor is durable. A late confirmation never lowers the durable floor.
     pub fn persisted(&mut self, cursor: CursorId, floor: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             floors.durable = floors.durable.max(floor);
         }
     }
 
-    /// A reset to `to` is about to be queued (one at a time): from now on neither the old nor the new place may go.
+    /// A seek to `to` is about to be queued. Until it is durable, both the old and the new position are
+    /// protected from trimming. Only one seek per cursor may be in flight.
     pub fn resetting(&mut self, cursor: CursorId, to: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             *floors = Floors { memory: to, resetting: Some(to), ..*floors };
         }
     }
 
-    /// A reset to `to` is durable.
+    /// The seek to `to` is durable.
     pub fn reset(&mut self, cursor: CursorId, to: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             *floors = Floors { durable: to, resetting: None, ..*floors };
         }
     }
 
-    /// Entries below this may go as far as cursors are concerned; `None` without cursors.
+    /// The position below which no cursor needs any entry. `None` without cursors.
     #[must_use]
     pub fn minimum(&self) -> Option<Position> {
         let trim_by_memory = active(Mutant::TrimByMemory);
@@ -75,10 +77,10 @@ impl DurableFloor {
     }
 }
 
-/// A known bug that tests bring back.
+/// Bugs that tests inject, to show that they are caught.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
-    /// 21: trimming by the floor in memory.
+    /// Trims by the in-memory floor instead of the durable one.
     TrimByMemory,
 }
 

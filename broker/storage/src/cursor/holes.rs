@@ -1,5 +1,7 @@
-//! Entries acked out of order: one roaring bitmap of entry ids per ledger. Uncapped on purpose (a peer drops ranges above
-//! 10 000 and redelivers them after a restart): 50 000 entries cost at most 6.3 KiB.
+//! Individually acked entries, as one roaring bitmap of entry ids per ledger.
+//!
+//! The set is deliberately unbounded, because dropping ranges would redeliver their messages after a restart.
+//! A ledger of 50,000 entries costs at most about 8 KiB.
 //!
 //! Invariants: no bitmap is empty; `total` is the number of set bits; ids are below [`ENTRY_LIMIT`].
 
@@ -8,7 +10,8 @@ use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Entry ids from here on cannot be acked. Out of reach: an entry takes 32 bytes at least, and a ledger is rolled at 1 GiB.
+/// Entry ids at or above this cannot be acked. Ledgers stay below it: an entry takes at least 32 bytes, and a
+/// ledger rolls over at 1 GiB by default.
 pub const ENTRY_LIMIT: u64 = u32::MAX as u64;
 
 /// A set of entries.
@@ -27,7 +30,7 @@ impl Holes {
         self.total
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.total == 0
@@ -40,7 +43,7 @@ impl Holes {
         self.total > 0 && self.ledgers.get(&p.ledger).is_some_and(|bitmap| bitmap.contains(entry))
     }
 
-    /// Adds `p`; true if it is new. Ids of [`ENTRY_LIMIT`] and above are not taken.
+    /// Adds `p` and returns whether it is new. Ids at or above [`ENTRY_LIMIT`] are ignored.
     pub fn insert(&mut self, p: Position) -> bool {
         let Some(entry) = narrow(p.entry) else { return false };
         let new = self.ledgers.entry(p.ledger).or_default().insert(entry);
@@ -67,7 +70,7 @@ impl Holes {
         }
     }
 
-    /// Forgets everything below `bound`.
+    /// Removes all entries below `bound`.
     pub fn remove_below(&mut self, bound: Position) {
         while let Some(first) = self.ledgers.first_entry() {
             if *first.key() >= bound.ledger {
@@ -81,7 +84,7 @@ impl Holes {
         }
     }
 
-    /// Removes the unbroken run that starts at `p`; answers the entry id after it, which is `p`'s own if there is none.
+    /// Removes the consecutive run that starts at `p`. Returns the same as [`Self::run_end`].
     pub fn take_run(&mut self, p: Position) -> EntryId {
         let end = self.run_end(p);
         if end > p.entry {
@@ -90,7 +93,7 @@ impl Holes {
         end
     }
 
-    /// The entry id after the unbroken run that starts at `p`; `p`'s own if `p` is not in the set.
+    /// The entry id after the consecutive run that starts at `p`, or `p`'s entry id if `p` is not in the set.
     #[must_use]
     pub fn run_end(&self, p: Position) -> EntryId {
         let (Some(bitmap), Some(first)) = (self.ledgers.get(&p.ledger), narrow(p.entry)) else {
@@ -133,12 +136,12 @@ impl Holes {
         self.ledgers.range(from.ledger..=to.ledger).map(count).sum()
     }
 
-    /// The bitmaps, ledgers rising.
+    /// The bitmaps, in ascending ledger order.
     pub fn ledgers(&self) -> impl Iterator<Item = (LedgerId, &RoaringBitmap)> {
         self.ledgers.iter().map(|(ledger, bitmap)| (*ledger, bitmap))
     }
 
-    /// The unbroken runs, rising; a run may come in several adjacent pieces.
+    /// The runs of consecutive entries, ascending. One run may be returned as several adjacent pieces.
     pub fn runs(&self) -> impl Iterator<Item = (LedgerId, Range<u64>)> {
         self.ledgers.iter().flat_map(|(ledger, bitmap)| {
             let mut iter = bitmap.iter();
@@ -154,7 +157,7 @@ impl Holes {
         bitmap.max().map(|entry| Position::new(*ledger, EntryId(u64::from(entry))))
     }
 
-    /// Bytes of the set, about.
+    /// Approximate size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.ledgers.values().map(|bitmap| 64 + bitmap.serialized_size()).sum()

@@ -1,9 +1,9 @@
-//! The cursors of a bundle as its log tells them, and how a log is replayed. Pure.
+//! The in-memory cursors of a bundle, and the replay of a cursor log. Pure.
 //!
-//! A log is a chain of ledgers; every ledger but the first begins with a snapshot of all cursors. [`Replay`] takes the entries
-//! of all listed ledgers in order. A snapshot counts once its end is there; a crash in the middle of one leaves a part that the
-//! next ledger's begin throws away, and the ledgers before it are still listed. So whatever was durable is found: old ledgers
-//! are dropped only after the snapshot that repeats them is durable.
+//! A log is a chain of ledgers, each of which starts with a snapshot of all cursors. [`Replay`] processes the
+//! entries of all listed ledgers in order. A snapshot takes effect at its end record. After a crash during a
+//! snapshot, the partial snapshot is discarded and the earlier ledgers supply the state: they are dropped
+//! only after a complete snapshot is durable.
 
 use super::codec::{DecodeError, Properties};
 use super::record::{self, Cursor, CursorId, CursorImage, Packer, Record};
@@ -12,19 +12,19 @@ use geminga_common::ids::TopicId;
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 
-/// Why a log cannot be replayed. Nothing of it may be used then: acks would be lost unseen.
+/// Why a log cannot be replayed. No part of it may be used then, because acks would be lost silently.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplayError {
     /// An entry cannot be read.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// A record speaks of a cursor that is not there.
+    /// A record refers to a cursor that does not exist.
     #[error("the log speaks of cursor {0}, which it never made")]
     UnknownCursor(CursorId),
-    /// A cursor is made twice.
+    /// A cursor is created twice.
     #[error("the log makes cursor {0} twice")]
     Twice(CursorId),
-    /// Snapshot records where none may be, or a wrong count.
+    /// A snapshot record is out of place, or the snapshot's cursor count is wrong.
     #[error("the log has a broken snapshot")]
     Snapshot,
 }
@@ -38,19 +38,19 @@ pub struct Cursors {
 }
 
 impl Cursors {
-    /// None, and numbers up to here are taken.
+    /// An empty set whose first free id is `next_id`.
     #[must_use]
     pub(super) fn starting_at(next_id: u64) -> Self {
         Self { next_id, ..Self::default() }
     }
 
-    /// How many there are.
+    /// The number of cursors.
     #[must_use]
     pub fn len(&self) -> usize {
         self.cursors.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no cursors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.cursors.is_empty()
@@ -81,10 +81,10 @@ impl Cursors {
         names.iter().map(|(name, id)| (name.clone(), *id, self.cursors[id].image.clone())).collect()
     }
 
-    /// Takes a record in. Snapshot records are [`Replay`]'s.
+    /// Applies a record. [`Replay`] handles the start and end of snapshots.
     ///
     /// # Errors
-    /// A record that cannot follow on what is there.
+    /// The record is invalid in the current state.
     pub fn apply(&mut self, record: &Record) -> Result<(), ReplayError> {
         match record {
             Record::Create(cursor) | Record::State(cursor) => self.insert(cursor)?,
@@ -120,7 +120,7 @@ impl Cursors {
         Ok(())
     }
 
-    /// All of it as entries: a snapshot.
+    /// Encodes a snapshot of all cursors as entry payloads.
     #[must_use]
     pub fn snapshot(&self) -> Vec<Bytes> {
         let mut packer = Packer::default();
@@ -162,20 +162,20 @@ impl Replay {
         self.snapshot = None; // its writer crashed: the ledgers before it hold the same
     }
 
-    /// The next entry.
+    /// Replays the next entry.
     ///
     /// # Errors
-    /// The log is damaged.
+    /// The log is corrupt.
     pub fn entry(&mut self, payload: &[u8]) -> Result<(), ReplayError> {
         record::decode(payload)?.iter().try_for_each(|record| self.record(record))
     }
 
-    /// Whether it ends within a snapshot.
+    /// Whether the entries so far end inside a snapshot.
     pub(super) fn is_cut(&self) -> bool {
         self.snapshot.is_some()
     }
 
-    /// The cursors, at the end.
+    /// Returns the replayed cursors.
     #[must_use]
     pub fn finish(self) -> Cursors {
         self.cursors
@@ -185,7 +185,7 @@ impl Replay {
         match (record, &mut self.snapshot) {
             (Record::SnapshotBegin, None) => self.snapshot = Some((Cursors::default(), 0)),
             (Record::SnapshotEnd(expected), Some((whole, count))) if expected == count => {
-                // Ids go on from the highest ever seen: a deleted cursor's id is not given away again.
+                // Continue from the highest id seen, so that a deleted cursor's id is not reused.
                 let next_id = whole.next_id.max(self.cursors.next_id);
                 self.cursors = Cursors { next_id, ..std::mem::take(whole) };
                 self.snapshot = None;

@@ -1,15 +1,17 @@
-//! Acknowledgement state and its durability.
+//! Cursors: the acknowledgement state of subscriptions, in memory and in storage.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | [`slots`] | [`Log`], what cursors must know of a topic's chain of ledgers (pure) |
-//! | [`holes`] | acked entries above the floor, a bitmap per ledger (pure) |
-//! | [`state`] | [`AckState`], what one subscription has acknowledged (pure) |
-//! | [`durable_floor`] | [`DurableFloor`], how far a topic may be trimmed (pure) |
-//! | [`record`], `codec` | the records of a cursor log and their bytes (pure) |
-//! | [`chain`] | the record `cl/{bundle}` in metadata, step by step (pure) |
-//! | [`log_state`] | all cursors of a bundle, replay, snapshot (pure) |
-//! | [`log`] | [`CursorLog`], the handle; `log_open` recovers and replays, `log_worker` is its task |
+//! | [`state`] | [`AckState`], the acknowledgements of one subscription |
+//! | [`holes`] | Individually acked entries, as one bitmap per ledger |
+//! | [`slots`] | [`Log`], the cursors' view of a topic's ledgers |
+//! | [`durable_floor`] | [`DurableFloor`], how far a topic may be trimmed |
+//! | [`record`], `codec` | The records in a cursor log's entries, and their encoding |
+//! | [`chain`] | The metadata record that lists a cursor log's ledgers |
+//! | [`log_state`] | All cursors of a bundle, with replay and snapshots |
+//! | [`log`] | [`CursorLog`] and its task |
+//!
+//! Only [`log`] and [`open_cursor_logs`] do I/O.
 
 pub mod chain;
 mod codec;

@@ -6,10 +6,11 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, list_all};
 use std::collections::BTreeSet;
 
-/// The ledgers of cursor logs that are open in these metadata: deleted since, they have no copy anywhere.
+/// The cursor log ledgers that the metadata lists as open. After a rollback, such a ledger may already have
+/// been deleted from all bookies.
 ///
 /// # Errors
-/// Those of metadata. A record that cannot be read names none.
+/// The metadata store failed. Records that cannot be decoded are skipped.
 pub async fn open_cursor_logs(
     meta: &dyn MetadataStore,
     keys: &Keys,

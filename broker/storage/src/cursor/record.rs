@@ -1,7 +1,8 @@
 //! Records of a cursor log: the payload of entries of kind `CursorLog`.
 //!
-//! An entry holds several records (group commit) and is at most [`ENTRY_MAX`] bytes. What is too long for one record, the
-//! holes of a huge cursor, is cut: the record with the first part, then deltas. Every prefix is a state that was true.
+//! An entry holds several records (group commit) and has at most [`ENTRY_MAX`] bytes. A cursor with too many
+//! individual acks for one record is split into a first record and further deltas. Every prefix of the log is
+//! a valid state.
 //!
 //! # Entry
 //! | size | field |
@@ -19,15 +20,18 @@
 //! | 5 | DeleteTopic | v topic |
 //! | 6 | Properties | v cursor, properties |
 //! | 7 | SnapshotBegin | – |
-//! | 8 | State | as Create; only inside a snapshot, as are the deltas that go on with it |
+//! | 8 | State | as Create; only inside a snapshot, where deltas may continue it |
 //! | 9 | SnapshotEnd | v number of State records since SnapshotBegin |
 //!
-//! properties: v count, (s, s)…; numbers: v count, (s, v)…; acked: p floor, holes, batches;
-//! holes: v count, per ledger: v ledger, form byte, v length, bytes; form 0: pairs (v gap since the last run, v run length),
-//! form 1: portable roaring bitmap, whichever is shorter; batches: v count, each p, v batch size, v words, 8-byte words (LE, bit
-//! set = not acked).
+//! - properties: v count, then (s, s) pairs
+//! - numbers: v count, then (s, v) pairs
+//! - acked: p floor, holes, batches
+//! - holes: v count, then per ledger: v ledger, form byte, v length, bytes. Form 0 is pairs of (v gap since
+//!   the last run, v run length). Form 1 is a portable roaring bitmap. The shorter form is written.
+//! - batches: v count, then per batch: p, v batch size, v word count, 8-byte little-endian words (set bit =
+//!   not acked)
 //!
-//! An unknown version or kind is an error, never skipped: a skipped ack is a redelivery at best.
+//! An unknown version or kind is an error and is never skipped, because skipping would at least lose acks.
 
 use super::codec::{self, DecodeError, Properties, Reader};
 use super::holes::Holes;
@@ -37,17 +41,17 @@ use geminga_common::ids::{Position, TopicId};
 use geminga_common::names::SubscriptionName;
 use std::fmt;
 
-/// Most bytes of an entry's payload.
+/// Maximum payload size of an entry.
 pub const ENTRY_MAX: usize = 1 << 20;
-/// Records are cut near this size, so that one always fits.
+/// Records are split at about this size, so that each fits into an entry.
 const CUT_AT: usize = 256 << 10;
-/// Most bytes of a cursor's name and properties together.
+/// Maximum size of a cursor's properties, in bytes.
 pub const PROPERTIES_MAX: usize = 256 << 10;
-/// Ids of one ledger in one piece: its bitmap takes at most 256 KiB.
+/// Entry ids per piece of a split bitmap. The bitmap of one piece takes at most 256 KiB.
 const PIECE_IDS: u64 = 1 << 21;
 const VERSION: u8 = 1;
 
-/// A cursor within its log: what deltas name instead of topic and subscription. Never reused while the log lives.
+/// Identifies a cursor within its log, so that deltas need not repeat the topic and subscription name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CursorId(pub u64);
 
@@ -72,7 +76,7 @@ pub struct CursorImage {
     pub replicated: bool,
 }
 
-/// A cursor with its names.
+/// A cursor with its identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
     /// Its id in the log.
@@ -81,11 +85,11 @@ pub struct Cursor {
     pub topic: TopicId,
     /// Its subscription.
     pub subscription: SubscriptionName,
-    /// The rest.
+    /// Its stored state.
     pub image: CursorImage,
 }
 
-/// A record.
+/// One record of a cursor log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
     /// A new cursor.
@@ -94,17 +98,17 @@ pub enum Record {
     Delta(CursorId, Delta),
     /// A seek: replaces what is acked.
     Reset(CursorId, Acked),
-    /// The cursor is gone.
+    /// Deletes a cursor.
     Delete(CursorId),
-    /// All cursors of the topic are gone.
+    /// Deletes all cursors of a topic.
     DeleteTopic(TopicId),
     /// Replaces the subscription's properties.
     Properties(CursorId, Properties),
-    /// What follows up to the end replaces everything before.
+    /// Starts a snapshot. Once complete, the snapshot replaces all earlier records.
     SnapshotBegin,
     /// A cursor of the snapshot.
     State(Box<Cursor>),
-    /// The snapshot is whole; so many cursors.
+    /// Ends a snapshot. Holds the number of cursors in it.
     SnapshotEnd(u64),
 }
 
@@ -213,7 +217,7 @@ fn delta(r: &mut Reader<'_>) -> Result<Delta, DecodeError> {
     Ok(Delta { floor, holes, batches, ack_properties })
 }
 
-/// Packs records into entries. A record that is too long for one is cut into itself and deltas.
+/// Packs records into entries. An oversized record is split into a smaller one and deltas.
 #[derive(Debug, Default)]
 pub struct Packer {
     full: Vec<Bytes>,
@@ -245,7 +249,7 @@ impl Packer {
         }
     }
 
-    /// The entries.
+    /// Returns the payloads of the entries.
     #[must_use]
     pub fn finish(mut self) -> Vec<Bytes> {
         self.seal();
@@ -320,7 +324,7 @@ impl Packer {
 /// The records of an entry's payload.
 ///
 /// # Errors
-/// Unknown version or kind, damage.
+/// The payload is corrupt, or has an unknown version or record kind.
 pub fn decode(payload: &[u8]) -> Result<Vec<Record>, DecodeError> {
     let mut r = Reader(payload);
     let version = r.byte()?;

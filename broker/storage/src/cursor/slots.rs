@@ -1,10 +1,10 @@
-//! [`Log`]: the little that acknowledgement must know of a topic's chain of ledgers, so that "the entry after this one" can
-//! cross the end of a ledger. Implemented by the managed ledger, and by plain vectors in tests.
+//! [`Log`]: the view of a topic's ledgers that cursors need to step across ledger boundaries. The managed
+//! ledger implements it.
 //!
-//! A *slot* is a position that holds an entry, or the one that takes the next entry. Entry ids are dense, so a ledger of n
-//! entries has the slots 0..n. The position just after the last entry of a ledger is no slot once a later ledger holds
-//! entries; [`Log::settle`] maps it to the slot it stands for. Floors may be stored unsettled: both forms bound the same
-//! entries, which is why a floor never needs rewriting when a ledger rolls.
+//! A *slot* is a position that holds an entry or will hold the next one. Entry ids are dense, so a ledger
+//! with n entries has the slots 0..n. The position after a ledger's last entry stops being a slot once a
+//! later ledger holds entries, and [`Log::settle`] then maps it to that ledger's start. Both forms bound the
+//! same entries, so a stored floor needs no rewrite after a rollover.
 
 use geminga_common::ids::{EntryId, LedgerId, Position};
 
@@ -13,17 +13,17 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 pub struct Span {
     /// The ledger.
     pub ledger: LedgerId,
-    /// Its entries: ids 0 up to this, exclusive. At least 1.
+    /// The number of entries, at least 1.
     pub entries: u64,
 }
 
 /// A topic's entries as cursors see them.
 pub trait Log {
-    /// The first ledger with an id of at least `from` that holds entries. Empty and trimmed ledgers are left out; of the
-    /// ledger being written, the readable (durable) entries count.
+    /// The first non-empty ledger with an id of at least `from`. Trimmed ledgers are omitted. In the open
+    /// ledger, only durable entries count.
     fn span_from(&self, from: LedgerId) -> Option<Span>;
 
-    /// The slot that takes the next entry: above every entry.
+    /// The slot for the next entry. It is above every existing entry.
     fn end(&self) -> Position;
 
     /// The first slot at or after `p`. Positions at or above [`Log::end`] come back unchanged.
@@ -41,7 +41,7 @@ pub trait Log {
         self.settle(Position::new(p.ledger, p.entry.next()))
     }
 
-    /// Whether `p` holds an entry. Takes any numbers a client may send.
+    /// Whether `p` holds an entry. Safe for any position that a client sends.
     fn holds(&self, p: Position) -> bool {
         self.span_from(p.ledger).is_some_and(|span| span.ledger == p.ledger && p.entry.0 < span.entries)
     }

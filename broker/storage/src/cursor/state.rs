@@ -1,11 +1,12 @@
-//! [`AckState`]: what one subscription has acknowledged. Pure; owned by the topic's task.
+//! [`AckState`]: the acknowledgement state of one subscription. Pure; owned by the topic's task.
 //!
-//! Everything below `floor` is acked (Pulsar's mark-delete position is the entry before it), plus the `holes` above it, plus
-//! parts of the entries in `batches`. Invariants: holes and batches lie at or above the floor; the entry at the floor is not
-//! acked; no entry is in both. The floor only rises, except by [`AckState::reset`] (seek).
+//! Every entry below `floor` is acked; Pulsar's mark-delete position is the entry before it. `holes` holds
+//! the individually acked entries above the floor, and `batches` the partly acked ones. Invariants: holes and
+//! batches are at or above the floor, the entry at the floor is not acked, and no entry is in both sets. Only
+//! [`AckState::reset`] (seek) moves the floor back.
 //!
-//! The state tells what changed since the last [`AckState::take_delta`], so that what is made durable is what changed and not
-//! the whole. In-order acks touch one number: no bitmap, no allocation.
+//! The state tracks its changes since the last [`AckState::take_delta`], so that only those are persisted. An
+//! in-order ack updates one position and allocates nothing.
 
 use super::holes::{ENTRY_LIMIT, Holes};
 use super::slots::Log;
@@ -13,13 +14,15 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// Most words of a batch bitmap that are taken: a million messages. No client builds batches near it.
+/// Maximum length of a batch bitmap in 64-bit words. It covers a million messages, far more than any client
+/// batches.
 pub const BATCH_WORDS_MAX: usize = 1 << 14;
 
-/// What is left of a batch that is acked in part.
+/// The unacked messages of a partly acked entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Batch {
-    /// Messages of the entry, or the number of bits in use while that is not known. Never count by it: ask the entry.
+    /// The number of messages in the entry or, if that is unknown, the number of bits in use. Take message
+    /// counts from the entry, not from this field.
     pub size: u32,
     /// A bit per message, lowest first: set = **not** acked (as on the wire). At least one bit is set.
     pub remaining: Box<[u64]>,
@@ -31,25 +34,25 @@ impl Batch {
     }
 }
 
-/// Acked entries, as plain data.
+/// A cursor's acknowledgements, as plain data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acked {
-    /// Everything below is acked.
+    /// Every entry below this position is acked.
     pub floor: Position,
-    /// Acked entries above.
+    /// Individually acked entries above the floor.
     pub holes: Holes,
-    /// Entries acked in part.
+    /// Partly acked entries.
     pub batches: BTreeMap<Position, Batch>,
 }
 
 impl Acked {
-    /// Everything below `floor`, nothing else.
+    /// A state in which exactly the entries below `floor` are acked.
     #[must_use]
     pub fn below(floor: Position) -> Self {
         Self { floor, holes: Holes::default(), batches: BTreeMap::new() }
     }
 
-    /// Takes a delta in: the union of both. Never un-acks anything.
+    /// Adds the acks of a delta. Never removes an ack.
     pub fn apply(&mut self, delta: &Delta) {
         self.floor = self.floor.max(delta.floor);
         self.holes.merge(&delta.holes);
@@ -72,7 +75,7 @@ impl Acked {
         }
     }
 
-    /// Bytes held, about.
+    /// Approximate size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let batches = |batch: &Batch| 48 + batch.remaining.len() * 8;
@@ -90,21 +93,21 @@ impl Acked {
     }
 }
 
-/// What changed: acks only, so deltas may be merged and applied twice.
+/// New acknowledgements. Deltas only add acks, so they can be merged or applied twice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delta {
-    /// The floor now.
+    /// The current floor.
     pub floor: Position,
-    /// Holes that are new, at or above the floor.
+    /// Newly acked entries at or above the floor.
     pub holes: Holes,
-    /// Batches that changed, with all that is left of them.
+    /// Batches that changed, each with its complete bitmap.
     pub batches: Vec<(Position, Batch)>,
-    /// Properties of the last cumulative ack that carried some; they replace the ones before.
+    /// Properties of the last cumulative ack that had any. They replace the stored ones.
     pub ack_properties: Option<Vec<(String, u64)>>,
 }
 
 impl Delta {
-    /// Bytes held, about.
+    /// Approximate size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let batches = |(_, batch): &(Position, Batch)| 48 + batch.remaining.len() * 8;
@@ -114,25 +117,25 @@ impl Delta {
     }
 }
 
-/// What an ack did.
+/// The effect of an ack.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Ack {
     /// The entry is fully acked now and was not before.
     Entry,
     /// The entry is acked in part, and something changed.
     Part,
-    /// Nothing new.
+    /// Everything was already acked.
     Duplicate,
-    /// There is no such entry, or the bitmap does not fit it: nothing was done.
+    /// The entry does not exist, or the bitmap is too long. Nothing changed.
     NotFound,
 }
 
 /// Consecutive unacked entries of one ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Run {
-    /// The first.
+    /// The first entry.
     pub first: Position,
-    /// How many, at least 1.
+    /// The number of entries, at least 1.
     pub entries: u64,
 }
 
@@ -148,7 +151,8 @@ impl Run {
     }
 }
 
-/// What changed since the last delta. Supersets are fine: they are cut when the delta is taken.
+/// Changes since the last delta. It may hold entries that have since fallen below the floor; they are removed
+/// when the delta is taken.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Dirty {
     floor: bool,
@@ -161,13 +165,13 @@ struct Dirty {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AckState {
     acked: Acked,
-    /// `None` for a non-durable subscription: nobody will take deltas.
+    /// `None` for a non-durable subscription, which produces no deltas.
     dirty: Option<Dirty>,
 }
 
 impl AckState {
-    /// A state as it was stored, or [`Acked::below`] for a new one; nothing is dirty. The floor runs over holes that touch it
-    /// at the first ack.
+    /// Wraps a stored state, or [`Acked::below`] for a new cursor. Nothing is dirty. If acked entries
+    /// directly follow the floor, the first ack moves the floor past them.
     #[must_use]
     pub fn new(acked: Acked) -> Self {
         Self { acked, dirty: Some(Dirty::default()) }
@@ -179,25 +183,26 @@ impl AckState {
         Self { acked, dirty: None }
     }
 
-    /// Everything below is acked.
+    /// The position below which every entry is acked.
     #[must_use]
     pub fn floor(&self) -> Position {
         self.acked.floor
     }
 
-    /// All of it, for a snapshot.
+    /// The complete state, for a snapshot.
     #[must_use]
     pub fn acked(&self) -> &Acked {
         &self.acked
     }
 
-    /// The last entry that is acked out of order, wholly or in part: nothing is known of the entries behind it.
+    /// The last entry that is fully or partly acked out of order. No later entry has any ack.
     #[must_use]
     pub fn last_touched(&self) -> Option<Position> {
         self.acked.holes.last().max(self.acked.batches.last_key_value().map(|(p, _)| *p))
     }
 
-    /// Bytes held, about. Forward reading of a subscription stops above 4 MiB, with a named reason, instead of acks being lost.
+    /// Approximate size in bytes. Above 4 MiB the subscription stops reading ahead and reports why; acks are
+    /// never dropped.
     #[must_use]
     pub fn size(&self) -> usize {
         self.acked.size()
@@ -229,8 +234,8 @@ impl AckState {
         Ack::Entry
     }
 
-    /// Acks part of an entry of `batch_size` messages, 0 if that is not known. `ack_set` is the wire's: a set bit stays unacked,
-    /// missing words are acked, and sets of several clients add up.
+    /// Acks part of an entry that has `batch_size` messages (0 if unknown). `ack_set` has the wire format: a
+    /// set bit stays unacked, and missing words count as acked. Acks from several clients accumulate.
     pub fn ack_batch(&mut self, p: Position, ack_set: &[u64], batch_size: u32, log: &impl Log) -> Ack {
         if self.is_acked(p) {
             return Ack::Duplicate;
@@ -272,7 +277,8 @@ impl AckState {
         left
     }
 
-    /// Acks everything up to and with `p`; with an `ack_set` (and its batch size), `p` itself only in part.
+    /// Acks all entries up to and including `p`. With an `ack_set` and its batch size, `p` itself is acked
+    /// only in part.
     pub fn ack_cumulative(&mut self, p: Position, ack_set: Option<(&[u64], u32)>, log: &impl Log) -> Ack {
         if p < self.acked.floor {
             return Ack::Duplicate;
@@ -301,7 +307,8 @@ impl AckState {
         }
     }
 
-    /// Acks everything below `to` (skip, expiry, clear backlog), at most up to the log's end; false if that was so already.
+    /// Acks all entries below `to`, at most up to the end of the log. Used for skip, expiry and clearing the
+    /// backlog. Returns whether the floor moved.
     pub fn advance_floor(&mut self, to: Position, log: &impl Log) -> bool {
         let to = log.settle(to.min(log.end()));
         if to <= self.acked.floor {
@@ -313,7 +320,7 @@ impl AckState {
         true
     }
 
-    /// Acks the first `entries` unacked entries; answers how many there were.
+    /// Acks up to `entries` of the oldest unacked entries, and returns how many it acked.
     pub fn skip(&mut self, entries: u64, log: &impl Log) -> u64 {
         let mut left = entries;
         let mut to = self.acked.floor;
@@ -326,8 +333,9 @@ impl AckState {
         entries - left
     }
 
-    /// Seek: everything below `to` is acked, everything from it on is not, except the part of the entry at `to` that
-    /// `ack_set` names. The caller makes it durable as a reset, not as a delta; what was dirty is obsolete.
+    /// Seeks to `to`: all entries below it become acked and all others unacked. `ack_set` acks part of the
+    /// entry at `to`. Pending changes are discarded, and the caller must persist the result as a reset, not
+    /// as a delta.
     pub fn reset(&mut self, to: Position, ack_set: Option<(&[u64], u32)>, log: &impl Log) {
         let floor = log.settle(to.min(log.end()));
         self.acked = Acked::below(floor);
@@ -345,7 +353,7 @@ impl AckState {
         p < self.acked.floor || self.acked.holes.contains(p)
     }
 
-    /// What is left of an entry that is acked in part, as echoed to consumers.
+    /// The unacked bitmap of a partly acked entry, in the form sent to consumers.
     #[must_use]
     pub fn remaining(&self, p: Position) -> Option<&[u64]> {
         self.acked.batches.get(&p).map(|batch| &*batch.remaining)
@@ -363,7 +371,8 @@ impl AckState {
         self.next_unacked_run(from, log.end(), 1, log).map(|run| run.first)
     }
 
-    /// The first unacked entries of one ledger in `from..to`, unbroken, at most `entries_max`.
+    /// The first run of consecutive unacked entries in `from..to`. It stays within one ledger and has at most
+    /// `entries_max` entries.
     #[must_use]
     pub fn next_unacked_run(
         &self,
@@ -411,7 +420,7 @@ impl AckState {
         above.saturating_sub(self.acked.holes.count_between(self.acked.floor, log.end()))
     }
 
-    /// Acked ranges above the floor, rising: whole entries, adjacent ones as one.
+    /// The ranges of fully acked entries above the floor, ascending, with adjacent ranges merged.
     fn deleted_ranges(&self) -> impl Iterator<Item = (LedgerId, std::ops::Range<u64>)> {
         let mut pieces = self.acked.holes.runs().peekable();
         std::iter::from_fn(move || {
@@ -425,7 +434,7 @@ impl AckState {
         })
     }
 
-    /// How many ranges above the floor are acked; takes time with their number.
+    /// The number of acked ranges above the floor. Takes time linear in that number.
     #[must_use]
     pub fn deleted_ranges_count(&self) -> u64 {
         self.deleted_ranges().count() as u64
@@ -468,7 +477,7 @@ impl AckState {
         })
     }
 
-    /// Marks a delta dirty again that could not be queued.
+    /// Marks the changes of a delta as dirty again, after it could not be queued.
     pub fn restore_delta(&mut self, delta: Delta) {
         let Some(dirty) = &mut self.dirty else { return };
         dirty.floor = true;
@@ -479,7 +488,7 @@ impl AckState {
         }
     }
 
-    /// The floor as a slot: it lags behind when the ledger under it was rolled.
+    /// Normalises the floor to a slot. After a rollover it may still point past the end of the old ledger.
     fn settle_floor(&mut self, log: &impl Log) -> Position {
         let settled = log.settle(self.acked.floor);
         if settled != self.acked.floor {
@@ -489,7 +498,8 @@ impl AckState {
         settled
     }
 
-    /// After the floor moved: over the holes that touch it, across ledgers.
+    /// Called after the floor moved. Advances it past the acked entries that directly follow it, across
+    /// ledgers.
     fn run(&mut self, log: &impl Log) {
         if let Some(dirty) = &mut self.dirty {
             dirty.floor = true;
@@ -518,7 +528,7 @@ fn all_of(size: u32) -> Box<[u64]> {
     all
 }
 
-/// Bits of both, as long as `base`; missing words are zero.
+/// The bitwise AND of both bitmaps, with the length of `base`. Missing words count as zero.
 fn narrow(base: &[u64], with: &[u64]) -> Box<[u64]> {
     let other = with.iter().copied().chain(std::iter::repeat(0));
     base.iter().zip(other).map(|(a, b)| a & b).collect()

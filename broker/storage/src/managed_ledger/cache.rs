@@ -1,11 +1,13 @@
-//! The entries a broker keeps in memory: each topic's tail, and blocks that catch-up reads brought. All topics share one
-//! [`CacheBudget`]; above it the oldest insertions go first, whichever topic they belong to.
+//! The entry cache: each topic's newest entries (its tail), and blocks loaded by catch-up reads. All topics
+//! share one [`CacheBudget`]. When it is exceeded, the oldest insertions are evicted, whichever topic they
+//! belong to.
 //!
-//! Payloads are shared with the append, never copied. A small slice can keep a whole socket buffer alive, which `Bytes` does
-//! not tell: a slice that does not lie right behind its predecessor in memory is charged a whole buffer. That charges too
-//! much rather than too little, and the budget stays an upper bound of what is pinned.
+//! Cached payloads share memory with the append and are never copied. A small slice can keep a whole socket
+//! buffer alive, and `Bytes` does not reveal that. So a slice that does not closely follow the previous one
+//! in memory is charged the size of a whole buffer. This overestimates, which keeps the budget an upper bound
+//! on the pinned memory.
 //!
-//! Locks: the budget's queue, then one topic's content, both short; never the other way round.
+//! Lock order: the budget's queue first, then one topic's content. Both are held only briefly.
 
 use super::entry::{Entry, ReadEntry, ReadLimit};
 use geminga_common::ids::Position;
@@ -14,9 +16,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Bytes charged for what surrounds a payload.
+/// Bytes charged per entry in addition to its payload.
 const ENTRY_OVERHEAD: usize = 128;
-/// Most blocks a topic keeps: they are searched one by one.
+/// Maximum number of blocks per topic. Blocks are searched linearly.
 const BLOCKS_MAX: usize = 32;
 
 /// The memory that cached entries of all topics share.
@@ -41,7 +43,7 @@ struct Insertion {
 
 #[derive(Clone, Copy, Debug)]
 enum What {
-    /// Tail entries up to this count since the cache was made.
+    /// Tail entries up to this sequence number, counted from the creation of the topic's cache.
     Tail(u64),
     Block(u64),
 }
@@ -103,10 +105,10 @@ impl Drop for Shared {
 
 #[derive(Debug, Default)]
 struct Content {
-    /// Contiguous along the topic, up to the last confirmed entry; with what each is charged.
+    /// Consecutive entries up to the last confirmed one, each with the bytes charged for it.
     tail: VecDeque<(ReadEntry, usize)>,
     popped: u64,
-    /// Where the last payload put in ended in memory.
+    /// The memory address at which the most recently inserted payload ends.
     end_in_memory: usize,
     blocks: VecDeque<Block>,
     next_block: u64,
@@ -169,7 +171,7 @@ impl TopicCache {
         Self { shared: Arc::new(shared), chunk_bytes }
     }
 
-    /// Newly confirmed entries, following those before.
+    /// Adds newly confirmed entries. They must directly follow the current tail.
     pub(super) fn push_tail(&self, entries: impl Iterator<Item = ReadEntry>) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
@@ -185,7 +187,7 @@ impl TopicCache {
         }
     }
 
-    /// A run of entries that a read brought.
+    /// Adds consecutive entries that were read from storage.
     pub(super) fn push_block(&self, entries: Vec<ReadEntry>) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
@@ -206,8 +208,8 @@ impl TopicCache {
         self.shared.budget.charge(&self.shared, charge, What::Block(id));
     }
 
-    /// The run that starts exactly at `from`, up to the limit; with the number of entries of its block that lie behind it
-    /// (`None` when it came from the tail, or reached into it).
+    /// Returns consecutive entries that start exactly at `from`, up to the limit. If they come from a block,
+    /// also returns how many more entries that block holds.
     pub(super) fn get(&self, from: Position, limit: ReadLimit) -> Option<(Vec<ReadEntry>, Option<usize>)> {
         let content = self.shared.content.lock();
         let at = content.tail.partition_point(|(e, _)| e.position < from);
@@ -222,7 +224,7 @@ impl TopicCache {
         })
     }
 
-    /// Entries below `first` are gone.
+    /// Evicts the entries before `first`, which were trimmed.
     pub(super) fn trim(&self, first: Position) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;

@@ -1,11 +1,12 @@
-//! One transaction on a topic record, driven to a known outcome.
+//! Commits one transaction on a topic record, and retries until its outcome is known.
 //!
-//! An answer that is lost is never guessed at: the record is read back and its op id compared. If the record has not moved,
-//! the *same* transaction is sent again: its conditions let it happen once at most, so a first attempt that arrives late
-//! either is the one that counts or finds its condition broken.
+//! When a response is lost, the *same* transaction is sent again. Its conditions let it succeed at most once,
+//! so a delayed first attempt either is the one that commits or fails its condition. When a condition fails,
+//! the record is read back, and its op id shows whose write it is.
 //!
-//! A condition that does not hold need not mean another owner: a repairer moves members of closed ledgers in the record and leaves
-//! its op id alone. What it left is told as [`Outcome::Repaired`], to be adopted before the change is made anew.
+//! A failed condition does not always mean another owner. The repair task replaces ensemble members of closed
+//! ledgers and leaves the op id unchanged. That case is [`Outcome::Repaired`]: the caller adopts the stored
+//! record and builds its change again.
 
 use super::deps::Deps;
 use super::record;
@@ -19,47 +20,48 @@ use std::time::Duration;
 /// Delays between attempts of a metadata request.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
-/// What to commit.
+/// A transaction on a topic record, with the details needed to recognise its result.
 #[derive(Clone, Debug)]
 pub(super) struct Transaction {
     /// The topic record's key.
     pub(super) key: String,
-    /// Written into the record.
+    /// A random id that is written into the record and identifies this write.
     pub(super) op_id: u64,
-    /// Revision and op id of the record that it goes over; `None` when there is to be none.
+    /// Revision and op id of the record being replaced. `None` when the topic is being created.
     pub(super) over: Option<(Revision, u64)>,
-    /// Key of the record of the ledger that it creates.
+    /// The key of the ledger record that the transaction creates, if any.
     pub(super) creates: Option<String>,
-    /// The transaction removes the record instead of writing it.
+    /// Whether the transaction deletes the topic record.
     pub(super) deletes: bool,
-    /// Once an attempt is in doubt, tries on beyond the deadline until the outcome is known.
+    /// Whether to keep retrying past the deadline once an attempt has an unknown outcome.
     pub(super) no_deadline_in_doubt: bool,
     pub(super) txn: Txn,
 }
 
-/// How it ended.
+/// The outcome of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     /// Durable.
     Committed(Committed),
-    /// Not written, and never will be: a repairer wrote over our last write. The record as it is now, and its revision.
+    /// Not written, and no delayed attempt can succeed: the repair task changed the record after our last
+    /// write. Holds the current record and its revision.
     Repaired(Box<State>, Revision),
-    /// A condition does not hold: somebody else wrote.
+    /// A condition failed because of another writer.
     Conflict,
     /// Nothing was written before the deadline.
     NotWritten(MetaError),
-    /// Not known at the deadline.
+    /// The outcome was still unknown at the deadline.
     Unknown,
 }
 
-/// A transaction that is durable.
+/// The result of a committed transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Committed {
     /// Revision of the topic record.
     pub(super) record: Revision,
-    /// Revision of the record of the ledger that was created.
+    /// Revision of the new ledger's record, if a ledger was created.
     pub(super) ledger: Revision,
-    /// The record when it had to be read back: a repairer may have moved members in it already.
+    /// The stored record, if it had to be read back. The repair task may already have changed its ensembles.
     pub(super) stored: Option<Box<State>>,
 }
 
@@ -69,12 +71,12 @@ impl Committed {
     }
 }
 
-/// Commits; tries until the outcome is known, the deadline has passed, or the group stops.
+/// Retries until the outcome is known, the deadline passes or the task group stops.
 pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
     let until: Mono = deps.clock.mono() + deps.config.metadata_deadline;
     let stop = deps.tasks.token();
     let mut retries = BACKOFF.start();
-    // Whether some attempt may have been written, or may yet be.
+    // Whether an earlier attempt may have committed, or may still commit.
     let mut in_doubt = false;
     loop {
         let error = match deps.meta.txn(t.txn.clone()).await {
@@ -105,10 +107,10 @@ pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
     }
 }
 
-/// Whose write the record is when a condition does not hold.
+/// Reads the record after a failed condition, to find out who wrote it.
 async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outcome, MetaError> {
     let Some(stored) = deps.meta.get(&t.key).await? else {
-        // A topic is removed by its owner alone; whoever did it left tombstones for all its ledgers.
+        // Only its owner deletes a topic. Whichever owner it was wrote tombstones for all of its ledgers.
         let ours = t.deletes && in_doubt;
         return Ok(if ours {
             Outcome::Committed(Committed::at(Revision::default()))
@@ -119,7 +121,7 @@ async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outco
     let Ok((state, op_id)) = record::decode(&stored.value) else { return Ok(Outcome::Conflict) };
     let (state, revision) = (Box::new(state), stored.mod_revision);
     if op_id == t.op_id {
-        // The revision may be a repairer's: the ledger's own is asked for.
+        // The topic record's revision may come from a later repair, so read the ledger record's own revision.
         let ledger = match &t.creates {
             Some(key) => deps.meta.get(key).await?.map(|ledger| ledger.mod_revision),
             None => None,
@@ -127,7 +129,7 @@ async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outco
         let ledger = ledger.unwrap_or(revision);
         return Ok(Outcome::Committed(Committed { record: revision, ledger, stored: Some(state) }));
     }
-    // At the revision that was asked for some other condition is what failed: the guard, or the ledger's.
+    // If the revision is the expected one, another condition failed: the ownership guard or a ledger's.
     let moved = t.over.is_some_and(|(over, last)| op_id == last && revision != over);
     Ok(if moved { Outcome::Repaired(state, revision) } else { Outcome::Conflict })
 }

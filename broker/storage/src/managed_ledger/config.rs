@@ -1,15 +1,15 @@
-//! Limits of a managed ledger. Pure data; `Default` is what runs in production, tests shrink it.
+//! Limits of a managed ledger. `Default` holds the production values.
 
 use std::time::Duration;
 
-/// When ledgers roll, how much may wait, how far reads look ahead.
+/// Limits for rollover, pending appends and read-ahead.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     /// A ledger takes no more entries once it holds this many bytes of headers and payloads.
     pub roll_bytes: u64,
     /// A ledger takes no more entries than this.
     pub roll_entries: u64,
-    /// A ledger this old rolls with the next append or tick.
+    /// A ledger of this age is rolled over at the next append or tick.
     pub roll_age: Duration,
     /// A ledger without appends for this long is closed; the next append opens another one.
     pub idle_close: Duration,
@@ -17,14 +17,14 @@ pub struct Config {
     pub entry_bytes_max: usize,
     /// Appends are refused as busy while this many bytes are queued or unacknowledged.
     pub pending_bytes_max: usize,
-    /// How long a ledger creation or roll may wait for metadata before it is given up.
+    /// How long a ledger creation or rollover waits for the metadata store before it fails.
     pub metadata_deadline: Duration,
-    /// First window of a reader in bytes, before it has shown that it reads on.
+    /// A reader's initial read-ahead window, in bytes.
     pub read_ahead_min: usize,
-    /// Largest window in bytes; windows double up to it while a reader reads on.
+    /// The largest read-ahead window, in bytes. The window doubles while a reader reads sequentially.
     pub read_ahead_max: usize,
-    /// What one socket read buffer holds: a cached slice that does not follow its predecessor in memory is charged as much,
-    /// because it may keep such a buffer alive alone.
+    /// The size of one socket read buffer. The cache charges this much for a payload that does not follow the
+    /// previous one in memory, because the payload may keep a whole buffer alive.
     pub chunk_bytes: usize,
 }
 
@@ -45,16 +45,17 @@ impl Default for Config {
     }
 }
 
-/// Bytes of a topic record from which on ledgers grow, and bytes after which they have doubled again.
+/// The record size at which rollover limits start to grow, and the additional bytes per doubling.
 const GROWS: (usize, usize) = (400_000, 60_000);
-/// Doublings at most.
+/// Maximum number of doublings.
 const DOUBLINGS_MAX: usize = 12;
 
 impl Config {
-    /// When ledgers roll once the topic's record has so many bytes. All closed ledgers are named in that one record, and a metadata
-    /// change has a largest size: the longer the chain, the more each further ledger takes, and the longer it may be idle or grow old, so
-    /// that no topic ever gets there by living long. Some 2 000 ledgers are of the size that was asked for, the next 300
-    /// of twice that.
+    /// The rollover limits for a topic whose record is `record_bytes` long.
+    ///
+    /// The record lists all closed ledgers, and the metadata store limits its size. To keep a long-lived
+    /// topic below that limit, ledgers get larger, older and may idle longer as the record grows. About the
+    /// first 2,000 ledgers use the configured limits, the next 300 twice those, and so on.
     #[must_use]
     pub fn rolls_at(&self, record_bytes: usize) -> Self {
         let doublings = (record_bytes.saturating_sub(GROWS.0)).div_ceil(GROWS.1).min(DOUBLINGS_MAX);
@@ -72,15 +73,15 @@ impl Config {
 /// How long consumed entries are kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// Consumed ledgers go once they have been closed for longer than this, in ms; `None` keeps them whatever their age.
+    /// A consumed ledger is trimmed once it has been closed this long, in ms. `None` means no time limit.
     pub time_ms: Option<u64>,
-    /// Consumed ledgers go while what would stay is at least this many bytes; `None` keeps them whatever the size.
+    /// A consumed ledger is trimmed if at least this many bytes would remain. `None` means no size limit.
     pub size_bytes: Option<u64>,
 }
 
 impl Retention {
     /// Nothing is kept once consumed.
     pub const NONE: Retention = Retention { time_ms: Some(0), size_bytes: Some(0) };
-    /// All is kept.
+    /// Everything is kept.
     pub const FOREVER: Retention = Retention { time_ms: None, size_bytes: None };
 }

@@ -1,6 +1,9 @@
-//! Searches: the first entry at or after a time, the entry that holds an index. Both rise along the topic, so a binary search
-//! over ledgers (by what the record says of their first entries) and then within one (by reading single entries) finds them. Of a
-//! ledger that lies in an object store alone its index names the block first: two requests, however large it is.
+//! Searches by publish time and by message index.
+//!
+//! Both increase along the topic. A binary search over the first entries of the ledgers, which the topic
+//! record describes, finds the ledger. A second binary search, with single-entry reads, finds the entry. For
+//! a ledger that is only in the object store, the object's index gives the block instead, so the search takes
+//! two requests whatever the ledger's size.
 
 use super::entry::ReadEntry;
 use super::error::ReadError;
@@ -12,7 +15,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::tasks::OnFailure;
 use geminga_offload::format::footer::Footer;
 
-/// What is looked for.
+/// The target of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Goal {
     /// The first entry at or after a time, ms since 1970.
@@ -29,7 +32,8 @@ impl Goal {
         }
     }
 
-    /// Where it lies: within the last block that begins before it, or at the beginning of the next.
+    /// The entry range of the last block that starts before the target. The target is in that block, or is
+    /// the first entry of the next one.
     fn block(self, index: &Footer) -> (u64, u64) {
         let behind = index.rows.partition_point(|row| match self {
             Goal::Time(ms) => row.first_publish_ms < ms,
@@ -70,21 +74,22 @@ async fn search(
     Ok(None)
 }
 
-/// The entry of a ledger that is looked for; how many it has if it is behind them.
+/// Returns the id of the target entry, or `entries` if the target lies after this ledger.
 async fn binary_search(source: &LedgerSource, goal: Goal, entries: u64) -> Result<u64, ReadError> {
     let (mut low, mut high) = (0, entries);
     while low < high {
         let middle = low + (high - low) / 2;
         match first_not_lost(source, middle, high).await? {
             Some(found) if !goal.is_reached(&found.entry.header) => low = found.position.entry.0 + 1,
-            // Where entries are lost the search leans to the earlier side: who reads from there passes them.
+            // If the probed entries are lost, continue in the lower half. A reader that starts there skips
+            // them.
             _ => high = middle,
         }
     }
     Ok(low)
 }
 
-/// The first entry from `id` on, below `high`, that is not lost for good.
+/// The first entry in `id..high` that is not permanently lost.
 async fn first_not_lost(source: &LedgerSource, id: u64, high: u64) -> Result<Option<ReadEntry>, ReadError> {
     let mut next = id;
     while next < high {
@@ -97,10 +102,11 @@ async fn first_not_lost(source: &LedgerSource, id: u64, high: u64) -> Result<Opt
     Ok(None)
 }
 
-/// No block has many more bytes: who asks for more at once is taken for one who reads on.
+/// Roughly the largest block size. A larger read would look sequential and trigger prefetching.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// The same within one block, which is read as a whole: single reads in it would look like a reader who reads on.
+/// As [`binary_search`], within one block. Reads the whole block at once, because repeated single reads would
+/// look sequential and trigger prefetching.
 async fn search_block(source: &LedgerSource, goal: Goal, (low, high): (u64, u64)) -> Result<u64, ReadError> {
     let mut next = low;
     while next < high {

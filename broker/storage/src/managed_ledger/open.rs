@@ -1,4 +1,5 @@
-//! Opening a topic: read the record, recover what its last owner left open, fold it in. An idle topic costs one read.
+//! Opens a topic: reads its record, recovers the ledger that the previous owner left open, and adds that
+//! ledger to the chain. A topic without an open ledger costs one metadata read.
 
 use super::commit::{self, Outcome};
 use super::deps::Deps;
@@ -12,15 +13,15 @@ use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
 
-/// How often an opening starts again because somebody else wrote in between.
+/// Maximum number of attempts when other writers keep changing the record.
 const ROUNDS_MAX: usize = 8;
 
-/// What opening does about a topic that is not there.
+/// What to do if the topic does not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CreateMode {
-    /// It is an error.
+    /// Fail with [`OpenError::NotFound`].
     MustExist,
-    /// It is created with these properties, if these conditions hold in the very transaction that creates it.
+    /// Create it with these properties. The conditions are checked in the creating transaction.
     CreateIfMissing(BTreeMap<String, String>, Vec<Compare>),
 }
 
@@ -30,22 +31,22 @@ pub enum OpenError {
     /// No such topic.
     #[error("topic does not exist")]
     NotFound,
-    /// A condition of the creation no longer holds: ask for it anew.
+    /// A condition of the creation no longer holds. Compute the conditions again and retry.
     #[error("what the topic's creation depends on has changed meanwhile")]
     CreationLost,
-    /// An owner with a higher epoch has written the record, or keeps writing it: ownership is to be looked up again.
+    /// An owner with a higher epoch wrote the record, or the record keeps changing. Look up the owner again.
     #[error("topic is owned by another broker")]
     NotOwner,
-    /// The tail of its last ledger cannot be decided now; retry.
+    /// Recovery of the open ledger failed. Retry later.
     #[error(transparent)]
     Recovery(RecoverError),
-    /// The record names an open ledger of which metadata knows nothing: an incident.
+    /// The topic record names an open ledger that has no ledger record. This is data loss.
     #[error("open ledger of the topic has no record")]
     LedgerLost,
-    /// The record cannot be taken.
+    /// The topic record cannot be decoded.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// Metadata failed; retry.
+    /// The metadata store failed. Retry.
     #[error(transparent)]
     Metadata(#[from] MetaError),
     /// A transaction's outcome is not known; retry.
@@ -62,15 +63,15 @@ impl From<RaiseError> for OpenError {
     }
 }
 
-/// A topic as opened: no ledger is open.
+/// A loaded topic. It has no open ledger.
 pub(super) struct Opened {
     pub(super) state: State,
     pub(super) revision: Revision,
-    /// The write that made this version.
+    /// The op id in this version of the record.
     pub(super) op_id: u64,
 }
 
-/// Opens or creates.
+/// Loads the topic, or creates it if `mode` allows that.
 pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Result<Opened, OpenError> {
     let key = deps.keys.topic(topic);
     let mut rng = Rng::from_system();
@@ -98,7 +99,8 @@ pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Re
     Err(OpenError::NotOwner)
 }
 
-/// `None`: start again. `again` tells that a round before has seen this same version of the record.
+/// Loads an existing topic. Returns `None` if the record must be read again. `again` means that the previous
+/// attempt saw the same revision.
 async fn load(
     deps: &Deps,
     key: &str,
@@ -115,7 +117,7 @@ async fn load(
     };
     let recovered = match deps.ledgers.recover(open.id).await {
         Ok(recovered) => recovered,
-        // The record was folded by somebody else after it was read: then it has another version by now.
+        // If someone else had closed the ledger, the topic record would have a new revision by now.
         Err(RecoverError::NoRecord(_)) if again => return Err(OpenError::LedgerLost),
         Err(RecoverError::NoRecord(_) | RecoverError::Superseded(_)) => return Ok(None),
         Err(RecoverError::Metadata(error)) => return Err(error.into()),
@@ -125,20 +127,22 @@ async fn load(
     let txn = fold(deps, key, &mut state, over, &recovered, op_id);
     match commit::run(deps, txn).await {
         Outcome::Committed(done) => Ok(opened(state, op_id, done)),
-        // Whoever wrote, another owner or a repairer: the record is read anew.
+        // Another owner or the repair task wrote first. Read the record again.
         Outcome::Conflict | Outcome::Repaired(..) => Ok(None),
         Outcome::NotWritten(error) => Err(error.into()),
         Outcome::Unknown => Err(OpenError::OutcomeUnknown),
     }
 }
 
-/// The state as it was written, with what a repairer did to it if it had to be read back; `None`: read it anew.
+/// The state as written, including any repair found when it was read back. Returns `None` if the record must
+/// be read again.
 fn opened(mut state: State, op_id: u64, done: commit::Committed) -> Option<Opened> {
     let ours = done.stored.is_none_or(|stored| state.adopt(&stored));
     ours.then_some(Opened { state, revision: done.record, op_id })
 }
 
-/// Takes the recovered ledger into the state; the index runs on from its last entry.
+/// Adds the recovered ledger to `state` and builds the transaction that stores it. The message index
+/// continues after the ledger's last entry.
 fn fold(
     deps: &Deps,
     key: &str,
@@ -181,7 +185,7 @@ async fn hold(deps: &Deps, conditions: &[Compare]) -> Result<bool, MetaError> {
     Ok(matches!(deps.meta.txn(txn).await?, TxnOutcome::Committed(_)))
 }
 
-/// A topic without a ledger.
+/// Creates a topic with no ledgers. Returns `None` if a condition failed.
 async fn create(
     deps: &Deps,
     key: &str,

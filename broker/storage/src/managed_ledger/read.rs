@@ -1,6 +1,9 @@
-//! Reads. The tail comes from memory without a hop; what is further back is fetched in windows that double while a reader
-//! reads on, one fetch per start position however many wait for it. A surplus is kept as a block, so that the next read, or
-//! another reader at the same place, finds it. Point reads (replay) bring nothing that was not asked for and move no window.
+//! Sequential reads with read-ahead, and point reads.
+//!
+//! Tail reads come straight from the cache. Older entries are fetched in windows that double while a reader
+//! reads sequentially. Readers at the same position share one fetch. Surplus entries are cached as a block
+//! for the next read. Point reads, which serve redelivery, fetch only what was requested and do not affect
+//! the windows.
 
 use super::config::Config;
 use super::entry::{ReadEntry, ReadLimit};
@@ -12,7 +15,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::tasks::OnFailure;
 use std::collections::HashMap;
 
-/// Reader positions whose windows are remembered; above it all start small again.
+/// Maximum number of remembered windows. When it is reached, all readers restart with the smallest window.
 const WINDOWS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -21,7 +24,7 @@ struct Fetch {
     window: usize,
 }
 
-/// Fetches under way and windows.
+/// Fetches in flight by start position, and the size of each recent window by the position where it ended.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     in_flight: HashMap<Position, Fetch>,
@@ -55,7 +58,8 @@ impl ReadAhead {
         ReadOutcome::Pending(token)
     }
 
-    /// When a block is nearly used up, the next one is fetched while the reader works on this one.
+    /// When a cached block is nearly consumed, prefetches the next one. `behind` is the number of entries
+    /// left in the block, and `taken` the number that this read returned.
     fn fetch_ahead(
         &mut self,
         sources: Sources<'_>,
@@ -79,7 +83,7 @@ impl ReadAhead {
         }
     }
 
-    /// The window of a reader that arrives here: twice the one that ended here.
+    /// The window for a fetch at `from`: twice the window that ended there, or else the minimum.
     fn window_at(&mut self, from: Position, config: &Config) -> usize {
         match self.windows.remove(&from) {
             Some(window) => (window * 2).min(config.read_ahead_max),
@@ -116,7 +120,7 @@ impl ReadAhead {
         let Some(fetch) = self.in_flight.remove(&fetched.from) else { return };
         let entries = match fetched.result {
             Ok(entries) => entries,
-            // Its ledger went to the object store while bookies were asked for it.
+            // The ledger was offloaded during the read from bookies. Retry with the object store.
             Err(_) if !fetched.had_object && sources.of(fetched.from.ledger).has_object() => {
                 for waiter in fetch.waiters {
                     self.fetch(sources, fetched.from, fetch.window, fetched.class, Some(waiter));
@@ -182,7 +186,7 @@ pub(super) fn read_at(
     ReadOutcome::Pending(token)
 }
 
-/// An entry that was trimmed while it was read is not an incident, nor is one whose ledger left the bookies meanwhile.
+/// Corrects the error of a read that raced with a trim or an offload. Neither case is data loss.
 pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
     let first = sources.state.first();
     match error {
@@ -201,7 +205,7 @@ pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
     }
 }
 
-/// Fetches what is missing, neighbours together, until there are `bytes_max`.
+/// Fetches the uncached entries, merging adjacent ones into one read, until `bytes_max` is reached.
 async fn read_points(
     sources: &HashMap<LedgerId, LedgerSource>,
     parts: Vec<Result<ReadEntry, Position>>,
@@ -227,7 +231,7 @@ async fn read_points(
         while parts.next_if(|p| follows(p, last)).is_some() {
             last = last.next();
         }
-        // One answer may bring only a part of the run.
+        // A read may return only part of the range.
         let mut next = first.entry;
         while left > 0 && next <= last {
             let run = source.read(next, last, left, ReadClass::CatchUp).await?;

@@ -1,6 +1,7 @@
-//! The stored form of a topic record and of a tombstone: protobuf, version first. This file owns both formats.
+//! The stored formats of the topic record, the tombstone and the topic id counter. The first two are protobuf
+//! messages whose field 1 is the version. `docs/broker-storage-formats.md` has the field tables.
 //!
-//! A record of another version is refused, never guessed at; so is one whose chain does not hold together.
+//! Decoding rejects an unknown version and an inconsistent chain.
 
 use super::state::{OpenTail, Segment, State};
 use bytes::Bytes;
@@ -13,25 +14,26 @@ use std::collections::BTreeMap;
 
 /// Version of both formats.
 const VERSION: u32 = 1;
-/// Version of a topic record that tells of ledgers in the object store: a build that does not know of them must not write it.
+/// Version of a topic record with offloaded ledgers. It stops builds without offloading from rewriting the
+/// record.
 const VERSION_OFFLOAD: u32 = 2;
 
-/// A record that cannot be taken as it is.
+/// Why a record cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Not protobuf of this shape.
+    /// Invalid protobuf.
     #[error("topic record does not decode: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// A ledger in it does not decode.
+    /// A closed ledger in the record cannot be decoded.
     #[error(transparent)]
     Ledger(#[from] ledger_record::DecodeError),
     /// Written by a newer version.
     #[error("topic record version {0} is not known")]
     Version(u32),
-    /// Where a ledger is does not decode.
+    /// A ledger's offload state cannot be decoded.
     #[error(transparent)]
     Offload(#[from] StoredError),
-    /// Decodes, but breaks a rule of the format.
+    /// The record decodes but breaks a rule of the format.
     #[error("topic record is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
@@ -50,7 +52,7 @@ struct StoredTopic {
     segments: Vec<StoredSegment>,
     #[prost(message, optional, tag = "6")]
     open: Option<StoredOpen>,
-    /// Index after the last segment; the open ledger's first index when there is one.
+    /// The message index after the last segment, which is also the open ledger's first index.
     #[prost(uint64, tag = "7")]
     next_index: u64,
     #[prost(uint64, optional, tag = "8")]
@@ -69,14 +71,14 @@ struct StoredTopic {
     last_stamp_ms: u64,
     #[prost(uint64, tag = "15")]
     next_ordinal: u64,
-    /// Messages in the batch that the last entry is; 0 is a message of its own. Absent while it is not known.
+    /// The batch size of the last entry, with 0 for an unbatched message. Absent if unknown.
     #[prost(uint32, optional, tag = "16")]
     last_batch: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredSegment {
-    /// In the ledger protocol's own stored form.
+    /// Encoded by `ClosedLedger::encode`.
     #[prost(bytes = "bytes", tag = "1")]
     ledger: Bytes,
     #[prost(uint64, tag = "2")]
@@ -85,7 +87,7 @@ struct StoredSegment {
     first_publish_ms: u64,
     #[prost(uint64, tag = "4")]
     closed_ms: u64,
-    /// In the offload's own stored form; absent while the ledger is on bookies alone.
+    /// Encoded by `Offload::encode`. Absent while the ledger is only on bookies.
     #[prost(bytes = "bytes", optional, tag = "5")]
     offload: Option<Bytes>,
 }
@@ -112,7 +114,7 @@ struct StoredTombstone {
     deleted_ms: u64,
 }
 
-/// The stored form of a topic record, written under `op_id`.
+/// Encodes a topic record. `op_id` identifies this write.
 #[must_use]
 pub fn encode(state: &State, op_id: u64) -> Bytes {
     let open = state.open();
@@ -124,7 +126,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
         offload: s.offload.encode(),
     };
     let offloads = state.segments().iter().any(|s| s.offload != Offload::Bookies);
-    // While a ledger is open its content is not the record's business: recovery tells what it held.
+    // The record says nothing about the entries of the open ledger. Recovery determines them.
     let last = match (open, state.last) {
         (Some(o), Some(last)) if last.ledger == o.id => {
             state.segments().last().map(|s| Position::new(s.id(), s.last()))
@@ -153,11 +155,11 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
     .into()
 }
 
-/// Reads a topic record; the answer is the state and the op id it was written under. A ledger that is open in it has a writer
-/// that is not ours: it is to be recovered.
+/// Decodes a topic record into its state and op id. If the state has an open ledger, a new owner must recover
+/// it.
 ///
 /// # Errors
-/// A record that is damaged or newer than this build.
+/// The record is corrupt or has a newer version than this build supports.
 pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     let stored = known(bytes)?;
     let mut state = State::new(TopicId(stored.topic_id), stored.properties, stored.created_ms);
@@ -188,7 +190,8 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     Ok((state, stored.op_id))
 }
 
-/// The closed ledgers of a topic record that bookies hold: one whose copies there were released has an object instead.
+/// The closed ledgers of a topic record that are stored on bookies. Ledgers that are only in the object store
+/// are omitted.
 ///
 /// # Errors
 /// As [`decode`].
@@ -212,8 +215,8 @@ fn known(bytes: &[u8]) -> Result<StoredTopic, RecordError> {
     Ok(stored)
 }
 
-/// The record with `ledger` in the place of the closed ledger of that id, and nothing else changed, the op id neither: what a repair
-/// writes. `None` when it holds no such ledger.
+/// Replaces the closed ledger that has the id of `ledger`, and changes nothing else, not even the op id. This
+/// is the write that a repair makes. Returns `None` if the record has no such ledger.
 ///
 /// # Errors
 /// As [`decode`].
@@ -228,7 +231,7 @@ pub fn with_ledger(bytes: &[u8], ledger: &ClosedLedger) -> Result<Option<Bytes>,
     Ok(None)
 }
 
-/// The stored form of a tombstone: all that a deleter needs.
+/// Encodes a tombstone, which holds everything needed to delete the ledger.
 #[must_use]
 pub fn encode_tombstone(ledger: &ClosedLedger, topic: TopicId, deleted_ms: u64) -> Bytes {
     StoredTombstone { version: VERSION, ledger: ledger.encode(), topic_id: topic.0, deleted_ms }
@@ -239,7 +242,7 @@ pub fn encode_tombstone(ledger: &ClosedLedger, topic: TopicId, deleted_ms: u64) 
 /// Reads a tombstone.
 ///
 /// # Errors
-/// A tombstone that is damaged or newer than this build.
+/// The tombstone is corrupt or has a newer version than this build supports.
 pub fn decode_tombstone(bytes: &[u8]) -> Result<(ClosedLedger, TopicId), RecordError> {
     let stored = StoredTombstone::decode(bytes)?;
     if stored.version != VERSION {
@@ -248,7 +251,7 @@ pub fn decode_tombstone(bytes: &[u8]) -> Result<(ClosedLedger, TopicId), RecordE
     Ok((ClosedLedger::decode(&stored.ledger)?, TopicId(stored.topic_id)))
 }
 
-/// The stored form of the topic id counter: version 1, then the last id given, big endian.
+/// Encodes the topic id counter: the version byte 1, then the last leased id as a big-endian `u64`.
 #[must_use]
 pub fn encode_counter(last: u64) -> Bytes {
     let mut value = vec![1];
@@ -259,7 +262,7 @@ pub fn encode_counter(last: u64) -> Bytes {
 /// Reads the topic id counter.
 ///
 /// # Errors
-/// Another version or length.
+/// The version or the length is wrong.
 pub fn decode_counter(bytes: &[u8]) -> Result<u64, RecordError> {
     match bytes.split_first() {
         Some((1, id)) => {

@@ -1,6 +1,8 @@
-//! Where the entries of one ledger come from: bookies while they have it, else the object store. Both answer for one ledger and
-//! id, and every entry's own checksum is verified on either way; an error never says that an entry is not there, unless a quorum
-//! of bookies proved it and there is no object.
+//! Reads the entries of one ledger: from bookies while they hold it, otherwise from the object store. Both
+//! paths verify each entry's checksum.
+//!
+//! An error says that an entry does not exist only if a quorum of bookies proved that and the ledger has no
+//! object.
 
 use super::context::Context;
 use super::entry::{Entry, ReadEntry};
@@ -16,19 +18,20 @@ use geminga_offload::format::footer::Footer;
 use geminga_offload::reader::{Reader, Target, WINDOW_MAX};
 use std::sync::Arc;
 
-/// Most ledgers that are fetched before a reader gets there: each is a request, which costs more than the bytes of a small one.
+/// Maximum number of ledgers to prefetch. Each costs a request, which is more expensive than the bytes of a
+/// small ledger.
 const AHEAD_MAX: usize = 16;
 
-/// A ledger of the chain, as it can be read.
+/// The places from which one ledger can be read. Owns its data, so that it can move to a background task.
 #[derive(Clone)]
 pub(super) struct LedgerSource {
     bookies: BookieReader,
     ledger: LedgerId,
     view: Option<LedgerView>,
     object: Option<(Reader, Target)>,
-    /// The objects of the ledgers behind it, as far as they lie in the store alone.
+    /// The following ledgers that are only in the object store, for prefetching.
     next: Vec<Target>,
-    /// It lies in an object store only, and there is none here.
+    /// The ledger is only in an object store, and none is configured.
     lacks_store: bool,
 }
 
@@ -42,7 +45,7 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// Where the entries of a ledger of the chain are.
+    /// The source for one ledger of the chain.
     pub(super) fn of(&self, ledger: LedgerId) -> LedgerSource {
         let (mut view, mut object, mut lacks_store) = (None, None, false);
         match (self.writer, self.state.segment(ledger)) {
@@ -67,7 +70,8 @@ impl Sources<'_> {
         Some(Target { topic: self.state.topic_id, ledger, entries, object })
     }
 
-    /// Where a reader goes on behind a ledger, up to what bookies have, and no further than is fetched before it gets there.
+    /// The ledgers to prefetch after `ledger`. Stops at the first one that is on bookies, or at the prefetch
+    /// window.
     pub(super) fn prefetch_targets(&self, ledger: LedgerId) -> Vec<Target> {
         let segments = self.state.segments();
         let behind = &segments[segments.partition_point(|segment| segment.id() <= ledger)..];
@@ -82,22 +86,22 @@ impl Sources<'_> {
 }
 
 impl LedgerSource {
-    /// Which ledger.
+    /// The ledger's id.
     pub(super) fn ledger(&self) -> LedgerId {
         self.ledger
     }
 
-    /// The same, of bookies alone.
+    /// This source without the object store.
     pub(super) fn bookies_only(self) -> Self {
         Self { object: None, next: Vec::new(), lacks_store: false, ..self }
     }
 
-    /// Whether a read that began now could come from the object store.
+    /// Whether this source can read from the object store.
     pub(super) fn has_object(&self) -> bool {
         self.object.is_some()
     }
 
-    /// A run of entries from `first` on, at least one, none beyond `last`.
+    /// Reads consecutive entries from `first`: at least one, and none after `last`.
     pub(super) async fn read(
         &self,
         first: EntryId,
@@ -117,7 +121,8 @@ impl LedgerSource {
         }
         let Some((reader, target)) = &self.object else { return Err(failed) };
         let ledger = self.ledger;
-        // Their checksums are looked at where they were fetched, not here: here publishers are served.
+        // The offload reader runs this on its own pool, which keeps checksum work off the threads that serve
+        // publishers.
         let open = move |entries| decode_entries(ledger, entries);
         match reader.read(*target, first..=last, bytes_max, self.next.clone(), open).await {
             Ok(entries) => self.checked(first, last, entries),
@@ -125,7 +130,7 @@ impl LedgerSource {
         }
     }
 
-    /// The ledger's index, where only the object store has the ledger.
+    /// The object's index, if the ledger is only in the object store.
     pub(super) async fn object_index(&self) -> Result<Option<Arc<Footer>>, ReadError> {
         let Some((reader, target)) = self.object.as_ref().filter(|_| self.view.is_none()) else {
             return Ok(None);
@@ -135,7 +140,7 @@ impl LedgerSource {
         index.map(Some).map_err(|error| ReadError::ObjectStore(at, error.code(), error.to_string()))
     }
 
-    /// What a read brought, as entries of the topic; whatever does not run on without a gap is not believed.
+    /// Converts the result of a ledger read. Rejects a response that is empty or has a gap.
     fn checked(
         &self,
         first: EntryId,
@@ -162,7 +167,7 @@ impl LedgerSource {
     }
 }
 
-/// Entries of an object as bookies would have answered them.
+/// Decodes and verifies the entries of an object, giving the same form as a read from bookies.
 fn decode_entries(
     ledger: LedgerId,
     entries: Vec<geminga_offload::format::block::Entry>,

@@ -1,11 +1,13 @@
-//! The pure part of a managed ledger: its chain of ledgers, positions along it, when to roll, what to trim, which index comes
-//! next. No async, no locks, time passed in.
+//! The pure part of a managed ledger: the chain of ledgers, position arithmetic, message indexes, and the
+//! decisions to roll over and to trim. It has no I/O and no locks, and takes the time as an argument.
 //!
-//! Invariants: ledger ids rise along the chain; segments are never empty (an empty ledger is tombstoned, not kept), so that
-//! position arithmetic has no holes to step over; message indexes run on across segments; the open ledger comes last.
+//! Invariants: ledger ids increase along the chain, and the open ledger comes last. Message indexes continue
+//! across segments. A segment is never empty, because an empty ledger is deleted; position arithmetic relies
+//! on this.
 //!
-//! A change of the topic record is a [`Change`]: it is applied to a copy to make the record to commit, and to the live state
-//! once the commit is known. In between appends go on, which is why the copy is not simply swapped in.
+//! A [`Change`] is applied twice: to a copy of the state, to encode the record to commit, and to the live
+//! state once the commit is confirmed. The copy cannot replace the live state, because appends continue in
+//! between.
 
 use super::config::{Config, Retention};
 use geminga_bookie_client::record::ClosedLedger;
@@ -15,11 +17,12 @@ use geminga_offload::state::Offload;
 use geminga_offload::writer::Closed;
 use std::collections::BTreeMap;
 
-/// How far a wall clock may step back and still be taken for jitter: stamps then stay where they are, so that they rise along
-/// the topic and can be searched. After a larger step the clock was wrong before, and its time is taken as it is.
+/// The largest backward step of the wall clock that counts as jitter. Timestamps then stand still, so that
+/// they stay sorted for searches. After a larger step, the earlier time is assumed to have been wrong and the
+/// new time is used.
 const CLOCK_JITTER_MS: u64 = 60_000;
 
-/// How far a producer's clock may be from ours and still say when an entry was published.
+/// The largest difference between a producer's clock and ours at which its publish time is still used.
 const SKEW_MS: u64 = 30_000;
 
 /// A closed ledger of the chain; never empty.
@@ -29,11 +32,11 @@ pub struct Segment {
     last: EntryId,
     /// Index of its first message.
     pub first_index: MessageIndex,
-    /// Time stamp of its first entry in ms, or a bound below it when the ledger was recovered.
+    /// Timestamp of its first entry in ms. For a recovered ledger, a lower bound.
     pub first_publish_ms: u64,
     /// When it was closed, ms since 1970.
     pub closed_ms: u64,
-    /// Where it is: on bookies, in the object store, on its way there.
+    /// Whether it is on bookies, in the object store or being uploaded.
     pub offload: Offload,
 }
 
@@ -68,7 +71,7 @@ impl Segment {
         self.last
     }
 
-    /// What it holds, as its object is held against it.
+    /// Its entry count and length, which its offloaded object must match.
     #[must_use]
     pub fn closed(&self) -> Closed {
         Closed { entries: self.entries(), length: self.bytes() }
@@ -134,23 +137,23 @@ impl OpenTail {
 /// What a committed transaction changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Change {
-    /// The open ledger closes like this, at this time (ms since 1970).
+    /// Closes the open ledger with this final metadata, at this time (ms since 1970).
     pub close: Option<(ClosedLedger, u64)>,
-    /// This ledger opens.
+    /// Opens this ledger.
     pub open: Option<OpenTail>,
-    /// This many segments go from the front.
+    /// Removes this many segments from the front.
     pub trim: usize,
-    /// No more appends, ever.
+    /// Terminates the topic.
     pub terminate: bool,
     /// New properties of the topic.
     pub properties: Option<BTreeMap<String, String>>,
     /// New topic epoch.
     pub topic_epoch: Option<u64>,
-    /// Closed ledgers are somewhere else now.
+    /// New offload states of closed ledgers.
     pub offload: Vec<(LedgerId, Offload)>,
 }
 
-/// The chain and what else the topic record holds.
+/// The content of the topic record, plus the progress of the open ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct State {
     /// The topic's own id.
@@ -169,14 +172,15 @@ pub struct State {
     pub next_index: MessageIndex,
     /// Last confirmed entry ever, trimmed or not.
     pub last: Option<Position>,
-    /// An entry, and how many messages its batch has (0: it is a message of its own). Of use while the entry is the last.
+    /// The position of an entry and its batch size, with 0 for an unbatched message. Only used while that
+    /// entry is the last one.
     pub batch: Option<(Position, u32)>,
     /// Ordinal of the next ledger in the chain.
     pub next_ordinal: u64,
-    /// Highest time stamp given, ms since 1970.
+    /// The most recently assigned timestamp, in ms since 1970.
     pub last_stamp_ms: u64,
     segments: Vec<Segment>,
-    /// Entries and bytes in the segments before each.
+    /// For each segment, the total entries and bytes of all earlier segments.
     sums: Vec<(u64, u64)>,
     open: Option<OpenTail>,
 }
@@ -203,7 +207,8 @@ impl State {
         }
     }
 
-    /// Puts a stored chain in; false when ledger ids do not rise (a damaged record).
+    /// Sets the chain from a stored record. Returns false if the ledger ids do not increase, which means that
+    /// the record is corrupt.
     #[must_use]
     pub fn set_chain(&mut self, segments: Vec<Segment>, open: Option<OpenTail>) -> bool {
         let rising = segments.windows(2).all(|w| w[0].id() < w[1].id());
@@ -214,8 +219,8 @@ impl State {
         rising && open_last
     }
 
-    /// Takes over where the closed ledgers are, from what a repairer made of this very record. False when anything else differs:
-    /// then nothing is taken over, and the record is not ours.
+    /// Copies the ensembles and repair ranges of the closed ledgers from a repaired version of this record.
+    /// If the closed ledgers differ in any other way, changes nothing and returns false.
     #[must_use]
     pub fn adopt(&mut self, stored: &State) -> bool {
         let same = self.segments.len() == stored.segments.len()
@@ -241,7 +246,7 @@ impl State {
         self.open.as_ref()
     }
 
-    /// The highest ledger id of the chain ever: a new ledger's id must lie above it.
+    /// The highest ledger id that the topic has used. A new ledger needs a higher one.
     #[must_use]
     pub fn highest_ledger(&self) -> Option<LedgerId> {
         let open = self.open.as_ref().map(|o| o.id);
@@ -257,10 +262,10 @@ impl State {
         }
     }
 
-    /// Takes a change in.
+    /// Applies a change.
     ///
     /// # Panics
-    /// When a ledger would open at or below an id of the chain, or beside an open one: I12 would be broken.
+    /// If the change opens a second ledger, or a ledger whose id is not above all earlier ones.
     pub fn apply(&mut self, change: &Change) {
         if let Some((closed, closed_ms)) = &change.close {
             self.close(closed.clone(), *closed_ms);
@@ -299,11 +304,11 @@ impl State {
 
     // ---- appends -------------------------------------------------------------------------------------------------------
 
-    /// A time stamp for an entry: when it was published, made to rise along the topic. Whoever looks for that time finds the entry or one before
-    /// it, never one behind it.
+    /// Assigns an entry's timestamp: its publish time, adjusted so that timestamps do not decrease along the
+    /// topic. A search for the publish time finds this entry or an earlier one, never a later one.
     pub fn stamp(&mut self, publish_ms: u64, wall_ms: u64) -> u64 {
         let at_ms = if publish_ms.abs_diff(wall_ms) <= SKEW_MS { publish_ms } else { wall_ms };
-        // Beside our clock's two producers' may differ, one to each side.
+        // Two producers' clocks may be skewed in opposite directions, on top of our own clock's jitter.
         let tolerance_ms = CLOCK_JITTER_MS + 2 * SKEW_MS;
         let jitter = at_ms < self.last_stamp_ms && at_ms + tolerance_ms >= self.last_stamp_ms;
         self.last_stamp_ms = if jitter { self.last_stamp_ms } else { at_ms };
@@ -341,7 +346,7 @@ impl State {
         self.open.as_ref().is_some_and(|o| now.saturating_sub(o.last_sent) >= config.idle_close)
     }
 
-    /// An entry goes to the open ledger; the answer is the index of its first message.
+    /// Records that an entry was sent to the open ledger. Returns the index of its first message.
     ///
     /// # Panics
     /// Without an open ledger.
@@ -356,7 +361,7 @@ impl State {
         index
     }
 
-    /// The next entry of the open ledger is confirmed; the answer is its position.
+    /// Records that the next entry of the open ledger is durable. Returns its position.
     ///
     /// # Panics
     /// When more is confirmed than was sent.
@@ -397,7 +402,8 @@ impl State {
         self.segments.binary_search_by_key(&ledger, Segment::id).ok().map(|i| &self.segments[i])
     }
 
-    /// Where the next entry will be read; once the ledger there is closed, [`Self::clamp`] leads on.
+    /// The position after the last confirmed entry. After a rollover, [`Self::clamp`] maps it to the new
+    /// ledger.
     #[must_use]
     pub fn end(&self) -> Position {
         match (&self.open, self.last) {
@@ -407,7 +413,7 @@ impl State {
         }
     }
 
-    /// The first entry that is there, or the end.
+    /// The first stored entry, or the end position if there is none.
     #[must_use]
     pub fn first(&self) -> Position {
         match self.segments.first() {
@@ -416,7 +422,8 @@ impl State {
         }
     }
 
-    /// The first position at or after `p` that holds an entry, or the end: leads over closed ends and trimmed ledgers.
+    /// The first stored entry at or after `p`, or the end position. Skips ledger boundaries and trimmed
+    /// ledgers.
     #[must_use]
     pub fn clamp(&self, p: Position) -> Position {
         let at = self.segments.partition_point(|s| s.id() < p.ledger);
@@ -445,7 +452,7 @@ impl State {
         self.clamp(Position::new(p.ledger, p.entry.next()))
     }
 
-    /// The last entry before `p` that is there.
+    /// The last stored entry before `p`.
     #[must_use]
     pub fn previous(&self, p: Position) -> Option<Position> {
         let within = |last: u64| p.entry.previous().map(|e| Position::new(p.ledger, e.min(EntryId(last))));
@@ -464,7 +471,7 @@ impl State {
         before.checked_sub(1).map(|i| Position::new(self.segments[i].id(), self.segments[i].last()))
     }
 
-    /// Entries and bytes before `p`; bytes within a ledger by its mean entry.
+    /// The entries and bytes before `p`. Within a ledger, bytes are estimated from the mean entry size.
     #[must_use]
     pub fn rank(&self, p: Position) -> (u64, u64) {
         let p = self.clamp(p);
@@ -484,7 +491,7 @@ impl State {
         }
     }
 
-    /// Index of the first message at `p`; within a ledger by its mean entry.
+    /// The index of the first message at `p`. Within a ledger, it is estimated from the mean batch size.
     #[must_use]
     pub fn index_rank(&self, p: Position) -> u64 {
         let p = self.clamp(p);
@@ -511,15 +518,16 @@ impl State {
         }
     }
 
-    /// Entries and bytes that are there.
+    /// The total stored entries and bytes.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {
         let (entries, bytes) = self.totals_closed();
         self.open.as_ref().map_or((entries, bytes), |o| (entries + o.confirmed, bytes + o.confirmed_bytes))
     }
 
-    /// The ledger in which a search ends, and the one after it: the first entries of ledgers before it satisfy `before`, which
-    /// must hold for a prefix of the chain. Ledgers are named with their number of entries and only if they hold any.
+    /// The ledgers to search, with their entry counts: the last ledger whose first entry satisfies `before`,
+    /// and the ledger after it. `before` gets the first entry's timestamp and index, and must be true for a
+    /// prefix of the chain. Empty ledgers are omitted.
     #[must_use]
     pub fn search_span(&self, before: impl Fn(u64, MessageIndex) -> bool) -> Vec<(LedgerId, u64)> {
         let open = self.open.as_ref().filter(|o| o.confirmed > 0);
@@ -544,8 +552,9 @@ impl State {
         &self.segments[..self.segments.len().saturating_sub(usize::from(self.terminated))]
     }
 
-    /// How many segments may go from the front, `max` at most: those that lie wholly below `floor`, the smallest position that
-    /// some *durably persisted* cursor still needs (`None`: no cursor, all is consumed), and that retention lets go.
+    /// How many segments to trim from the front, at most `max`. A segment qualifies if it lies entirely below
+    /// `floor` and retention does not keep it. `floor` is the lowest position that a cursor needs according
+    /// to its *persisted* state. `None` means that there are no cursors, so everything counts as consumed.
     #[must_use]
     pub fn trim_choice(
         &self,
@@ -569,8 +578,8 @@ impl State {
         count
     }
 
-    /// When retention lets the first closed ledger go, ms since 1970 (the past means now); `None`: not by time alone. `floor` as
-    /// in [`Self::trim_choice`].
+    /// When the first closed ledger can be trimmed, in ms since 1970. Returns `None` if waiting is not
+    /// enough. See [`Self::trim_choice`] for `floor`.
     #[must_use]
     pub fn next_trim_ms(&self, floor: Option<Position>, retention: Retention, now_ms: u64) -> Option<u64> {
         let first = self.trimmable().first()?;
@@ -581,7 +590,8 @@ impl State {
         retention.time_ms.filter(|_| consumed).map(|time| first.closed_ms.saturating_add(time))
     }
 
-    /// The first position from which at most `bytes` lie before the end, within a ledger by its mean entry.
+    /// The first position that is at most `bytes` from the end. Within a ledger, it is estimated from the
+    /// mean entry size.
     #[must_use]
     pub fn position_leaving(&self, bytes: u64) -> Position {
         let skip = self.totals().1.saturating_sub(bytes);

@@ -1,4 +1,4 @@
-//! What stats report of a managed ledger. Nothing here reads storage.
+//! Stats of a managed ledger, computed from memory only.
 
 use super::cache::TopicCache;
 use super::entry::ReadLimit;
@@ -30,9 +30,9 @@ pub struct LedgerStats {
 pub struct Stats {
     /// Entries made durable since it was opened.
     pub entries_added: u64,
-    /// Entries that are there.
+    /// Stored entries.
     pub entries: u64,
-    /// Bytes of headers and payloads that are there.
+    /// Stored bytes of headers and payloads.
     pub bytes: u64,
     /// Entries of the open ledger.
     pub current_ledger_entries: u64,
@@ -42,7 +42,7 @@ pub struct Stats {
     pub last_ledger_created_ms: u64,
     /// When a creation last failed, ms since 1970; 0 for never.
     pub last_ledger_creation_failure_ms: u64,
-    /// Ledgers closed early because repair was due, since it was opened.
+    /// Ledgers closed early for repair since the topic was opened.
     pub rolls_for_repair: u64,
     /// Appends that are not acknowledged yet.
     pub pending_appends: usize,
@@ -52,7 +52,7 @@ pub struct Stats {
     pub last_confirmed: Option<Position>,
     /// `LedgerOpened`, `NoLedger`, `Terminated`, `Closing` or `Closed`.
     pub state: &'static str,
-    /// What offloading has done and cost here; `None` without an object store.
+    /// Offload metrics. `None` without an object store.
     pub offload: Option<Figures>,
     /// Ledgers, oldest first.
     pub ledgers: Vec<LedgerStats>,
@@ -86,7 +86,7 @@ pub(super) fn entry_time(state: &State, cache: &TopicCache, at: Position) -> Opt
     Some(EntryTime { ms: first + offset, worth_reading })
 }
 
-/// A snapshot.
+/// The current stats.
 pub(super) fn snapshot(writes: &WritePath, offload: Option<Figures>) -> Stats {
     let (state, tail) = (&writes.record.state, &writes.tail);
     let (entries, bytes) = state.totals();

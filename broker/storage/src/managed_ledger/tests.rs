@@ -1,4 +1,4 @@
-//! Stories over real ledgers on bookies in memory, and scripts over the pure state.
+//! Managed ledgers on in-memory bookies, and tests of the pure state.
 
 mod adopt;
 mod guard;
@@ -48,7 +48,7 @@ async fn what_is_appended_is_read_back_across_rolls_from_cache_and_from_bookies(
     assert_eq!(owner.ml.messages_between(first, owner.ml.end_position()), 90);
 }
 
-/// `bytes_before` is the ledger writer's business: cached entries do not carry it.
+/// The ledger writer fills in `bytes_before`, so cached entries do not have it.
 fn from_cache_without_bytes(cached: &[ReadEntry], stored: &[ReadEntry]) -> Vec<ReadEntry> {
     let mut cached = cached.to_vec();
     for (c, s) in cached.iter_mut().zip(stored) {
@@ -188,7 +188,8 @@ async fn an_idle_ledger_is_closed_and_points_and_times_are_found() {
     assert_eq!(owner.found(token).await, None);
     let mut owner = rig.open().await;
     assert_eq!(owner.ml.properties().get("a").map(String::as_str), Some("b"));
-    // What reaches the bound ends the answer, in the middle of a run too, and one entry comes whatever its size.
+    // The result ends with the entry that reaches the limit, even inside a run. At least one entry is
+    // returned.
     for (bytes_max, found) in
         [(usize::MAX, &[4, 1, 2, 11][..]), (0, &[4]), (HEADER_LEN + payload(4).len() + 1, &[4, 1])]
     {

@@ -1,5 +1,8 @@
-//! Deleting what left the chain. A tombstone is committed in the same transaction that drops the ledger; only then are bytes
-//! deleted, and the tombstone goes once every holder has confirmed. What is interrupted is taken up by the sweep.
+//! Deletes ledgers that have left the chain.
+//!
+//! The transaction that removes a ledger also writes its tombstone. Only then are the bookies told to delete
+//! it, and the tombstone is removed once all of them have confirmed. A periodic sweep finishes interrupted
+//! deletions.
 
 use super::deps::Deps;
 use super::record;
@@ -9,7 +12,7 @@ use geminga_common::metadata::{MetaError, Op, Pages, Txn};
 use geminga_common::tasks::OnFailure;
 use std::time::Duration;
 
-/// Deletes tombstoned ledgers beside the owner.
+/// Deletes tombstoned ledgers in a background task.
 pub fn bury(deps: &Deps, gone: Vec<ClosedLedger>) {
     let (task, stop) = (deps.clone(), deps.tasks.token());
     deps.tasks.spawn("ledger deletion", OnFailure::Log, async move {
@@ -29,7 +32,7 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
     if !deps.ledgers.delete(&ledger.view()).await {
         return false;
     }
-    // A ledger that was closed with repair due still has a record of its own.
+    // A ledger that was closed while under-replicated still has its own record.
     let ops = vec![Op::delete(deps.keys.tombstone(ledger.id)), Op::delete(deps.keys.ledger(ledger.id))];
     match deps.meta.txn(Txn { compares: Vec::new(), ops }).await {
         Ok(_) => true,
@@ -40,8 +43,8 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
     }
 }
 
-/// Takes up deletions that were interrupted, one after the other with a pause between; to be called at start and now and then.
-/// Answers how many tombstones are left.
+/// Finishes interrupted deletions one at a time, with `pause` between them. Returns the number of tombstones
+/// that remain. Call it at startup and periodically.
 ///
 /// # Errors
 /// The tombstones cannot be listed.

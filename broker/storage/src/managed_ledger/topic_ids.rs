@@ -1,7 +1,7 @@
-//! Topic ids: 64-bit, never reused, leased in blocks by one compare-and-set, so that a thousand partitions opened at once do not
-//! fight over the counter.
+//! Allocates topic ids, which are 64-bit and never reused. A broker leases a block of ids with one
+//! compare-and-set, so that a thousand partitions created at once do not contend on the counter.
 //!
-//! A process that ends leaves the rest of its block unused; ids are plenty. A lease with unknown outcome is simply made again.
+//! The unused rest of a block is abandoned when the process ends, and so is a lease with an unknown outcome.
 
 use super::record::{RecordError, decode_counter, encode_counter};
 use geminga_bookie_client::registry::seen::PASSED_OVER;
@@ -12,8 +12,8 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOu
 /// Ids leased at once.
 const BLOCK: u64 = 1_000;
 
-/// The block this broker has leased. The lock is held over the lease: topics that find the block empty wait for one lease
-/// instead of each making their own.
+/// This broker's current block of ids. The lock is held while a block is leased, so that concurrent callers
+/// wait for one lease instead of each taking their own.
 #[derive(Debug, Default)]
 pub struct TopicIds {
     block: tokio::sync::Mutex<std::ops::Range<u64>>,
@@ -34,7 +34,7 @@ impl TopicIds {
     }
 }
 
-/// `None`: another broker was faster.
+/// Leases a block. Returns `None` if another broker changed the counter first.
 async fn lease(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<std::ops::Range<u64>>, RaiseError> {
     let key = keys.topic_ids();
     let (last, unchanged) = counter(meta, &key).await?;
@@ -54,7 +54,8 @@ pub enum RaiseError {
     Meta(#[from] MetaError),
 }
 
-/// Makes sure that ids which are leased from now on lie above this one. No broker may be alive, which would have a block.
+/// Ensures that all ids leased from now on are greater than `above`. No broker may be running, because it
+/// could hold an older block.
 pub async fn raise(meta: &dyn MetadataStore, keys: &Keys, above: TopicId) -> Result<(), RaiseError> {
     loop {
         let key = keys.topic_ids();
@@ -65,7 +66,8 @@ pub async fn raise(meta: &dyn MetadataStore, keys: &Keys, above: TopicId) -> Res
     }
 }
 
-/// Ids are leased from far above on, so that none is given again which metadata have forgotten. No broker may be alive.
+/// Skips a large range of ids after a metadata rollback, so that ids issued since the backup are not reused.
+/// No broker may be running.
 pub async fn pass_over(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RaiseError> {
     let (last, _) = counter(meta, &keys.topic_ids()).await?;
     raise(meta, keys, TopicId(last.saturating_add(PASSED_OVER))).await

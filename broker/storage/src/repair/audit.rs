@@ -1,14 +1,17 @@
-//! Whether what the last round found holds at this moment. Repair can wait for leases, watches and owners; whoever is about to take another
-//! disk away cannot, and so nothing that is only remembered counts for `whole`:
+//! The replica audit: checks whether the last repair round's result still holds right now.
 //!
-//! | asked, in this order | since the round does not know of |
+//! Repair can afford to wait for leases and watches. An operator who is about to remove another disk cannot,
+//! so the cluster is reported as fully replicated only after these live checks:
+//!
+//! | Checked, in this order | Detects |
 //! |---|---|
-//! | every store that it counted on | one that died or hangs while its lease stands |
-//! | the records of ledgers | an open one that went on without a member; one that has just closed short |
-//! | the members of each open ledger | a tail that its writer did not bring to all of them |
-//! | the records of bookies | what a watch has not told, or never will. Last: a store that has answered has registered its damage |
+//! | Every bookie that the round relied on | A bookie that died or hangs while its lease is still valid |
+//! | Ledger records | An open ledger with a vacant slot; a ledger just closed with missing copies |
+//! | The ensemble of each open ledger | Last entries that have not reached every member |
+//! | Bookie records | Changes that no watch has delivered |
 //!
-//! Nothing is changed or repaired from here. What cannot be asked is not whole.
+//! Bookie records come last, because a bookie registers any corruption before it responds. The audit changes
+//! nothing. If a check cannot be made, the cluster does not count as fully replicated.
 
 use super::leader::leader_name;
 use super::round::tells_of_a_lack;
@@ -27,18 +30,20 @@ use geminga_common::metadata::{MetadataStore, Pages};
 use std::fmt::Display;
 use std::time::Duration;
 
-/// A store that takes longer is away; of metadata that do, nothing is known.
+/// Timeout of each check. A slower bookie counts as unreachable; a slower metadata store makes the result
+/// unknown.
 const PATIENCE: Duration = Duration::from_secs(2);
 const METADATA: &str = "metadata";
-/// Any would do: the answer comes from that very incarnation, and only once its journal has what was admitted before.
+/// The ledger named in the liveness probe. Any id works: the response comes from the expected incarnation,
+/// and only after its journal holds all earlier writes.
 const ASKED_FOR: LedgerId = LedgerId(0);
-/// Open ledgers that are asked for at a time.
+/// Number of open ledgers that are checked concurrently.
 const AT_ONCE: usize = 16;
-/// Pauses before members are asked again for entries that may have been on their way.
+/// Delays before bookies are asked again for entries that may have been in flight.
 const ON_THEIR_WAY: [Duration; 3] =
     [Duration::from_millis(20), Duration::from_millis(180), Duration::from_millis(800)];
 
-/// Whom to ask.
+/// A replica audit, with the services that it queries.
 pub struct RollCall<'r> {
     /// Calls to bookies.
     pub rpc: &'r dyn BookieRpc,
@@ -49,7 +54,7 @@ pub struct RollCall<'r> {
 }
 
 impl RollCall<'_> {
-    /// The figures of the last round, and the first thing found that speaks against them now.
+    /// The last round's stats, updated with the first problem that the live checks find.
     pub async fn of(&self, status: &Status) -> Figures {
         let mut figures = status.figures();
         figures.unknown = self.check(status, &mut figures).await.err();
@@ -70,7 +75,8 @@ impl RollCall<'_> {
         }
         let _alone = status.asking.lock().await;
         let ledgers = self.ledgers(&standings, figures).await;
-        // Once more: that may have taken a while, or failed for one that has gone meanwhile.
+        // Probe again: the ledger check may have been slow, or may have failed because a bookie just went
+        // down.
         self.stores(&standings, figures).await;
         ledgers?;
         figures.looking |=
@@ -78,7 +84,7 @@ impl RollCall<'_> {
         Ok(())
     }
 
-    /// Counts those that do not answer as away.
+    /// Probes the bookies, and adds those that do not respond to the unreachable ones.
     async fn stores(&self, standings: &Standings, figures: &mut Figures) {
         let silent = standings.all(Standing::Sound).map(|store| async move {
             let answer = tokio::time::timeout(PATIENCE, self.rpc.stat(&store, ASKED_FOR)).await;
@@ -87,7 +93,7 @@ impl RollCall<'_> {
         figures.away.extend(join_all(silent).await.into_iter().flatten());
     }
 
-    /// Goes through them until a page has one that is due.
+    /// Checks the ledger records, and stops after the first page with an under-replicated ledger.
     async fn ledgers(&self, standings: &Standings, figures: &mut Figures) -> Result<(), String> {
         let prefix = self.keys.ledgers_prefix();
         let mut pages = Pages::new(self.metadata, &prefix);
@@ -113,7 +119,7 @@ impl RollCall<'_> {
         Ok(())
     }
 
-    /// Counts and names those of which a member stays behind.
+    /// Counts and lists the open ledgers in which an ensemble member stays behind.
     async fn tails(
         &self,
         mut open: Vec<(LedgerRecord, Option<EntryId>)>,

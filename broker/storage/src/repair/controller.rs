@@ -18,14 +18,14 @@ use std::time::Duration;
 const RETRY: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(120));
 /// Pause after the metadata watch has ended.
 const REWATCH_PAUSE: Duration = Duration::from_secs(2);
-/// Changes are given this long to come together: a bookie that returns brings several.
+/// Delay that lets related changes arrive together. A returning bookie causes several.
 const SETTLE: Duration = Duration::from_millis(300);
-/// While something is stuck, a ledger that closes with repair due is looked at this long after the last round at the earliest: with a bookie
-/// away every ledger closes so, and each look is a look at all of them.
+/// While a repair is stuck, the minimum time from the end of a round to a round triggered by a closing
+/// ledger. With a bookie down, every ledger closes under-replicated, and each round scans all such ledgers.
 const STUCK_PAUSE: Duration = Duration::from_secs(5);
-/// While something counts on a store that lost data, every ledger is looked at this often.
+/// Interval between full scans while a ledger still depends on a bookie that lost data.
 const COUNTED_ON_AGAIN: Duration = Duration::from_secs(20);
-/// Every ledger is looked at this often, whatever happened: what a watch missed, and what an owner folded meanwhile.
+/// Interval between unconditional full scans. They catch changes that the watch missed.
 const AUDIT: Duration = Duration::from_secs(6 * 3600);
 
 /// The time of the next attempt if work remains. Otherwise resets the backoff.
@@ -43,7 +43,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Repairs in `tasks`, whenever this broker leads.
+    /// Starts the task. It repairs whenever this broker is the leader.
     pub fn start(deps: Deps, tasks: &TaskGroup) {
         let controller = Self { deps, rng: Mutex::new(Rng::from_system()) };
         let stop = tasks.token();
@@ -63,7 +63,7 @@ impl Controller {
             d.status.change(|f| (f.leader, f.looking) = (true, true));
             let mut generations = d.session.generations();
             tokio::select! {
-                // The lease is gone, and with it the key.
+                // The lease expired, which deleted the leader key.
                 _ = generations.wait_for(|now| *now != generation) => {}
                 () = self.lead() => {}
             }
@@ -74,7 +74,7 @@ impl Controller {
         }
     }
 
-    /// Round after round, each when something changed or what was stuck may go on.
+    /// Runs a round whenever something changes or a stuck repair is due for a retry.
     async fn lead(&self) {
         let d = &self.deps;
         let mut absences = Absences::default();
@@ -105,14 +105,15 @@ impl Controller {
             }
             let retry_at = next_attempt(&mut retry, !finished, now);
             let (mut vanished, mut open_at) = (false, None);
-            // Behind a round that failed, what is watched stays so.
+            // After a failed round, keep watching the same ledgers.
             if let Ok(found) = done {
                 if found.counted_on {
                     audit_at = audit_at.min(now + COUNTED_ON_AGAIN);
                 }
                 again = found.stuck_owners;
                 open_at = next_attempt(&mut recount, found.open_due > 0, now);
-                // Folded while nobody watched: between one watch and the next, or in the pause behind a stuck round.
+                // A watched ledger closed unobserved, between two watches or during the pause after a stuck
+                // round.
                 vanished = !all && !watched.is_subset(&found.open_on_lost);
                 watched = found.open_on_lost;
                 d.status.change(|f| f.looking = vanished);
@@ -136,7 +137,8 @@ impl Controller {
             };
             d.status.change(|f| f.looking = true);
             if folded {
-                // A ledger that was open over a lost store has closed: its owner's record is to be looked at.
+                // An open ledger on a lost bookie has closed. Only a full scan finds it in its owner's
+                // record.
                 seen = None;
             }
             tokio::time::sleep(SETTLE).await;
@@ -144,7 +146,8 @@ impl Controller {
     }
 }
 
-/// Waits for a ledger to close with repair due (answers false), or for one of `watched` to be folded (true).
+/// Waits until a ledger closes under-replicated (returns false), or until the record of a `watched` ledger is
+/// deleted (returns true).
 async fn news(deps: &Deps, watch: Option<WatchStream>, watched: &round::Open) -> bool {
     let Some(mut watch) = watch else { return std::future::pending().await };
     while let Some(event) = watch.recv().await {
@@ -164,7 +167,7 @@ async fn news(deps: &Deps, watch: Option<WatchStream>, watched: &round::Open) ->
             WatchEvent::Resync => return false,
         }
     }
-    // The store is on its way down; the next watch tells.
+    // The metadata store is shutting down. The next watch reports the error.
     tokio::time::sleep(REWATCH_PAUSE).await;
     false
 }

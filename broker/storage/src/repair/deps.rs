@@ -11,20 +11,20 @@ use geminga_common::metadata::session::Session;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What repairing takes.
+/// The repair task's access to bookies.
 #[derive(Clone)]
 pub struct Means {
     /// Calls to bookies.
     pub rpc: Arc<dyn BookieRpc>,
-    /// Which bookies there are.
+    /// The known bookies.
     pub registry: Registry,
-    /// Where copies go.
+    /// Chooses the bookies for new copies.
     pub placement: Arc<dyn Placement>,
-    /// How long a bookie may be away before what it held is copied elsewhere.
+    /// How long a bookie may be unreachable before its ledgers are re-replicated.
     pub grace: Duration,
 }
 
-/// What the controller is given.
+/// What the repair task needs from its broker.
 pub struct Deps {
     /// Access to bookies.
     pub means: Means,

@@ -1,5 +1,7 @@
-//! Which broker repairs: the one that put the key `leader/repair` under its lease. Only work is saved by there being one; two at
-//! once would copy the same bytes twice, and the revisions they compare let one of them publish.
+//! Elects the repair leader: the broker that creates the key `leader/repair` under its lease.
+//!
+//! The election only avoids duplicate work. Two leaders would copy the same entries twice, and the revision
+//! check would let only one of them update the record.
 
 use bytes::Bytes;
 use geminga_common::metadata::keys::Keys;
@@ -7,12 +9,12 @@ use geminga_common::metadata::session::Session;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, WatchEvent};
 use std::time::Duration;
 
-/// Pause after metadata failed or the session was in doubt.
+/// Pause after a metadata error, or while the session has no confirmed lease.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The key is looked at anew this often, in case a watch said nothing.
+/// Interval at which the key is checked again, in case the watch misses its deletion.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
-/// Waits until this broker leads; answers the generation of the lease it does so under.
+/// Waits until this broker is the leader. Returns the generation of the lease that holds the key.
 pub(super) async fn elected(
     store: &dyn MetadataStore,
     keys: &Keys,
@@ -32,8 +34,8 @@ pub(super) async fn elected(
     }
 }
 
-/// The broker that leads, or led and is dead under a lease that has not ended. A key that another version wrote in another form is told
-/// as it is: it keeps all others from leading just the same.
+/// The name of the current leader. That broker may be dead while its lease is still valid. A value in an
+/// unknown format is returned unchanged, because it blocks other candidates all the same.
 ///
 /// # Errors
 /// As [`MetadataStore::get`].
@@ -53,7 +55,7 @@ async fn attempt(
     process: u64,
 ) -> Result<Option<u64>, MetaError> {
     let key = keys.repair_leader();
-    // Watched before it is looked at, so that nothing falls between.
+    // Start the watch before the read, so that no change is missed.
     let mut watch = store.watch(&key).await?;
     let Some((lease, generation)) = session.held() else {
         tokio::time::sleep(PAUSE).await;
@@ -67,7 +69,8 @@ async fn attempt(
     }
     match store.get(&key).await? {
         None => return Ok(None),
-        // Ours under the lease we hold: an answer was lost. Under one that is gone it will vanish.
+        // The key is ours. Either the response was lost, or the key belongs to an expired lease and will
+        // disappear.
         Some(stored) if stored.value == mine => {
             return Ok(session.held().filter(|held| held.1 == generation).map(|held| held.1));
         }
@@ -80,7 +83,7 @@ async fn attempt(
             }
         }
     };
-    // Either way the next attempt tells.
+    // Whether or not this times out, the next attempt checks the key.
     let _late = tokio::time::timeout(LOOK_AGAIN, gone).await;
     Ok(None)
 }

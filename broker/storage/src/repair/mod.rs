@@ -1,20 +1,21 @@
-//! The repair controller: closed ledgers that are below their write quorum get back to it, without a restart of anything.
+//! Ledger repair: re-replicates closed ledgers that are below their write quorum. It corresponds to
+//! BookKeeper's autorecovery.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `leader` | which broker repairs |
-//! | `round` | one look at what may need repair, ledger by ledger |
-//! | `holders` | where closed ledgers are written down, and the transaction that changes it |
-//! | `status` | figures and reasons for people |
-//! | `roll_call` | whether those figures hold at this moment |
+//! | `controller`, `leader` | The repair task, and the election of the broker that runs it |
+//! | `round` | One scan, which repairs ledger by ledger |
+//! | `owner_record` | The transaction that stores a ledger's new ensembles |
+//! | `status` | Stats, and the reasons of stuck repairs |
+//! | `audit` | A live check of whether all ledgers are fully replicated |
 //!
-//! What needs repair is found in two places. `l/{id}`: a ledger that closed while some id lacked a copy keeps its record; these few are
-//! listed and watched. Everywhere else: a store that is lost takes the copies of all its ledgers with it; when the set of stores
-//! changes, every topic and cursor log is looked at once, a page at a time. There is no queue to be kept: the records themselves say
-//! what is to be done, and an interrupted repair is found again as it was left.
+//! Work is found in two ways. A ledger that closes with missing copies keeps its record `l/{id}`; these few
+//! records are listed and watched. A lost bookie affects ledgers without such a record, so a change in the
+//! set of bookies triggers one paged scan of all topic and cursor log records. There is no work queue: the
+//! records describe the remaining work, and an interrupted repair is simply found again.
 //!
-//! Owners never wait for a repair and are not told: an owner whose transaction finds its record moved reads it back (see
-//! [`super::managed_ledger`]). Open ledgers are their writers' own affair.
+//! A ledger's owner never waits for a repair and is not notified. It adopts the change when its next
+//! transaction conflicts with it (see [`crate::managed_ledger`]). Open ledgers are handled by their writers.
 
 mod audit;
 mod controller;

@@ -1,9 +1,9 @@
-//! Where closed ledgers are written down, and the one change a repair makes there. Pure but for [`publish`].
+//! Finds and updates closed ledgers in their owner's record, which is a topic record or a cursor log record.
 //!
-//! A closed ledger stands in its owner's record (topic or cursor log), and in `l/{id}` besides while repair is recorded. A repair
-//! changes members of fragments and repair ranges, in both, by one transaction over the revisions it read; the op id and all else stay,
-//! so that an owner who finds its record moved can tell a repair from another owner. Who was replaced is noted with it: it may come back
-//! with its copies, and the ledger's deletion has to reach it.
+//! While a closed ledger has repair ranges, it also keeps its own record `l/{id}`. A repair changes the
+//! ensembles and repair ranges in both records, in one transaction that checks their revisions. The owner
+//! record's op id stays unchanged, so that the owner can tell a repair from a takeover. The transaction also
+//! records each replaced bookie: it may return with its copies, and the ledger's deletion must reach it.
 
 use crate::cursor::chain::Chain;
 use crate::managed_ledger::record as topic_record;
@@ -15,10 +15,10 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
 use geminga_common::names::{Bundle, TopicName};
 
-/// Races with owners that are lost before a ledger is left for the next round.
+/// Attempts to update a record that its owner keeps changing, before the ledger is left for the next round.
 const ATTEMPTS: u32 = 5;
 
-/// The key of the record that holds a ledger, from the ledger's own attributes.
+/// The key of the owner's record, derived from the ledger's attributes.
 pub(super) fn key_of(keys: &Keys, record: &LedgerRecord) -> Option<String> {
     let owner = &record.attributes.owner;
     match record.attributes.kind {
@@ -35,7 +35,7 @@ pub(super) fn closed_ledgers(keys: &Keys, record: &Record) -> Option<Vec<ClosedL
     topic_record::closed_ledgers(&record.value).ok()
 }
 
-/// The record's value with `ledger` in the place of the one of that id.
+/// The record's value with `ledger` replacing the ledger of the same id.
 fn with_ledger(keys: &Keys, record: &Record, ledger: &ClosedLedger) -> Option<Bytes> {
     if keys.bundle_of_cursor_log_key(&record.key).is_some() {
         let mut chain = Chain::decode(&record.value).ok()?;
@@ -45,10 +45,10 @@ fn with_ledger(keys: &Keys, record: &Record, ledger: &ClosedLedger) -> Option<By
     topic_record::with_ledger(&record.value, ledger).ok().flatten()
 }
 
-/// How a publication ended.
+/// The outcome of [`publish`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Published {
-    /// The records say so.
+    /// The records hold the new version.
     Done,
     /// The ledger has left its owner's record, or is not in it yet.
     Absent,
@@ -56,7 +56,7 @@ pub(super) enum Published {
     Moved,
 }
 
-/// Puts `new` in the place of `old`, in the owner's record and in the ledger's own.
+/// Replaces `old` with `new`, in the owner's record and in the ledger's own record.
 pub(super) async fn publish(
     store: &dyn MetadataStore,
     keys: &Keys,
@@ -81,7 +81,7 @@ pub(super) async fn publish(
         match store.txn(txn).await {
             Ok(TxnOutcome::Committed(_)) => return Ok(Published::Done),
             Ok(TxnOutcome::CompareFailed) => {}
-            // Read back: the next turn finds `new` there, or the revision moved.
+            // The next iteration reads the record and finds out whether this committed.
             Err(error @ MetaError::Unknown(_)) => doubt = Some(error),
             Err(error) => return Err(error),
         }
@@ -89,7 +89,7 @@ pub(super) async fn publish(
     doubt.map_or(Ok(Published::Moved), Err)
 }
 
-/// Whether the owner's record has the ledger: open, so that it may yet be taken in, or closed.
+/// Whether the owner's record lists the ledger, as open or closed. An unreadable record counts as listing it.
 pub(super) fn has(keys: &Keys, owner: &Record, id: LedgerId) -> bool {
     let open = if keys.bundle_of_cursor_log_key(&owner.key).is_some() {
         Chain::decode(&owner.value).map_or(true, |chain| chain.open == Some(id))
@@ -104,7 +104,7 @@ fn find(keys: &Keys, owner: &Record, id: LedgerId) -> Option<ClosedLedger> {
     closed_ledgers(keys, owner)?.into_iter().find(|ledger| ledger.id == id)
 }
 
-/// `None` when the ledger's own record says that it is not closed: then it is its recoverer's.
+/// Returns `None` if the ledger's own record is not closed, because its recovery is then still in progress.
 fn transaction(
     keys: &Keys,
     owner: &Record,

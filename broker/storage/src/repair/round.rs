@@ -1,4 +1,4 @@
-//! One look at what may need repair, ledger by ledger, each repaired and published before the next.
+//! One repair round: scans ledgers, and repairs and publishes each one before it continues with the next.
 
 use super::deps::Deps;
 use super::owner_record::{self, Published};
@@ -18,26 +18,29 @@ use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Owners looked at again because something of theirs was stuck; the others wait for the next look at all.
+/// Maximum number of owner records that are rechecked for stuck repairs. The rest wait for the next full
+/// scan.
 const STUCK_OWNERS_MAX: usize = 1000;
 
-/// Ledgers that are open over a store that is lost, or has lost copies of them: when they close, their owners' records say so, and nothing else does.
+/// Open ledgers with a bookie that is lost or has lost copies of them. Once they close, only their owners'
+/// records show that they need repair.
 pub(super) type Open = BTreeSet<LedgerId>;
 
 /// What a round found.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// Something needs repair and could not get it.
+    /// At least one ledger needs a repair that could not be completed.
     pub(super) stuck: bool,
     /// See [`Open`].
     pub(super) open_on_lost: Open,
-    /// Something counts on a store that lost data: it is looked at everything again.
+    /// A ledger still depends on a bookie that lost data, so another full scan is needed.
     pub(super) counted_on: bool,
-    /// Owners' records with something stuck: only a look at them finds it again.
+    /// Keys of owner records with a stuck repair. The next round must read them to find those ledgers again.
     pub(super) stuck_owners: BTreeSet<String>,
-    /// Closed ledgers that are stuck. One may be met twice: in its own record and in its owner's.
+    /// Closed ledgers that are stuck. It is a set because a ledger may be found in both its own and its
+    /// owner's record.
     due: BTreeSet<LedgerId>,
-    /// Open ledgers that are below their write quorum: their writers see to it, sooner or later.
+    /// Open ledgers below their write quorum. Their writers eventually close them for repair.
     pub(super) open_due: u64,
 }
 
@@ -55,7 +58,8 @@ impl<'r> Round<'r> {
         Self { deps, rng, standings, releases, inquiry: Inquiry::new(&*deps.means.rpc) }
     }
 
-    /// Looks at ledgers with repair recorded and at those of the owners in `again`, and with `all` at every closed ledger there is.
+    /// Checks all ledger records and the owner records in `again`. With `all`, checks every owner record
+    /// instead.
     pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<Found, MetaError> {
         let mut found = Found::default();
         let keys = &self.deps.keys;
@@ -100,7 +104,7 @@ impl<'r> Round<'r> {
         Ok(())
     }
 
-    /// A ledger's own record.
+    /// Checks a ledger's own record.
     async fn own(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
         let Ok(record) = LedgerRecord::decode(&stored.value) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "ledger record cannot be read");
@@ -130,19 +134,21 @@ impl<'r> Round<'r> {
         self.repair(&key, ledger, found).await
     }
 
-    /// Whether a ledger with something to be done has been deleted. Its own record stays until every holder has confirmed; a store that lost
-    /// data does not, and is let go of once nothing counts on it. It is no matter when this is read: no id comes back, and what is deleted
-    /// right behind it is found by the next look.
+    /// Whether a ledger that needs repair has been deleted.
+    ///
+    /// Its own record remains until every bookie confirms the deletion. A bookie that lost data never
+    /// confirms, and is released once no ledger depends on it. Races are harmless here: ids are never reused,
+    /// and the next round notices a later deletion.
     async fn deleted(&self, ledger: &ClosedLedger) -> Result<bool, MetaError> {
         let needs = plan::needs(ledger, |member| self.standings.of(member));
-        // Those that wait for a bookie to come back may be thousands, and are asked for nothing meanwhile.
+        // Thousands of ledgers may be waiting for a bookie to return. Skip the metadata read for them.
         if needs.jobs.is_empty() && !members(ledger).any(|member| self.standings.has_damage(member)) {
             return Ok(false);
         }
         Ok(self.deps.metadata.get(&self.deps.keys.tombstone(ledger.id)).await?.is_some())
     }
 
-    /// An owner's record, with all its closed ledgers.
+    /// Checks all closed ledgers in an owner's record.
     async fn owner(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
         let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "record cannot be read");
@@ -200,7 +206,7 @@ impl<'r> Round<'r> {
             }
             Err(missing) => stuck = stuck.or(Some(missing)),
         }
-        // The old one as well: it is the one that stands if the new one cannot be published.
+        // Check the old ensembles too. They stay in force if the new ones cannot be published.
         let damaged_stores = self.releases.lock().open();
         for store in damaged_stores {
             let on = |ledger: &ClosedLedger| members(ledger).any(|member| *member == store);
@@ -214,11 +220,12 @@ impl<'r> Round<'r> {
             None => d.status.free(ledger.id),
             Some(why) => self.stuck(key, ledger.id, &why, found),
         }
-        // Metadata that takes nothing ends the round: all of it is due again soon.
+        // A failed metadata write ends the round, which is then retried.
         refused.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Puts what was reached into the owner's record; answers why the ledger is not whole, as far as it is not.
+    /// Stores the repaired ensembles in the owner's record. Returns the reason if the ledger is still
+    /// under-replicated.
     async fn publish(
         &self,
         key: &str,
@@ -236,7 +243,7 @@ impl<'r> Round<'r> {
             }
             Ok(Published::Absent) => self.take_back(key, old, new).await?,
             Ok(Published::Moved) => return Ok(Some("its record changes at the same time".to_owned())),
-            // One ledger's record must not keep all others from their repair.
+            // One invalid record must not block the repair of all other ledgers.
             Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_))) => {
                 return Ok(Some(error.to_string()));
             }
@@ -256,8 +263,9 @@ impl<'r> Round<'r> {
         }
     }
 
-    /// The ledger left its owner while it was copied: copies that its deletion did not know of go too. One that is open in its owner's
-    /// record is about to be taken in, or has been by now, and stays: a bookie that is told to delete a ledger refuses it for ever.
+    /// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that the
+    /// owner's record still lists, even as open, is left alone: a bookie rejects a deleted ledger
+    /// permanently.
     async fn take_back(&self, key: &str, old: &ClosedLedger, new: &ClosedLedger) -> Result<(), MetaError> {
         let d = self.deps;
         let owner = d.metadata.get(key).await?;
@@ -283,7 +291,7 @@ enum Look {
     Owners,
 }
 
-/// Whether the record of an open ledger says itself that copies are missing.
+/// Whether an open ledger's record shows missing copies: a repair range or a vacant ensemble slot.
 pub(super) fn tells_of_a_lack(record: &LedgerRecord) -> bool {
     !record.repair.is_empty() || record.fragments.last().is_some_and(|last| last.ensemble.contains(&None))
 }

@@ -1,42 +1,43 @@
-//! What a repair controller tells people: figures for `/metrics` and REST.
+//! Repair stats for `/metrics` and the REST API.
 
 use geminga_bookie_client::repair::standing::Standings;
 use geminga_common::ids::{BookieId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Reasons kept at most; what is above is counted.
+/// Maximum number of stuck ledgers whose reason is kept. Further ones are only counted.
 const REASONS_MAX: usize = 1000;
 
-/// Ledgers whose trouble is logged one by one; of more the number is told.
+/// Maximum number of stuck ledgers that are logged individually. Above it, only the count is logged.
 const NAMED_MAX: usize = 20;
 
-/// How repairs stand in this broker.
+/// This broker's repair status.
 #[derive(Debug, Default)]
 pub struct Status {
     figures: Mutex<Figures>,
-    /// How many ledgers were last said to be due.
+    /// The most recently logged number of under-replicated ledgers.
     told: Mutex<u64>,
-    /// Held while a roll call asks for ledgers: bookies take only so many control calls at once, and fences are among those.
+    /// Allows one audit at a time to query ledgers. Bookies limit concurrent control calls, and fencing needs
+    /// those too.
     pub(super) asking: tokio::sync::Mutex<()>,
 }
 
-/// The figures at one moment.
+/// A snapshot of the repair stats.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// Whether this broker is the one that repairs.
     pub leader: bool,
-    /// Closed ledgers that are below their write quorum, as of the last round or as far as this one has come.
+    /// Closed ledgers below their write quorum, as of the last round or the current round's progress.
     pub due: u64,
     /// Open ledgers that are below their write quorum, as of the last round.
     pub open_due: u64,
-    /// Bookies that are waited for, as of the last round: their copies cannot be read.
+    /// Unreachable bookies that are still within their grace period, as of the last round.
     pub away: Vec<BookieId>,
     /// The bookies as the last round saw them.
     pub standings: Option<Standings>,
-    /// Why a roll call could not tell whether these figures still hold.
+    /// Why an audit could not confirm these stats.
     pub unknown: Option<String>,
-    /// Something changed, and what it means for ledgers is not known yet.
+    /// Whether a change has been seen whose effect on ledgers is not yet known.
     pub looking: bool,
     /// Ledgers brought back to their write quorum.
     pub repaired: u64,
@@ -44,14 +45,15 @@ pub struct Figures {
     pub entries: u64,
     /// Bytes copied.
     pub bytes: u64,
-    /// Ledgers looked at, in all rounds.
+    /// Ledgers checked, summed over all rounds.
     pub looked_at: u64,
-    /// Ledgers that cannot be repaired now, and why; the first thousand.
+    /// Ledgers that cannot be repaired now, with the reason. Holds at most 1,000.
     pub stuck: BTreeMap<LedgerId, String>,
 }
 
 impl Figures {
-    /// Whether every ledger has all its copies: behind a roll call, another disk or machine may go.
+    /// Whether every ledger is fully replicated. If this holds after an audit, another bookie may be taken
+    /// down.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let none_due = self.due == 0 && self.open_due == 0 && self.stuck.is_empty();
@@ -60,7 +62,7 @@ impl Figures {
 }
 
 impl Status {
-    /// The figures now.
+    /// The current stats.
     #[must_use]
     pub fn figures(&self) -> Figures {
         self.figures.lock().clone()
@@ -70,7 +72,7 @@ impl Status {
         change(&mut self.figures.lock());
     }
 
-    /// Notes why a ledger is stuck; true when that is news worth a line of its own.
+    /// Records why a ledger is stuck. Returns whether to log it.
     pub(super) fn stuck(&self, ledger: LedgerId, why: &str) -> bool {
         let mut figures = self.figures.lock();
         let news = figures.stuck.get(&ledger).map(String::as_str) != Some(why);
@@ -81,7 +83,8 @@ impl Status {
         news && kept && figures.stuck.len() <= NAMED_MAX
     }
 
-    /// The end of a round: how many ledgers are due, when that is worth a line: many, and twice or half as many as last said.
+    /// Records the end of a round. Returns the count if it should be logged: it is large and has doubled or
+    /// halved since it was last logged, or it has become small again.
     pub(super) fn round(&self, due: u64, open_due: u64) -> Option<u64> {
         let mut figures = self.figures.lock();
         (figures.due, figures.open_due) = (due, open_due);
@@ -105,7 +108,7 @@ impl Status {
 mod tests {
     use super::*;
 
-    /// However many ledgers wait, and however often they are looked at.
+    /// The log volume is bounded for any number of ledgers and rounds.
     #[test]
     fn a_thousand_stuck_ledgers_are_not_a_thousand_lines_a_round() {
         let (status, mut lines) = (Status::default(), 0);

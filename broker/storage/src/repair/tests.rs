@@ -1,4 +1,4 @@
-//! A round over bookies and metadata in memory: what is published, and what is left alone.
+//! Repair rounds on in-memory bookies and metadata.
 
 mod audit;
 mod races;
@@ -36,18 +36,18 @@ use std::time::Duration;
 const LAST: u64 = 29;
 const BUNDLE: &str = "public/default/0x00000000_0x40000000";
 
-/// One round, as told.
+/// The conditions of one round.
 #[derive(Default)]
 struct Look<'l> {
     /// Bookies without a lease.
     dead: &'l [usize],
-    /// One that has found damage in its store.
+    /// A bookie that has found corruption in its store.
     damaged: Option<usize>,
-    /// One whose store has lost data.
+    /// A bookie that has lost data.
     lost_data: Option<usize>,
-    /// Every closed ledger is looked at.
+    /// Whether the round is a full scan.
     all: bool,
-    /// Owners that are looked at again.
+    /// Keys of the owner records to recheck.
     again: BTreeSet<String>,
 }
 
@@ -130,7 +130,7 @@ impl Scene {
         Chain::decode(&self.store.get(&self.key()).await.unwrap().unwrap().value).unwrap()
     }
 
-    /// One round; `dead` are bookies without a lease. All closed ledgers are looked at.
+    /// Runs one full scan. `dead` lists the bookies without a lease.
     async fn round(&self, dead: &[usize]) -> (super::round::Found, Arc<Status>) {
         self.look(&Look { dead, all: true, ..Look::default() }).await
     }
@@ -222,7 +222,7 @@ async fn a_ledger_with_repair_recorded_is_made_whole_and_its_record_goes() {
     assert_eq!(status.figures().entries, 20);
     assert!(scene.holds_all(&scene.refs[2], 5));
     assert_eq!(scene.store.get(&scene.keys.ledger(LedgerId(5))).await.unwrap(), None);
-    // Nothing of the owner's record moved but the repair range; its op id neither.
+    // Only the repair range changed in the owner's record. The op id is the same.
     let mut expected = before;
     expected.closed[0].repair.clear();
     assert_eq!(scene.stored_chain().await, expected);
@@ -285,7 +285,7 @@ async fn who_is_replaced_is_noted_for_the_deletion() {
     let scene = Scene::new(4);
     scene.give(0, 5, 0..=LAST);
     scene.give(1, 5, 0..=LAST);
-    // The third store is another one by now, and away.
+    // The third bookie has a new incarnation and is unreachable.
     let gone = BookieRef { incarnation: geminga_common::ids::Incarnation(99), ..scene.refs[3].clone() };
     let members = [&scene.refs[0], &scene.refs[1], &gone].map(|member| Some(member.clone())).into();
     let record = scene.record(5, members, vec![]);
@@ -296,7 +296,7 @@ async fn who_is_replaced_is_noted_for_the_deletion() {
     assert_eq!(noted.unwrap().value, gone.incarnation.0.to_be_bytes().to_vec());
 }
 
-/// An attempt ends after some copies, and whoever drives the next one may choose another bookie for them.
+/// An attempt stops after some copies, and the next attempt may choose another bookie.
 #[tokio::test]
 async fn who_began_to_get_copies_is_noted_for_the_deletion_until_it_is_a_member() {
     let scene = Scene::new(3);
@@ -326,7 +326,7 @@ async fn what_a_store_lost_to_damage_is_copied_there_again() {
     let before = scene.chain(&[&record], None).await;
     let (_, status) = scene.round(&[]).await;
     assert_eq!(status.figures().entries, 0, "nobody says that anything is lost");
-    // Its source is away: the owner is looked at again, without a look at all.
+    // With the source unreachable, the owner's record is rechecked without a full scan.
     let sources = [0, 1].map(|at| scene.refs[at].id.clone());
     sources.iter().for_each(|id| scene.bookies.faults(id, |faults| faults.down = true));
     let (found, _) = scene.look(&Look { damaged: Some(2), all: true, ..Look::default() }).await;
@@ -341,13 +341,13 @@ async fn what_a_store_lost_to_damage_is_copied_there_again() {
 }
 
 impl Scene {
-    /// What the cluster says of a store.
+    /// A bookie's state in the registry.
     async fn state_of(&self, at: usize) -> NodeState {
         let stored = self.store.get(&self.keys.bookie(&self.refs[at].id)).await.unwrap().unwrap();
         BookieRecord::decode(&stored.value).unwrap().state
     }
 
-    /// Registers a store as one that has lost data.
+    /// Registers a bookie as having lost data.
     async fn lost_data(&self, at: usize) {
         let record = BookieRecord {
             incarnation: self.refs[at].incarnation,
@@ -368,7 +368,7 @@ impl Scene {
 async fn a_store_that_lost_data_is_let_go_of_when_nothing_counts_on_it() {
     let scene = Scene::new(3);
     scene.give(0, 5, 0..=LAST);
-    // All the others have together, and neither has alone.
+    // The other two bookies hold all entries between them, but neither does alone.
     scene.give(0, 6, 0..=19);
     scene.give(1, 6, 15..=LAST);
     scene.give(2, 6, 0..=LAST);
@@ -381,25 +381,26 @@ async fn a_store_that_lost_data_is_let_go_of_when_nothing_counts_on_it() {
     assert!(found.stuck, "nobody else can take the copies");
     assert_eq!(scene.state_of(2).await, NodeState::Lost);
 
-    // A part of a look proves nothing.
+    // A partial scan cannot release the bookie.
     scene.lost_data(2).await;
     let part = Look { lost_data: Some(2), again: BTreeSet::from([scene.key()]), ..Look::default() };
     scene.look(&part).await;
     assert_eq!(scene.state_of(2).await, NodeState::DataLoss);
 
-    // An open ledger with a vacancy beside it: of some entry it may hold the only other copy that a recovery can ask for.
+    // In an open ledger with a vacant slot, the bookie may hold the only other copy that recovery can ask
+    // for.
     let vacant = vec![Some(scene.refs[0].clone()), None, Some(scene.refs[2].clone())];
     let open = LedgerRecord { state: LedgerState::Open, ..scene.record(9, vacant, vec![]) };
     scene.put(Op::put(scene.keys.ledger(LedgerId(9)), open.encode())).await;
     let (found, _) = scene.look(&look).await;
     assert!(found.counted_on);
     assert_eq!(scene.state_of(2).await, NodeState::DataLoss);
-    // In an earlier fragment it is not: what was acknowledged there is on all the others.
+    // A vacancy in an earlier fragment does not matter: its acknowledged entries are on all other members.
     let mut open = open;
     open.fragments.push(Fragment { first: EntryId(5), ensemble: members.clone() });
     scene.put(Op::put(scene.keys.ledger(LedgerId(9)), open.encode())).await;
 
-    // One entry that only it has.
+    // One entry exists only on this bookie.
     scene.give(2, 7, 0..=LAST);
     scene.give(0, 7, 0..=28);
     let seven = scene.record(7, members, vec![]);
@@ -456,7 +457,7 @@ async fn a_ledger_that_its_owner_changed_meanwhile_is_left_alone() {
     scene.chain(&[&other], None).await;
     assert_eq!(publish(change(&old)).await, Published::Moved);
     scene.chain(&[&old], None).await;
-    // Its own record says that it is being recovered: not ours.
+    // The ledger's record says that it is being recovered, so repair leaves it alone.
     let recovering = LedgerRecord { state: LedgerState::Recovering, ..old.clone() };
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), recovering.encode())).await;
     assert_eq!(publish(change(&old)).await, Published::Moved);
@@ -473,7 +474,7 @@ async fn copies_of_a_ledger_that_was_deleted_meanwhile_go_too() {
     let members = vec![Some(scene.refs[0].clone()), Some(scene.refs[1].clone()), None];
     let record = scene.record(5, members, vec![range(0, LAST, 2)]);
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), record.encode())).await;
-    // The owner dropped it, the deletion of its own record is still to come.
+    // The owner has dropped the ledger, and the ledger's record is not deleted yet.
     scene.chain(&[], None).await;
     let (_, status) = scene.round(&[]).await;
     assert_eq!((status.figures().repaired, status.figures().entries), (0, LAST + 1));
@@ -481,7 +482,7 @@ async fn copies_of_a_ledger_that_was_deleted_meanwhile_go_too() {
     assert!(scene.holds_all(&scene.refs[0], 5), "its deletion is the owner's");
     let notes = scene.store.list(&scene.keys.former_holders_prefix(LedgerId(5)), None, 10).await.unwrap();
     assert!(notes.is_empty(), "{notes:?}");
-    // One that its owner is about to fold keeps what was copied.
+    // A ledger that its owner is about to close keeps the new copies.
     scene.give(0, 6, 0..=LAST);
     scene.give(1, 6, 0..=LAST);
     let record =
@@ -492,19 +493,19 @@ async fn copies_of_a_ledger_that_was_deleted_meanwhile_go_too() {
     assert!(scene.holds_all(&scene.refs[2], 6));
 }
 
-/// While something is stuck a look waits for some seconds after the last; what is folded meanwhile is nobody's news.
+/// While a repair is stuck, rounds are seconds apart. A ledger that closes in that pause is seen by no watch.
 #[tokio::test]
 async fn a_ledger_that_is_folded_while_nobody_watches_is_found_in_its_owners_record() {
     let scene = Scene::new(3);
     (0..2).for_each(|at| scene.give(at, 5, 0..=LAST));
     (0..2).for_each(|at| scene.give(at, 9, 0..=LAST));
     let members: Vec<_> = scene.refs.iter().cloned().map(Some).collect();
-    // A store that is another one than the ledgers know, and away.
+    // A bookie that is unreachable and has a newer incarnation than the ledgers name.
     let mut gone = members;
     gone[2].as_mut().unwrap().incarnation.0 += 1;
     let (five, nine) =
         (scene.record(5, gone.clone(), vec![range(0, LAST, 2)]), scene.record(9, gone, vec![]));
-    // Of an owner of its own, which nobody has a reason to look at.
+    // The ledger has a separate owner, whose record would not otherwise be rechecked.
     let owner = "public/default/0x40000000_0x80000000";
     let attributes = Arc::new(LedgerAttributes { owner: owner.into(), ..(*nine.attributes).clone() });
     let open = LedgerRecord { state: LedgerState::Open, attributes, ..nine.clone() };
@@ -525,7 +526,7 @@ async fn a_ledger_that_is_folded_while_nobody_watches_is_found_in_its_owners_rec
     };
     until(5).await;
     assert!(!stuck(9), "{:?}", status.figures());
-    // News, and in the pause behind it the fold.
+    // Trigger the watch, then close the ledger during the pause that follows.
     tokio::time::sleep(Duration::from_millis(500)).await;
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), five.encode())).await;
     tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,4 +1,5 @@
-//! Carrying a plan out: counters, then topic after topic, then the adoption of the bucket. Each step finds what was done before.
+//! Applies a rebuild plan: raises the id counters, creates the topics, then adopts the bucket. Every step is
+//! idempotent.
 
 use super::{Finding, Plan, RebuildError, There, Topic, there};
 use crate::brokers::live_brokers;
@@ -15,30 +16,30 @@ use geminga_offload::identity::{Recorded, StoreId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How often a topic's record is tried to be written against others.
+/// Attempts to write a topic record when other writers interfere.
 const ATTEMPTS: usize = 8;
 /// Keeps everything.
 const FOR_EVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
-/// Where a plan is carried out.
+/// The cluster to rebuild into.
 pub struct Target {
     /// The metadata.
     pub meta: Arc<dyn MetadataStore>,
     /// Name of the cluster.
     pub cluster: String,
-    /// What the bucket is called.
+    /// The bucket's name in messages and in the identity record.
     pub place: String,
-    /// The identity that a person has named.
+    /// The identity given with `--adopt`.
     pub adopt: Option<StoreId>,
-    /// Nobody else can have these metadata open, so no broker can be alive.
+    /// Whether this process has exclusive access to the metadata, so that no broker can be running.
     pub alone: bool,
 }
 
-/// Attaches every topic of the plan that is not there, and takes the bucket over. Topics are marked as they are attached; what
-/// could not be is told in the plan's findings.
+/// Creates the plan's missing topics and adopts the bucket. Marks each created topic as attached, and adds a
+/// finding for each topic that could not be created.
 ///
 /// # Errors
-/// See [`RebuildError`]. Running it again goes on.
+/// See [`RebuildError`]. Another run continues where this one stopped.
 pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Result<(), RebuildError> {
     let Target { meta, cluster, place, adopt, alone } = target;
     let keys = Keys::new(cluster);
@@ -77,7 +78,7 @@ async fn nobody_runs(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), Rebuil
     if live.is_empty() { Ok(()) } else { Err(RebuildError::Running(live.join(", "))) }
 }
 
-/// Ids that are leased from now on lie above these.
+/// Ensures that all ids leased from now on are greater than these.
 async fn raise(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -91,7 +92,7 @@ async fn raise(
     })
 }
 
-/// How many partitions each partitioned topic has at least, by its name.
+/// The minimum partition count of each partitioned topic.
 fn partitions(topics: &[Topic]) -> BTreeMap<TopicName, u32> {
     let mut counts = BTreeMap::new();
     for name in topics.iter().map(|topic| &topic.name) {
@@ -103,7 +104,7 @@ fn partitions(topics: &[Topic]) -> BTreeMap<TopicName, u32> {
     counts
 }
 
-/// Why a topic is not attached: for itself, or because nothing works.
+/// A failure that affects only one topic, or one that ends the run.
 enum Left {
     Topic(String),
     All(RebuildError),
@@ -115,7 +116,7 @@ impl From<MetaError> for Left {
     }
 }
 
-/// What stops everything, of an error about `what`; else it is this topic's own.
+/// Classifies an error about `what`. Metadata failures end the run; other errors skip the topic.
 fn fatal(what: &str, error: NamespaceError) -> Left {
     match error {
         NamespaceError::Metadata(error) => Left::All(error.into()),
@@ -141,7 +142,7 @@ async fn attach(
         let value = record::encode(&topic.state, Rng::from_system().next_u64());
         match meta.txn(Txn { compares, ops: vec![Op::put(key.clone(), value)] }).await {
             Ok(TxnOutcome::Committed(_)) => return Ok(()),
-            // Somebody else's doing, or ours: the record says.
+            // Either our write or someone else's may have committed. Read the record to find out.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {
                 match there(meta, cluster, topic).await? {
                     There::Nothing => {}
@@ -155,7 +156,7 @@ async fn attach(
     Err(Left::All(RebuildError::Contended(key)))
 }
 
-/// Tenant, namespace and partition count where they are missing, and a retention that keeps the topic.
+/// Creates the tenant, namespace and partition count if they are missing, and sets infinite retention.
 async fn surroundings(
     cluster: &str,
     namespaces: &Namespaces,
@@ -198,7 +199,7 @@ fn unless(
     }
 }
 
-/// The metadata name the bucket's identity from now on.
+/// Stores the bucket's identity in the metadata.
 async fn take_over(
     meta: &dyn MetadataStore,
     keys: &Keys,

@@ -1,13 +1,13 @@
-//! What a rebuild has to tell a person about, by what is at stake.
+//! The problems that a rebuild reports.
 
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::names::TopicName;
 
-/// Something that is not attached again, or not as a whole.
+/// An object or topic that is not restored, or only in part.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Finding {
-    /// No whole object of this ledger was found.
+    /// An object is corrupt, and its ledger has no intact copy.
     #[error(
         "damaged: {key}: {what}; no other attempt of its ledger is whole, put the object back from a version or copy of the bucket"
     )]
@@ -34,12 +34,12 @@ pub enum Finding {
         topic: TopicName,
         /// The ledger before the hole.
         after: LedgerId,
-        /// The ledger behind it.
+        /// The ledger after it.
         before: LedgerId,
-        /// How many are missing.
+        /// The number of missing messages.
         messages: u64,
     },
-    /// The objects of a topic do not say what it is called.
+    /// None of a topic's objects contains its name.
     #[error(
         "nameless: topic id {topic} has {ledgers} ledgers ({bytes} bytes) and none of its objects holds its name (offload.hide_names); pass \
          --name {topic}=persistent://tenant/namespace/topic"
@@ -52,26 +52,26 @@ pub enum Finding {
         /// Their bytes.
         bytes: u64,
     },
-    /// A topic was left as it is.
+    /// A topic was not rebuilt.
     #[error("not attached: {topic}: {why}")]
     NotAttached {
         /// The topic.
         topic: TopicName,
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// A topic that was deleted before another of its name was made.
+    /// An earlier topic that was deleted and then created again under the same name.
     #[error(
         "older: topic id {id} was called {topic} before topic id {by} was; its {ledgers} ledgers ({bytes} bytes) are left where they are"
     )]
     Older {
         /// The name.
         topic: TopicName,
-        /// The older one.
+        /// The earlier topic's id.
         id: TopicId,
-        /// The one that is attached.
+        /// The id of the topic that is rebuilt.
         by: TopicId,
-        /// Ledgers of the older one.
+        /// The number of ledgers of the earlier topic.
         ledgers: usize,
         /// Their bytes.
         bytes: u64,
@@ -83,15 +83,15 @@ pub enum Finding {
         key: String,
         /// Its bytes.
         size: u64,
-        /// Why not.
+        /// Why it is not needed.
         why: &'static str,
     },
     /// An upload that was not finished.
     #[error("unfinished upload: {id} of {key}; it is left where it is")]
     Upload {
-        /// The object that it would have become.
+        /// The key of the object being uploaded.
         key: String,
-        /// The store's name for it.
+        /// The upload id.
         id: String,
     },
 }
@@ -110,7 +110,7 @@ impl Coded for Finding {
 }
 
 impl Finding {
-    /// Whether messages are at stake; else it is only space.
+    /// Whether the finding means that messages are not restored. Otherwise it only wastes space.
     #[must_use]
     pub fn is_grave(&self) -> bool {
         !matches!(self, Finding::Older { .. } | Finding::Spare { .. } | Finding::Upload { .. })

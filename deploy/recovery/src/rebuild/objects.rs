@@ -1,5 +1,8 @@
-//! Objects as a rebuild reads them: which ledgers one holds, whether they are whole, and where along their topic they lie. Three requests
-//! for a ledger (trailer, index, last block), for several in one object two for each and two more; all bytes where they are to be checked.
+//! Reads objects for a rebuild: which ledgers each holds, whether they are intact, and which messages they
+//! cover.
+//!
+//! An object with one ledger costs three requests: trailer, index and last block. An object with several
+//! costs two per ledger, plus two. Verification reads every byte.
 
 use super::{Finding, Options};
 use geminga_bookie_client::entry::Header;
@@ -18,15 +21,15 @@ use geminga_offload::writer::Closed;
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) key: String,
-    /// The topic's name, where the object holds it.
+    /// The topic's name, if the object contains it.
     pub(super) name: Option<String>,
     pub(super) topic: TopicId,
     /// Epoch of the owner that uploaded it.
     pub(super) epoch: OwnerEpoch,
-    /// The ledger as the topic record is to hold it.
+    /// The ledger as it will appear in the topic record.
     pub(super) segment: Segment,
     pub(super) object: ObjectRef,
-    /// Index behind its last message.
+    /// The index after its last message.
     pub(super) end: MessageIndex,
     /// Time stamp of its last entry, ms since 1970.
     pub(super) last_stamp_ms: u64,
@@ -41,7 +44,7 @@ impl Found {
         Closed { entries: self.segment.entries(), length: self.segment.bytes() }
     }
 
-    /// Whether every byte is as it was written.
+    /// Reads the ledger's data and verifies its checksums.
     pub(super) async fn is_whole(&self, blobs: &dyn Blobs) -> Result<bool, BlobError> {
         match verify::whole(blobs, &self.key, self.ledger(), self.closed(), &self.object).await {
             Ok(()) => Ok(true),
@@ -51,19 +54,19 @@ impl Found {
     }
 }
 
-/// What an object in the listing turned out to be.
+/// The result of reading one ledger of a listed object.
 pub(super) enum Read {
-    /// A ledger.
+    /// A usable ledger.
     Found(Box<Found>),
-    /// The name is that of a ledger's object, and it is not one that can be used.
+    /// The key is a valid object key, but the content is unusable.
     Bad(Named, Finding),
-    /// The name is no such name.
+    /// The key is not a valid object key.
     Strange(Finding),
-    /// It is gone by now.
+    /// The object was deleted after the listing.
     Gone,
 }
 
-/// Reads one object of the listing: each of its ledgers.
+/// Reads one listed object, and returns a result for each of its ledgers.
 pub(super) async fn read(
     blobs: &dyn Blobs,
     cluster: &str,
@@ -111,7 +114,7 @@ async fn open(
     let footer = verify::footer(blobs, key, ledger_id, &object).await?;
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
     let tells = &footer.attributes;
-    // An object is named by the first of its ledgers.
+    // An object's key names its first ledger.
     let named_by = object.part.map_or(ledger_id, |part| part.first);
     let is_named = tells.cluster == cluster
         && (tells.topic_id, named_by, tells.attempt) == (named.topic, named.ledger, named.attempt.0);

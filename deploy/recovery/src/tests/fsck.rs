@@ -1,4 +1,4 @@
-//! The bucket held against the metadata, over real topic records.
+//! fsck over real topic records and objects.
 
 use super::*;
 use crate::fsck::{Finding, Report, fsck};
@@ -13,7 +13,7 @@ async fn check(story: &Story, whole: bool) -> Report {
     fsck(&story.rig.meta.inner, "test", "s3://here", &story.blobs, whole).await.unwrap()
 }
 
-/// Every finding without its particulars, in order.
+/// The kind of each finding, in order.
 async fn kinds(story: &Story, whole: bool) -> Vec<String> {
     let kind = |finding: &Finding| finding.to_string().split(':').next().unwrap_or_default().to_owned();
     check(story, whole).await.findings.iter().map(kind).collect()
@@ -32,7 +32,8 @@ async fn what_fits_is_counted_at_every_stage_of_an_offload() {
     let report = check(&story, true).await;
     assert_eq!((report.referenced, report.under_way, report.to_be_removed), (2, 1, 0));
     assert_eq!(report.findings, []);
-    // A second attempt replaces the first, which waits for its removal; a trimmed object does as well.
+    // A second attempt replaces the first. The first attempt and the trimmed object are then scheduled for
+    // deletion.
     story.offload(&mut owner, ledgers[2]).await.unwrap();
     owner.ml.trim(Some(Position::new(ledgers[1], EntryId(0))), Retention::NONE);
     owner.until(|o| matches!(o, Output::Trimmed { ledgers: 1, .. }).then_some(())).await;
@@ -57,7 +58,7 @@ async fn what_differs_is_told_and_left_alone() {
     story.blobs.put(STRANGER, vec!["x".into()], u64::MAX).await.unwrap();
     story.blobs.begin(STRANGER, u64::MAX).await.unwrap();
     assert_eq!(kinds(&story, false).await, ["unknown", "unknown upload"]);
-    // A byte that changed is seen by reading alone, a size that changed at once.
+    // A changed byte is found only by reading the object. A changed size is found from the listing.
     story.blobs.tamper(&of(ledgers[0]), |bytes| bytes[60] ^= 1);
     assert_eq!(kinds(&story, false).await, ["unknown", "unknown upload"]);
     assert_eq!(kinds(&story, true).await, ["damaged", "unknown", "unknown upload"]);
@@ -87,7 +88,7 @@ async fn a_referenced_object_that_is_to_be_removed_and_a_record_that_cannot_be_r
     meta.txn(Txn { compares: vec![], ops: vec![condemned, newer] }).await.unwrap();
     let found = kinds(&story, false).await;
     assert_eq!(found, ["unreadable record", "condemned"]);
-    // A topic's record that a newer build wrote: its object is not told as missing, but as unknown, and why.
+    // A topic record from a newer build is reported as unreadable, and its object as unknown.
     let topic = list_all(meta, &names.all_topics_prefix()).await.unwrap().remove(0).key;
     let ops = vec![Op::put(topic, vec![8, 9]), Op::delete(names.object_garbage(object.attempt.0))];
     meta.txn(Txn { compares: vec![], ops }).await.unwrap();

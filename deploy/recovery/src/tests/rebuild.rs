@@ -1,4 +1,4 @@
-//! Topics attached again from the bucket alone, over real objects of real ledgers; cut short at every write.
+//! Rebuilding topics from real objects, with an interruption at every write.
 
 use super::*;
 use crate::rebuild::{Finding, Options, Plan, RebuildError, Target, apply, plan};
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const STORE: StoreId = StoreId(77);
 const PLACE: &str = "s3://here";
 
-/// Metadata that take so many transactions, and then none, or one more whose answer is lost.
+/// A metadata store that fails after a number of transactions. With `is_done`, failing ones still commit.
 struct Cut {
     inner: Arc<Doubtful>,
     left: AtomicUsize,
@@ -38,7 +38,7 @@ impl MetadataStore for Cut {
     }
 }
 
-/// A bucket with ledgers of 10 entries each, as a cluster left it that is no more.
+/// The bucket of a lost cluster, with ledgers of 10 entries each.
 async fn left(story: &Story, ledgers: usize) -> SimBlobs {
     drop(story.released(ledgers).await);
     claimed(story).await
@@ -82,7 +82,7 @@ async fn contents(blobs: &SimBlobs) -> Vec<(String, bytes::Bytes)> {
     all
 }
 
-/// A cluster without anything, with this bucket.
+/// An empty cluster that uses the same bucket.
 fn fresh(story: &Story) -> Story {
     let mut fresh = Story { rig: Rig::new(small()), blobs: story.blobs.clone(), faults: Faults::default() };
     fresh.forgets();
@@ -153,7 +153,7 @@ async fn what_is_missing_spare_or_nameless_is_told_by_what_is_at_stake() {
         let plan = planned(&*meta, &blobs, &Options { whole, ..Options::default() }).await;
         (kinds(&plan), plan.findings.iter().any(Finding::is_grave), plan.to_string())
     };
-    // A name that is not the object's own.
+    // A copy of an object under an invalid key.
     let stray = objects[0].0.replace("/1-", "/1-0");
     blobs.put(&stray, vec![objects[0].1.clone()], u64::MAX).await.unwrap();
     blobs.begin(&objects[0].0, u64::MAX).await.unwrap();
@@ -164,7 +164,7 @@ async fn what_is_missing_spare_or_nameless_is_told_by_what_is_at_stake() {
     );
     blobs.remove(&stray).await.unwrap();
     geminga_offload::blob::end_uploads(&blobs, &objects[0].0).await.unwrap();
-    // A block that has changed is seen by reading alone; an object that is gone leaves a hole.
+    // A corrupt block is found only with verification. A missing object leaves a gap.
     blobs.tamper(&objects[1].0, |bytes| bytes[60] ^= 1);
     assert_eq!(look(false).await.0, Vec::<String>::new());
     let (told, grave, _) = look(true).await;
@@ -222,7 +222,7 @@ async fn a_topic_that_is_there_is_left_alone_and_a_bucket_is_taken_over_by_its_n
     let old = Story::new();
     let blobs = left(&old, 2).await;
     let new = fresh(&old);
-    // Somebody was here first: the same name, the same first id, other messages.
+    // A topic with the same name and id already exists, with other messages.
     let mut owner = new.rig.open().await;
     owner.append(100..105).await;
     drop(owner);
@@ -241,7 +241,7 @@ async fn a_topic_that_is_there_is_left_alone_and_a_bucket_is_taken_over_by_its_n
         assert!(refused.to_string().contains(&format!("--adopt {STORE}")), "{refused}");
         assert!(list_all(&*meta, "/").await.unwrap().is_empty(), "something was written");
     }
-    // Metadata that name another store, brokers that run, a bucket of nobody.
+    // Refusals: metadata bound to another bucket, running brokers, and an unclaimed bucket.
     let meta = fresh(&old).rig.meta;
     let keys = Keys::new("test");
     let other = Recorded { id: StoreId(1), confirmed: true, place: "s3://there".into(), made_ms: 0 };

@@ -23,7 +23,7 @@ async fn the_object_stays_until_the_last_of_its_ledgers_has_left_the_topic() {
         assert_eq!(story.blobs.keys().len(), 1);
         assert_eq!(findings(&story, true).await, (1, vec![]));
     }
-    // What is left is read back, out of the middle of the object.
+    // The remaining ledger is read from the middle of the object.
     let mut owner = story.reopened(owner).await;
     let rest = owner.read_all(owner.ml.first_position()).await;
     assert_story(&rest, 20, 15);

@@ -23,9 +23,11 @@ pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Dura
 /// Settings of cursor logs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// A ledger is rolled once so many bytes (or twice its snapshot, if that is more) followed its snapshot.
+    /// The ledger is rolled over once this many bytes, or twice the snapshot size if that is more, follow its
+    /// snapshot.
     pub ledger_bytes_max: u64,
-    /// Most bytes that wait to be appended; beyond, `CursorLog::persist` hands back what it was given.
+    /// Maximum queued bytes. Above it, `CursorLog::persist` returns the delta and other requests fail as
+    /// busy.
     pub queue_bytes_max: usize,
 }
 
@@ -35,13 +37,13 @@ impl Default for Config {
     }
 }
 
-/// Writes the tombstone of a ledger: the ledger, its owner's id, the time in ms since 1970.
+/// Encodes a tombstone from the ledger, its owner's id and the time in ms since 1970.
 pub type EncodeTombstone = fn(&ClosedLedger, TopicId, u64) -> Bytes;
 
-/// What a cursor log works with.
+/// What a cursor log needs from its broker.
 #[derive(Clone)]
 pub struct Deps {
-    /// The ledger protocol.
+    /// The ledger client.
     pub ledgers: Arc<dyn Ledgers>,
     /// Cluster metadata.
     pub metadata: Arc<dyn MetadataStore>,
@@ -53,13 +55,13 @@ pub struct Deps {
     pub tasks: TaskGroup,
     /// Source of op ids.
     pub rng: Arc<Mutex<Rng>>,
-    /// Must hold in every transaction: that this process owns the bundle.
+    /// Conditions added to every transaction, to check that this broker still owns the bundle.
     pub guard: Vec<Compare>,
     /// The epoch of that ownership.
     pub owner_epoch: OwnerEpoch,
-    /// Told when a deletion could not be finished: its tombstone stays for the sweep.
+    /// Notified when a ledger deletion fails and leaves its tombstone for the sweep.
     pub tombstones_left: Arc<Notify>,
-    /// The stored form of tombstones, which managed ledgers define.
+    /// Encodes tombstones, in the format that managed ledgers define.
     pub tombstone: EncodeTombstone,
     /// Settings.
     pub config: Config,

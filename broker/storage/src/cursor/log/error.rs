@@ -3,7 +3,8 @@
 use crate::cursor::record::{CursorId, PROPERTIES_MAX};
 use geminga_bookie_client::ledgers::AppendError;
 
-/// Why a log takes no more writes. The outcome of requests that got this answer is unknown; open the log anew to learn it.
+/// Why a log is poisoned. A request that gets this error has an unknown outcome until the log is opened
+/// again.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failed {
     /// The writer failed.
@@ -20,7 +21,7 @@ pub enum Failed {
     Closed,
 }
 
-/// Why a write was not made, or is not known to be.
+/// Why a write failed or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
     /// The subscription has a cursor already.

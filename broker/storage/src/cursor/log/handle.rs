@@ -41,7 +41,7 @@ impl CursorLog {
     /// Recovers and replays the log of a bundle, and starts its task. Writes nothing unless a ledger was left open.
     ///
     /// # Errors
-    /// The log cannot be read in full now; without all of it, nothing of it may be used.
+    /// The log cannot be read completely. A partial log is never used.
     pub async fn open(deps: Deps, bundle: &Bundle) -> Result<Self, OpenError> {
         let opened = open::open(&deps, bundle).await?;
         let bytes_max = deps.config.queue_bytes_max;
@@ -51,7 +51,7 @@ impl CursorLog {
         Ok(Self { handle: Arc::new(Handle(shared)) })
     }
 
-    /// The cursors of a topic, as durable as they are told.
+    /// The cursors of a topic. Returns only after the returned state is durable.
     ///
     /// # Errors
     /// The log is poisoned.
@@ -61,7 +61,7 @@ impl CursorLog {
         answer.await.unwrap_or_else(|_| Err(self.failure().into()))
     }
 
-    /// Makes a cursor durable.
+    /// Creates a cursor durably.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -87,7 +87,7 @@ impl CursorLog {
         self.write(Record::Delete(cursor), 64).await
     }
 
-    /// Removes all cursors of a topic; fine if there are none.
+    /// Removes all cursors of a topic. Succeeds if there are none.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -95,7 +95,8 @@ impl CursorLog {
         self.write(Record::DeleteTopic(topic), 64).await
     }
 
-    /// Makes a seek durable: replaces what is acked, goes back too. Deltas queued before it come before it.
+    /// Persists a seek by replacing the cursor's ack state, which may move it backwards. Deltas queued
+    /// earlier are applied first.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -117,10 +118,10 @@ impl CursorLog {
         self.write(Record::Properties(cursor, properties), size).await
     }
 
-    /// Queues acks; `done` is called once they are durable, or with the reason why that is not known.
+    /// Queues acks. `done` is called once they are durable, or with an error.
     ///
     /// # Errors
-    /// The queue is full: everything comes back.
+    /// The queue is full. The error returns the delta and the callback.
     pub fn persist(&self, cursor: CursorId, delta: Delta, done: Done) -> Result<(), QueueFull> {
         if let Err(error) = check_numbers(delta.ack_properties.as_deref().unwrap_or_default()) {
             done(Err(error));
@@ -144,8 +145,8 @@ impl CursorLog {
         Ok(())
     }
 
-    /// Writes what is queued and closes the open ledger, so that the next owner need not recover it. The handle is of no use
-    /// afterwards.
+    /// Writes the queued requests and closes the open ledger, so that the next owner need not recover it. All
+    /// later calls fail.
     ///
     /// # Errors
     /// The log is poisoned, or the close could not be committed; the next owner recovers.
@@ -161,14 +162,14 @@ impl CursorLog {
         answer.await.unwrap_or_else(|_| Err(self.failure().into()))
     }
 
-    /// These bookies are said to be gone: a member of the open ledger among them is asked, and replaced if it does not answer as
-    /// who it was.
+    /// Reports bookies that are suspected to be down. The writer probes those in the open ledger's ensemble,
+    /// and replaces any that does not respond with its expected identity.
     pub fn probe(&self, suspects: Arc<Vec<Suspect>>) {
         self.handle.0.queue.lock().suspects.push(suspects);
         self.handle.0.wake.notify_one();
     }
 
-    /// Whether it takes nothing any more: open it again.
+    /// Whether the log is poisoned or closed, and must be opened again.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.handle.0.queue.lock().failed.is_some()

@@ -1,12 +1,13 @@
-//! [`CursorLog`]: the durable cursors of one bundle in one chain of ordinary ledgers.
+//! The cursor log: the durable cursors of one bundle, stored in one chain of ordinary ledgers.
 //!
-//! Owner: the broker that owns the bundle; one task per log owns the writer, everyone else holds a clonable handle. What is
-//! queued while an append is on its way goes out as the next append (natural batching, no timer); an idle log writes nothing,
-//! and a log that never had a cursor has no ledger. A request is answered once it is durable on its ack quorum.
+//! The broker that owns the bundle runs one task per log, and topics hold clonable [`CursorLog`] handles.
+//! Requests that are queued while an append is in flight form the next append (group commit, without a
+//! timer). A request completes once it is durable on the ack quorum. An idle log writes nothing, and a log
+//! that never had a cursor has no ledger.
 //!
-//! Any failure of the writer or a lost race in metadata poisons the handle: every call then fails with the same reason, and the
-//! bundle's owner opens the log anew. This is simpler to trust than going on: what a failed append left behind is decided by
-//! recovery alone.
+//! A writer failure or a metadata conflict poisons the log: every later call fails with the same error, and
+//! the bundle's owner opens the log again. Ledger recovery is therefore the only code that decides what a
+//! failed append left behind.
 
 mod deps;
 mod error;

@@ -1,5 +1,5 @@
-//! Opening a cursor log: close what a dead owner left open, then replay all listed ledgers. Nothing is guessed: an entry that
-//! cannot be read now fails the opening, which its caller repeats.
+//! Opens a cursor log: recovers the ledger that the previous owner left open, then replays all ledgers. If
+//! any entry is unreadable, the open fails and the caller retries.
 
 use super::deps::{ATTEMPTS, BACKOFF, Deps};
 use super::salvage;
@@ -18,7 +18,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 /// Why a log could not be opened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Metadata failed.
+    /// The metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetaError),
     /// The log's record cannot be read.
@@ -32,25 +32,25 @@ pub enum OpenError {
     Read {
         /// The ledger.
         ledger: LedgerId,
-        /// Why.
+        /// The cause.
         error: ReadError,
     },
     /// An entry of the log is of another kind.
     #[error("entry {1} of ledger {0} is no cursor log entry")]
     NotOurs(LedgerId, EntryId),
-    /// The log is damaged.
+    /// The log is corrupt.
     #[error(transparent)]
     Replay(#[from] ReplayError),
-    /// Another owner is at work on the log, or this process does not own the bundle.
+    /// Another owner is writing the log, or this process does not own the bundle.
     #[error("cursor log has another owner")]
     Lost,
 }
 
-/// A log as it was found.
+/// A replayed log.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) chain: Chain,
-    /// Of the record; `None` when there is none yet.
+    /// Revision of the log's record. `None` if there is no record yet.
     pub(super) revision: Option<Revision>,
     pub(super) cursors: Cursors,
 }
@@ -61,7 +61,7 @@ pub(super) async fn open(deps: &Deps, bundle: &Bundle) -> Result<Opened, OpenErr
     loop {
         let (chain, revision) = closed_chain(deps, &key).await?;
         let replayed = replay_all(deps, &chain).await;
-        // A ledger that was moved meanwhile is where the record says by now.
+        // Repair may have moved a ledger during the replay. Retry with the current record.
         if matches!(replayed, Err(OpenError::Read { .. }))
             && rounds.next().is_some()
             && has_moved(deps, &key, revision).await?
@@ -77,7 +77,7 @@ async fn has_moved(deps: &Deps, key: &str, since: Option<Revision>) -> Result<bo
     Ok(deps.metadata.get(key).await?.map(|stored| stored.mod_revision) != since)
 }
 
-/// The cursors that were replayed, or what is left of them where something may be gone for good.
+/// The replayed cursors. If the log may be affected by an accepted data loss, salvages what remains.
 async fn settled(
     deps: &Deps,
     bundle: &Bundle,
@@ -89,7 +89,7 @@ async fn settled(
     }
     let mut cursors = match replayed {
         Ok(replay) if !replay.is_cut() => replay.finish(),
-        // An entry that does not exist: deleted by a history that is forgotten, since older metadata were accepted.
+        // `NoSuchEntry` means that the metadata was rolled back to before the ledger's deletion.
         Ok(_)
         | Err(
             OpenError::Read { error: ReadError::Lost(_) | ReadError::NoSuchEntry(_), .. }
@@ -113,7 +113,7 @@ async fn replay_all(deps: &Deps, chain: &Chain) -> Result<Replay, OpenError> {
     Ok(replay)
 }
 
-/// The record, with its open ledger closed.
+/// Reads the log's record, after recovering and closing its open ledger.
 async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>), OpenError> {
     for nth in 0..ATTEMPTS {
         let Some(stored) = deps.metadata.get(key).await? else { return Ok((Chain::default(), None)) };
@@ -123,11 +123,12 @@ async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>
             Ok(recovered) => {
                 let mut next = chain.closed(recovered.closed.clone());
                 next.op_id = deps.rng.lock().next_u64();
-                // Whatever comes of it is seen when the record is read again.
+                // The next read of the record shows whether this committed.
                 fold(deps, key, &next, stored.mod_revision, recovered).await?;
                 continue;
             }
-            // Folded meanwhile, undecided or contested: look again. The last attempt tells why not.
+            // The ledger may have been closed by someone else, or recovery may succeed later. Retry, and
+            // return the last attempt's error.
             Err(error) if nth + 1 == ATTEMPTS => return Err(error.into()),
             Err(error) => tracing::debug!(ledger = %open, %error, "cursor log not recovered yet"),
         }

@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
-/// Called once, from the log's task or the caller's; must not block.
+/// A completion callback. Called once, on the log's task or the caller's; must not block.
 pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
-/// A delta that found the queue full: mark it dirty again (`AckState::restore_delta`) and come back later.
+/// A delta that was rejected because the queue is full. Pass it to `AckState::restore_delta` and retry later.
 pub struct QueueFull {
     /// What was not queued.
     pub delta: Delta,
@@ -28,7 +28,7 @@ impl std::fmt::Debug for QueueFull {
     }
 }
 
-/// A callback that is called in any case: dropped unanswered, it tells that the log is closed.
+/// A callback that is always called. If it is dropped without a result, it reports that the log is closed.
 pub(super) struct Reply(Option<Done>);
 
 impl Reply {
@@ -71,7 +71,7 @@ pub(super) struct Queue {
     pub(super) commands: Vec<Command>,
     pub(super) bytes: usize,
     pub(super) events: Vec<WriterEvent>,
-    /// Bookies that are said to be gone.
+    /// Bookies that are suspected to be down.
     pub(super) suspects: Vec<Arc<Vec<Suspect>>>,
     pub(super) failed: Option<Failed>,
     /// No handle is left.

@@ -1,12 +1,16 @@
-//! A cursor log that lost something, and the loss was accepted: the only copy of it went.
+//! Restores cursors from a log that lost its only copy of some entries, after an operator accepted the loss.
 //!
-//! What is left is a state that was true once if only the end of the log is gone; every subscription in it goes on from there, and gets some
-//! messages again. A log with a hole, or without the end of the snapshot that it begins with, tells no state: the subscriptions that are
-//! left by name begin at the earliest message that their topic still has. Either way there may have been subscriptions of which nothing
-//! is left. For them every topic of the bundle gets the subscription `lost-cursors` at its earliest message: it keeps what they have not
-//! acknowledged, and while it is there a durable subscription that is made begins where it stands. Nothing is skipped, much may come again.
+//! The result may redeliver many messages but never skips one:
 //!
-//! All of it follows from what is stored, so it is the same at each opening until the log's next ledger makes it durable.
+//! - If only the end of the log is lost, the rest is a valid earlier state. Subscriptions resume from there.
+//! - If the log has a gap, or its snapshot is incomplete, no position can be trusted. Every subscription
+//!   whose name survives restarts at its topic's earliest message.
+//! - In both cases whole subscriptions may be gone. So every topic of the bundle gets the [`LOST_CURSORS`]
+//!   subscription at its earliest message. While that exists, new durable subscriptions start at its
+//!   position.
+//!
+//! The result depends only on stored data. Each open computes it again, until the snapshot in the log's next
+//! ledger makes it durable.
 
 use super::deps::Deps;
 use crate::cursor::log_state::Cursors;
@@ -22,20 +26,20 @@ use geminga_common::metadata::MetaError;
 use geminga_common::names::{Bundle, SubscriptionName};
 use std::collections::BTreeMap;
 
-/// The subscription that keeps everything a topic still has after its bundle's cursor log lost something: what subscriptions of which
-/// nothing is known any more have not acknowledged must neither be trimmed nor skipped. It is an ordinary one; a person deletes it once
-/// all subscribers are back.
+/// The subscription that retains all of a topic's messages after its bundle's cursor log lost data. It stops
+/// trimming from removing messages that a forgotten subscription has not acknowledged. It is an ordinary
+/// subscription, which the operator deletes once all subscribers have reconnected.
 pub const LOST_CURSORS: &str = "lost-cursors";
 
 const PAGE: usize = 256;
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// The earliest there is: every topic's floor settles at its own first message.
+/// The lowest possible floor. It resolves to each topic's first message.
 fn earliest() -> Acked {
     Acked::below(Position::new(LedgerId(0), EntryId(0)))
 }
 
-/// Names that are left, from whatever entries are.
+/// Collects the cursors that the surviving entries mention.
 #[derive(Default)]
 pub(super) struct Salvage {
     cursors: BTreeMap<CursorId, Cursor>,
@@ -43,7 +47,7 @@ pub(super) struct Salvage {
 }
 
 impl Salvage {
-    /// Takes an entry's payload; one that does not make sense tells nothing.
+    /// Processes one entry. An entry that cannot be decoded is ignored.
     fn entry(&mut self, payload: &[u8]) {
         for record in record::decode(payload).unwrap_or_default() {
             match record {
@@ -58,7 +62,7 @@ impl Salvage {
                         cursor.image.properties = properties;
                     }
                 }
-                // Whoever it speaks of, its number is taken.
+                // The cursor may be unknown, but its id must not be reused.
                 Record::Delta(id, _) | Record::Reset(id, _) => {
                     self.next_id = self.next_id.max(id.0.saturating_add(1));
                 }
@@ -67,7 +71,7 @@ impl Salvage {
         }
     }
 
-    /// All of them, at the earliest; of two with one name the later.
+    /// Returns all cursors, reset to the earliest position. If two have the same name, the newer one wins.
     fn finish(self) -> Cursors {
         let mut by_name: BTreeMap<(TopicId, SubscriptionName), Cursor> = BTreeMap::new();
         for (_, cursor) in self.cursors {
@@ -77,14 +81,14 @@ impl Salvage {
         for mut cursor in by_name.into_values() {
             cursor.image.acked = earliest();
             cursor.image.ack_properties.clear();
-            // Numbers and names are each there once.
+            // This cannot fail, because ids and names are unique here.
             let _taken = cursors.apply(&Record::Create(Box::new(cursor)));
         }
         cursors
     }
 }
 
-/// Reads what is left, passing what is lost.
+/// Reads all surviving entries and skips the lost ones.
 pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cursors, (LedgerId, ReadError)> {
     let mut salvage = Salvage::default();
     for ledger in ledgers {
@@ -120,7 +124,7 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
     Ok(salvage.finish())
 }
 
-/// Gives every topic of the bundle the subscription that keeps what it has.
+/// Adds the [`LOST_CURSORS`] subscription to every topic of the bundle.
 pub(super) async fn keep_all(deps: &Deps, bundle: &Bundle, cursors: &mut Cursors) -> Result<(), MetaError> {
     let Ok(name) = SubscriptionName::parse(LOST_CURSORS) else { return Ok(()) };
     let mut topics = 0_u64;
@@ -190,12 +194,12 @@ mod tests {
     #[test]
     fn every_name_that_is_left_begins_at_the_earliest() {
         let mut salvage = Salvage::default();
-        // The beginning of the snapshot is gone, and who was made where the hole is.
+        // The start of the snapshot is lost, and so is the creation of cursor 90.
         take(&mut salvage, &[Record::State(cursor(2, 1, "a", 40)), Record::State(cursor(3, 1, "b", 9))]);
         let floor = Position::new(LedgerId(5), EntryId(77));
         let delta = Delta { floor, holes: Default::default(), batches: Vec::new(), ack_properties: None };
         take(&mut salvage, &[Record::Delta(CursorId(90), delta), Record::Delete(CursorId(3))]);
-        // Its deletion was lost, and it was made again.
+        // The deletion of "a" is lost, and it was created again.
         take(&mut salvage, &[Record::Create(cursor(4, 1, "a", 50)), Record::Create(cursor(5, 2, "a", 1))]);
         salvage.entry(b"not an entry");
         let cursors = salvage.finish();

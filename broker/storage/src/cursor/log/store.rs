@@ -1,7 +1,7 @@
-//! Transactions on a cursor log's record, and what follows from them: dropping ledgers that a snapshot made superfluous.
+//! Transactions on a cursor log's metadata record, and deletion of the ledgers that a snapshot made obsolete.
 //!
-//! A condition that does not hold need not mean another owner: a repairer moves members of closed ledgers in the record and leaves
-//! its op id alone. Such a write is taken over, and the change is made anew over it.
+//! A failed condition does not always mean another owner. The repair task replaces ensemble members of closed
+//! ledgers and leaves the op id unchanged. Such a write is adopted, and the transaction is tried again.
 
 use super::deps::{ATTEMPTS, BACKOFF, Deps};
 use super::error::Failed;
@@ -12,13 +12,13 @@ use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
 use tokio_util::sync::CancellationToken;
 
-/// Why a transaction was not carried out.
+/// Why a transaction was not committed.
 enum NotCommitted {
-    /// The log is over.
+    /// The log has failed permanently.
     Failed(Failed),
-    /// Metadata is away: nothing was written.
+    /// The metadata store is unavailable, and the record is unchanged.
     Unavailable,
-    /// A repairer had written; that is taken over, nothing of ours was written.
+    /// The repair task wrote first. Its write was adopted, and ours was not applied.
     Repaired,
 }
 
@@ -28,10 +28,10 @@ impl From<Failed> for NotCommitted {
     }
 }
 
-/// A transaction that was carried out.
+/// The revisions that a committed transaction produced.
 struct Written {
     record: Revision,
-    /// Revision of the record of the ledger that was opened with it.
+    /// Revision of the new ledger's record, if a ledger was opened.
     ledger: Revision,
 }
 
@@ -90,7 +90,7 @@ impl ChainStore {
             match self.commit_once(next, txn).await {
                 Ok(_) => {}
                 Err(NotCommitted::Failed(failed)) => return Err(failed),
-                // Planned anew: a tombstone names who holds the ledger by now.
+                // Build the transaction again, so that the tombstones name the new ensembles.
                 Err(NotCommitted::Repaired) => continue,
                 Err(NotCommitted::Unavailable) => return Ok(()),
             }
@@ -100,7 +100,8 @@ impl ChainStore {
         Ok(())
     }
 
-    /// Tells the bookies, beside everything else. What they do not confirm keeps its tombstone: any deleter may finish it.
+    /// Deletes ledgers from bookies in the background. An unconfirmed deletion leaves its tombstone for the
+    /// sweep.
     fn delete(&self, gone: Vec<ClosedLedger>) {
         let deps = self.deps.clone();
         self.deps.tasks.spawn(format!("cursor log deletes {}", self.bundle), OnFailure::Log, async move {
@@ -109,7 +110,7 @@ impl ChainStore {
                     deps.tombstones_left.notify_one();
                     continue;
                 }
-                // A ledger that was closed with repair due still has a record of its own.
+                // A ledger that was closed while under-replicated still has its own record.
                 let (tombstone, record) = (deps.keys.tombstone(ledger.id), deps.keys.ledger(ledger.id));
                 let ops = vec![Op::delete(tombstone), Op::delete(record)];
                 if let Err(error) = deps.metadata.txn(Txn { compares: Vec::new(), ops }).await {
@@ -120,7 +121,7 @@ impl ChainStore {
         });
     }
 
-    /// Commits until the outcome is known; the answer is the revision of the ledger that was opened.
+    /// Commits `next` together with `txn`, with retries. Returns the revision of the new ledger's record.
     pub(super) async fn commit(&mut self, mut next: Chain, txn: Txn) -> Result<Revision, Failed> {
         for nth in 0..ATTEMPTS {
             match self.commit_once(next.clone(), txn.clone()).await {
@@ -134,7 +135,7 @@ impl ChainStore {
         Err(Failed::Unavailable)
     }
 
-    /// Puts `next` over the record, together with `txn`.
+    /// Makes one attempt to commit `next` together with `txn`.
     async fn commit_once(&mut self, mut next: Chain, mut txn: Txn) -> Result<Written, NotCommitted> {
         next.op_id = self.deps.rng.lock().next_u64();
         txn.compares.push(match self.revision {
@@ -157,7 +158,7 @@ impl ChainStore {
         Ok(written)
     }
 
-    /// Whose write the record is, when a condition did not hold or the answer was lost: it tells by its op id.
+    /// After a failed condition or a lost response, reads the record. Its op id shows who wrote it.
     async fn read_back(&mut self, next: &mut Chain, in_doubt: bool) -> Result<Written, NotCommitted> {
         for nth in 0..ATTEMPTS {
             match self.resolve(next, in_doubt).await {
@@ -182,7 +183,8 @@ impl ChainStore {
         let found = stored.and_then(|stored| Chain::decode(&stored.value).ok());
         if let (Some(found), Some(record)) = (&found, revision) {
             if found.op_id == next.op_id {
-                // The revision may be a repairer's: the ledger's own is asked for.
+                // The log record's revision may come from a later repair, so read the ledger record's own
+                // revision.
                 let ledger = match next.open {
                     Some(id) => self.deps.metadata.get(&self.deps.keys.ledger(id)).await?,
                     None => None,
@@ -196,8 +198,8 @@ impl ChainStore {
                 return Ok(Err(NotCommitted::Repaired));
             }
         }
-        // The transaction may still be on its way; a second try at the same revision cannot hurt then: only one of the two can
-        // win, and the loser reads the other's op id and stops.
+        // The transaction may still be in flight. A second attempt at the same revision is safe: only one of
+        // the two can commit, and the loser reads the other's op id and stops.
         Ok(if in_doubt && revision == self.revision { Err(NotCommitted::Unavailable) } else { lost })
     }
 }

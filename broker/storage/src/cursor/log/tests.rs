@@ -1,4 +1,4 @@
-//! Stories of whole logs over bookies and metadata in memory, with crashes at every metadata step.
+//! Cursor logs on in-memory bookies and metadata, with a crash at every metadata step.
 
 mod repair;
 
@@ -33,14 +33,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// What happens at a transaction of the cursor log.
+/// The crash injected at a transaction of the cursor log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Crash {
-    /// It is not carried out, nor is anything later.
+    /// This transaction and all later ones fail.
     Before,
-    /// It is carried out; nobody learns it, and nothing later is carried out.
+    /// The transaction commits but its response is lost, and all later ones fail.
     After,
-    /// It is carried out and answered, and all bookies are gone.
+    /// The transaction succeeds, and then all bookies become unreachable.
     ThenNoBookies,
 }
 
@@ -50,11 +50,11 @@ struct Plan {
     seen: usize,
     down: bool,
     unknown_once: Option<bool>,
-    /// A repairer writes right after the transaction of which nobody learns.
+    /// Whether a repair follows directly after the transaction whose response is lost.
     then_repaired: bool,
 }
 
-/// Metadata that fails as planned.
+/// A metadata store with injected failures.
 struct Faulty {
     inner: MemoryStore,
     plan: Mutex<Plan>,
@@ -130,7 +130,7 @@ struct World {
     store: Arc<Faulty>,
     config: Config,
     runs: std::cell::Cell<u64>,
-    /// Older metadata were accepted; this was the highest ledger by then.
+    /// The highest ledger id at the time a metadata rollback was accepted.
     older: std::cell::Cell<Option<LedgerId>>,
 }
 
@@ -147,7 +147,7 @@ impl World {
         Self { bookies, store, config, runs: Default::default(), older: Default::default() }
     }
 
-    /// A process: its own ledger client and tasks.
+    /// The dependencies of a new process, with its own ledger client and tasks.
     fn deps(&self) -> Deps {
         self.runs.set(self.runs.get() + 1);
         let (keys, tasks) = (Keys::new("test"), TaskGroup::new());
@@ -220,7 +220,7 @@ fn image() -> CursorImage {
     }
 }
 
-/// One ledger, 1, of so many entries.
+/// A topic whose only ledger, id 1, has this many entries.
 struct One(u64);
 
 impl Log for One {
@@ -429,7 +429,7 @@ async fn an_unknown_outcome_is_read_back() {
     }
 }
 
-/// Acks and rolls until the crash; answers what was told to be durable, and all that was asked for.
+/// Acks and rolls over until the crash. Returns what was reported durable, and everything that was requested.
 async fn work_until_crash(world: &World, log: &CursorLog) -> Vec<(String, Acked, Acked)> {
     let entries = One(100_000);
     let mut told: Vec<(String, Acked, Acked)> = Vec::new();
@@ -492,8 +492,8 @@ async fn a_crash_at_any_step_keeps_what_was_told_durable() {
     }
 }
 
-/// Mutant 21: a crash between the cursor's move in memory and its persistence. What the stored cursor points at must still be
-/// there.
+/// Crashes after a cursor moved in memory but before that was persisted. Returns whether an entry that the
+/// stored cursor needs was trimmed.
 async fn trimmed_below_the_stored_cursor() -> bool {
     let world = World::new(1 << 20);
     let (log, tasks) = world.open().await;

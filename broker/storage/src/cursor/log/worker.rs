@@ -1,8 +1,9 @@
-//! The task of a cursor log: owns its writer and its record.
+//! The task of a cursor log. It owns the ledger writer and the in-memory copy of all cursors.
 //!
-//! One group is on its way at a time; what is queued meanwhile is the next. A roll replaces a group: the snapshot that begins
-//! the new ledger holds what the group would have told, so the group is durable when the snapshot is. The old ledgers go only
-//! after that (steps in [`super::chain`]). Metadata is called for rolls only.
+//! One group commit is in flight at a time, and the requests queued meanwhile form the next. When a rollover
+//! is due, the snapshot at the start of the new ledger already contains the group's changes, so the group is
+//! not written separately. Old ledgers are deleted only after the snapshot is durable;
+//! [`crate::cursor::chain`] lists the steps. Only rollovers and the final close access the metadata store.
 
 use super::deps::{ATTEMPTS, Deps};
 use super::error::{Failed, WriteError};
@@ -23,22 +24,22 @@ use geminga_common::names::Bundle;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A roll or drop that could not be done is tried again after this.
+/// Delay before a failed rollover or deletion is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// How long slow replicas are waited for before a ledger closes; what they lack is then left to repair.
+/// How long a closing ledger waits for slow replicas. Repair copies what they still lack afterwards.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
-/// Bytes of a snapshot on their way at a time, below what a writer lets a replica lag.
+/// Maximum snapshot bytes in flight. It is below the lag that the writer allows a replica.
 const SLICE_BYTES: usize = 2 << 20;
 
 type Answer = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
-/// What is on its way together.
+/// A group commit in flight: its last entry, and the callbacks that wait for it.
 struct Group {
     last: EntryId,
     answers: Vec<Answer>,
 }
 
-/// Records to be appended, and whom to tell.
+/// The records and callbacks collected for the next group commit.
 #[derive(Default)]
 struct Batch {
     records: Vec<Record>,
@@ -96,7 +97,7 @@ impl Worker {
                     break failed;
                 }
             }
-            // A group on its way is waited for first: its end wakes.
+            // No timer is needed while a group is in flight, because its completion wakes the task.
             let roll_at = self.repair_roll.due().filter(|_| self.group.is_none());
             let roll_at = roll_at.map(|due| due.max(self.retry_at));
             let roll_in = roll_at.map(|at| at.saturating_sub(self.now()));
@@ -110,7 +111,7 @@ impl Worker {
         self.fail(&failed);
     }
 
-    /// Poisons the handle and answers everyone.
+    /// Poisons the log and fails all pending requests.
     fn fail(&mut self, failed: &Failed) {
         let commands = {
             let mut queue = self.shared.queue.lock();
@@ -161,7 +162,7 @@ impl Worker {
         }
     }
 
-    /// Applies a command to the cursors; what must be durable for its answer goes into the batch.
+    /// Applies a command to the in-memory cursors, and adds its record and callback to the batch.
     fn apply(&mut self, command: Command, batch: &mut Batch) {
         match command {
             Command::Create { topic, subscription, image, reply } => {
@@ -194,13 +195,13 @@ impl Worker {
         }
     }
 
-    /// Sends the records on their way, rolling first if it is time.
+    /// Appends the records, or rolls over instead if that is due.
     async fn write(&mut self, records: Vec<Record>, answers: Vec<Answer>) -> Result<(), Failed> {
         if records.is_empty() {
             answers.into_iter().for_each(|answer| answer(Ok(())));
             return Ok(());
         }
-        // From here on the answers are the group's: a failure answers them with its reason.
+        // Store the callbacks in the group first, so that a failure below reports its cause to them.
         self.group = Some(Group { last: EntryId(u64::MAX), answers });
         if self.roll_is_due() && self.roll().await? {
             let group = self.group.take().expect("set above");
@@ -243,7 +244,7 @@ impl Worker {
         Ok(EntryId(first.0 + count - 1))
     }
 
-    /// Feeds the writer's events to it.
+    /// Passes queued events and suspects to the writer, and returns its progress.
     fn poll_writer(&mut self) -> Result<Option<Progress>, Failed> {
         let (events, suspects) = {
             let mut queue = self.shared.queue.lock();
@@ -267,7 +268,7 @@ impl Worker {
         }
     }
 
-    /// Waits until the writer has reached so far; false at the limit.
+    /// Waits until the writer's progress satisfies `reached`. Returns false if `limit` elapses first.
     async fn wait(
         &mut self,
         limit: Option<Duration>,
@@ -291,13 +292,14 @@ impl Worker {
         }
     }
 
-    /// A ledger that lacks copies from before is given up for a snapshot, which has all of its own.
+    /// Replaces an under-replicated ledger by a new one with a snapshot. The old one is deleted instead of
+    /// repaired.
     async fn roll_for_repair(&mut self) -> Result<(), Failed> {
         let now = self.now();
         if self.writer.is_none() || !self.repair_roll.is_due(now) || now < self.retry_at {
             return Ok(());
         }
-        // What cannot be dropped or rolled now sets the time of the next try.
+        // If either step cannot complete now, it sets `retry_at`.
         self.drop_obsolete().await?;
         if !self.store.has_obsolete() {
             tracing::info!(bundle = %self.store.bundle, reason = "repair_due", "cursor log rolls early");
@@ -308,7 +310,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Opens a new ledger with a snapshot in it, and drops the others. False: not possible now, go on with the old one.
+    /// Opens a new ledger, writes a snapshot to it and drops the old ledgers. Returns false if no ledger can
+    /// be created now; the old one then stays in use.
     async fn roll(&mut self) -> Result<bool, Failed> {
         let Some(plan) = self.prepare().await? else {
             self.retry_at = self.now() + RETRY_AFTER;
@@ -329,7 +332,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// Chooses a ledger. Without an open one it must be had; else it can wait.
+    /// Plans the next ledger. If one is still open, a failure returns `None`. Otherwise it is retried.
     async fn prepare(&mut self) -> Result<Option<CreatePlan>, Failed> {
         for nth in 0..ATTEMPTS {
             match self.store.deps.ledgers.allocate_id(self.store.chain().last()).await {

@@ -1,4 +1,4 @@
-//! Golden bytes, round trips, damage.
+//! Golden bytes, round trips and corrupt input.
 
 use super::*;
 use crate::cursor::log_state::{Cursors, Replay};

@@ -1,10 +1,10 @@
-//! Scripts, and a naive model: the set of acked entries and the set of acked messages.
+//! Scripted tests, and a comparison with a naive model that stores the acked messages as sets.
 
 use super::*;
 use crate::cursor::slots::Span;
 use proptest::prelude::*;
 
-/// A chain of ledgers: how many entries each holds; ids 10, 20, 30, …
+/// A chain of ledgers with ids 10, 20, 30 and so on, given by their entry counts.
 #[derive(Clone, Debug)]
 struct Chain(Vec<u64>);
 
@@ -212,7 +212,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Every entry is a batch of 8; a model entry holds the bits that are not acked, and 0 when it is acked whole.
+/// Every entry is a batch of 8. The model stores each entry's unacked bits, so 0 means fully acked.
 struct Model {
     left: BTreeMap<Position, u8>,
 }

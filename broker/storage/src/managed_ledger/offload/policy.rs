@@ -7,27 +7,29 @@ use geminga_offload::key::AttemptId;
 use geminga_offload::state::Offload;
 use std::collections::BTreeMap;
 
-/// What policies and people ask about offloading.
+/// The offload policy of a topic, with manual requests and the upload in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rules {
-    /// Ledgers are offloaded, oldest first, while the topic has more bytes than this on bookies and behind; `None` is never.
+    /// Ledgers are offloaded, oldest first, until at most this many bytes follow the last offloaded one.
+    /// `None` disables the size threshold.
     pub bytes_max: Option<u64>,
-    /// Ledgers closed longer ago than this, in ms, are offloaded; `None` is never.
+    /// Ledgers that were closed longer ago than this, in ms, are offloaded. `None` disables the age
+    /// threshold.
     pub age_max_ms: Option<u64>,
     /// How long offloaded ledgers also stay on bookies, ms.
     pub lag_ms: u64,
-    /// Everything before this ledger is to be offloaded, because somebody asked for it.
+    /// A manual request to offload all ledgers before this one.
     pub before: Option<LedgerId>,
-    /// Everything up to this ledger was in the store once, and is to be again.
+    /// All ledgers up to this one were offloaded before and must be uploaded again.
     pub again: Option<LedgerId>,
-    /// The first and last of the ledgers that are being uploaded here.
+    /// The first and last ledger of the upload that this broker is running.
     pub uploading: Option<(LedgerId, LedgerId)>,
-    /// Which ledgers go together.
+    /// The rule for packing small ledgers into one object.
     pub together: Together,
 }
 
 impl Rules {
-    /// Whether by these something is to be done about a chain of closed ledgers that nobody has open.
+    /// Whether any offload work is due for a topic that has these closed ledgers and is not loaded.
     pub fn has_due(&self, segments: &[Segment], now_ms: u64) -> bool {
         let due = due(segments, 0, self, now_ms, |_| None);
         !(due.unfinished.is_empty() && due.releases.is_empty() && due.upload.is_empty())
@@ -38,30 +40,32 @@ impl Rules {
     }
 }
 
-/// So many closed ledgers.
+/// A number of closed ledgers and their size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Amount {
     /// Number of ledgers.
     pub ledgers: u64,
-    /// Of all of them together.
+    /// Their total size in bytes.
     pub bytes: u64,
 }
 
-/// What is to be done now.
+/// The offload work that is due.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Due {
-    /// Attempts that nobody here works at, each by all of its ledgers.
+    /// Interrupted upload attempts, each given as the list of its ledgers.
     pub unfinished: Vec<Vec<LedgerId>>,
-    /// Ledgers whose bookie copies are to go, once their objects were looked at.
+    /// Ledgers to delete from bookies, after their objects have been verified.
     pub releases: Vec<LedgerId>,
     /// The next ledgers to upload, as one object.
     pub upload: Vec<LedgerId>,
-    /// When time alone makes something due, ms since 1970.
+    /// When more work becomes due without any other change, in ms since 1970.
     pub wake_ms: Option<u64>,
 }
 
-/// Decides over a chain of closed ledgers, oldest first. One that failed is `passed_over` until a time, then goes by itself once no
-/// other is left to go: it holds up nothing newer.
+/// Computes the work that is due for a chain of closed ledgers, oldest first.
+///
+/// `retry_at` gives the retry time of a ledger whose upload failed. Such a ledger is skipped until then, and
+/// is retried on its own when no other upload is due, so it never blocks newer ledgers.
 pub fn due(
     segments: &[Segment],
     open_bytes: u64,
@@ -72,16 +76,16 @@ pub fn due(
     let mut due = Due::default();
     let mut wake = |at_ms: u64| due.wake_ms = Some(due.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     let mut behind = open_bytes + segments.iter().map(Segment::bytes).sum::<u64>();
-    // Ended together, as they were prepared.
+    // The ledgers of one attempt were prepared together and must be finished together.
     let mut left: BTreeMap<AttemptId, Vec<LedgerId>> = BTreeMap::new();
     let (mut next, mut upload, mut again) = (Collecting::default(), None, None);
     for segment in segments {
-        // As in Pulsar: all that is newer counts, this ledger included, wherever it is.
+        // As in Pulsar, the size counts this ledger and all newer ones, offloaded or not.
         let over = rules.bytes_max.is_some_and(|max| behind > max);
         behind -= segment.bytes();
         let mut goes = None;
         match &segment.offload {
-            // An attempt of another owner, or of an earlier life of this one.
+            // An attempt that a previous owner, or an earlier load of this topic, left behind.
             Offload::Prepared(attempt) if !rules.is_uploading(segment.id()) => {
                 left.entry(attempt.id).or_default().push(segment.id());
             }
@@ -119,7 +123,7 @@ pub fn due(
             Ok(ledgers) => due.upload = ledgers,
             Err(at_ms) => wake(at_ms),
         }
-        // Somebody who asked waits for one attempt of each, not for the next ones.
+        // A manual request waits for one attempt per ledger, not for retries.
         if due.upload.is_empty() && rules.before.is_none() {
             due.upload.extend(again);
         }
@@ -128,7 +132,7 @@ pub fn due(
     due
 }
 
-/// Ledgers that are to go, oldest first, until there are enough for an object.
+/// Collects consecutive small ledgers, oldest first, until they fill an object.
 #[derive(Debug, Default)]
 struct Collecting {
     ledgers: Vec<LedgerId>,
@@ -138,12 +142,12 @@ struct Collecting {
 }
 
 impl Collecting {
-    /// Takes the next ledger of the chain, which goes (and was asked for by somebody) or does not. Answers an upload that nothing
-    /// can be added to.
+    /// Considers the next ledger of the chain. `goes` is `None` if it is not due, and otherwise says whether
+    /// it was requested manually. Returns an upload once nothing more can be added to it.
     fn take(&mut self, segment: &Segment, goes: Option<bool>, rule: &Together) -> Option<Vec<LedgerId>> {
         let is_small = segment.bytes() < rule.below;
         let Some(is_asked) = goes else {
-            // One that does not go yet may later; one that is in the store, or on its way, ends what is consecutive.
+            // A small ledger that is not due yet may join later. Any other ledger ends the consecutive run.
             let may_go_later = is_small && segment.offload == Offload::Bookies;
             return if may_go_later { None } else { self.cut() };
         };
@@ -160,12 +164,13 @@ impl Collecting {
         is_full.then(|| std::mem::take(&mut self.ledgers))
     }
 
-    /// What comes next is not consecutive to them: those there are go.
+    /// Ends the run and returns the collected ledgers, if any.
     fn cut(&mut self) -> Option<Vec<LedgerId>> {
         Some(std::mem::take(&mut self.ledgers)).filter(|ledgers| !ledgers.is_empty())
     }
 
-    /// No ledger is left that could be added now: what goes, or when it does although no other came, ms since 1970.
+    /// Called at the end of the chain. Returns the ledgers to upload now, or else the time (ms since 1970) at
+    /// which they are uploaded even if no more join them.
     fn end(self, rule: &Together, now_ms: u64) -> Result<Vec<LedgerId>, u64> {
         let at_ms = self.oldest_ms.saturating_add(rule.age_ms);
         if self.ledgers.is_empty() || self.is_asked || at_ms <= now_ms {

@@ -19,7 +19,7 @@ const CHECK_BYTES: usize = 4 << 20;
 pub struct LedgerReader {
     source: LedgerSource,
     last: EntryId,
-    /// Where entries are made ready for the store.
+    /// The pool on which checksums are computed for the upload.
     lane: Lane,
 }
 
@@ -28,10 +28,10 @@ impl LedgerReader {
         Self { source, last, lane }
     }
 
-    /// Makes sure that everything of the ledger can be read.
+    /// Reads the whole ledger to check that it is readable.
     ///
     /// # Errors
-    /// What cannot.
+    /// The first read that fails.
     pub async fn read_whole(&self) -> Result<(), ReadError> {
         let mut next = EntryId(0);
         while next <= self.last {

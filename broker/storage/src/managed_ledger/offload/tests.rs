@@ -1,4 +1,4 @@
-//! Which ledgers are due, by size, by age, by hand, and what happens to those on their way.
+//! Which ledgers are due for offloading by size, by age and by manual request.
 
 use super::super::state::Segment;
 use super::*;
@@ -23,7 +23,7 @@ const NOTHING: Rules = Rules {
     together: Together { below: 0, size: 0, age_ms: 0 },
 };
 
-/// None of them has failed.
+/// As the real function, with no failed uploads.
 fn due(segments: &[Segment], open_bytes: u64, rules: &Rules, now_ms: u64) -> Due {
     super::due(segments, open_bytes, rules, now_ms, |_| None)
 }
@@ -97,7 +97,7 @@ fn a_strange_attempt_is_ended_and_copies_go_after_the_lag() {
     assert_eq!((late.unfinished, late.releases, late.wake_ms), (vec![], vec![LedgerId(1)], None));
 }
 
-/// Ledgers of 100 bytes go together, 250 bytes or 10 seconds at a time.
+/// Ledgers of 100 bytes are packed together until there are 250 bytes or 10 seconds have passed.
 const TOGETHER: Rules = Rules { together: Together { below: 101, size: 250, age_ms: 10_000 }, ..NOTHING };
 
 fn ids(ids: &[u64]) -> Vec<LedgerId> {
@@ -113,7 +113,7 @@ fn small_ledgers_wait_for_each_other_until_there_are_enough_or_time_has_passed()
     let early = due(&chain, 0, &rules, 10_999);
     assert_eq!((early.upload, early.wake_ms), (vec![], Some(11_000)));
     assert_eq!(due(&chain, 0, &rules, 11_000).upload, ids(&[1, 2]));
-    // Somebody who asks does not wait; nobody waits where none is to.
+    // A manual request does not wait for more ledgers, and neither does a rule without a delay.
     let asked = Rules { before: Some(LedgerId(3)), ..TOGETHER };
     assert_eq!(due(&chain, 0, &asked, 5000).upload, ids(&[1, 2]));
     let at_once = Rules { together: Together { age_ms: 0, ..TOGETHER.together }, ..rules };
@@ -131,7 +131,7 @@ fn what_is_large_or_there_already_ends_what_goes_together() {
     chain[0].offload = Offload::Released(object());
     chain[2].offload = Offload::Committed(object(), 5000);
     assert_eq!(due(&chain, 0, &rules, 5000).upload, ids(&[2]), "nothing can be added to it");
-    // Those that are not due yet may be in time: the oldest waits for them.
+    // The oldest ledger waits, because the others may become due in time to join it.
     let old = Rules { age_max_ms: Some(500), ..TOGETHER };
     let now = due(&self::chain(), 0, &old, 1500);
     assert_eq!((now.upload, now.wake_ms), (vec![], Some(2500)));
@@ -181,7 +181,7 @@ fn one_that_failed_holds_up_nothing_newer_and_goes_again_by_itself_when_its_paus
     chain[3].offload = Offload::Released(object());
     assert_eq!(due_at(&chain, &rules, 6999), Due { wake_ms: Some(7000), ..Due::default() });
     assert_eq!(due_at(&chain, &rules, 7000).upload, ids(&[2]));
-    // Nobody waits for another attempt of it; no policy, no attempt.
+    // A manual request does not retry it, and without a policy there is no retry either.
     assert_eq!(due_at(&chain, &Rules { before: Some(LedgerId(5)), ..rules }, 7000), Due::default());
     assert_eq!(due_at(&chain, &TOGETHER, 6999), Due::default());
 }

@@ -1,4 +1,4 @@
-//! A repairer moves members in the record, under the owner's feet.
+//! The repair task changes the topic record while the topic is open.
 
 use super::*;
 use geminga_bookie_client::record::RepairRange;
@@ -16,7 +16,8 @@ impl Rig {
         (state, op_id, stored.mod_revision)
     }
 
-    /// What a repairer may do: `change` closed ledgers, by compare, and leave all else as it is.
+    /// Changes closed ledgers the way a repair does: with a revision check, and without touching anything
+    /// else.
     async fn repair(&self, change: impl FnMut(&mut ClosedLedger)) {
         let txn = self.repairs(change).await;
         assert!(matches!(self.meta.inner.txn(txn).await.unwrap(), TxnOutcome::Committed(_)));
@@ -42,7 +43,7 @@ impl Rig {
         self.bookies.refs()[3].clone()
     }
 
-    /// Slot 0 of every closed ledger goes to the spare bookie, with what it holds.
+    /// Moves ensemble slot 0 of every closed ledger, with its entries, to the spare bookie.
     async fn move_to_spare(&self) {
         let (spare, bookies) = (self.spare(), self.bookies.clone());
         self.repair(|ledger| {
@@ -73,7 +74,7 @@ async fn what_a_repairer_moved_is_kept_by_every_later_change() {
     let mut owner = rig.open().await;
     owner.append(0..15).await;
     rig.move_to_spare().await;
-    // A roll, a change of the record alone, a close.
+    // Cover a rollover, a change of the record alone, and a close.
     owner.append(15..25).await;
     assert_eq!(rig.first_member().await, Some(rig.spare()));
     rig.repair(|ledger| ledger.repair.push(RepairRange { first: EntryId(0), last: None, slot: 1 })).await;
@@ -97,7 +98,8 @@ async fn a_new_owner_whose_first_write_crosses_a_repair_opens_over_it() {
     let mut rig = Rig::over(4, small());
     let mut before = rig.open().await;
     before.append(0..15).await;
-    // The record bears the last owner's epoch and op id until the new one has taken in what that one left open.
+    // The record keeps the previous owner's epoch and op id until the new owner has recovered the open
+    // ledger.
     let range = RepairRange { first: EntryId(0), last: None, slot: 1 };
     let repair = rig.repairs(|ledger| ledger.repair.push(range)).await;
     *rig.meta.crosses.lock() = Some(repair);
@@ -118,7 +120,7 @@ async fn an_answer_lost_before_a_repair_leaves_record_and_ledger_in_step() {
     owner.append(0..10).await;
     let before = rig.stored().await.2;
     rig.meta.lose.lock().push(true);
-    // The eleventh entry rolls: one ledger closes and the next opens in a transaction whose answer is lost.
+    // The eleventh entry causes a rollover, and the response to that transaction is lost.
     owner.send(10..11);
     let mut out = Vec::new();
     while rig.stored().await.2 == before {
@@ -130,7 +132,7 @@ async fn an_answer_lost_before_a_repair_leaves_record_and_ledger_in_step() {
     assert!(out.is_empty(), "{out:?}");
     rig.move_to_spare().await;
     owner.acked(1).await;
-    // The new ledger's writer knows its own record's revision, not the repairer's: it can close.
+    // The close succeeds only if the new writer has its ledger record's revision, not the repair's.
     owner.append(11..15).await;
     let token = owner.ml.roll_now();
     owner.changed(token).await.unwrap();
@@ -151,7 +153,7 @@ async fn a_tombstone_names_who_holds_the_ledger_by_now() {
     let stored = rig.meta.get(&rig.deps.keys.tombstone(p[0].ledger)).await.unwrap().unwrap();
     let (gone, _) = record::decode_tombstone(&stored.value).unwrap();
     assert_eq!(gone.fragments[0].ensemble[0], Some(rig.spare()));
-    // Deleting the topic, too.
+    // The same holds when the topic is deleted.
     owner.append(15..25).await;
     let (state, ..) = rig.stored().await;
     let second = state.segments()[0].id();
@@ -170,13 +172,13 @@ async fn a_record_that_says_more_than_a_repair_may_is_not_adopted() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     owner.append(0..15).await;
-    // Under our op id, and yet not a repair: a ledger has shrunk.
+    // The op id is ours, but this is not a repair: a ledger got shorter.
     rig.repair(|ledger| ledger.last = Some(EntryId(3))).await;
     owner.send(15..25);
     assert_eq!(owner.poisoned().await.1, PoisonReason::RecordLost);
 }
 
-/// All bookies but the spare lose what they hold of closed ledgers.
+/// Deletes the closed ledgers from all bookies except the spare.
 async fn only_the_spare_holds(rig: &Rig, owner: &mut Owner) {
     let token = owner.ml.roll_now();
     owner.changed(token).await.unwrap();
@@ -206,7 +208,7 @@ async fn a_read_that_finds_no_holder_looks_where_the_ledger_is_by_now() {
     assert_eq!(points.iter().map(|e| e.position).collect::<Vec<_>>(), [p[1], p[12]]);
     assert_story(&owner.read_all(first).await, 0, 15);
     assert_eq!(rig.gets(), gets + 1, "what one read has found all others know");
-    // And it is adopted: the next change meets no surprise.
+    // The reloaded record was adopted, so the next change does not conflict.
     assert_eq!(owner.ml.writes.record.revision, rig.stored().await.2);
 }
 

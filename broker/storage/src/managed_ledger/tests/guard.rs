@@ -1,4 +1,5 @@
-//! Owners that are no longer: the guard of every transaction, and changes that are held back while a lease is in doubt.
+//! Loss of ownership: the guard on every transaction, and changes that are postponed while the lease is in
+//! doubt.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ impl Rig {
     }
 }
 
-/// What an owner was told of its appends until it died.
+/// Runs an owner until it is poisoned. Returns the number of acknowledged entries and the reason.
 async fn told_until_dead(owner: &mut Owner) -> (usize, PoisonReason) {
     let mut acked = 0;
     let reason = owner
@@ -39,7 +40,7 @@ async fn who_no_longer_owns_the_bundle_cannot_roll() {
     let mut a = rig.owned_by("A", 1).open().await;
     a.append(0..5).await;
     put_owner(&rig, "B").await;
-    // Nobody has fenced A: what its ledger still takes is good, and its next ledger must not come to be.
+    // A is not fenced. Appends to its open ledger are valid, but it must not create another ledger.
     a.send(5..30);
     let (acked, reason) = told_until_dead(&mut a).await;
     assert_eq!(reason, PoisonReason::RecordLost);
@@ -59,7 +60,7 @@ async fn of_two_believers_only_the_one_that_fenced_is_acknowledged() {
     put_owner(&rig, "B").await;
     let mut b = rig.owned_by("B", 2).open().await;
     let between = b.append(5..8).await;
-    // A wakes and still believes.
+    // A resumes and still believes that it is the owner.
     a.send(100..110);
     let (acked, reason) = told_until_dead(&mut a).await;
     assert_eq!((acked, reason), (0, PoisonReason::Writer(AppendError::Fenced)));
@@ -68,7 +69,7 @@ async fn of_two_believers_only_the_one_that_fenced_is_acknowledged() {
     let all = b.read_all(first).await;
     assert_story(&all, 0, 12);
     assert_eq!(all[5].position, between[0]);
-    // Whoever comes with A's epoch is told that it owns nothing.
+    // Opening the topic with A's old epoch fails.
     let (tx, _mailbox) = mpsc::channel(10);
     let events: Events = Arc::new(move |event| drop(tx.try_send(event)));
     let stale = rig.owned_by("A", 1).deps;

@@ -1,4 +1,4 @@
-//! Open ledgers of topics to which nobody publishes, and deletions, when bookies go and come back.
+//! Idle open ledgers and pending deletions, when bookies fail and return.
 
 use super::*;
 use geminga_bookie_client::record::LedgerRecord;
@@ -6,7 +6,7 @@ use geminga_bookie_client::registry::absence::{Suspect, Suspicion};
 use geminga_common::ids::Incarnation;
 
 impl Owner {
-    /// Handles events and ticks for so long, or until no ledger is open.
+    /// Processes events and ticks for `time`, or until no ledger is open.
     async fn quiet(&mut self, time: Duration) -> Vec<Output> {
         let (until, mut out) = (self.clock.mono() + time, Vec::new());
         while self.clock.mono() < until && self.ml.has_open_ledger() {

@@ -1,4 +1,4 @@
-//! A topic that lives long.
+//! A long-lived topic's record stays within the metadata size limit.
 
 use super::*;
 
@@ -9,12 +9,12 @@ async fn the_larger_the_record_the_larger_the_ledgers() {
         |p: &[Position]| p.iter().map(|p| p.ledger).collect::<std::collections::BTreeSet<_>>().len();
     let mut owner = rig.open().await;
     assert_eq!(ledgers(&owner.append(0..40).await), 4);
-    // As large as that of many ledgers.
+    // A large property makes the record as large as that of a topic with many ledgers.
     let token = owner.ml.set_properties(BTreeMap::from([("p".to_owned(), "x".repeat(450_000))]));
     owner.changed(token).await.unwrap();
     owner.append(40..50).await;
     assert_eq!(ledgers(&owner.append(50..90).await), 2);
-    // Whoever opens it next sees that as well.
+    // The next owner uses the larger limits too.
     let mut owner = rig.open().await;
     assert_eq!(ledgers(&owner.append(90..130).await), 2);
     let first = owner.ml.first_position();
@@ -25,7 +25,8 @@ async fn the_larger_the_record_the_larger_the_ledgers() {
 fn no_topic_fills_its_record_by_living_long() {
     let (config, hour) = (Config::default(), Duration::from_secs(3600));
     assert_eq!(config.rolls_at(400_000), config);
-    // One burst in a quarter of an hour, each closed for idleness; a ledger with three bookies and an object takes some 250 bytes.
+    // One burst every 15 minutes, each in a ledger that closes as idle. A ledger with three bookies and an
+    // object takes about 250 bytes of the record.
     let (mut bytes, mut age) = (0, Duration::ZERO);
     while age < 20 * 365 * 24 * hour {
         let idle = config.rolls_at(bytes).idle_close;

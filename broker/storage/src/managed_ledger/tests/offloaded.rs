@@ -1,4 +1,4 @@
-//! Stories of a topic whose closed ledgers go to the object store.
+//! Topics whose closed ledgers are offloaded to the object store.
 
 use super::*;
 use crate::managed_ledger::event::{EventKind, Fetched};
@@ -68,14 +68,14 @@ async fn a_read_under_way_survives_the_release_of_its_ledger() {
     else {
         panic!("nothing is in memory")
     };
-    // The bookies lose it before the read gets to them.
+    // The ledger is deleted from bookies before the read reaches them.
     story.offload_quietly(&mut owner, ledger).await;
     let read = owner.result(token).await.unwrap();
     assert_story(&read, 0, 3);
 }
 
 impl Story {
-    /// Offloads and releases while outputs of other requests are kept.
+    /// Offloads and releases a ledger while the result of a pending fetch is held back.
     async fn offload_quietly(&self, owner: &mut Owner, ledger: LedgerId) {
         let mut kept = Vec::new();
         let jobs = vec![owner.ml.offload_job(ledger).unwrap()];
@@ -115,7 +115,7 @@ impl Story {
         self.buried().await;
         assert_eq!(kept.len(), 1);
         let Event(EventKind::Fetched(fetched)) = kept.remove(0) else { panic!("only fetches are kept") };
-        // As if the bookies had answered after the release: a quorum has nothing.
+        // Deliver the fetch as if the bookies had responded after the release, with no such entry.
         let from = Position::new(ledger, EntryId(0));
         let missing = Fetched { result: Err(ReadError::Missing(from)), ..fetched };
         owner.ml.on_event(Event(EventKind::Fetched(missing)), &mut out);
@@ -169,7 +169,7 @@ async fn an_attempt_of_a_dead_owner_is_given_up_by_the_next() {
     let mut owner = story.rig.open().await;
     owner.append(0..15).await;
     let ledger = owner.ml.stats().ledgers[0].id;
-    // It dies with the object uploaded and not verified.
+    // The owner crashes after the upload and before its verification.
     let dead = story.faults.plan(Some((1, Fault::CrashBefore)));
     tokio::select! {
         () = dead.cancelled() => {}
@@ -194,7 +194,7 @@ async fn a_release_without_a_verified_object_is_refused() {
     owner.append(0..25).await;
     let ledgers: Vec<_> = owner.ml.stats().ledgers.iter().map(|l| l.id).collect();
     assert_eq!(owner.ml.held(ledgers[1]), None, "there is nothing to look at");
-    // What was seen of one ledger says nothing of another.
+    // The verification of one ledger's object must not release another ledger.
     story.offload(&mut owner, ledgers[0]).await.unwrap();
     let seen = story.seen(&owner, ledgers[0]).await;
     let refused = story.release_as(&mut owner, ledgers[1], seen).await;
@@ -213,7 +213,7 @@ async fn a_ledger_whose_object_is_gone_is_read_from_bookies_and_goes_anew() {
     story.blobs.observer().remove(&key).await.unwrap();
     let mut owner = story.reopened(owner).await;
     assert_story(&owner.read_all(owner.ml.first_position()).await, 0, 25);
-    // Copies stay, and are the proof that nothing is given up with the object.
+    // The bookie copies remain. They are what makes it safe to abandon the object.
     let held = owner.ml.held(ledger).unwrap();
     assert!(story.tier().look(&held).await.is_err());
     let copies = owner.ml.bookie_reader(ledger).unwrap();
@@ -265,7 +265,8 @@ async fn a_search_in_an_offloaded_ledger_reads_its_index_and_one_block() {
             story.forgets();
             let mut owner = story.rig.open().await;
             drop(story.blobs.reads());
-            // One, two, three messages an entry, and again; the last of them is asked for. A time between two entries is the later's.
+            // Entries hold 1, 2, 3, 1, ... messages; search for the last one of each. A time between two
+            // entries finds the later entry.
             let index = n as u64 / 3 * 6 + [0, 2, 5][n % 3];
             let token = match by_time {
                 true => owner.ml.find_by_time(ms - (n as u64 % 3)),
@@ -273,7 +274,7 @@ async fn a_search_in_an_offloaded_ledger_reads_its_index_and_one_block() {
             };
             assert_eq!(owner.found(token).await, Some(*at), "entry {n}, by time: {by_time}");
             let reads = story.blobs.reads();
-            // Of a ledger's first entry the ledger before says that it has none as late.
+            // Finding a ledger's first entry also takes a read from the previous ledger.
             let most = if n % 10 == 0 { 3 } else { 2 };
             assert!((1..=most).contains(&reads.len()), "entry {n}, by time: {by_time}: {reads:?}");
         }

@@ -1,9 +1,9 @@
-//! Entries are found by when they were published, by the clocks of their producers.
+//! Searches use the publish time from the producer's clock.
 
 use super::*;
 use geminga_common::clock::Clock as _;
 
-/// Publishes entries, each at its own time, and looks for each of these times.
+/// Publishes entries with the given times, then searches for each time.
 async fn found_at(clock_ahead_ms: i64, from_now_ms: &[u64]) -> Vec<usize> {
     let rig = Rig::new(small());
     let mut owner = rig.open().await;
@@ -28,10 +28,10 @@ async fn an_entry_is_found_by_the_time_of_its_producer() {
     for ahead in [0, 3000, 29_000, -3000, -29_000] {
         assert_eq!(found_at(ahead, &sent).await, exact, "{ahead} ms ahead");
     }
-    // Two producers whose clocks differ: whoever seeks begins early, never late.
+    // With two producers whose clocks differ, a seek may start early but never late.
     let found = found_at(0, &[0, 20_000, 5, 20_010, 10, 20_020]).await;
     assert_eq!(found, [0, 1, 1, 3, 1, 5]);
-    // A clock that is wrong by more says nothing.
+    // A producer's time is ignored if it is off by more than the allowed skew.
     let found = found_at(-3_600_000, &[0, 10]).await;
     assert_eq!(found, [0, 0]);
 }

@@ -1,4 +1,4 @@
-//! Stories of small ledgers of a topic that go to the object store as one object.
+//! Small ledgers of a topic that are offloaded as one object.
 
 use super::*;
 use geminga_offload::blob::sim::Fault;
@@ -17,7 +17,7 @@ async fn three_ledgers_in_one_object_read_back_when_bookies_have_none_of_them() 
     assert_story(&all, 0, 35);
     let reads = story.blobs.reads();
     assert!(reads.len() <= 4, "each small ledger comes by one request: {reads:?}");
-    // Searches and single entries find theirs in every ledger, with nothing in memory.
+    // Searches and point reads work in every ledger with an empty cache.
     for n in [0, 9, 10, 19, 20, 29] {
         story.forgets();
         owner = story.reopened(owner).await;
@@ -52,7 +52,7 @@ async fn what_a_change_throws_away_is_recorded_although_a_repairer_wrote_before_
     }
     story.faults.plan(None);
     let mut owner = story.reopened(owner).await;
-    // As a repairer leaves it: our own last write, at another revision.
+    // Simulate a repair: our own last write, at a new revision.
     let meta = &story.rig.meta.inner;
     let topics = story.rig.deps.keys.all_topics_prefix();
     let record = meta.list(&topics, None, 1).await.unwrap().remove(0);

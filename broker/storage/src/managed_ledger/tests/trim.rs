@@ -1,4 +1,4 @@
-//! Letting go of what nobody needs, and of nothing else.
+//! Trimming removes only ledgers that no cursor needs.
 
 use super::*;
 
@@ -10,7 +10,7 @@ async fn trimming_takes_whole_closed_ledgers_below_the_floor_and_their_bytes() {
     owner.ml.trim(Some(p[9]), Retention::NONE);
     owner.ml.trim(Some(p[25]), Retention::FOREVER);
     assert_eq!(owner.ml.first_position(), p[0], "the floor is the last entry of the first ledger");
-    // A request that found nothing leaves no trace; the next one is taken.
+    // A trim that found nothing does not block the next one.
     owner.ml.trim(Some(p[25]), Retention::NONE);
     let first = owner
         .until(|o| match o {
@@ -43,14 +43,14 @@ async fn trimming_takes_whole_closed_ledgers_below_the_floor_and_their_bytes() {
     assert!(held(p[20].ledger) >= 2);
 }
 
-/// More ledgers than one transaction takes; a cursor is put back while the first of them go.
+/// The trim needs several transactions, and a cursor seeks back during the first.
 #[tokio::test]
 async fn a_trim_goes_by_the_floor_as_it_is_and_not_as_it_was_when_it_began() {
     let rig = Rig::new(small());
     let mut owner = rig.open().await;
     let p = owner.append(0..800).await;
     owner.ml.trim(Some(p[795]), Retention::NONE);
-    // Its first transaction is on its way.
+    // The first transaction is now in flight.
     owner.ml.trim(Some(p[655]), Retention::NONE);
     let trimmed = |o| match o {
         Output::Trimmed { first, .. } => Some(first),
@@ -58,7 +58,7 @@ async fn a_trim_goes_by_the_floor_as_it_is_and_not_as_it_was_when_it_began() {
     };
     assert_eq!(owner.until(trimmed).await, p[600]);
     assert_eq!(owner.until(trimmed).await, p[650]);
-    // Whatever was queued is done before this.
+    // This change completes only after all queued jobs.
     let token = owner.ml.set_properties(BTreeMap::new());
     owner.changed(token).await.unwrap();
     assert_eq!(owner.ml.first_position(), p[650]);

@@ -1,4 +1,4 @@
-//! What happens behind a round that found everything whole, and that nobody has told the controller.
+//! The audit finds changes that happened after a clean round and that the controller has not seen.
 
 use super::*;
 use crate::repair::{Figures, RollCall};
@@ -11,7 +11,7 @@ struct Whole {
 }
 
 impl Whole {
-    /// Of four bookies, and an open ledger on the first three.
+    /// Four bookies, with an open ledger on the first three.
     async fn new() -> Self {
         let scene = Scene::new(4);
         let deps = scene.deps(&Look::default()).await;
@@ -80,7 +80,7 @@ async fn a_tail_that_a_member_lacks_is_named_unless_it_was_on_its_way() {
     (0..2).for_each(|at| scene.give(at, 5, LAST + 1..LAST + 3));
     let figures = whole.now().await;
     assert!(figures.stuck[&LedgerId(5)].starts_with(scene.refs[2].id.as_str()), "{figures:?}");
-    // The writer goes on meanwhile, and that member is behind again.
+    // The writer continues in the meantime, so that member is behind again.
     let arrives = async {
         scene.give(2, 5, LAST + 1..LAST + 3);
         (0..2).for_each(|at| scene.give(at, 5, LAST + 3..LAST + 5));
@@ -99,7 +99,7 @@ async fn a_ledger_that_is_being_deleted_lacks_nothing() {
 
 #[tokio::test]
 async fn who_dies_while_a_request_waits_for_its_turn_is_away() {
-    // A member of the open ledger, and one that is in none.
+    // One bookie is in the open ledger's ensemble, and the other is in no ensemble.
     for at in [1, 3] {
         let whole = Whole::new().await;
         let (id, turn) = (&whole.scene.refs[at].id, whole.status.asking.lock().await);
@@ -134,7 +134,7 @@ async fn damage_that_no_watch_has_told_of_is_not_whole() {
     assert!(whole.now().await.looking);
 }
 
-/// Metadata whose listings never come.
+/// A metadata store whose listings never complete.
 struct CutOff {
     inner: Arc<MemoryStore>,
 }

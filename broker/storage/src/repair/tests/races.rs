@@ -1,9 +1,9 @@
-//! Ledgers that their owners take in or delete while they are looked at.
+//! Ledgers that their owners close or delete during a repair.
 
 use super::*;
 use geminga_common::metadata::{Answer, Record};
 
-/// Metadata in which an owner writes its record right after it was first read.
+/// A metadata store in which an owner writes its record just after the first read of it.
 struct Overtaken {
     inner: Arc<MemoryStore>,
     key: String,
@@ -40,13 +40,14 @@ async fn copies_of_a_ledger_that_was_folded_meanwhile_stay() {
     scene.run(deps, &Look::default()).await;
     assert_eq!(scene.stored_chain().await, folded, "it was folded behind the first read");
     assert!(scene.holds_all(&scene.refs[2], 5));
-    // The only spare takes what it would refuse for ever, had it been told to delete the ledger.
+    // The only spare accepts the copies. It would refuse them permanently had it been told to delete the
+    // ledger.
     let (found, status) = scene.round(&[]).await;
     assert!(!found.stuck, "{:?}", status.figures());
     assert_eq!(scene.stored_chain().await.closed[0].fragments[0].ensemble[2], Some(scene.refs[2].clone()));
 }
 
-/// Its own record stays until every holder has confirmed the deletion, which a store that lost data does not do.
+/// A deleted ledger's record remains until all bookies confirm, which a bookie that lost data never does.
 #[tokio::test]
 async fn a_deleted_ledger_counts_on_no_store_that_lost_data() {
     let scene = Scene::new(3);

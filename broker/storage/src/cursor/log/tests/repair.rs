@@ -1,4 +1,4 @@
-//! A repairer moves members in the log's record, under its owner's feet; bookies go while the log is idle.
+//! Cursor logs during repair: the record changes under its owner, and bookies fail while the log is idle.
 
 use super::*;
 use geminga_bookie_client::record::LedgerRecord;
@@ -6,7 +6,7 @@ use geminga_bookie_client::registry::absence::{Suspect, Suspicion};
 use geminga_bookie_client::rpc::{Add, BookieRef};
 use geminga_common::ids::Incarnation;
 
-/// What a repairer may do to the record: change closed ledgers, by compare, and leave all else as it is.
+/// Changes closed ledgers the way a repair does: with a revision check, and without touching anything else.
 pub(super) async fn rewrite(store: &MemoryStore, mut change: impl FnMut(&mut ClosedLedger)) {
     let key = Keys::new("test").cursor_log(&bundle());
     let stored = store.get(&key).await.unwrap().unwrap();
@@ -22,7 +22,7 @@ impl World {
         self.bookies.refs()[3].clone()
     }
 
-    /// Slot 0 of every closed ledger goes to the spare bookie, with what it holds.
+    /// Moves ensemble slot 0 of every closed ledger, with its entries, to the spare bookie.
     async fn move_to_spare(&self) {
         let (spare, bookies) = (self.spare(), &self.bookies);
         rewrite(&self.store.inner, |ledger| {
@@ -38,7 +38,7 @@ impl World {
         .await;
     }
 
-    /// A log with a cursor whose owner crashed.
+    /// Creates a log with one cursor, and crashes its owner.
     async fn crashed(&self) {
         let (log, tasks) = self.open().await;
         log.create(TopicId(1), name("a"), image()).await.unwrap();
@@ -61,7 +61,7 @@ async fn what_a_repairer_moved_is_rolled_over_and_deleted_where_it_is() {
     world.move_to_spare().await;
     bookies_down(&world.bookies, false);
     world.bookies.faults(&world.spare().id, |f| f.down = true);
-    // The first write opens a ledger, drops the old one, and both meet a record that has moved.
+    // The first write opens a ledger and drops the old one. Both steps find that the record has changed.
     log.create(TopicId(1), name("b"), image()).await.unwrap();
     let tombstone = Keys::new("test").tombstone(old);
     let gone = world.store.inner.get(&tombstone).await.unwrap().expect("its new holder has not answered");
@@ -78,7 +78,7 @@ async fn an_answer_lost_before_a_repair_leaves_record_and_ledger_in_step() {
     let (log, _) = world.open().await;
     *world.store.plan.lock() = Plan { unknown_once: Some(true), then_repaired: true, ..Plan::default() };
     log.create(TopicId(1), name("b"), image()).await.unwrap();
-    // The ledger's writer knows the revision of its own record: it can close it.
+    // The close succeeds only if the writer has the right revision of its ledger record.
     log.close().await.unwrap();
     assert_eq!(world.chain().await.unwrap().open, None);
 }
@@ -100,7 +100,7 @@ async fn another_owners_write_is_never_taken_for_a_repair() {
 async fn a_ledger_that_moves_while_the_log_is_opened_is_found() {
     let world = World::over(4, 1 << 20);
     world.crashed().await;
-    // Closed by an opening of which nothing else remains.
+    // Open the log once, only to close the crashed owner's ledger.
     world.open().await.1.stop();
     let old: Vec<_> = world.bookies.refs()[..3].to_vec();
     let (tasks, deps) = (TaskGroup::new(), world.deps());
@@ -148,7 +148,7 @@ async fn an_idle_log_replaces_a_wiped_member_and_gives_up_the_ledger_that_lacks_
     assert_eq!(only(&log, 1).await.len(), 1);
 }
 
-/// A backup of metadata knows a closed log whose ledger was rolled over and deleted since.
+/// Restored metadata lists a closed log whose ledger has since been rolled over and deleted.
 #[tokio::test]
 async fn a_log_that_was_deleted_after_a_backup_is_empty_and_not_in_the_way() {
     let world = World::new(1 << 20);
