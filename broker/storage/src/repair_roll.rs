@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_waits_some_seconds_and_longer_each_time_until_it_was_quiet() {
+    fn the_delay_doubles_and_resets_after_a_quiet_period() {
         let (mut roll, mut rng) = (RepairRoll::default(), Rng::seeded(1));
         let mut now = Duration::from_secs(100);
         roll.observe(false, now, &mut rng);

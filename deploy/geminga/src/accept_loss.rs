@@ -17,7 +17,7 @@ use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::tasks::TaskGroup;
-use geminga_recovery::loss::{LedgerLoss, Left, OwnerLoss, survey};
+use geminga_recovery::loss::{LedgerLoss, OwnerLoss, Survivors, survey};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -30,13 +30,13 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// The surviving entries according to a scan of the store. `cut` means that the end of the journal is missing
 /// too, which may affect any open ledger.
-struct OfView<'v> {
+struct Scanned<'v> {
     view: &'v View,
     cut: bool,
 }
 
-impl Left for OfView<'_> {
-    fn left(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange> {
+impl Survivors for Scanned<'_> {
+    fn present(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange> {
         self.view.presence(ledger, ids).present
     }
 
@@ -53,10 +53,10 @@ impl Left for OfView<'_> {
 }
 
 /// Stands in for a store that cannot be scanned before the loss is accepted.
-struct Untold;
+struct Unscanned;
 
-impl Left for Untold {
-    fn left(&self, _: LedgerId, ids: IdRange) -> Vec<IdRange> {
+impl Survivors for Unscanned {
+    fn present(&self, _: LedgerId, ids: IdRange) -> Vec<IdRange> {
         vec![ids]
     }
 
@@ -70,7 +70,7 @@ impl Left for Untold {
 }
 
 /// The result of the report.
-enum Told {
+enum Report {
     /// Nothing is missing or corrupt.
     Nothing,
     /// Data is lost. Holds the scan's result, if a scan was possible.
@@ -80,7 +80,7 @@ enum Told {
 /// The incarnations of the store that ledgers in the metadata name. The `LOSSES` file must list all of them,
 /// including those from an earlier `LOSSES` file that was itself lost. A read from an unlisted incarnation
 /// would wait forever.
-type Named = Mutex<BTreeSet<Incarnation>>;
+type Incarnations = Mutex<BTreeSet<Incarnation>>;
 
 /// Reports the loss, and accepts it if `--yes` was given.
 pub(crate) async fn main(args: AcceptLossArgs) -> anyhow::Result<()> {
@@ -88,14 +88,14 @@ pub(crate) async fn main(args: AcceptLossArgs) -> anyhow::Result<()> {
     let data_dir = args.data_dir.as_deref();
     let Offline { dir, settings, metadata, halves, checked, lock } =
         crate::standalone::offline(args.config.as_deref(), data_dir, &tasks).await?;
-    let named: Named = Mutex::new(Halves::counted_on(&checked).into_iter().collect());
-    let told = tell(&settings, &halves, &named, &*metadata, &dir).await;
-    let outcome = match told {
-        Ok(Told::Nothing) => Ok(()),
-        Ok(Told::Lost(seen)) if args.yes => accept(settings, &named, &dir, seen),
-        Ok(Told::Lost(_)) => say(
-            "nothing was changed. Is there a copy as new as the rest? Put the files back from it. Is there none? The same command with \
-             --yes accepts the loss, for good",
+    let named: Incarnations = Mutex::new(Halves::counted_on(&checked).into_iter().collect());
+    let reported = report(&settings, &halves, &named, &*metadata, &dir).await;
+    let outcome = match reported {
+        Ok(Report::Nothing) => Ok(()),
+        Ok(Report::Lost(seen)) if args.yes => accept(settings, &named, &dir, seen),
+        Ok(Report::Lost(_)) => print(
+            "nothing was changed. If you have a backup as recent as the rest of the data, restore the \
+             files from it. Otherwise, repeat the command with --yes to accept the loss permanently",
         ),
         Err(error) => Err(error),
     };
@@ -104,7 +104,7 @@ pub(crate) async fn main(args: AcceptLossArgs) -> anyhow::Result<()> {
     outcome
 }
 
-fn say(text: &str) -> anyhow::Result<()> {
+fn print(text: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{text}").context("writing to standard output")
 }
 
@@ -121,59 +121,59 @@ fn progress() -> impl FnMut(u64, u64) {
         if done == all || now.saturating_sub(last) >= PROGRESS_EVERY {
             last = now;
             // Ignore a closed stderr.
-            let _told = writeln!(std::io::stderr(), "checked {} of {} MiB", done >> 20, all >> 20);
+            let _ignored = writeln!(std::io::stderr(), "checked {} of {} MiB", done >> 20, all >> 20);
         }
     }
 }
 
 /// Scans the store and prints what is lost.
-async fn tell(
+async fn report(
     settings: &Config,
     halves: &Halves,
-    named: &Named,
+    named: &Incarnations,
     metadata: &dyn MetadataStore,
     dir: &Path,
-) -> anyhow::Result<Told> {
+) -> anyhow::Result<Report> {
     let view = match view_loss(settings.clone(), disk(), SystemClock::shared(), &mut progress()) {
         Err(OpenError::Lost(losses)) => {
-            owners_of(halves, named, metadata, &Untold).await?;
-            losses.0.iter().try_for_each(|lost| say(&format!("lost: {}", lost.line())))?;
-            say("what was in it cannot be told before the loss is accepted")?;
-            return Ok(Told::Lost(None));
+            owners_of(halves, named, metadata, &Unscanned).await?;
+            losses.0.iter().try_for_each(|lost| print(&format!("lost: {}", lost.line())))?;
+            print("the affected entries cannot be listed until the loss is accepted")?;
+            return Ok(Report::Lost(None));
         }
         other => {
-            other.map_err(|error| failure::about(&error, "looking at the store in", &halves.store_path))?
+            other.map_err(|error| failure::about(&error, "scanning the store in", &halves.store_path))?
         }
     };
-    let mut owners = owners_of(halves, named, metadata, &OfView { view: &view, cut: false }).await?;
+    let mut owners = owners_of(halves, named, metadata, &Scanned { view: &view, cut: false }).await?;
     let cut = cut(&view, &owners, &halves.store_path);
     if cut.is_some() {
-        owners = owners_of(halves, named, metadata, &OfView { view: &view, cut: true }).await?;
+        owners = owners_of(halves, named, metadata, &Scanned { view: &view, cut: true }).await?;
     }
     if view.lost.is_empty() && cut.is_none() {
         let path = dir.display();
-        say(&format!("{path}: nothing is missing and everything checks, there is no loss to accept"))?;
-        return Ok(Told::Nothing);
+        print(&format!("{path}: nothing is missing or corrupt, so there is no loss to accept"))?;
+        return Ok(Report::Nothing);
     }
-    view.lost.iter().chain(&cut).try_for_each(|lost| say(&format!("lost: {}", lost.line())))?;
-    owners.iter().try_for_each(|owner| say(&owner.to_string()))?;
+    view.lost.iter().chain(&cut).try_for_each(|lost| print(&format!("lost: {}", lost.line())))?;
+    owners.iter().try_for_each(|owner| print(&owner.to_string()))?;
     let (cursors, topics): (Vec<&OwnerLoss>, Vec<&OwnerLoss>) =
         owners.iter().partition(|owner| owner.cursors);
     let entries: u64 = topics.iter().map(|topic| topic.entries()).sum();
-    say(&format!(
+    print(&format!(
         "{entries} entries of {} topics are known to be lost",
         topics.iter().filter(|t| t.entries() > 0).count()
     ))?;
     if !cursors.is_empty() {
-        say(
-            "positions of subscriptions may be lost: none skips a message, messages come again; the subscription `lost-cursors` \
-             of each topic keeps everything until it is deleted",
+        print(
+            "subscription positions may be lost: messages may be redelivered, but none is skipped. The \
+             subscription `lost-cursors` retains all messages of each topic until you delete it",
         )?;
     }
     if let Some(known) = settings.known {
-        say(&format!("the store was incarnation {known}; it gets a new one"))?;
+        print(&format!("the store was incarnation {known}; it gets a new one"))?;
     }
-    Ok(Told::Lost(Some(view.into_seen(cut.into_iter().collect()))))
+    Ok(Report::Lost(Some(view.into_seen(cut.into_iter().collect()))))
 }
 
 /// Detects a loss that only the metadata reveals. If closed ledgers lack entries although the store knows of
@@ -182,13 +182,14 @@ async fn tell(
 /// Ledgers from a previously accepted loss name an earlier incarnation and do not count. Neither do ledgers
 /// that the store has deleted.
 fn cut(view: &View, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
-    let (is, known) = (view.incarnation()?, OfView { view, cut: false });
+    let (is, known) = (view.incarnation()?, Scanned { view, cut: false });
     let all = owners.iter().flat_map(|owner| &owner.ledgers);
     let now = all.filter(|loss| loss.counts_on.contains(&is) && !known.may_lack(loss.ledger));
     let entries: u64 = now.filter(|loss| view.stat(loss.ledger).is_some()).map(LedgerLoss::entries).sum();
     (entries > 0).then(|| {
         let what = format!(
-            "has a journal that ends too early: {entries} entries of closed ledgers are missing that it had acknowledged, and nobody can say what else was in it"
+            "has a journal that ends too early: {entries} entries of closed ledgers are missing although \
+             they were acknowledged, and other data may be lost too"
         );
         Lost::of_all(store.to_owned(), what)
     })
@@ -198,9 +199,9 @@ fn cut(view: &View, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
 /// `named`.
 async fn owners_of(
     halves: &Halves,
-    named: &Named,
+    named: &Incarnations,
     metadata: &dyn MetadataStore,
-    left: &(dyn Left + Sync),
+    left: &(dyn Survivors + Sync),
 ) -> anyhow::Result<Vec<OwnerLoss>> {
     let me = |member: &BookieRef| {
         let mine = member.id == halves.id;
@@ -210,19 +211,20 @@ async fn owners_of(
         mine
     };
     survey(metadata, &halves.keys, &me, left).await.map_err(|error| {
-        let text = format!("telling what is lost of the store in {}: {error}", halves.store_path.display());
+        let text = format!("determining the losses of the store in {}: {error}", halves.store_path.display());
         failure::coded(error.code(), text)
     })
 }
 
-fn accept(settings: Config, named: &Named, dir: &Path, seen: Option<Seen>) -> anyhow::Result<()> {
+fn accept(settings: Config, named: &Incarnations, dir: &Path, seen: Option<Seen>) -> anyhow::Result<()> {
     let path = settings.data_dir.clone();
     let known: Vec<Incarnation> = named.lock().iter().copied().collect();
     let accepted = accept_loss(settings, disk(), SystemClock::shared(), &known, seen);
     let accepted =
         accepted.map_err(|error| failure::about(&error, "accepting the loss of the store in", &path))?;
-    say(&format!(
-        "the loss is accepted: the store is incarnation {} from now on, {} tells what was lost. Start the server",
+    print(&format!(
+        "the loss is accepted: the store is now incarnation {}, and {} lists what was lost. Start the \
+         server",
         accepted.incarnation,
         path.join("LOSSES").display()
     ))?;

@@ -27,12 +27,12 @@ pub(crate) fn main(command: AdminCommand) -> anyhow::Result<ExitCode> {
     process::start_log("warn")?;
     let runtime = process::runtime(1)?;
     match command {
-        AdminCommand::Storage(StorageCommand::Fsck(args)) => runtime.block_on(check(args)),
-        AdminCommand::Storage(StorageCommand::Rebuild(args)) => runtime.block_on(attach(args)),
+        AdminCommand::Storage(StorageCommand::Fsck(args)) => runtime.block_on(run_fsck(args)),
+        AdminCommand::Storage(StorageCommand::Rebuild(args)) => runtime.block_on(run_rebuild(args)),
         AdminCommand::Offload(args) => {
             runtime.block_on(crate::offload::main(args)).map(|()| ExitCode::SUCCESS)
         }
-        AdminCommand::RemoveBookie(args) => runtime.block_on(remove(args)).map(|()| ExitCode::SUCCESS),
+        AdminCommand::RemoveBookie(args) => runtime.block_on(remove_bookie(args)).map(|()| ExitCode::SUCCESS),
         AdminCommand::AcceptMetadata(args) => {
             runtime.block_on(crate::accept_metadata::main(args)).map(|()| ExitCode::SUCCESS)
         }
@@ -42,12 +42,15 @@ pub(crate) fn main(command: AdminCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-async fn remove(args: RemoveBookieArgs) -> anyhow::Result<()> {
+async fn remove_bookie(args: RemoveBookieArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let id = BookieId::new(&args.id).ok_or_else(|| {
         failure::coded(
             Code::INVALID_NAME,
-            format_args!("{:?} is no bookie's name: it has 1 to 255 bytes, no white space, no `/`", args.id),
+            format_args!(
+                "{:?} is not a valid bookie name: use 1 to 255 bytes, without white space or `/`",
+                args.id
+            ),
         )
     })?;
     let storage = crate::broker::storage(args.config.as_deref(), &tasks).await?;
@@ -55,25 +58,26 @@ async fn remove(args: RemoveBookieArgs) -> anyhow::Result<()> {
     let removed = release::remove(&*storage.metadata, &keys, &id, args.yes).await.map_err(|error| {
         failure::coded(
             error.code(),
-            format_args!("giving up bookie {id} of cluster {}: {error}", storage.cluster),
+            format_args!("removing bookie {id} of cluster {}: {error}", storage.cluster),
         )
     })?;
     tasks.stop();
     let (code, why) = match removed {
         Removed::Done => {
-            writeln!(std::io::stdout(), "bookie {id} is given up; its copies are being made anew")?;
+            writeln!(std::io::stdout(), "bookie {id} is removed; its ledgers are being re-replicated")?;
             return Ok(());
         }
         Removed::OtherAway(other) => (
             Code::PRECONDITION_FAILED,
             format!(
-                "bookie {other} is away or has lost data as well: bring it back first, since {id} may have the only other copies; --yes gives {id} up all the same"
+                "bookie {other} is also unreachable or has lost data, and {id} may hold the only other \
+                 copies. Restore {other} first, or pass --yes to remove {id} anyway"
             ),
         ),
         Removed::Unknown => (Code::NOT_FOUND, format!("cluster {} has no bookie {id}", storage.cluster)),
         Removed::Alive => (
             Code::PRECONDITION_FAILED,
-            format!("bookie {id} is running; stop it first, and wait for its lease to end"),
+            format!("bookie {id} is running; stop it first, and wait for its lease to expire"),
         ),
     };
     Err(failure::coded(code, why))
@@ -89,19 +93,22 @@ pub(crate) struct Storage {
 }
 
 /// Exit codes for a completed run with findings. A run that fails exits with 1.
-const MESSAGES_AT_STAKE: u8 = 3;
-const ONLY_SPACE: u8 = 4;
+const MESSAGES_AT_RISK: u8 = 3;
+const SPACE_WASTED: u8 = 4;
 
-fn exit_code(graves: impl Iterator<Item = bool>) -> ExitCode {
-    match graves.max() {
+fn exit_code(affects_messages: impl Iterator<Item = bool>) -> ExitCode {
+    match affects_messages.max() {
         None => ExitCode::SUCCESS,
-        Some(true) => MESSAGES_AT_STAKE.into(),
-        Some(false) => ONLY_SPACE.into(),
+        Some(true) => MESSAGES_AT_RISK.into(),
+        Some(false) => SPACE_WASTED.into(),
     }
 }
 
 /// Opens the metadata and the bucket. Also returns the bucket's name for messages.
-async fn opened(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<(Storage, Arc<dyn Blobs>, String)> {
+async fn open_storage(
+    args: &StorageArgs,
+    tasks: &TaskGroup,
+) -> anyhow::Result<(Storage, Arc<dyn Blobs>, String)> {
     let storage = match args.role {
         StorageRole::Broker => crate::broker::storage(args.config.as_deref(), tasks).await?,
         StorageRole::Standalone => {
@@ -113,7 +120,8 @@ async fn opened(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<(Storag
     let place = storage.offload.place();
     anyhow::ensure!(
         storage.offload.enabled(),
-        "GM-6004: offload.url is not set in these settings, so there is no bucket to look at; pass the role's --config"
+        "GM-6004: offload.url is not set. Pass the broker's or standalone server's configuration with \
+         --config"
     );
     let clock = SystemClock::shared();
     let meters = Meters::new(clock.clone());
@@ -123,38 +131,38 @@ async fn opened(args: &StorageArgs, tasks: &TaskGroup) -> anyhow::Result<(Storag
 }
 
 /// Runs `storage fsck` and prints the report to stdout.
-async fn check(args: FsckArgs) -> anyhow::Result<ExitCode> {
+async fn run_fsck(args: FsckArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
-    let (storage, blobs, place) = opened(&args.storage, &tasks).await?;
+    let (storage, blobs, place) = open_storage(&args.storage, &tasks).await?;
     let report = fsck::fsck(&*storage.metadata, &storage.cluster, &place, &*blobs, args.verify).await;
     let report = report.map_err(|error| {
-        let doing = format!("holding {place} against the metadata of cluster {}", storage.cluster);
+        let doing = format!("comparing {place} with the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     })?;
     writeln!(std::io::stdout(), "{report}")?;
     tasks.stop();
     drop(storage.lock);
-    Ok(exit_code(report.findings.iter().map(fsck::Finding::is_grave)))
+    Ok(exit_code(report.findings.iter().map(fsck::Finding::affects_messages)))
 }
 
 /// Runs `storage rebuild`. Prints the plan or the result to stdout, and progress to stderr.
-async fn attach(args: RebuildArgs) -> anyhow::Result<ExitCode> {
+async fn run_rebuild(args: RebuildArgs) -> anyhow::Result<ExitCode> {
     let tasks = TaskGroup::new();
-    let (storage, blobs, place) = opened(&args.storage, &tasks).await?;
+    let (storage, blobs, place) = open_storage(&args.storage, &tasks).await?;
     let failed = |error: rebuild::RebuildError| {
-        let doing = format!("attaching topics of cluster {} from {place}", storage.cluster);
+        let doing = format!("rebuilding topics of cluster {} from {place}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     };
-    let options = rebuild::Options { whole: args.verify, names: args.name.into_iter().collect() };
+    let options = rebuild::Options { read_back: args.verify, names: args.name.into_iter().collect() };
     let (meta, cluster) = (storage.metadata.clone(), storage.cluster.clone());
     let progress = Progress::default();
-    let tell = |read, total| progress.tell(read, total);
-    let plan = rebuild::plan(&*meta, &cluster, &place, &*blobs, &options, &tell).await;
+    let report = |read, total| progress.report(read, total);
+    let plan = rebuild::plan(&*meta, &cluster, &place, &*blobs, &options, &report).await;
     let mut plan = plan.map_err(failed)?;
     if args.dry_run {
         writeln!(std::io::stdout(), "{plan}")?;
         if let Some(id) = plan.to_adopt {
-            writeln!(std::io::stdout(), "nothing was written; to carry it out: --adopt {id}")?;
+            writeln!(std::io::stdout(), "nothing was written. To apply this plan, pass --adopt {id}")?;
         }
     } else {
         let alone = storage.lock.is_some();
@@ -164,30 +172,30 @@ async fn attach(args: RebuildArgs) -> anyhow::Result<ExitCode> {
     }
     tasks.stop();
     drop(storage.lock);
-    Ok(exit_code(plan.findings.iter().map(rebuild::Finding::is_grave)))
+    Ok(exit_code(plan.findings.iter().map(rebuild::Finding::affects_messages)))
 }
 
 /// Prints progress at most every two seconds.
 struct Progress {
     begun: Instant,
     /// Seconds from the start to the last progress line.
-    told: AtomicU64,
+    reported: AtomicU64,
 }
 
 impl Default for Progress {
-    #[allow(clippy::disallowed_methods)] // a person waits, nothing else depends on it
+    #[allow(clippy::disallowed_methods)] // only used for progress output
     fn default() -> Self {
-        Self { begun: Instant::now(), told: AtomicU64::new(0) }
+        Self { begun: Instant::now(), reported: AtomicU64::new(0) }
     }
 }
 
 impl Progress {
     const EVERY_S: u64 = 2;
 
-    fn tell(&self, read: usize, total: usize) {
+    fn report(&self, read: usize, total: usize) {
         let now = self.begun.elapsed().as_secs();
-        if now >= self.told.load(Ordering::Relaxed) + Self::EVERY_S {
-            self.told.store(now, Ordering::Relaxed);
+        if now >= self.reported.load(Ordering::Relaxed) + Self::EVERY_S {
+            self.reported.store(now, Ordering::Relaxed);
             let _stderr_may_be_closed = writeln!(std::io::stderr(), "{read} of {total} objects read");
         }
     }

@@ -28,9 +28,7 @@ const PAGE: usize = 1000;
 #[derive(Debug, thiserror::Error)]
 pub enum FsckError {
     /// The metadata cannot be read.
-    #[error(
-        "the metadata cannot be read: {0}; is the metadata store running, and may this machine reach it?"
-    )]
+    #[error("cannot read the metadata: {0}. Check that the metadata store is running and reachable")]
     Meta(#[from] MetaError),
     /// The bucket does not belong to this cluster.
     #[error(transparent)]
@@ -39,9 +37,7 @@ pub enum FsckError {
     #[error("{_0}{}", next_step(.0))]
     Blob(#[from] BlobError),
     /// The metadata record with the bucket's identity cannot be decoded.
-    #[error(
-        "the record {0} of the object store's identity cannot be read: {1}; use a build as new as the brokers'"
-    )]
+    #[error("cannot decode the object store's identity record {0}: {1}. Use a build as new as the brokers'")]
     Identity(String, TagError),
 }
 
@@ -59,11 +55,12 @@ impl Coded for FsckError {
 fn next_step(error: &BlobError) -> &'static str {
     match error {
         BlobError::Refused { .. } => {
-            "; look at offload.url (the bucket), the credentials (AWS_ACCESS_KEY_ID, GOOGLE_APPLICATION_CREDENTIALS or \
-             AZURE_STORAGE_ACCOUNT_KEY with what belongs to it, a web identity or a role) and whether they may list and read"
+            ". Check the bucket in offload.url, and that the credentials (AWS_ACCESS_KEY_ID, \
+             GOOGLE_APPLICATION_CREDENTIALS, AZURE_STORAGE_ACCOUNT_KEY, a web identity or a role) may list \
+             and read it"
         }
         BlobError::Failed { .. } => {
-            "; look at offload.url and offload.endpoint, the network, and whether the store runs"
+            ". Check offload.url, offload.endpoint, the network, and that the object store is running"
         }
         // These messages need no further advice.
         BlobError::Wrong(_) | BlobError::Absent(_) | BlobError::Short(_) => "",
@@ -74,7 +71,7 @@ fn next_step(error: &BlobError) -> &'static str {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Finding {
     /// The object of an offloaded ledger does not exist.
-    #[error("missing: {key} of {owner}; {}", left(.on_bookies))]
+    #[error("missing: {key} of {owner}; {}", consequence(.on_bookies))]
     Missing {
         /// The object.
         key: String,
@@ -95,7 +92,8 @@ pub enum Finding {
     },
     /// An object is both referenced by a topic and scheduled for deletion.
     #[error(
-        "condemned: {key} of {owner} is listed for removal although it is referenced; stop the brokers before the sweep comes"
+        "condemned: {key} of {owner} is scheduled for deletion but still referenced. Stop the brokers \
+         before it is deleted"
     )]
     Condemned {
         /// The object.
@@ -115,7 +113,8 @@ pub enum Finding {
     },
     /// An object that no metadata refers to.
     #[error(
-        "unknown: {key}, {size} bytes, is named by no metadata of this cluster; it is never removed by itself"
+        "unknown: {key}, {size} bytes, is not referenced by this cluster's metadata and will not be \
+         deleted automatically"
     )]
     Unknown {
         /// The object.
@@ -125,7 +124,8 @@ pub enum Finding {
     },
     /// An unfinished multipart upload that no metadata refers to.
     #[error(
-        "unknown upload: {id} of {key} is named by no metadata of this cluster; it is never ended by itself"
+        "unknown upload: {id} of {key} is not referenced by this cluster's metadata and will not be \
+         aborted automatically"
     )]
     UnknownUpload {
         /// The key of the object being uploaded.
@@ -134,11 +134,11 @@ pub enum Finding {
         id: String,
     },
     /// A metadata record cannot be decoded. Its objects are reported as unknown.
-    #[error("unreadable record: {record}: {why}; what it names is told as unknown")]
+    #[error("unreadable record: {record}: {why}; its objects are reported as unknown")]
     Unreadable {
         /// Its key.
         record: String,
-        /// What is wrong.
+        /// The error.
         why: String,
     },
 }
@@ -160,12 +160,12 @@ impl Coded for Finding {
 impl Finding {
     /// Whether the finding puts messages at risk. Otherwise it only wastes space.
     #[must_use]
-    pub fn is_grave(&self) -> bool {
+    pub fn affects_messages(&self) -> bool {
         !matches!(self, Finding::Unknown { .. } | Finding::UnknownUpload { .. })
     }
 }
 
-fn left(on_bookies: &bool) -> &'static str {
+fn consequence(on_bookies: &bool) -> &'static str {
     if *on_bookies { "bookies still have the ledger" } else { "its messages cannot be read" }
 }
 
@@ -207,30 +207,30 @@ impl fmt::Display for Report {
         let Report { referenced, bytes, under_way, to_be_removed, findings } = self;
         write!(
             f,
-            "{referenced} objects of topics ({bytes} bytes) are as they should be, {under_way} uploads under way, \
-             {to_be_removed} removals wait, {} findings",
+            "{referenced} objects of topics ({bytes} bytes) are consistent, {under_way} uploads in \
+             progress, {to_be_removed} deletions pending, {} findings",
             findings.len()
         )
     }
 }
 
 /// How the metadata refers to an object key.
-enum Named {
+enum Reference {
     /// The object holds these ledgers of a topic. Small ledgers may share one object.
-    Object(Vec<Held>),
+    Object(Vec<StoredLedger>),
     UnderWay,
     ToBeRemoved,
 }
 
 /// A ledger that an object holds.
-struct Held {
+struct StoredLedger {
     owner: Owner,
     closed: Closed,
     object: ObjectRef,
     on_bookies: bool,
 }
 
-type Names = BTreeMap<String, Named>;
+type References = BTreeMap<String, Reference>;
 
 /// Compares the bucket with the metadata. `place` names the bucket in messages. With `read_back`, also reads
 /// every referenced object and verifies its checksums.
@@ -242,20 +242,20 @@ pub async fn fsck(
     cluster: &str,
     place: &str,
     blobs: &dyn Blobs,
-    whole: bool,
+    read_back: bool,
 ) -> Result<Report, FsckError> {
     identity(meta, cluster, place, blobs).await?;
     let (objects, uploads) = bucket(blobs, cluster).await?;
     let mut report = Report::default();
-    let names = named(meta, cluster, &mut report).await?;
-    for (key, named) in &names {
-        match named {
-            Named::UnderWay => report.under_way += 1,
-            Named::ToBeRemoved => report.to_be_removed += 1,
-            Named::Object(ledgers) => {
+    let names = references(meta, cluster, &mut report).await?;
+    for (key, reference) in &names {
+        match reference {
+            Reference::UnderWay => report.under_way += 1,
+            Reference::ToBeRemoved => report.to_be_removed += 1,
+            Reference::Object(ledgers) => {
                 let (listed, before) = (objects.get(key).copied(), report.findings.len());
                 for held in ledgers {
-                    let looked = object(blobs, key, held, listed, whole).await?;
+                    let looked = object(blobs, key, held, listed, read_back).await?;
                     report.findings.extend(looked.finding(key, held));
                 }
                 if report.findings.len() == before {
@@ -265,7 +265,7 @@ pub async fn fsck(
             }
         }
     }
-    unnamed(blobs, &names, objects, uploads, &mut report).await?;
+    report_unreferenced(blobs, &names, objects, uploads, &mut report).await?;
     Ok(report)
 }
 
@@ -306,8 +306,12 @@ pub(super) async fn bucket(blobs: &dyn Blobs, cluster: &str) -> Result<Bucket, B
 
 /// Collects all object keys that the metadata refers to. Topics are read before garbage records, so that an
 /// object that moves from a topic to the garbage in between is seen at least once.
-async fn named(meta: &dyn MetadataStore, cluster: &str, report: &mut Report) -> Result<Names, MetaError> {
-    let (keys, mut names) = (Keys::new(cluster), Names::new());
+async fn references(
+    meta: &dyn MetadataStore,
+    cluster: &str,
+    report: &mut Report,
+) -> Result<References, MetaError> {
+    let (keys, mut names) = (Keys::new(cluster), References::new());
     for stored in list_all(meta, &keys.all_topics_prefix()).await? {
         let topic = keys.topic_of_key(&stored.key).map_or(stored.key.clone(), |name| name.to_string());
         if let Err(error) = of_topic(cluster, &topic, &stored.value, &mut names) {
@@ -320,12 +324,14 @@ async fn named(meta: &dyn MetadataStore, cluster: &str, report: &mut Report) -> 
             Ok((garbage, topic, ledger)) => {
                 let key = key::object(cluster, garbage.begun_ms, topic, ledger, garbage.attempt);
                 match names.get(&key) {
-                    Some(Named::Object(ledgers)) => {
-                        let condemned =
-                            |held: &Held| Finding::Condemned { owner: held.owner.clone(), key: key.clone() };
+                    Some(Reference::Object(ledgers)) => {
+                        let condemned = |held: &StoredLedger| Finding::Condemned {
+                            owner: held.owner.clone(),
+                            key: key.clone(),
+                        };
                         report.findings.extend(ledgers.iter().map(condemned));
                     }
-                    _ => drop(names.insert(key, Named::ToBeRemoved)),
+                    _ => drop(names.insert(key, Reference::ToBeRemoved)),
                 }
             }
             Err(error) => {
@@ -337,7 +343,7 @@ async fn named(meta: &dyn MetadataStore, cluster: &str, report: &mut Report) -> 
     Ok(names)
 }
 
-fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut Names) -> Result<(), RecordError> {
+fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut References) -> Result<(), RecordError> {
     let (state, _) = record::decode(bytes)?;
     let id: TopicId = state.topic_id;
     for segment in state.segments() {
@@ -347,18 +353,19 @@ fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut Names) -> Resu
             Offload::Prepared(attempt) => {
                 let named_by = segment.offload.named_by(ledger);
                 let key = key::object(cluster, attempt.begun_ms, id, named_by, attempt.id);
-                names.insert(key, Named::UnderWay);
+                names.insert(key, Reference::UnderWay);
             }
             Offload::Committed(object, _) | Offload::Released(object) => {
                 let owner = Owner { topic: topic.to_owned(), ledger };
                 let closed = segment.closed();
-                let held = Held { owner, closed, object: *object, on_bookies: segment.offload.on_bookies() };
+                let held =
+                    StoredLedger { owner, closed, object: *object, on_bookies: segment.offload.on_bookies() };
                 match names
                     .entry(object.key(cluster, id, ledger))
-                    .or_insert_with(|| Named::Object(Vec::new()))
+                    .or_insert_with(|| Reference::Object(Vec::new()))
                 {
-                    Named::Object(ledgers) => ledgers.push(held),
-                    other => *other = Named::Object(vec![held]),
+                    Reference::Object(ledgers) => ledgers.push(held),
+                    other => *other = Reference::Object(vec![held]),
                 }
             }
         }
@@ -366,21 +373,21 @@ fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut Names) -> Resu
     Ok(())
 }
 
-enum Looked {
+enum Verdict {
     Good,
     Absent,
     TooNew(String),
     Damaged(String),
 }
 
-impl Looked {
-    fn finding(self, key: &str, held: &Held) -> Option<Finding> {
+impl Verdict {
+    fn finding(self, key: &str, held: &StoredLedger) -> Option<Finding> {
         let (key, owner) = (key.to_owned(), held.owner.clone());
         match self {
-            Looked::Good => None,
-            Looked::Absent => Some(Finding::Missing { key, owner, on_bookies: held.on_bookies }),
-            Looked::TooNew(what) => Some(Finding::TooNew { key, owner, what }),
-            Looked::Damaged(what) => Some(Finding::Damaged { key, owner, what }),
+            Verdict::Good => None,
+            Verdict::Absent => Some(Finding::Missing { key, owner, on_bookies: held.on_bookies }),
+            Verdict::TooNew(what) => Some(Finding::TooNew { key, owner, what }),
+            Verdict::Damaged(what) => Some(Finding::Damaged { key, owner, what }),
         }
     }
 }
@@ -389,41 +396,41 @@ impl Looked {
 async fn object(
     blobs: &dyn Blobs,
     key: &str,
-    held: &Held,
+    held: &StoredLedger,
     listed: Option<u64>,
-    whole: bool,
-) -> Result<Looked, BlobError> {
+    read_back: bool,
+) -> Result<Verdict, BlobError> {
     // An unlisted object may have been uploaded after the listing.
     let size = match listed {
         Some(size) => size,
         None => match blobs.size(key).await {
             Ok(size) => size,
-            Err(BlobError::Absent(_)) => return Ok(Looked::Absent),
+            Err(BlobError::Absent(_)) => return Ok(Verdict::Absent),
             Err(error) => return Err(error),
         },
     };
     if size != held.object.whole() {
         let wanted = held.object.whole();
-        return Ok(Looked::Damaged(format!("{size} bytes, the topic record says {wanted}")));
+        return Ok(Verdict::Damaged(format!("{size} bytes, the topic record says {wanted}")));
     }
-    if !whole {
-        return Ok(Looked::Good);
+    if !read_back {
+        return Ok(Verdict::Good);
     }
     match verify::whole(blobs, key, held.owner.ledger, held.closed, &held.object).await {
-        Ok(()) => Ok(Looked::Good),
-        Err(ObjectError::Blob(BlobError::Absent(_))) => Ok(Looked::Absent),
+        Ok(()) => Ok(Verdict::Good),
+        Err(ObjectError::Blob(BlobError::Absent(_))) => Ok(Verdict::Absent),
         Err(ObjectError::Blob(error)) => Err(error),
         Err(ObjectError::Format { error: error @ FormatError::Version(_), .. }) => {
-            Ok(Looked::TooNew(error.to_string()))
+            Ok(Verdict::TooNew(error.to_string()))
         }
-        Err(error) => Ok(Looked::Damaged(error.to_string())),
+        Err(error) => Ok(Verdict::Damaged(error.to_string())),
     }
 }
 
 /// Reports the unreferenced objects and uploads that still exist.
-async fn unnamed(
+async fn report_unreferenced(
     blobs: &dyn Blobs,
-    names: &Names,
+    names: &References,
     objects: BTreeMap<String, u64>,
     uploads: Vec<(String, UploadId)>,
     report: &mut Report,

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// The entries that survive in the store.
-pub trait Left {
+pub trait Survivors {
     /// The ranges within `ids` that are present or may be, ascending.
-    fn left(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange>;
+    fn present(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange>;
     /// For an open ledger: its last present entry, and the last entry known to have existed because it was
     /// acknowledged or lay in a corrupt region.
     fn tail(&self, ledger: LedgerId) -> (Option<EntryId>, Option<EntryId>);
@@ -75,9 +75,10 @@ impl fmt::Display for OwnerLoss {
             match open_behind {
                 Some(Some(last)) => write!(
                     f,
-                    "\n    ledger {ledger} was open: it ends at entry {last}, what may have followed is lost"
+                    "\n    ledger {ledger} was open: it ends at entry {last}, and any later entries are \
+                     lost"
                 )?,
-                Some(None) => write!(f, "\n    ledger {ledger} was open: nothing of it is left")?,
+                Some(None) => write!(f, "\n    ledger {ledger} was open: none of its entries survive")?,
                 None => {}
             }
         }
@@ -96,7 +97,8 @@ pub enum SurveyError {
     Record(String, String),
     /// A ledger has copies on other bookies. Repair can restore it, so no loss needs to be accepted.
     #[error(
-        "ledger {0} has copies on other bookies; start this store as a bookie of its cluster, and repair copies back what it lacks"
+        "ledger {0} has copies on other bookies. Start this store as a bookie of its cluster, and repair \
+         will restore the missing entries"
     )]
     OtherCopies(LedgerId),
 }
@@ -120,7 +122,7 @@ pub async fn survey(
     store: &dyn MetadataStore,
     keys: &Keys,
     me: &(dyn Fn(&BookieRef) -> bool + Sync),
-    left: &(dyn Left + Sync),
+    left: &(dyn Survivors + Sync),
 ) -> Result<Vec<OwnerLoss>, SurveyError> {
     let mut all = Vec::new();
     for stored in list_all(store, &keys.all_topics_prefix()).await? {
@@ -132,13 +134,15 @@ pub async fn survey(
         let closed: Vec<Held<'_>> =
             on_bookies.map(|segment| (segment.ledger(), segment.offload.object().is_some())).collect();
         let open = state.open().map(|open| open.id);
-        all.extend(look(store, keys, (owner, false), (&closed, open), me, left).await?);
+        all.extend(survey_owner(store, keys, (owner, false), (&closed, open), me, left).await?);
     }
     for stored in list_all(store, &keys.all_cursor_logs_prefix()).await? {
         let failed = |error: ChainError| SurveyError::Record(stored.key.clone(), error.to_string());
         let chain = Chain::decode(&stored.value).map_err(failed)?;
         let closed: Vec<Held<'_>> = chain.closed.iter().map(|ledger| (ledger, false)).collect();
-        all.extend(look(store, keys, (stored.key.clone(), true), (&closed, chain.open), me, left).await?);
+        all.extend(
+            survey_owner(store, keys, (stored.key.clone(), true), (&closed, chain.open), me, left).await?,
+        );
     }
     Ok(all)
 }
@@ -146,20 +150,20 @@ pub async fn survey(
 /// A closed ledger on bookies, and whether it is also in the object store.
 type Held<'l> = (&'l ClosedLedger, bool);
 
-async fn look(
+async fn survey_owner(
     store: &dyn MetadataStore,
     keys: &Keys,
     (owner, cursors): (String, bool),
     (closed, open): (&[Held<'_>], Option<LedgerId>),
     me: &(dyn Fn(&BookieRef) -> bool + Sync),
-    left: &(dyn Left + Sync),
+    left: &(dyn Survivors + Sync),
 ) -> Result<Option<OwnerLoss>, SurveyError> {
     let mut ledgers = Vec::new();
     for (ledger, elsewhere) in closed {
         let counts_on = counted_on(ledger.id, &ledger.fragments, me)?;
         let Some(last) = ledger.last.filter(|_| !elsewhere) else { continue };
         let ids = IdRange { first: EntryId(0), last };
-        let lost = gaps(ids, &left.left(ledger.id, ids));
+        let lost = gaps(ids, &left.present(ledger.id, ids));
         if !lost.is_empty() {
             ledgers.push(LedgerLoss { ledger: ledger.id, lost, open_behind: None, counts_on });
         }
@@ -175,10 +179,10 @@ async fn look(
     }
     if let Some(ledger) = open.filter(|ledger| left.may_lack(*ledger)) {
         let (last, acknowledged) = left.tail(ledger);
-        let told = last.max(acknowledged);
-        let lost = told.map_or_else(Vec::new, |last| {
+        let known_last = last.max(acknowledged);
+        let lost = known_last.map_or_else(Vec::new, |last| {
             let ids = IdRange { first: EntryId(0), last };
-            gaps(ids, &left.left(ledger, ids))
+            gaps(ids, &left.present(ledger, ids))
         });
         ledgers.push(LedgerLoss { ledger, lost, open_behind: Some(last), counts_on });
     }
@@ -216,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_run_holds_is_lost() {
+    fn gaps_are_the_ids_outside_all_runs() {
         let ids = |first, last| IdRange { first: EntryId(first), last: EntryId(last) };
         assert_eq!(gaps(ids(0, 9), &[]), [ids(0, 9)]);
         assert_eq!(gaps(ids(0, 9), &[ids(0, 3), ids(6, 7)]), [ids(4, 5), ids(8, 9)]);

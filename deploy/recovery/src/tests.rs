@@ -2,10 +2,10 @@
 
 mod fsck;
 mod rebuild;
-mod together;
+mod shared_objects;
 
 use futures::future::BoxFuture;
-use geminga_broker_storage::managed_ledger::fixture::{Doubtful, Rig, Story, assert_story, small};
+use geminga_broker_storage::managed_ledger::fixture::{LossyStore, OffloadRig, Rig, assert_entries, small};
 use geminga_broker_storage::managed_ledger::{Output, Retention};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::metadata::keys::Keys;

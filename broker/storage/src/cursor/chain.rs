@@ -25,16 +25,16 @@ const VERSION: u32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChainError {
     /// Invalid protobuf.
-    #[error("cursor log record is damaged: {0}")]
+    #[error("cursor log record is corrupt: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// Written by a newer version.
-    #[error("cursor log record version {0} is not known")]
+    #[error("unsupported cursor log record version {0}")]
     Version(u32),
     /// A closed ledger in it cannot be read.
     #[error("cursor log record: {0}")]
     Ledger(#[from] geminga_bookie_client::record::DecodeError),
     /// Ledger ids are not in ascending order.
-    #[error("ledger ids of the cursor log do not rise")]
+    #[error("cursor log record is corrupt: ledger ids are not ascending")]
     Order,
 }
 

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version.
-    #[error("cursor log entry version {0} is not known")]
+    #[error("unsupported cursor log entry version {0}")]
     Version(u8),
     /// Of a kind this version does not know.
-    #[error("cursor log record kind {0} is not known")]
+    #[error("unsupported cursor log record kind {0}")]
     Kind(u8),
     /// Ends too early, is too long, or holds an impossible value.
-    #[error("cursor log record is damaged: {0}")]
+    #[error("cursor log record is corrupt: {0}")]
     Damaged(&'static str),
 }
 
@@ -83,7 +83,7 @@ pub(super) fn put_holes(out: &mut Vec<u8>, holes: &Holes) {
             None => {
                 out.push(ROARING);
                 put_varint(out, roaring as u64);
-                bitmap.serialize_into(&mut *out).expect("a vector takes any bytes");
+                bitmap.serialize_into(&mut *out).expect("writing to a Vec cannot fail");
             }
         }
     }
@@ -136,7 +136,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn take(&mut self, len: usize) -> Decoded<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Damaged("it ends too early"))?;
+        let (taken, rest) =
+            self.0.split_at_checked(len).ok_or(DecodeError::Damaged("unexpected end of data"))?;
         self.0 = rest;
         Ok(taken)
     }

@@ -122,7 +122,7 @@ impl Holes {
         bitmap.range(first..).next().map(|entry| EntryId(u64::from(entry)))
     }
 
-    /// How many of the set lie in `from..to`.
+    /// The number of entries in `from..to`.
     #[must_use]
     pub fn count_between(&self, from: Position, to: Position) -> u64 {
         if from >= to {

@@ -19,13 +19,13 @@ pub enum ReplayError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// A record refers to a cursor that does not exist.
-    #[error("the log speaks of cursor {0}, which it never made")]
+    #[error("cursor log refers to unknown cursor {0}")]
     UnknownCursor(CursorId),
     /// A cursor is created twice.
-    #[error("the log makes cursor {0} twice")]
+    #[error("cursor log creates cursor {0} twice")]
     Twice(CursorId),
     /// A snapshot record is out of place, or the snapshot's cursor count is wrong.
-    #[error("the log has a broken snapshot")]
+    #[error("cursor log has an invalid snapshot")]
     Snapshot,
 }
 
@@ -159,7 +159,7 @@ pub struct Replay {
 impl Replay {
     /// The next ledger of the chain begins.
     pub fn begin_ledger(&mut self) {
-        self.snapshot = None; // its writer crashed: the ledgers before it hold the same
+        self.snapshot = None; // discard a partial snapshot; earlier ledgers hold the same state
     }
 
     /// Replays the next entry.

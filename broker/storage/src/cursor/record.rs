@@ -13,7 +13,7 @@
 //! # Bodies (v = unsigned LEB128 varint, s = v length + UTF-8, p = v ledger + v entry)
 //! | kind | record | body |
 //! |---|---|---|
-//! | 1 | Create | v cursor, v topic, s subscription, v created ms, v flags (1 = replicated), properties, numbers, acked |
+//! | 1 | Create | v cursor, v topic, s subscription, v created ms, v flags, properties, numbers, acked |
 //! | 2 | Delta | v cursor, p floor, holes, batches, byte 0 or (byte 1, numbers) |
 //! | 3 | Reset | v cursor, acked |
 //! | 4 | Delete | v cursor |
@@ -23,6 +23,7 @@
 //! | 8 | State | as Create; only inside a snapshot, where deltas may continue it |
 //! | 9 | SnapshotEnd | v number of State records since SnapshotBegin |
 //!
+//! - flags: 1 = replicated
 //! - properties: v count, then (s, s) pairs
 //! - numbers: v count, then (s, v) pairs
 //! - acked: p floor, holes, batches
@@ -64,7 +65,7 @@ impl fmt::Display for CursorId {
 /// A durable cursor as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CursorImage {
-    /// What is acknowledged.
+    /// Its acknowledgements.
     pub acked: Acked,
     /// Properties of the last cumulative ack that carried some.
     pub ack_properties: Vec<(String, u64)>,

@@ -220,7 +220,7 @@ impl AckState {
             self.acked.batches.remove(&p);
         }
         if p == self.acked.floor || p == self.settle_floor(log) {
-            self.acked.holes.take_run(p); // only right after a load: the entry at the floor may be a hole still
+            self.acked.holes.take_run(p); // right after a load, the entry at the floor may be in `holes`
             self.acked.floor = log.next(p);
             self.run(log);
             return Ack::Entry;
@@ -265,8 +265,8 @@ impl AckState {
         Ack::Part
     }
 
-    /// Fits the state of a partly acked entry to the entry's real size, and returns how many of its messages are unacked.
-    /// With none left, the caller must [`Self::ack`] the entry.
+    /// Fits the state of a partly acked entry to the entry's real size, and returns how many of its messages
+    /// are unacked. With none left, the caller must [`Self::ack`] the entry.
     pub fn fit_batch(&mut self, p: Position, size: u32) -> u32 {
         let Some(batch) = self.acked.batches.get_mut(&p) else { return size };
         let fitted = Batch { size, remaining: narrow(&all_of(size), &batch.remaining) };
@@ -440,8 +440,8 @@ impl AckState {
         self.deleted_ranges().count() as u64
     }
 
-    /// Acked ranges above the floor as Pulsar prints them: `[(3:1..3:4],(5:-1..5:0]]`, the lower bound exclusive. At most
-    /// `ranges_max` of them.
+    /// Acked ranges above the floor as Pulsar prints them: `[(3:1..3:4],(5:-1..5:0]]`, the lower bound
+    /// exclusive. At most `ranges_max` of them.
     #[must_use]
     pub fn individually_deleted(&self, ranges_max: usize) -> String {
         let mut out = String::from("[");
@@ -449,7 +449,8 @@ impl AckState {
         for (nth, (ledger, run)) in runs.enumerate() {
             let comma = if nth == 0 { "" } else { "," };
             let before = run.start as i64 - 1;
-            write!(out, "{comma}({ledger}:{before}..{ledger}:{}]", run.end - 1).expect("text takes any text");
+            write!(out, "{comma}({ledger}:{before}..{ledger}:{}]", run.end - 1)
+                .expect("writing to a String cannot fail");
         }
         out.push(']');
         out
@@ -492,7 +493,7 @@ impl AckState {
     fn settle_floor(&mut self, log: &impl Log) -> Position {
         let settled = log.settle(self.acked.floor);
         if settled != self.acked.floor {
-            self.acked.floor = settled; // bounds the same entries: not dirty
+            self.acked.floor = settled; // bounds the same entries, so it is not dirty
             self.acked.drop_below_floor();
         }
         settled

@@ -38,11 +38,11 @@ struct Insertions {
 #[derive(Debug)]
 struct Insertion {
     topic: Weak<Shared>,
-    what: What,
+    inserted: Inserted,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum Inserted {
     /// Tail entries up to this sequence number, counted from the creation of the topic's cache.
     Tail(u64),
     Block(u64),
@@ -62,21 +62,21 @@ impl CacheBudget {
         self.used.load(Ordering::Relaxed)
     }
 
-    fn charge(&self, topic: &Arc<Shared>, bytes: usize, what: What) {
+    fn charge(&self, topic: &Arc<Shared>, bytes: usize, inserted: Inserted) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
         let mut insertions = self.insertions.lock();
-        match (insertions.queue.back_mut(), what) {
-            (Some(Insertion { topic: last, what: What::Tail(upto) }), What::Tail(to))
+        match (insertions.queue.back_mut(), inserted) {
+            (Some(Insertion { topic: last, inserted: Inserted::Tail(upto) }), Inserted::Tail(to))
                 if std::ptr::eq(last.as_ptr(), Arc::as_ptr(topic)) =>
             {
                 *upto = to;
             }
-            _ => insertions.queue.push_back(Insertion { topic: Arc::downgrade(topic), what }),
+            _ => insertions.queue.push_back(Insertion { topic: Arc::downgrade(topic), inserted }),
         }
         while self.used() > self.bytes_max {
             let Some(oldest) = insertions.queue.pop_front() else { break };
             if let Some(topic) = oldest.topic.upgrade() {
-                let freed = topic.content.lock().evict(oldest.what);
+                let freed = topic.content.lock().evict(oldest.inserted);
                 self.release(freed);
             }
         }
@@ -123,11 +123,11 @@ struct Block {
 }
 
 impl Content {
-    fn evict(&mut self, what: What) -> usize {
+    fn evict(&mut self, inserted: Inserted) -> usize {
         let before = self.bytes;
-        match what {
-            What::Tail(upto) => while self.popped < upto && self.pop_tail() {},
-            What::Block(id) => self.keep_blocks(|b| b.id != id),
+        match inserted {
+            Inserted::Tail(upto) => while self.popped < upto && self.pop_tail() {},
+            Inserted::Block(id) => self.keep_blocks(|b| b.id != id),
         }
         before - self.bytes
     }
@@ -183,7 +183,7 @@ impl TopicCache {
         let (added, upto) = (content.bytes - before, content.popped + content.tail.len() as u64);
         drop(content);
         if added > 0 {
-            self.shared.budget.charge(&self.shared, added, What::Tail(upto));
+            self.shared.budget.charge(&self.shared, added, Inserted::Tail(upto));
         }
     }
 
@@ -205,7 +205,7 @@ impl TopicCache {
         content.blocks.push_back(Block { id, entries, charge });
         drop(content);
         self.shared.budget.release(freed);
-        self.shared.budget.charge(&self.shared, charge, What::Block(id));
+        self.shared.budget.charge(&self.shared, charge, Inserted::Block(id));
     }
 
     /// Returns consecutive entries that start exactly at `from`, up to the limit. If they come from a block,

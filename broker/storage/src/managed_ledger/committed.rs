@@ -1,9 +1,9 @@
 //! The topic record as this owner last committed it, and the transaction that commits the next change.
 //!
 //! Only one other party may write the record while this broker owns the topic: the repair task. It replaces
-//! ensemble members of closed ledgers and clears their repair ranges, and it leaves everything else, including
-//! the op id, unchanged. The owner adopts such a write when one of its own transactions conflicts with it, or
-//! when a read fails on all known bookies.
+//! ensemble members of closed ledgers and clears their repair ranges, and it leaves everything else,
+//! including the op id, unchanged. The owner adopts such a write when one of its own transactions conflicts
+//! with it, or when a read fails on all known bookies.
 
 use super::commit::{Committed, Transaction};
 use super::config::Config;

@@ -46,7 +46,7 @@ impl Default for Config {
 }
 
 /// The record size at which rollover limits start to grow, and the additional bytes per doubling.
-const GROWS: (usize, usize) = (400_000, 60_000);
+const GROWTH: (usize, usize) = (400_000, 60_000);
 /// Maximum number of doublings.
 const DOUBLINGS_MAX: usize = 12;
 
@@ -58,7 +58,7 @@ impl Config {
     /// first 2,000 ledgers use the configured limits, the next 300 twice those, and so on.
     #[must_use]
     pub fn rolls_at(&self, record_bytes: usize) -> Self {
-        let doublings = (record_bytes.saturating_sub(GROWS.0)).div_ceil(GROWS.1).min(DOUBLINGS_MAX);
+        let doublings = (record_bytes.saturating_sub(GROWTH.0)).div_ceil(GROWTH.1).min(DOUBLINGS_MAX);
         let by = 1_u32 << doublings;
         Self {
             roll_bytes: self.roll_bytes.saturating_mul(by.into()),

@@ -21,13 +21,14 @@ pub enum ReadError {
     ObjectStore(Position, Code, String),
     /// The entry is only in an object store, and this broker has none configured.
     #[error(
-        "entry {0} was offloaded, but no object store is configured. Set offload.url to the store that holds it"
+        "entry {0} was offloaded, but no object store is configured. Set offload.url to the store that \
+         holds it"
     )]
     NoObjectStore(Position),
     /// A quorum of bookies reports that a confirmed entry does not exist. This is data loss; never skip it.
     #[error(
-        "entry {0} was acknowledged but is missing. On a standalone server, `geminga admin accept-loss` lists \
-         the missing data and continues without it"
+        "entry {0} was acknowledged but is missing. On a standalone server, `geminga admin accept-loss` \
+         lists the missing data and continues without it"
     )]
     Missing(Position),
     /// The only copy of these entries was lost, and an operator accepted the loss. Readers skip them.

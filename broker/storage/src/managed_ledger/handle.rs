@@ -100,7 +100,8 @@ impl ManagedLedger {
         self.writes.advance_and_report(&self.cx, out);
     }
 
-    /// Closes an old, idle or under-replicated ledger, and retries postponed work. Call it about once a second.
+    /// Closes an old, idle or under-replicated ledger, and retries postponed work. Call it about once a
+    /// second.
     pub fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.writes.roll_if_due(&self.cx);
         self.writes.advance_and_report(&self.cx, out);
@@ -114,7 +115,7 @@ impl ManagedLedger {
         sources(&self.cx, &self.writes, &self.last_refresh)
     }
 
-    // ---- writes --------------------------------------------------------------------------------------------
+    // ---- writes -------------------------------------------------------------------------------------------
 
     /// Queues all of `entries` in order, or none. Each entry is later covered by [`Output::Appended`] or
     /// [`Output::AppendFailed`]. A failure always covers the newest entries, including those appended between
@@ -130,8 +131,8 @@ impl ManagedLedger {
     /// [`Output::Trimmed`] follows if any were removed.
     ///
     /// `durable_floor` is the lowest position that a cursor needs according to its *persisted* state, or
-    /// `None` without cursors. Each call replaces the limits of earlier calls, also for the remaining steps of
-    /// a trim in progress. Call it whenever the floor moves back or retention grows.
+    /// `None` without cursors. Each call replaces the limits of earlier calls, also for the remaining steps
+    /// of a trim in progress. Call it whenever the floor moves back or retention grows.
     pub fn trim(&mut self, durable_floor: Option<Position>, retention: Retention) {
         self.writes.trim(&self.cx, durable_floor, retention);
     }
@@ -193,7 +194,7 @@ impl ManagedLedger {
         self.writes.record.state.batch = Some((at, messages));
     }
 
-    // ---- reads ---------------------------------------------------------------------------------------------
+    // ---- reads --------------------------------------------------------------------------------------------
 
     /// Reads confirmed entries sequentially, at least one and up to `limit`. If `from` is past the end of a
     /// closed ledger or was trimmed, the read starts at the next existing entry.
@@ -202,9 +203,9 @@ impl ManagedLedger {
         self.reads.read(sources, &mut self.tokens, from, limit, class)
     }
 
-    /// Reads individual entries, for redelivery. The result follows the order of `positions` and omits entries
-    /// that are trimmed or beyond the end. It stops after the entry that reaches `bytes_max`; request the rest
-    /// again. Never returns [`ReadOutcome::AtEnd`].
+    /// Reads individual entries, for redelivery. The result follows the order of `positions` and omits
+    /// entries that are trimmed or beyond the end. It stops after the entry that reaches `bytes_max`; request
+    /// the rest again. Never returns [`ReadOutcome::AtEnd`].
     pub fn read_at(&mut self, positions: &[Position], bytes_max: usize) -> ReadOutcome {
         let sources = sources(&self.cx, &self.writes, &self.last_refresh);
         read::read_at(sources, &mut self.tokens, positions, bytes_max)

@@ -14,7 +14,7 @@ use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
 
 /// Maximum number of attempts when other writers keep changing the record.
-const ROUNDS_MAX: usize = 8;
+const ATTEMPTS: usize = 8;
 
 /// What to do if the topic does not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ pub enum OpenError {
     #[error("topic does not exist")]
     NotFound,
     /// A condition of the creation no longer holds. Compute the conditions again and retry.
-    #[error("what the topic's creation depends on has changed meanwhile")]
+    #[error("the topic's namespace or partitions changed while it was being created")]
     CreationLost,
     /// An owner with a higher epoch wrote the record, or the record keeps changing. Look up the owner again.
     #[error("topic is owned by another broker")]
@@ -76,7 +76,7 @@ pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Re
     let key = deps.keys.topic(topic);
     let mut rng = Rng::from_system();
     let mut lost: Option<Revision> = None;
-    for _ in 0..ROUNDS_MAX {
+    for _ in 0..ATTEMPTS {
         let done = match (deps.meta.get(&key).await?, &mode) {
             (Some(stored), _) => {
                 let again = lost == Some(stored.mod_revision);
@@ -86,7 +86,7 @@ pub(super) async fn open(deps: &Deps, topic: &TopicName, mode: CreateMode) -> Re
             (None, CreateMode::MustExist) => return Err(OpenError::NotFound),
             (None, CreateMode::CreateIfMissing(properties, conditions)) => {
                 let created = create(deps, &key, properties.clone(), conditions, rng.next_u64()).await?;
-                if created.is_none() && !hold(deps, conditions).await? {
+                if created.is_none() && !conditions_hold(deps, conditions).await? {
                     return Err(OpenError::CreationLost);
                 }
                 created
@@ -180,7 +180,7 @@ fn fold(
 }
 
 /// Whether all of the conditions hold now.
-async fn hold(deps: &Deps, conditions: &[Compare]) -> Result<bool, MetaError> {
+async fn conditions_hold(deps: &Deps, conditions: &[Compare]) -> Result<bool, MetaError> {
     let txn = Txn { compares: conditions.to_vec(), ops: Vec::new() };
     Ok(matches!(deps.meta.txn(txn).await?, TxnOutcome::Committed(_)))
 }

@@ -19,7 +19,7 @@ use geminga_offload::unfinished::Unfinished;
 use std::collections::BTreeMap;
 
 impl ManagedLedger {
-    // ---- the topic -----------------------------------------------------------------------------------------
+    // ---- the topic ----------------------------------------------------------------------------------------
 
     /// The topic's name.
     #[must_use]
@@ -88,7 +88,7 @@ impl ManagedLedger {
         stats::snapshot(&self.writes, meters.map(|(tier, meter)| tier.meters.figures(meter)))
     }
 
-    // ---- ledgers -------------------------------------------------------------------------------------------
+    // ---- ledgers ------------------------------------------------------------------------------------------
 
     /// A counter that increases with every committed change of the topic record.
     #[must_use]
@@ -137,7 +137,7 @@ impl ManagedLedger {
         self.state().next_trim_ms(durable_floor, retention, now_ms)
     }
 
-    // ---- positions -----------------------------------------------------------------------------------------
+    // ---- positions ----------------------------------------------------------------------------------------
 
     /// The last durable entry, even if it has been trimmed.
     #[must_use]
@@ -200,7 +200,7 @@ impl ManagedLedger {
         self.state().position_leaving(bytes)
     }
 
-    // ---- entries -------------------------------------------------------------------------------------------
+    // ---- entries ------------------------------------------------------------------------------------------
 
     /// Whether a read at `from` would complete without accessing storage.
     pub fn has_in_memory(&self, from: Position) -> bool {
@@ -227,7 +227,7 @@ impl ManagedLedger {
         (Some(at) == self.state().last).then_some(messages)
     }
 
-    // ---- offloading ----------------------------------------------------------------------------------------
+    // ---- offloading ---------------------------------------------------------------------------------------
 
     /// Whether any ledger is offloaded or being offloaded.
     pub fn uses_store(&self) -> bool {

@@ -227,7 +227,9 @@ async fn read_points(
         };
         let source = sources.get(&first.ledger).ok_or(ReadError::Unavailable(first))?;
         let mut last = first.entry;
-        let follows = |p: &Result<ReadEntry, Position>, last: EntryId| matches!(p, Err(at) if at.ledger == first.ledger && at.entry == last.next());
+        let follows = |p: &Result<ReadEntry, Position>, last: EntryId| {
+            p.as_ref().is_err_and(|at| *at == Position::new(first.ledger, last.next()))
+        };
         while parts.next_if(|p| follows(p, last)).is_some() {
             last = last.next();
         }

@@ -22,13 +22,13 @@ const VERSION_OFFLOAD: u32 = 2;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     /// Invalid protobuf.
-    #[error("topic record does not decode: {0}")]
+    #[error("cannot decode the topic record: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// A closed ledger in the record cannot be decoded.
     #[error(transparent)]
     Ledger(#[from] ledger_record::DecodeError),
     /// Written by a newer version.
-    #[error("topic record version {0} is not known")]
+    #[error("unsupported topic record version {0}")]
     Version(u32),
     /// A ledger's offload state cannot be decoded.
     #[error(transparent)]
@@ -185,7 +185,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
         OpenTail::new(LedgerId(o.id), MessageIndex(o.first_index), o.created_ms, std::time::Duration::ZERO)
     });
     if !state.set_chain(segments, open) {
-        return Err(RecordError::Inconsistent("ledger ids do not rise"));
+        return Err(RecordError::Inconsistent("ledger ids are not ascending"));
     }
     Ok((state, stored.op_id))
 }

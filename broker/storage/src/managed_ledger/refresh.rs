@@ -83,7 +83,10 @@ impl BookieReader {
                 Some(Arc::new(RefreshedRecord { state, op_id, revision: stored.mod_revision }))
             }),
             Err(error) => {
-                tracing::debug!(key = %self.key, %error, "cannot reload the topic record after a failed read");
+                tracing::debug!(
+                    key = %self.key, %error,
+                    "cannot reload the topic record after a failed read"
+                );
                 None
             }
         };

@@ -302,7 +302,7 @@ impl State {
         self.segments.extend(Segment::new(closed, open.first_index, first_publish, closed_ms));
     }
 
-    // ---- appends -------------------------------------------------------------------------------------------------------
+    // ---- appends ------------------------------------------------------------------------------------------
 
     /// Assigns an entry's timestamp: its publish time, adjusted so that timestamps do not decrease along the
     /// topic. A search for the publish time finds this entry or an earlier one, never a later one.
@@ -375,7 +375,7 @@ impl State {
         position
     }
 
-    // ---- positions -----------------------------------------------------------------------------------------------------
+    // ---- positions ----------------------------------------------------------------------------------------
 
     /// Entries confirmed in a ledger of the chain; `None` when it is not (or no longer) in it.
     #[must_use]
@@ -545,7 +545,7 @@ impl State {
         spans
     }
 
-    // ---- trimming ------------------------------------------------------------------------------------------------------
+    // ---- trimming -----------------------------------------------------------------------------------------
 
     /// The segments that trimming may remove. A terminated topic keeps its last ledger, as in Pulsar.
     fn trimmable(&self) -> &[Segment] {

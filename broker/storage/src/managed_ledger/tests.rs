@@ -1,12 +1,12 @@
 //! Managed ledgers on in-memory bookies, and tests of the pure state.
 
-mod adopt;
-mod guard;
-mod heal;
-mod long;
+mod bookie_failures;
+mod concurrent_repair;
 mod offloaded;
-mod times;
-mod together;
+mod ownership;
+mod publish_time;
+mod record_size;
+mod shared_objects;
 mod trim;
 
 use super::fixture::*;
@@ -39,7 +39,7 @@ async fn what_is_appended_is_read_back_across_rolls_from_cache_and_from_bookies(
     assert_eq!(owner.ml.next_index(), 90);
     let first = owner.ml.first_position();
     let from_cache = owner.read_all(first).await;
-    assert_story(&from_cache, 0, 45);
+    assert_entries(&from_cache, 0, 45);
     assert_eq!(from_cache.iter().map(|e| e.position).collect::<Vec<_>>(), positions);
     owner.ml.cx.cache.trim(owner.ml.end_position());
     let from_bookies = owner.read_all(first).await;
@@ -65,14 +65,14 @@ async fn a_crash_keeps_what_was_acknowledged_and_the_index_runs_on() {
     drop(owner);
     let mut owner = rig.open().await;
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 14);
+    assert_entries(&owner.read_all(first).await, 0, 14);
     owner.append(14..30).await;
     let closed = owner.ml.close();
     owner.changed(closed).await.unwrap();
     assert_eq!(owner.ml.append(vec![append(0)]), Err(AppendRefused::Dead));
     let mut owner = rig.open().await;
     assert_eq!(owner.ml.next_index(), 60);
-    assert_story(&owner.read_all(first).await, 0, 30);
+    assert_entries(&owner.read_all(first).await, 0, 30);
     let middle = owner.ml.find_by_index(14);
     let found = owner.found(middle).await.unwrap();
     assert_eq!(owner.ml.entries_between(first, found), 7, "indexes 14 is in entry 7");
@@ -91,7 +91,7 @@ async fn appends_in_flight_at_a_take_over_fail_in_order_and_the_old_handle_is_de
     assert_eq!(failed, 3);
     assert!(matches!(reason, PoisonReason::Writer(AppendError::Fenced)), "{reason:?}");
     assert_eq!(old.ml.append(vec![append(0)]), Err(AppendRefused::Dead));
-    assert_story(&new.read_all(first).await, 0, 8);
+    assert_entries(&new.read_all(first).await, 0, 8);
 }
 
 #[tokio::test]
@@ -102,11 +102,11 @@ async fn a_stolen_record_poisons_before_anything_is_sent() {
     old.send(100..102);
     assert_eq!(old.poisoned().await, (2, PoisonReason::RecordLost));
     let first = new.ml.first_position();
-    assert_story(&new.read_all(first).await, 0, 2);
+    assert_entries(&new.read_all(first).await, 0, 2);
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_read_back_and_never_guessed() {
+async fn a_lost_response_is_resolved_by_reading_the_record() {
     for carried_out in [true, false] {
         let rig = Rig::new(small());
         let mut owner = rig.open().await;
@@ -116,7 +116,7 @@ async fn a_lost_answer_is_read_back_and_never_guessed() {
         rig.meta.lose.lock().push(carried_out);
         owner.append(4..25).await;
         let first = owner.ml.first_position();
-        assert_story(&owner.read_all(first).await, 0, 25);
+        assert_entries(&owner.read_all(first).await, 0, 25);
         assert_eq!(owner.ml.stats().ledgers.len(), 3, "no ledger was made twice");
     }
 }
@@ -134,7 +134,7 @@ async fn a_terminated_topic_takes_what_came_before_and_nothing_after() {
     assert!(owner.ml.is_terminated());
     assert_eq!(owner.ml.append(vec![append(99)]), Err(AppendRefused::Terminated));
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 13);
+    assert_entries(&owner.read_all(first).await, 0, 13);
     assert_eq!(owner.ml.last_confirmed().map(|p| p.entry), Some(EntryId(2)));
 }
 
@@ -152,7 +152,7 @@ async fn a_deleted_topic_leaves_nothing_and_its_successor_inherits_nothing() {
 }
 
 #[tokio::test]
-async fn too_large_is_refused_alone_and_too_much_is_busy() {
+async fn an_oversized_entry_is_refused_and_a_full_queue_is_busy() {
     let config = Config { entry_bytes_max: 100, pending_bytes_max: 300, ..small() };
     let rig = Rig::new(config);
     let mut owner = rig.open().await;
@@ -165,11 +165,11 @@ async fn too_large_is_refused_alone_and_too_much_is_busy() {
     assert_eq!(owner.acked(2).await.len(), 2);
     owner.append(2..5).await;
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 5);
+    assert_entries(&owner.read_all(first).await, 0, 5);
 }
 
 #[tokio::test]
-async fn an_idle_ledger_is_closed_and_points_and_times_are_found() {
+async fn an_idle_ledger_closes_and_still_serves_point_reads_and_searches() {
     let rig = Rig::new(Config { idle_close: Duration::from_secs(3600), ..small() });
     let mut owner = rig.open().await;
     let early = owner.append(0..6).await;
@@ -233,7 +233,7 @@ async fn the_cache_of_all_topics_stays_within_its_budget_oldest_first() {
     assert_eq!(budget.used(), 0);
 }
 
-// ---- scripts over the pure state -------------------------------------------------------------------------------------------
+// ---- the pure state ---------------------------------------------------------------------------------------
 
 #[tokio::test]
 async fn a_topic_is_created_only_while_its_conditions_hold() {
@@ -269,7 +269,7 @@ fn a_terminated_topic_keeps_its_last_ledger_and_schedules_no_trim_for_it() {
 }
 
 #[test]
-fn retention_names_its_time_and_eviction_its_place() {
+fn next_trim_time_and_eviction_position_are_computed() {
     let mut state = State::new(TopicId(1), BTreeMap::new(), 0);
     let segment =
         |id: u64, closed_ms| Segment::new(closed(id, 10), MessageIndex(id * 10), 0, closed_ms).unwrap();
@@ -330,7 +330,7 @@ fn chain() -> State {
 }
 
 #[test]
-fn positions_lead_over_closed_ends_empty_and_unknown_ledgers() {
+fn positions_skip_ledger_ends_and_empty_or_unknown_ledgers() {
     let s = chain();
     assert_eq!((s.first(), s.end(), s.last), (at(3, 0), at(9, 3), Some(at(9, 2))));
     assert_eq!(s.next(at(3, 3)), at(7, 0));
@@ -358,7 +358,7 @@ fn positions_lead_over_closed_ends_empty_and_unknown_ledgers() {
 }
 
 #[test]
-fn only_what_durable_cursors_have_left_is_trimmed() {
+fn only_ledgers_below_the_durable_floor_are_trimmed() {
     let s = chain();
     let trim = |floor, retention| s.trim_choice(floor, retention, 100_000, 10);
     assert_eq!(trim(None, Retention::NONE), 2, "the open ledger stays");
@@ -373,7 +373,7 @@ fn only_what_durable_cursors_have_left_is_trimmed() {
 }
 
 #[test]
-fn the_stored_form_comes_back_and_strangers_are_refused() {
+fn the_record_round_trips_and_invalid_records_are_refused() {
     let mut s = chain();
     s.properties.insert("k".into(), "v".into());
     s.topic_epoch = Some(0);
@@ -383,7 +383,7 @@ fn the_stored_form_comes_back_and_strangers_are_refused() {
     assert_eq!(op_id, 77);
     assert_eq!(back.segments(), s.segments());
     assert_eq!(back.open().map(|o| (o.id, o.first_index)), Some((LedgerId(9), MessageIndex(12))));
-    assert_eq!(back.next_index, MessageIndex(12), "what the open ledger holds is told by its recovery");
+    assert_eq!(back.next_index, MessageIndex(12), "recovery determines what the open ledger holds");
     assert_eq!((back.last, back.batch), (Some(at(7, 1)), Some((at(7, 1), 3))));
     assert_eq!((back.properties, back.topic_epoch, back.next_ordinal), (s.properties.clone(), Some(0), 4));
     s.batch = Some((at(7, 0), 3));
@@ -396,7 +396,7 @@ fn the_stored_form_comes_back_and_strangers_are_refused() {
 }
 
 #[test]
-fn where_a_ledger_is_comes_back_in_a_record_that_older_builds_refuse() {
+fn offload_state_round_trips_in_a_version_that_older_builds_refuse() {
     use geminga_offload::key::AttemptId;
     use geminga_offload::state::{ObjectRef, Offload};
     let mut s = chain();
@@ -414,7 +414,7 @@ fn where_a_ledger_is_comes_back_in_a_record_that_older_builds_refuse() {
 }
 
 #[test]
-fn ledger_ids_that_do_not_rise_are_never_taken() {
+fn ledger_ids_must_increase() {
     let mut s = chain();
     s.apply(&Change { close: Some((closed(9, 3), 0)), ..Change::default() });
     let low = OpenTail::new(LedgerId(9), s.next_index, 0, Duration::ZERO);

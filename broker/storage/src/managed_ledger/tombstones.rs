@@ -37,7 +37,10 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
     match deps.meta.txn(Txn { compares: Vec::new(), ops }).await {
         Ok(_) => true,
         Err(error) => {
-            tracing::debug!(ledger = %ledger.id, %error, "tombstone stays for the next sweep");
+            tracing::debug!(
+                ledger = %ledger.id, %error,
+                "cannot remove the tombstone; the next sweep retries"
+            );
             false
         }
     }
@@ -57,7 +60,10 @@ pub async fn sweep_tombstones(deps: &Deps, pause: Duration) -> Result<usize, Met
             match record::decode_tombstone(&stored.value) {
                 Ok((ledger, _)) => left += usize::from(!delete(deps, &ledger).await),
                 Err(error) => {
-                    tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, %error, "tombstone cannot be read and is kept");
+                    tracing::error!(
+                        code = %Code::RECORD_UNREADABLE, key = %stored.key, %error,
+                        "tombstone cannot be read and is kept"
+                    );
                     left += 1;
                 }
             }

@@ -73,7 +73,7 @@ impl WritePath {
         }
     }
 
-    // ---- requests ------------------------------------------------------------------------------------------
+    // ---- requests -----------------------------------------------------------------------------------------
 
     pub(super) fn append(&mut self, cx: &Context, entries: Vec<Append>) -> Result<(), AppendRefused> {
         match self.life {
@@ -148,7 +148,7 @@ impl WritePath {
         }
     }
 
-    // ---- events --------------------------------------------------------------------------------------------
+    // ---- events -------------------------------------------------------------------------------------------
 
     /// Acknowledges entries up to the LAC, in order.
     pub(super) fn on_writer(&mut self, cx: &Context, event: WriterEvent, out: &mut Vec<Output>) {
@@ -231,7 +231,7 @@ impl WritePath {
         out.append(&mut self.deferred);
     }
 
-    // ---- progress ------------------------------------------------------------------------------------------
+    // ---- progress -----------------------------------------------------------------------------------------
 
     /// Makes all possible progress after a request. Requests return no outputs, so a wake-up event makes the
     /// topic's task collect them.
@@ -451,7 +451,7 @@ impl WritePath {
         }
     }
 
-    // ---- failures ------------------------------------------------------------------------------------------
+    // ---- failures -----------------------------------------------------------------------------------------
 
     /// With an open ledger, appends continue there. Without one, the queued entries fail.
     fn creation_failed(&mut self, cx: &Context, error: AppendFailure) {

@@ -14,7 +14,7 @@
 //! nothing. If a check cannot be made, the cluster does not count as fully replicated.
 
 use super::leader::leader_name;
-use super::round::tells_of_a_lack;
+use super::round::lacks_copies;
 use super::status::{Figures, Status};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -32,15 +32,15 @@ use std::time::Duration;
 
 /// Timeout of each check. A slower bookie counts as unreachable; a slower metadata store makes the result
 /// unknown.
-const PATIENCE: Duration = Duration::from_secs(2);
-const METADATA: &str = "metadata";
+const TIMEOUT: Duration = Duration::from_secs(2);
+const METADATA: &str = "the metadata store";
 /// The ledger named in the liveness probe. Any id works: the response comes from the expected incarnation,
 /// and only after its journal holds all earlier writes.
-const ASKED_FOR: LedgerId = LedgerId(0);
+const PROBE_LEDGER: LedgerId = LedgerId(0);
 /// Number of open ledgers that are checked concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// Delays before bookies are asked again for entries that may have been in flight.
-const ON_THEIR_WAY: [Duration; 3] =
+const RECHECK_DELAYS: [Duration; 3] =
     [Duration::from_millis(20), Duration::from_millis(180), Duration::from_millis(800)];
 
 /// A replica audit, with the services that it queries.
@@ -63,31 +63,33 @@ impl RollCall<'_> {
 
     async fn check(&self, status: &Status, figures: &mut Figures) -> Result<(), String> {
         if !figures.leader {
-            return Err(match in_time(METADATA, leader_name(self.metadata, self.keys)).await? {
-                Some(member) => format!("broker {member} repairs, until its lease ends: ask there"),
-                None => "no broker repairs yet".to_owned(),
+            return Err(match with_timeout(METADATA, leader_name(self.metadata, self.keys)).await? {
+                Some(member) => {
+                    format!("broker {member} is the repair leader until its lease expires; query that broker")
+                }
+                None => "no repair leader has been elected yet".to_owned(),
             });
         }
         let Some(standings) = figures.standings.clone() else { return Ok(()) };
-        self.stores(&standings, figures).await;
+        self.probe_bookies(&standings, figures).await;
         if !figures.is_whole() {
             return Ok(());
         }
-        let _alone = status.asking.lock().await;
+        let _alone = status.audit_lock.lock().await;
         let ledgers = self.ledgers(&standings, figures).await;
         // Probe again: the ledger check may have been slow, or may have failed because a bookie just went
         // down.
-        self.stores(&standings, figures).await;
+        self.probe_bookies(&standings, figures).await;
         ledgers?;
         figures.looking |=
-            !standings.hold_for(in_time(METADATA, registry::list(self.metadata, self.keys)).await?);
+            !standings.hold_for(with_timeout(METADATA, registry::list(self.metadata, self.keys)).await?);
         Ok(())
     }
 
     /// Probes the bookies, and adds those that do not respond to the unreachable ones.
-    async fn stores(&self, standings: &Standings, figures: &mut Figures) {
+    async fn probe_bookies(&self, standings: &Standings, figures: &mut Figures) {
         let silent = standings.all(Standing::Sound).map(|store| async move {
-            let answer = tokio::time::timeout(PATIENCE, self.rpc.stat(&store, ASKED_FOR)).await;
+            let answer = tokio::time::timeout(TIMEOUT, self.rpc.stat(&store, PROBE_LEDGER)).await;
             (!matches!(answer, Ok(Ok(_) | Err(ControlError::Tombstoned)))).then_some(store.id)
         });
         figures.away.extend(join_all(silent).await.into_iter().flatten());
@@ -98,40 +100,41 @@ impl RollCall<'_> {
         let prefix = self.keys.ledgers_prefix();
         let mut pages = Pages::new(self.metadata, &prefix);
         while figures.is_whole() {
-            let Some(page) = in_time(METADATA, pages.next()).await? else { break };
+            let Some(page) = with_timeout(METADATA, pages.next()).await? else { break };
             let mut open = Vec::new();
             for stored in &page {
                 let record = LedgerRecord::decode(&stored.value);
                 let record = record.map_err(|_| format!("the record {} cannot be read", stored.key))?;
                 match record.closed() {
-                    None if tells_of_a_lack(&record) => figures.open_due += 1,
+                    None if lacks_copies(&record) => figures.open_due += 1,
                     None => open.push((record, None)),
                     Some(closed) if plan::needs(&closed, |member| standings.of(member)).none() => {}
                     Some(_) => {
                         let tombstone =
-                            in_time(METADATA, self.metadata.get(&self.keys.tombstone(record.id))).await?;
+                            with_timeout(METADATA, self.metadata.get(&self.keys.tombstone(record.id)))
+                                .await?;
                         figures.due += u64::from(tombstone.is_none());
                     }
                 }
             }
-            self.tails(open, figures).await?;
+            self.check_tails(open, figures).await?;
         }
         Ok(())
     }
 
     /// Counts and lists the open ledgers in which an ensemble member stays behind.
-    async fn tails(
+    async fn check_tails(
         &self,
         mut open: Vec<(LedgerRecord, Option<EntryId>)>,
         figures: &mut Figures,
     ) -> Result<(), String> {
         let ask = |(record, last): (LedgerRecord, Option<EntryId>)| async move {
-            let found = in_time("the bookies of an open ledger", behind(self.rpc, &record, last)).await;
+            let found = with_timeout("the bookies of an open ledger", behind(self.rpc, &record, last)).await;
             found.map(|found| found.map(|found| (record, found)))
         };
-        let mut pauses = ON_THEIR_WAY.into_iter();
+        let mut pauses = RECHECK_DELAYS.into_iter();
         let behind = loop {
-            let answers = futures::stream::iter(open).map(ask).buffer_unordered(AT_ONCE);
+            let answers = futures::stream::iter(open).map(ask).buffer_unordered(CONCURRENCY);
             let behind: Vec<_> = answers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
             let Some(pause) = pauses.next().filter(|_| !behind.is_empty()) else { break behind };
             tokio::time::sleep(pause).await;
@@ -140,8 +143,8 @@ impl RollCall<'_> {
         for (record, (member, last)) in behind {
             let (bookie, owner) = (member.id, &record.attributes.owner);
             let why = format!(
-                "{bookie} is not known to have all up to entry {last} of this open ledger of {owner}; if its broker has died, \
-                 another closes it for repair about a minute later"
+                "{bookie} has not confirmed all entries up to {last} of this open ledger of {owner}. If \
+                 the owning broker has died, another broker closes the ledger for repair in about a minute"
             );
             figures.open_due += 1;
             figures.stuck.insert(record.id, why);
@@ -150,8 +153,11 @@ impl RollCall<'_> {
     }
 }
 
-async fn in_time<T>(whom: &str, call: impl Future<Output = Result<T, impl Display>>) -> Result<T, String> {
-    let answer = tokio::time::timeout(PATIENCE, call).await;
-    let answer = answer.map_err(|_| format!("{whom} do not answer within {PATIENCE:?}"))?;
-    answer.map_err(|error| format!("{whom} cannot be asked: {error}"))
+async fn with_timeout<T>(
+    target: &str,
+    call: impl Future<Output = Result<T, impl Display>>,
+) -> Result<T, String> {
+    let answer = tokio::time::timeout(TIMEOUT, call).await;
+    let answer = answer.map_err(|_| format!("no response from {target} within {TIMEOUT:?}"))?;
+    answer.map_err(|error| format!("cannot query {target}: {error}"))
 }

@@ -24,9 +24,9 @@ const SETTLE: Duration = Duration::from_millis(300);
 /// ledger. With a bookie down, every ledger closes under-replicated, and each round scans all such ledgers.
 const STUCK_PAUSE: Duration = Duration::from_secs(5);
 /// Interval between full scans while a ledger still depends on a bookie that lost data.
-const COUNTED_ON_AGAIN: Duration = Duration::from_secs(20);
+const DATA_LOSS_RESCAN: Duration = Duration::from_secs(20);
 /// Interval between unconditional full scans. They catch changes that the watch missed.
-const AUDIT: Duration = Duration::from_secs(6 * 3600);
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// The time of the next attempt if work remains. Otherwise resets the backoff.
 fn next_attempt(retries: &mut Retries, work_remains: bool, now: Mono) -> Option<Mono> {
@@ -59,7 +59,7 @@ impl Controller {
         let d = &self.deps;
         loop {
             let generation = leader::elected(&*d.metadata, &d.keys, &d.session, &d.member, d.process).await;
-            tracing::info!("this broker repairs ledgers from now on");
+            tracing::info!("this broker is now the repair leader");
             d.status.change(|f| (f.leader, f.looking) = (true, true));
             let mut generations = d.session.generations();
             tokio::select! {
@@ -80,9 +80,9 @@ impl Controller {
         let mut absences = Absences::default();
         let mut seen = None;
         let (mut retry, mut recount) = (RETRY.start(), RETRY.start());
-        let mut audit_at = d.clock.mono();
+        let mut full_scan_at = d.clock.mono();
         let mut again = std::collections::BTreeSet::new();
-        let mut watched = round::Open::new();
+        let mut watched = round::OpenLedgers::new();
         loop {
             d.status.change(|f| f.looking = true);
             let mut registry = d.means.registry.subscribe();
@@ -91,24 +91,24 @@ impl Controller {
             let now = d.clock.mono();
             let (standings, given_up_at) = absences.look(d.means.registry.view(), now, d.means.grace);
             let stores = standings.stores();
-            let all = now >= audit_at || seen.as_ref() != Some(&stores);
+            let all = now >= full_scan_at || seen.as_ref() != Some(&stores);
             let round = Round::new(d, &self.rng, standings);
             let done = round.run(all, &again).await;
             let finished = watch.is_ok() && done.as_ref().is_ok_and(|found| !found.stuck);
             match &done {
                 Ok(_) if all => {
                     seen = Some(stores);
-                    audit_at = now + AUDIT;
+                    full_scan_at = now + FULL_SCAN_INTERVAL;
                 }
                 Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "ledgers cannot be looked at for repair now"),
+                Err(error) => tracing::warn!(%error, "ledger repair scan failed and will be retried"),
             }
             let retry_at = next_attempt(&mut retry, !finished, now);
             let (mut vanished, mut open_at) = (false, None);
             // After a failed round, keep watching the same ledgers.
             if let Ok(found) = done {
                 if found.counted_on {
-                    audit_at = audit_at.min(now + COUNTED_ON_AGAIN);
+                    full_scan_at = full_scan_at.min(now + DATA_LOSS_RESCAN);
                 }
                 again = found.stuck_owners;
                 open_at = next_attempt(&mut recount, found.open_due > 0, now);
@@ -122,17 +122,17 @@ impl Controller {
                 seen = None;
                 continue;
             }
-            let wake = [retry_at, open_at, given_up_at].into_iter().flatten().fold(audit_at, Mono::min);
+            let wake = [retry_at, open_at, given_up_at].into_iter().flatten().fold(full_scan_at, Mono::min);
             let sleep = wake.saturating_sub(d.clock.mono());
             let earliest = tokio::time::Instant::now() + if finished { Duration::ZERO } else { STUCK_PAUSE };
-            let told = async {
-                let folded = news(d, watch.ok(), &watched).await;
+            let changed = async {
+                let folded = wait_for_change(d, watch.ok(), &watched).await;
                 tokio::time::sleep_until(earliest).await;
                 folded
             };
             let folded = tokio::select! {
                 _ = registry.changed() => false,
-                folded = told => folded,
+                folded = changed => folded,
                 () = tokio::time::sleep(sleep) => false,
             };
             d.status.change(|f| f.looking = true);
@@ -148,7 +148,7 @@ impl Controller {
 
 /// Waits until a ledger closes under-replicated (returns false), or until the record of a `watched` ledger is
 /// deleted (returns true).
-async fn news(deps: &Deps, watch: Option<WatchStream>, watched: &round::Open) -> bool {
+async fn wait_for_change(deps: &Deps, watch: Option<WatchStream>, watched: &round::OpenLedgers) -> bool {
     let Some(mut watch) = watch else { return std::future::pending().await };
     while let Some(event) = watch.recv().await {
         match event {

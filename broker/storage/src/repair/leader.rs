@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Pause after a metadata error, or while the session has no confirmed lease.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Interval at which the key is checked again, in case the watch misses its deletion.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits until this broker is the leader. Returns the generation of the lease that holds the key.
 pub(super) async fn elected(
@@ -27,7 +27,7 @@ pub(super) async fn elected(
             Ok(Some(generation)) => return generation,
             Ok(None) => {}
             Err(error) => {
-                tracing::debug!(%error, "no leader of repairs can be elected yet");
+                tracing::debug!(%error, "cannot elect a repair leader yet");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -84,6 +84,6 @@ async fn attempt(
         }
     };
     // Whether or not this times out, the next attempt checks the key.
-    let _late = tokio::time::timeout(LOOK_AGAIN, gone).await;
+    let _late = tokio::time::timeout(RECHECK_INTERVAL, gone).await;
     Ok(None)
 }

@@ -24,15 +24,15 @@ const STUCK_OWNERS_MAX: usize = 1000;
 
 /// Open ledgers with a bookie that is lost or has lost copies of them. Once they close, only their owners'
 /// records show that they need repair.
-pub(super) type Open = BTreeSet<LedgerId>;
+pub(super) type OpenLedgers = BTreeSet<LedgerId>;
 
 /// What a round found.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct RoundResult {
     /// At least one ledger needs a repair that could not be completed.
     pub(super) stuck: bool,
-    /// See [`Open`].
-    pub(super) open_on_lost: Open,
+    /// See [`OpenLedgers`].
+    pub(super) open_on_lost: OpenLedgers,
     /// A ledger still depends on a bookie that lost data, so another full scan is needed.
     pub(super) counted_on: bool,
     /// Keys of owner records with a stuck repair. The next round must read them to find those ledgers again.
@@ -60,18 +60,18 @@ impl<'r> Round<'r> {
 
     /// Checks all ledger records and the owner records in `again`. With `all`, checks every owner record
     /// instead.
-    pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<Found, MetaError> {
-        let mut found = Found::default();
+    pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<RoundResult, MetaError> {
+        let mut found = RoundResult::default();
         let keys = &self.deps.keys;
         self.deps.status.change(|f| {
             f.away = self.standings.all(Standing::Away).map(|store| store.id).collect();
             f.standings = Some(self.standings.clone());
         });
-        self.pages(&keys.ledgers_prefix(), &mut found, Look::Own).await?;
+        self.pages(&keys.ledgers_prefix(), &mut found, RecordKind::Ledger).await?;
         if all {
-            tracing::info!(bookies = self.standings.in_service(), "looking at every ledger for lost copies");
-            self.pages(&keys.all_topics_prefix(), &mut found, Look::Owners).await?;
-            self.pages(&keys.all_cursor_logs_prefix(), &mut found, Look::Owners).await?;
+            tracing::info!(bookies = self.standings.in_service(), "scanning all ledgers for lost copies");
+            self.pages(&keys.all_topics_prefix(), &mut found, RecordKind::Owner).await?;
+            self.pages(&keys.all_cursor_logs_prefix(), &mut found, RecordKind::Owner).await?;
             let releases = self.releases.lock().clone();
             found.counted_on = releases.counted();
             releases.publish(&*self.deps.metadata, keys).await?;
@@ -85,19 +85,19 @@ impl<'r> Round<'r> {
         if let Some(due) = self.deps.status.round(found.due.len() as u64, found.open_due) {
             tracing::warn!(
                 due,
-                "ledgers are below their write quorum; `geminga_repair_ledgers_due` tells how many"
+                "ledgers are below their write quorum; see the metric `geminga_repair_ledgers_due`"
             );
         }
         Ok(found)
     }
 
-    async fn pages(&self, prefix: &str, found: &mut Found, look: Look) -> Result<(), MetaError> {
+    async fn pages(&self, prefix: &str, found: &mut RoundResult, look: RecordKind) -> Result<(), MetaError> {
         let mut pages = Pages::new(&*self.deps.metadata, prefix);
         while let Some(page) = pages.next().await? {
             for record in &page {
                 match look {
-                    Look::Own => self.own(record, found).await?,
-                    Look::Owners => self.owner(record, found).await?,
+                    RecordKind::Ledger => self.own(record, found).await?,
+                    RecordKind::Owner => self.owner(record, found).await?,
                 }
             }
         }
@@ -105,9 +105,12 @@ impl<'r> Round<'r> {
     }
 
     /// Checks a ledger's own record.
-    async fn own(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
+    async fn own(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Ok(record) = LedgerRecord::decode(&stored.value) else {
-            tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "ledger record cannot be read");
+            tracing::error!(
+                code = %Code::RECORD_UNREADABLE, key = %stored.key,
+                "ledger record cannot be read"
+            );
             self.releases.lock().clear();
             return Ok(());
         };
@@ -117,13 +120,16 @@ impl<'r> Round<'r> {
             if on_lost {
                 found.open_on_lost.insert(record.id);
             }
-            found.open_due += u64::from(on_lost || tells_of_a_lack(&record));
+            found.open_due += u64::from(on_lost || lacks_copies(&record));
             self.releases.lock().look_at_open(&record, |member| self.standings.of(member));
             return Ok(());
         };
         let (Some(key), Some(ledger)) = (owner_record::key_of(&self.deps.keys, &record), record.closed())
         else {
-            tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, owner = %record.attributes.owner, "owner of a ledger has no name");
+            tracing::error!(
+                code = %Code::RECORD_UNREADABLE, key = %stored.key, owner = %record.attributes.owner,
+                "ledger record has an invalid owner name"
+            );
             self.releases.lock().clear();
             return Ok(());
         };
@@ -149,7 +155,7 @@ impl<'r> Round<'r> {
     }
 
     /// Checks all closed ledgers in an owner's record.
-    async fn owner(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
+    async fn owner(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "record cannot be read");
             self.releases.lock().clear();
@@ -165,7 +171,12 @@ impl<'r> Round<'r> {
         matches!(self.standings.of(member), Standing::Gone | Standing::Damaged)
     }
 
-    async fn repair(&self, key: &str, ledger: ClosedLedger, found: &mut Found) -> Result<(), MetaError> {
+    async fn repair(
+        &self,
+        key: &str,
+        ledger: ClosedLedger,
+        found: &mut RoundResult,
+    ) -> Result<(), MetaError> {
         let d = self.deps;
         d.status.change(|f| f.looked_at += 1);
         let damaged = |member: &BookieRef| self.standings.has_damage(member);
@@ -201,7 +212,7 @@ impl<'r> Round<'r> {
         match drive::make_good(&means, &next, damaged).await {
             Ok(false) => {}
             Ok(true) => {
-                tracing::info!(ledger = %ledger.id, key, "copies that were damaged have been made good");
+                tracing::info!(ledger = %ledger.id, key, "corrupt copies have been repaired");
                 d.status.change(|f| f.repaired += 1);
             }
             Err(missing) => stuck = stuck.or(Some(missing)),
@@ -237,12 +248,12 @@ impl<'r> Round<'r> {
         match owner_record::publish(&*d.metadata, &d.keys, key, (old, new), op_id).await {
             Ok(Published::Done) => {
                 if why.is_none() {
-                    tracing::info!(ledger = %old.id, key, "ledger is on all of its write quorum again");
+                    tracing::info!(ledger = %old.id, key, "ledger is fully replicated again");
                     d.status.change(|f| f.repaired += 1);
                 }
             }
-            Ok(Published::Absent) => self.take_back(key, old, new).await?,
-            Ok(Published::Moved) => return Ok(Some("its record changes at the same time".to_owned())),
+            Ok(Published::Absent) => self.delete_new_copies(key, old, new).await?,
+            Ok(Published::Moved) => return Ok(Some("its record is being changed concurrently".to_owned())),
             // One invalid record must not block the repair of all other ledgers.
             Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_))) => {
                 return Ok(Some(error.to_string()));
@@ -252,7 +263,7 @@ impl<'r> Round<'r> {
         Ok(why)
     }
 
-    fn stuck(&self, key: &str, ledger: LedgerId, why: &str, found: &mut Found) {
+    fn stuck(&self, key: &str, ledger: LedgerId, why: &str, found: &mut RoundResult) {
         found.stuck = true;
         if found.stuck_owners.len() < STUCK_OWNERS_MAX {
             found.stuck_owners.insert(key.to_owned());
@@ -266,7 +277,12 @@ impl<'r> Round<'r> {
     /// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that the
     /// owner's record still lists, even as open, is left alone: a bookie rejects a deleted ledger
     /// permanently.
-    async fn take_back(&self, key: &str, old: &ClosedLedger, new: &ClosedLedger) -> Result<(), MetaError> {
+    async fn delete_new_copies(
+        &self,
+        key: &str,
+        old: &ClosedLedger,
+        new: &ClosedLedger,
+    ) -> Result<(), MetaError> {
         let d = self.deps;
         let owner = d.metadata.get(key).await?;
         if owner.is_some_and(|owner| owner_record::has(&d.keys, &owner, old.id)) {
@@ -275,7 +291,10 @@ impl<'r> Round<'r> {
         let before: BTreeSet<&BookieRef> = members(old).collect();
         for member in members(new).filter(|member| !before.contains(member)) {
             if let Err(error) = d.means.rpc.delete(member, old.id).await {
-                tracing::warn!(ledger = %old.id, bookie = %member, %error, "copies of a deleted ledger stay");
+                tracing::warn!(
+                    ledger = %old.id, bookie = %member, %error,
+                    "cannot delete the new copies of a deleted ledger"
+                );
                 continue;
             }
             let note = Op::delete(d.keys.former_holder(old.id, &member.id));
@@ -286,13 +305,13 @@ impl<'r> Round<'r> {
 }
 
 #[derive(Clone, Copy)]
-enum Look {
-    Own,
-    Owners,
+enum RecordKind {
+    Ledger,
+    Owner,
 }
 
 /// Whether an open ledger's record shows missing copies: a repair range or a vacant ensemble slot.
-pub(super) fn tells_of_a_lack(record: &LedgerRecord) -> bool {
+pub(super) fn lacks_copies(record: &LedgerRecord) -> bool {
     !record.repair.is_empty() || record.fragments.last().is_some_and(|last| last.ensemble.contains(&None))
 }
 

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 const REASONS_MAX: usize = 1000;
 
 /// Maximum number of stuck ledgers that are logged individually. Above it, only the count is logged.
-const NAMED_MAX: usize = 20;
+const LOGGED_MAX: usize = 20;
 
 /// This broker's repair status.
 #[derive(Debug, Default)]
 pub struct Status {
     figures: Mutex<Figures>,
     /// The most recently logged number of under-replicated ledgers.
-    told: Mutex<u64>,
+    logged: Mutex<u64>,
     /// Allows one audit at a time to query ledgers. Bookies limit concurrent control calls, and fencing needs
     /// those too.
-    pub(super) asking: tokio::sync::Mutex<()>,
+    pub(super) audit_lock: tokio::sync::Mutex<()>,
 }
 
 /// A snapshot of the repair stats.
@@ -75,12 +75,12 @@ impl Status {
     /// Records why a ledger is stuck. Returns whether to log it.
     pub(super) fn stuck(&self, ledger: LedgerId, why: &str) -> bool {
         let mut figures = self.figures.lock();
-        let news = figures.stuck.get(&ledger).map(String::as_str) != Some(why);
+        let should_log = figures.stuck.get(&ledger).map(String::as_str) != Some(why);
         let kept = figures.stuck.len() < REASONS_MAX || figures.stuck.contains_key(&ledger);
-        if news && kept {
+        if should_log && kept {
             figures.stuck.insert(ledger, why.to_owned());
         }
-        news && kept && figures.stuck.len() <= NAMED_MAX
+        should_log && kept && figures.stuck.len() <= LOGGED_MAX
     }
 
     /// Records the end of a round. Returns the count if it should be logged: it is large and has doubled or
@@ -91,12 +91,13 @@ impl Status {
         if due == 0 {
             figures.stuck.clear();
         }
-        let mut told = self.told.lock();
-        let news = if due > NAMED_MAX as u64 { due >= *told * 2 || due * 2 <= *told } else { *told > 0 };
-        if news {
-            *told = if due > NAMED_MAX as u64 { due } else { 0 };
+        let mut logged = self.logged.lock();
+        let should_log =
+            if due > LOGGED_MAX as u64 { due >= *logged * 2 || due * 2 <= *logged } else { *logged > 0 };
+        if should_log {
+            *logged = if due > LOGGED_MAX as u64 { due } else { 0 };
         }
-        news.then_some(due)
+        should_log.then_some(due)
     }
 
     pub(super) fn free(&self, ledger: LedgerId) {
@@ -119,7 +120,7 @@ mod tests {
             }
             lines += usize::from(status.round(due, 0).is_some());
         }
-        assert!((NAMED_MAX..NAMED_MAX + 10).contains(&lines), "{lines}");
+        assert!((LOGGED_MAX..LOGGED_MAX + 10).contains(&lines), "{lines}");
         assert_eq!(status.figures().stuck.len(), REASONS_MAX);
         for ledger in 3..5000 {
             status.free(LedgerId(ledger));

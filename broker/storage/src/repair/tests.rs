@@ -38,7 +38,7 @@ const BUNDLE: &str = "public/default/0x00000000_0x40000000";
 
 /// The conditions of one round.
 #[derive(Default)]
-struct Look<'l> {
+struct Scan<'l> {
     /// Bookies without a lease.
     dead: &'l [usize],
     /// A bookie that has found corruption in its store.
@@ -131,15 +131,15 @@ impl Scene {
     }
 
     /// Runs one full scan. `dead` lists the bookies without a lease.
-    async fn round(&self, dead: &[usize]) -> (super::round::Found, Arc<Status>) {
-        self.look(&Look { dead, all: true, ..Look::default() }).await
+    async fn round(&self, dead: &[usize]) -> (super::round::RoundResult, Arc<Status>) {
+        self.look(&Scan { dead, all: true, ..Scan::default() }).await
     }
 
-    async fn look(&self, look: &Look<'_>) -> (super::round::Found, Arc<Status>) {
+    async fn look(&self, look: &Scan<'_>) -> (super::round::RoundResult, Arc<Status>) {
         self.run(self.deps(look).await, look).await
     }
 
-    async fn run(&self, deps: Deps, look: &Look<'_>) -> (super::round::Found, Arc<Status>) {
+    async fn run(&self, deps: Deps, look: &Scan<'_>) -> (super::round::RoundResult, Arc<Status>) {
         let now = deps.clock.mono();
         let (standings, _) = Absences::default().look(deps.means.registry.view(), now, deps.means.grace);
         let rng = Mutex::new(Rng::seeded(3));
@@ -147,7 +147,7 @@ impl Scene {
         (found, deps.status)
     }
 
-    async fn deps(&self, look: &Look<'_>) -> Deps {
+    async fn deps(&self, look: &Scan<'_>) -> Deps {
         let now = self.bookies.refs();
         let one = |(at, bookie): (usize, &BookieRef)| {
             let (incarnation, address) = (bookie.incarnation, "h:1".to_owned());
@@ -207,7 +207,7 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
 }
 
 #[tokio::test]
-async fn a_ledger_with_repair_recorded_is_made_whole_and_its_record_goes() {
+async fn a_ledger_with_repair_ranges_is_replicated_and_its_record_deleted() {
     let scene = Scene::new(3);
     scene.give(0, 5, 0..=LAST);
     scene.give(1, 5, 0..=LAST);
@@ -232,7 +232,7 @@ async fn a_ledger_with_repair_recorded_is_made_whole_and_its_record_goes() {
 }
 
 #[tokio::test]
-async fn damage_in_an_open_ledger_is_not_called_whole_and_damage_elsewhere_is_no_matter_to_it() {
+async fn only_corruption_in_an_open_ledger_itself_makes_it_under_replicated() {
     let scene = Scene::new(3);
     for id in [5, 6, 7] {
         (0..3).for_each(|at| scene.give(at, id, 0..=LAST));
@@ -244,7 +244,7 @@ async fn damage_in_an_open_ledger_is_not_called_whole_and_damage_elsewhere_is_no
     for (ledger, id) in [(5, LAST), (6, LAST + 1)] {
         scene.bookies.with_store(&scene.refs[1].id, |s| s.damage(LedgerId(ledger), EntryId(id)));
     }
-    let look = Look { damaged: Some(1), ..Look::default() };
+    let look = Scan { damaged: Some(1), ..Scan::default() };
     let (found, status) = scene.look(&look).await;
     assert_eq!((found.open_on_lost, status.figures().open_due), ([LedgerId(5)].into(), 1));
     scene.bookies.faults(&scene.refs[1].id, |f| f.down = true);
@@ -252,7 +252,7 @@ async fn damage_in_an_open_ledger_is_not_called_whole_and_damage_elsewhere_is_no
 }
 
 #[tokio::test]
-async fn nothing_is_called_whole_while_a_bookie_is_waited_for() {
+async fn the_cluster_is_not_fully_replicated_while_a_bookie_is_unreachable() {
     let scene = Scene::new(4);
     for (dead, whole) in [(&[][..], true), (&[2], false)] {
         let figures = super::Figures { leader: true, ..scene.round(dead).await.1.figures() };
@@ -281,7 +281,7 @@ async fn a_wiped_store_is_found_in_every_record_and_replaced_by_itself_when_ther
 }
 
 #[tokio::test]
-async fn who_is_replaced_is_noted_for_the_deletion() {
+async fn a_replaced_bookie_is_recorded_for_the_deletion() {
     let scene = Scene::new(4);
     scene.give(0, 5, 0..=LAST);
     scene.give(1, 5, 0..=LAST);
@@ -298,7 +298,7 @@ async fn who_is_replaced_is_noted_for_the_deletion() {
 
 /// An attempt stops after some copies, and the next attempt may choose another bookie.
 #[tokio::test]
-async fn who_began_to_get_copies_is_noted_for_the_deletion_until_it_is_a_member() {
+async fn a_copy_target_is_recorded_for_the_deletion_until_it_joins_the_ensemble() {
     let scene = Scene::new(3);
     scene.give(0, 5, 0..=LAST);
     scene.give(1, 5, 0..=LAST);
@@ -317,7 +317,7 @@ async fn who_began_to_get_copies_is_noted_for_the_deletion_until_it_is_a_member(
 }
 
 #[tokio::test]
-async fn what_a_store_lost_to_damage_is_copied_there_again() {
+async fn corrupt_entries_are_copied_to_their_bookie_again() {
     let scene = Scene::new(3);
     scene.give(0, 5, 0..=LAST);
     scene.give(1, 5, 0..=LAST);
@@ -329,10 +329,10 @@ async fn what_a_store_lost_to_damage_is_copied_there_again() {
     // With the source unreachable, the owner's record is rechecked without a full scan.
     let sources = [0, 1].map(|at| scene.refs[at].id.clone());
     sources.iter().for_each(|id| scene.bookies.faults(id, |faults| faults.down = true));
-    let (found, _) = scene.look(&Look { damaged: Some(2), all: true, ..Look::default() }).await;
+    let (found, _) = scene.look(&Scan { damaged: Some(2), all: true, ..Scan::default() }).await;
     assert!(found.stuck && found.stuck_owners.contains(&scene.key()));
     sources.iter().for_each(|id| scene.bookies.faults(id, |faults| faults.down = false));
-    let again = Look { damaged: Some(2), again: found.stuck_owners, ..Look::default() };
+    let again = Scan { damaged: Some(2), again: found.stuck_owners, ..Scan::default() };
     let (found, status) = scene.look(&again).await;
     assert!(!found.stuck && found.stuck_owners.is_empty(), "{:?}", status.figures());
     assert_eq!((status.figures().repaired, status.figures().entries), (1, 2));
@@ -365,7 +365,7 @@ impl Scene {
 }
 
 #[tokio::test]
-async fn a_store_that_lost_data_is_let_go_of_when_nothing_counts_on_it() {
+async fn a_bookie_that_lost_data_is_released_when_no_ledger_depends_on_it() {
     let scene = Scene::new(3);
     scene.give(0, 5, 0..=LAST);
     // The other two bookies hold all entries between them, but neither does alone.
@@ -376,14 +376,14 @@ async fn a_store_that_lost_data_is_let_go_of_when_nothing_counts_on_it() {
     let (five, six) = (scene.record(5, members.clone(), vec![]), scene.record(6, members.clone(), vec![]));
     scene.chain(&[&five, &six], None).await;
     scene.lost_data(2).await;
-    let look = Look { lost_data: Some(2), all: true, ..Look::default() };
+    let look = Scan { lost_data: Some(2), all: true, ..Scan::default() };
     let (found, _) = scene.look(&look).await;
     assert!(found.stuck, "nobody else can take the copies");
     assert_eq!(scene.state_of(2).await, NodeState::Lost);
 
     // A partial scan cannot release the bookie.
     scene.lost_data(2).await;
-    let part = Look { lost_data: Some(2), again: BTreeSet::from([scene.key()]), ..Look::default() };
+    let part = Scan { lost_data: Some(2), again: BTreeSet::from([scene.key()]), ..Scan::default() };
     scene.look(&part).await;
     assert_eq!(scene.state_of(2).await, NodeState::DataLoss);
 
@@ -415,7 +415,7 @@ async fn a_store_that_lost_data_is_let_go_of_when_nothing_counts_on_it() {
 }
 
 #[tokio::test]
-async fn who_is_away_is_waited_for_and_an_open_ledger_is_its_writers() {
+async fn repair_waits_for_an_unreachable_bookie_and_skips_open_ledgers() {
     let scene = Scene::new(4);
     let members: Vec<_> = scene.refs[..3].iter().cloned().map(Some).collect();
     scene.give(0, 5, 0..=LAST);
@@ -433,7 +433,7 @@ async fn who_is_away_is_waited_for_and_an_open_ledger_is_its_writers() {
     assert!(found.stuck);
     assert_eq!(found.open_on_lost.into_iter().collect::<Vec<_>>(), [LedgerId(9)]);
     assert!(status.figures().stuck[&LedgerId(5)].contains("away"), "{:?}", status.figures());
-    let (_, status) = scene.look(&Look { dead: &[2], all: true, ..Look::default() }).await;
+    let (_, status) = scene.look(&Scan { dead: &[2], all: true, ..Scan::default() }).await;
     assert_eq!(status.figures().due, 1, "it is met in its own record and in its topic's");
     assert_eq!(scene.stored_chain().await, before);
     let stored = scene.store.get(&scene.keys.ledger(LedgerId(9))).await.unwrap().unwrap();
@@ -467,7 +467,7 @@ async fn a_ledger_that_its_owner_changed_meanwhile_is_left_alone() {
 }
 
 #[tokio::test]
-async fn copies_of_a_ledger_that_was_deleted_meanwhile_go_too() {
+async fn new_copies_of_a_concurrently_deleted_ledger_are_deleted() {
     let scene = Scene::new(4);
     scene.give(0, 5, 0..=LAST);
     scene.give(1, 5, 0..=LAST);
@@ -495,7 +495,7 @@ async fn copies_of_a_ledger_that_was_deleted_meanwhile_go_too() {
 
 /// While a repair is stuck, rounds are seconds apart. A ledger that closes in that pause is seen by no watch.
 #[tokio::test]
-async fn a_ledger_that_is_folded_while_nobody_watches_is_found_in_its_owners_record() {
+async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
     let scene = Scene::new(3);
     (0..2).for_each(|at| scene.give(at, 5, 0..=LAST));
     (0..2).for_each(|at| scene.give(at, 9, 0..=LAST));
@@ -511,7 +511,7 @@ async fn a_ledger_that_is_folded_while_nobody_watches_is_found_in_its_owners_rec
     let open = LedgerRecord { state: LedgerState::Open, attributes, ..nine.clone() };
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), five.encode())).await;
     scene.put(Op::put(scene.keys.ledger(LedgerId(9)), open.encode())).await;
-    let deps = scene.deps(&Look { dead: &[2], ..Look::default() }).await;
+    let deps = scene.deps(&Scan { dead: &[2], ..Scan::default() }).await;
     let status = deps.status.clone();
     let stuck = |id| status.figures().stuck.contains_key(&LedgerId(id));
     Controller::start(deps, &scene.tasks);

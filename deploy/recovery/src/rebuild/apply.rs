@@ -1,7 +1,10 @@
 //! Applies a rebuild plan: raises the id counters, creates the topics, then adopts the bucket. Every step is
 //! idempotent.
 
-use super::{Finding, Plan, RebuildError, There, Topic, there};
+use super::error::RebuildError;
+use super::finding::Finding;
+use super::plan::{Plan, Topic};
+use super::planner::{Existing, existing};
 use crate::brokers::live_brokers;
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_broker::namespace::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
@@ -19,7 +22,7 @@ use std::sync::Arc;
 /// Attempts to write a topic record when other writers interfere.
 const ATTEMPTS: usize = 8;
 /// Keeps everything.
-const FOR_EVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
+const KEEP_FOREVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
 /// The cluster to rebuild into.
 pub struct Target {
@@ -50,7 +53,7 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
         return Err(RebuildError::NotAdopted { here, owner, id: tag.id });
     }
     if !alone {
-        nobody_runs(&**meta, &keys).await?;
+        require_no_brokers(&**meta, &keys).await?;
     }
     if let Some((ledger, topic)) = plan.highest {
         raise(&**meta, &keys, ledger, topic).await?;
@@ -65,15 +68,15 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
     for topic in plan.topics.iter_mut().filter(|topic| !topic.attached) {
         match attach(&**meta, &keys, cluster, &namespaces, &counts, topic).await {
             Ok(()) => topic.attached = true,
-            Err(Left::Topic(why)) => left.push(Finding::NotAttached { topic: topic.name.clone(), why }),
-            Err(Left::All(error)) => return Err(error),
+            Err(Failure::Topic(why)) => left.push(Finding::NotAttached { topic: topic.name.clone(), why }),
+            Err(Failure::All(error)) => return Err(error),
         }
     }
     plan.findings.extend(left);
-    take_over(&**meta, &keys, place, plan).await
+    adopt_bucket(&**meta, &keys, place, plan).await
 }
 
-async fn nobody_runs(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
+async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
     let live = live_brokers(meta, keys).await?;
     if live.is_empty() { Ok(()) } else { Err(RebuildError::Running(live.join(", "))) }
 }
@@ -105,23 +108,23 @@ fn partitions(topics: &[Topic]) -> BTreeMap<TopicName, u32> {
 }
 
 /// A failure that affects only one topic, or one that ends the run.
-enum Left {
+enum Failure {
     Topic(String),
     All(RebuildError),
 }
 
-impl From<MetaError> for Left {
+impl From<MetaError> for Failure {
     fn from(error: MetaError) -> Self {
-        Left::All(error.into())
+        Failure::All(error.into())
     }
 }
 
 /// Classifies an error about `what`. Metadata failures end the run; other errors skip the topic.
-fn fatal(what: &str, error: NamespaceError) -> Left {
+fn classify(what: &str, error: NamespaceError) -> Failure {
     match error {
-        NamespaceError::Metadata(error) => Left::All(error.into()),
-        NamespaceError::Decode(_) => Left::All(RebuildError::Namespace(what.to_owned(), error)),
-        error => Left::Topic(format!("{what}: {error}")),
+        NamespaceError::Metadata(error) => Failure::All(error.into()),
+        NamespaceError::Decode(_) => Failure::All(RebuildError::Namespace(what.to_owned(), error)),
+        error => Failure::Topic(format!("{what}: {error}")),
     }
 }
 
@@ -132,37 +135,37 @@ async fn attach(
     namespaces: &Namespaces,
     counts: &BTreeMap<TopicName, u32>,
     topic: &Topic,
-) -> Result<(), Left> {
-    surroundings(cluster, namespaces, counts, &topic.name).await?;
+) -> Result<(), Failure> {
+    create_parents(cluster, namespaces, counts, &topic.name).await?;
     let key = keys.topic(&topic.name);
     for _ in 0..ATTEMPTS {
         let guard = namespaces.topic_creation_guard(&topic.name).await;
-        let mut compares = guard.map_err(|error| fatal("it may not be created", error))?;
+        let mut compares = guard.map_err(|error| classify("creation refused", error))?;
         compares.push(Compare::Absent(key.clone()));
         let value = record::encode(&topic.state, Rng::from_system().next_u64());
         match meta.txn(Txn { compares, ops: vec![Op::put(key.clone(), value)] }).await {
             Ok(TxnOutcome::Committed(_)) => return Ok(()),
             // Either our write or someone else's may have committed. Read the record to find out.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {
-                match there(meta, cluster, topic).await? {
-                    There::Nothing => {}
-                    There::Same => return Ok(()),
-                    There::Other(why) => return Err(Left::Topic(why)),
+                match existing(meta, cluster, topic).await? {
+                    Existing::Nothing => {}
+                    Existing::Same => return Ok(()),
+                    Existing::Other(why) => return Err(Failure::Topic(why)),
                 }
             }
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Left::All(RebuildError::Contended(key)))
+    Err(Failure::All(RebuildError::Contended(key)))
 }
 
 /// Creates the tenant, namespace and partition count if they are missing, and sets infinite retention.
-async fn surroundings(
+async fn create_parents(
     cluster: &str,
     namespaces: &Namespaces,
     counts: &BTreeMap<TopicName, u32>,
     name: &TopicName,
-) -> Result<(), Left> {
+) -> Result<(), Failure> {
     let (namespace, base) = (name.namespace(), name.base());
     if namespaces.tenant(namespace.tenant()).is_none() {
         let tenant = Tenant { allowed_clusters: [cluster.to_owned()].into(), ..Tenant::default() };
@@ -182,7 +185,7 @@ async fn surroundings(
         unless(made, |_| false, "its partitioned topic")?;
     }
     let kept = namespaces.update_topic_record(name, |record| {
-        record.policies.retention = Some(FOR_EVER);
+        record.policies.retention = Some(KEEP_FOREVER);
         Ok(())
     });
     unless(kept.await, |_| false, "its retention")
@@ -192,15 +195,15 @@ fn unless(
     done: Result<(), NamespaceError>,
     is_fine: impl Fn(&NamespaceError) -> bool,
     what: &str,
-) -> Result<(), Left> {
+) -> Result<(), Failure> {
     match done {
-        Err(error) if !is_fine(&error) => Err(fatal(what, error)),
+        Err(error) if !is_fine(&error) => Err(classify(what, error)),
         _ => Ok(()),
     }
 }
 
 /// Stores the bucket's identity in the metadata.
-async fn take_over(
+async fn adopt_bucket(
     meta: &dyn MetadataStore,
     keys: &Keys,
     place: &str,

@@ -9,12 +9,13 @@ use geminga_common::names::TopicName;
 pub enum Finding {
     /// An object is corrupt, and its ledger has no intact copy.
     #[error(
-        "damaged: {key}: {what}; no other attempt of its ledger is whole, put the object back from a version or copy of the bucket"
+        "damaged: {key}: {what}; its ledger has no other intact upload. Restore the object from a version \
+         or backup of the bucket"
     )]
     Damaged {
         /// The object.
         key: String,
-        /// What is wrong.
+        /// The error.
         what: String,
     },
     /// Written by a newer build.
@@ -27,7 +28,8 @@ pub enum Finding {
     },
     /// Messages between two ledgers of a topic are in no object.
     #[error(
-        "hole: {topic}: {messages} messages between ledgers {after} and {before} are in no object; readers go on behind them"
+        "hole: {topic}: {messages} messages between ledgers {after} and {before} are in no object; readers \
+         will skip them"
     )]
     Hole {
         /// The topic.
@@ -41,8 +43,8 @@ pub enum Finding {
     },
     /// None of a topic's objects contains its name.
     #[error(
-        "nameless: topic id {topic} has {ledgers} ledgers ({bytes} bytes) and none of its objects holds its name (offload.hide_names); pass \
-         --name {topic}=persistent://tenant/namespace/topic"
+        "nameless: topic id {topic} has {ledgers} ledgers ({bytes} bytes) and none of its objects holds \
+         its name (offload.hide_names); pass --name {topic}=persistent://tenant/namespace/topic"
     )]
     Nameless {
         /// The topic's id.
@@ -62,7 +64,8 @@ pub enum Finding {
     },
     /// An earlier topic that was deleted and then created again under the same name.
     #[error(
-        "older: topic id {id} was called {topic} before topic id {by} was; its {ledgers} ledgers ({bytes} bytes) are left where they are"
+        "older: topic id {id} had the name {topic} before topic id {by}; its {ledgers} ledgers ({bytes} \
+         bytes) remain in the bucket"
     )]
     Older {
         /// The name.
@@ -77,7 +80,7 @@ pub enum Finding {
         bytes: u64,
     },
     /// An object that is not needed.
-    #[error("spare: {key}, {size} bytes: {why}; it is left where it is")]
+    #[error("spare: {key}, {size} bytes: {why}; it remains in the bucket")]
     Spare {
         /// The object.
         key: String,
@@ -87,7 +90,7 @@ pub enum Finding {
         why: &'static str,
     },
     /// An upload that was not finished.
-    #[error("unfinished upload: {id} of {key}; it is left where it is")]
+    #[error("unfinished upload: {id} of {key}; it remains in the bucket")]
     Upload {
         /// The key of the object being uploaded.
         key: String,
@@ -112,7 +115,7 @@ impl Coded for Finding {
 impl Finding {
     /// Whether the finding means that messages are not restored. Otherwise it only wastes space.
     #[must_use]
-    pub fn is_grave(&self) -> bool {
+    pub fn affects_messages(&self) -> bool {
         !matches!(self, Finding::Older { .. } | Finding::Spare { .. } | Finding::Upload { .. })
     }
 }

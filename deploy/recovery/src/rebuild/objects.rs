@@ -4,7 +4,8 @@
 //! An object with one ledger costs three requests: trailer, index and last block. An object with several
 //! costs two per ledger, plus two. Verification reads every byte.
 
-use super::{Finding, Options};
+use super::finding::Finding;
+use super::plan::Options;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_broker_storage::managed_ledger::state::Segment;
@@ -45,7 +46,7 @@ impl Found {
     }
 
     /// Reads the ledger's data and verifies its checksums.
-    pub(super) async fn is_whole(&self, blobs: &dyn Blobs) -> Result<bool, BlobError> {
+    pub(super) async fn is_intact(&self, blobs: &dyn Blobs) -> Result<bool, BlobError> {
         match verify::whole(blobs, &self.key, self.ledger(), self.closed(), &self.object).await {
             Ok(()) => Ok(true),
             Err(ObjectError::Blob(error)) if !matches!(error, BlobError::Absent(_)) => Err(error),
@@ -59,9 +60,9 @@ pub(super) enum Read {
     /// A usable ledger.
     Found(Box<Found>),
     /// The key is a valid object key, but the content is unusable.
-    Bad(Named, Finding),
+    Unusable(Named, Finding),
     /// The key is not a valid object key.
-    Strange(Finding),
+    InvalidKey(Finding),
     /// The object was deleted after the listing.
     Gone,
 }
@@ -75,8 +76,8 @@ pub(super) async fn read(
     options: &Options,
 ) -> Result<Vec<Read>, BlobError> {
     let Some(named) = key::read(cluster, &key) else {
-        let why = "its name is none that this build makes";
-        return Ok(vec![Read::Strange(Finding::Spare { key, size, why })]);
+        let why = "its key does not have the format of an offloaded ledger";
+        return Ok(vec![Read::InvalidKey(Finding::Spare { key, size, why })]);
     };
     let ledgers = match verify::discover(blobs, &key, size, &named).await {
         Ok(ledgers) => ledgers,
@@ -84,7 +85,7 @@ pub(super) async fn read(
     };
     let mut reads = Vec::with_capacity(ledgers.len());
     for (ledger, object) in ledgers {
-        reads.push(match open(blobs, cluster, &key, (ledger, object), named, options.whole).await {
+        reads.push(match open(blobs, cluster, &key, (ledger, object), named, options.read_back).await {
             Ok(found) => Read::Found(Box::new(found)),
             Err(error) => failed(key.clone(), Named { ledger, ..named }, error)?,
         });
@@ -97,9 +98,9 @@ fn failed(key: String, named: Named, error: ObjectError) -> Result<Read, BlobErr
         ObjectError::Blob(BlobError::Absent(_)) => Read::Gone,
         ObjectError::Blob(error) => return Err(error),
         ObjectError::Format { error: error @ FormatError::Version(_), .. } => {
-            Read::Bad(named, Finding::TooNew { key, what: error.to_string() })
+            Read::Unusable(named, Finding::TooNew { key, what: error.to_string() })
         }
-        error => Read::Bad(named, Finding::Damaged { key, what: error.to_string() }),
+        error => Read::Unusable(named, Finding::Damaged { key, what: error.to_string() }),
     })
 }
 
@@ -109,37 +110,38 @@ async fn open(
     key: &str,
     (ledger_id, object): (LedgerId, ObjectRef),
     named: Named,
-    whole: bool,
+    read_back: bool,
 ) -> Result<Found, ObjectError> {
     let footer = verify::footer(blobs, key, ledger_id, &object).await?;
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let tells = &footer.attributes;
+    let attributes = &footer.attributes;
     // An object's key names its first ledger.
     let named_by = object.part.map_or(ledger_id, |part| part.first);
-    let is_named = tells.cluster == cluster
-        && (tells.topic_id, named_by, tells.attempt) == (named.topic, named.ledger, named.attempt.0);
+    let is_named = attributes.cluster == cluster
+        && (attributes.topic_id, named_by, attributes.attempt)
+            == (named.topic, named.ledger, named.attempt.0);
     if !is_named {
-        return Err(other("another ledger than its name says"));
+        return Err(other("a ledger that does not match its key"));
     }
-    let ledger = ClosedLedger::decode(&tells.record).map_err(|_| other("no record of its ledger"))?;
+    let ledger = ClosedLedger::decode(&attributes.record).map_err(|_| other("no record of its ledger"))?;
     let holds = (ledger.id, ledger.last.map(|last| last.0 + 1), ledger.length);
     if holds != (ledger_id, Some(footer.entries), footer.length) {
-        return Err(other("other entries than its ledger's record says"));
+        return Err(other("entries that do not match its ledger's record"));
     }
-    if whole {
+    if read_back {
         let closed = Closed { entries: footer.entries, length: footer.length };
         verify::whole(blobs, key, ledger_id, closed, &object).await?;
     }
     let last = last_header(blobs, key, &footer, object.base()).await?;
     let first_publish_ms = footer.rows[0].first_publish_ms;
-    let segment = Segment::new(ledger, tells.first_index, first_publish_ms, tells.closed_ms);
+    let segment = Segment::new(ledger, attributes.first_index, first_publish_ms, attributes.closed_ms);
     let mut segment = segment.ok_or_else(|| other("an empty ledger"))?;
     segment.offload = Offload::Released(object);
     Ok(Found {
         key: key.to_owned(),
-        name: tells.topic.clone(),
+        name: attributes.topic.clone(),
         topic: named.topic,
-        epoch: tells.owner_epoch,
+        epoch: attributes.owner_epoch,
         segment,
         object,
         end: MessageIndex(last.first_index.0 + u64::from(last.messages)),

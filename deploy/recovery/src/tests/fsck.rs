@@ -9,19 +9,19 @@ use geminga_offload::state::Garbage;
 
 const STRANGER: &str = "test/202611/00/9/9-0000000000000009";
 
-async fn check(story: &Story, whole: bool) -> Report {
+async fn check(story: &OffloadRig, whole: bool) -> Report {
     fsck(&story.rig.meta.inner, "test", "s3://here", &story.blobs, whole).await.unwrap()
 }
 
 /// The kind of each finding, in order.
-async fn kinds(story: &Story, whole: bool) -> Vec<String> {
+async fn kinds(story: &OffloadRig, whole: bool) -> Vec<String> {
     let kind = |finding: &Finding| finding.to_string().split(':').next().unwrap_or_default().to_owned();
     check(story, whole).await.findings.iter().map(kind).collect()
 }
 
 #[tokio::test]
-async fn what_fits_is_counted_at_every_stage_of_an_offload() {
-    let story = Story::new();
+async fn a_consistent_bucket_has_no_findings_at_any_stage_of_an_offload() {
+    let story = OffloadRig::new();
     let (mut owner, ledgers) = story.released(2).await;
     let dead = story.faults.plan(Some((1, Fault::CrashBefore)));
     tokio::select! {
@@ -48,8 +48,8 @@ async fn what_fits_is_counted_at_every_stage_of_an_offload() {
 }
 
 #[tokio::test]
-async fn what_differs_is_told_and_left_alone() {
-    let story = Story::new();
+async fn discrepancies_are_reported_and_nothing_is_deleted() {
+    let story = OffloadRig::new();
     let (_owner, ledgers) = story.released(2).await;
     let keys = story.blobs.keys();
     let of = |ledger: LedgerId| {
@@ -76,8 +76,8 @@ async fn what_differs_is_told_and_left_alone() {
 }
 
 #[tokio::test]
-async fn a_referenced_object_that_is_to_be_removed_and_a_record_that_cannot_be_read_are_told() {
-    let story = Story::new();
+async fn condemned_objects_and_unreadable_records_are_reported() {
+    let story = OffloadRig::new();
     let (owner, ledgers) = story.released(1).await;
     let object = *owner.segment(ledgers[0]).offload.object().unwrap();
     let garbage = Garbage { attempt: object.attempt, begun_ms: object.begun_ms, not_before_ms: u64::MAX };

@@ -15,7 +15,7 @@ const PLACE: &str = "s3://here";
 
 /// A metadata store that fails after a number of transactions. With `is_done`, failing ones still commit.
 struct Cut {
-    inner: Arc<Doubtful>,
+    inner: Arc<LossyStore>,
     left: AtomicUsize,
     is_done: bool,
 }
@@ -39,18 +39,18 @@ impl MetadataStore for Cut {
 }
 
 /// The bucket of a lost cluster, with ledgers of 10 entries each.
-async fn left(story: &Story, ledgers: usize) -> SimBlobs {
+async fn left(story: &OffloadRig, ledgers: usize) -> SimBlobs {
     drop(story.released(ledgers).await);
     claimed(story).await
 }
 
 /// The same with three ledgers in one object.
-async fn left_together(story: &Story) -> SimBlobs {
+async fn left_together(story: &OffloadRig) -> SimBlobs {
     drop(story.released_together().await);
     claimed(story).await
 }
 
-async fn claimed(story: &Story) -> SimBlobs {
+async fn claimed(story: &OffloadRig) -> SimBlobs {
     let tag = Tag { id: STORE, cluster: "test".into(), made_ms: 5 };
     story.blobs.create(&key::identity("test"), tag.encode()).await.unwrap();
     story.blobs.observer()
@@ -83,9 +83,10 @@ async fn contents(blobs: &SimBlobs) -> Vec<(String, bytes::Bytes)> {
 }
 
 /// An empty cluster that uses the same bucket.
-fn fresh(story: &Story) -> Story {
-    let mut fresh = Story { rig: Rig::new(small()), blobs: story.blobs.clone(), faults: Faults::default() };
-    fresh.forgets();
+fn fresh(story: &OffloadRig) -> OffloadRig {
+    let mut fresh =
+        OffloadRig { rig: Rig::new(small()), blobs: story.blobs.clone(), faults: Faults::default() };
+    fresh.reset_tier();
     fresh
 }
 
@@ -97,18 +98,18 @@ fn kinds(plan: &Plan) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn cut_short_at_every_write_it_goes_on_and_everything_is_read_back() {
-    let old = Story::new();
+async fn a_rebuild_interrupted_at_any_write_resumes_and_restores_everything() {
+    let old = OffloadRig::new();
     cut_short_at_every_write(&old, left(&old, 3).await).await;
 }
 
 #[tokio::test]
 async fn ledgers_that_share_an_object_are_attached_again_from_its_directory() {
-    let old = Story::new();
+    let old = OffloadRig::new();
     cut_short_at_every_write(&old, left_together(&old).await).await;
 }
 
-async fn cut_short_at_every_write(old: &Story, blobs: SimBlobs) {
+async fn cut_short_at_every_write(old: &OffloadRig, blobs: SimBlobs) {
     let before = contents(&blobs).await;
     let mut cuts = 0;
     for is_done in [false, true] {
@@ -127,11 +128,11 @@ async fn cut_short_at_every_write(old: &Story, blobs: SimBlobs) {
             assert!(recorded.confirmed && recorded.id == STORE);
             let mut owner = new.rig.open().await;
             let all = owner.read_all(owner.ml.first_position()).await;
-            assert_story(&all, 0, 30);
+            assert_entries(&all, 0, 30);
             let ledger = owner.append(30..31).await[0].ledger;
             assert!(ledger > all[29].position.ledger, "{ledger} after {}", all[29].position);
             let next = owner.read_all(owner.ml.first_position()).await;
-            assert_story(&next, 0, 31);
+            assert_entries(&next, 0, 31);
             cuts += 1;
             if first.is_ok() {
                 break;
@@ -143,15 +144,15 @@ async fn cut_short_at_every_write(old: &Story, blobs: SimBlobs) {
 }
 
 #[tokio::test]
-async fn what_is_missing_spare_or_nameless_is_told_by_what_is_at_stake() {
-    let old = Story::new();
+async fn findings_distinguish_lost_messages_from_wasted_space() {
+    let old = OffloadRig::new();
     let blobs = left(&old, 3).await;
     let whole = contents(&blobs).await;
     let objects: Vec<_> = whole.iter().filter(|(key, _)| !key.ends_with("geminga.id")).collect();
     let meta = fresh(&old).rig.meta;
     let look = async |whole: bool| {
-        let plan = planned(&*meta, &blobs, &Options { whole, ..Options::default() }).await;
-        (kinds(&plan), plan.findings.iter().any(Finding::is_grave), plan.to_string())
+        let plan = planned(&*meta, &blobs, &Options { read_back: whole, ..Options::default() }).await;
+        (kinds(&plan), plan.findings.iter().any(Finding::affects_messages), plan.to_string())
     };
     // A copy of an object under an invalid key.
     let stray = objects[0].0.replace("/1-", "/1-0");
@@ -179,12 +180,12 @@ async fn what_is_missing_spare_or_nameless_is_told_by_what_is_at_stake() {
 
 #[tokio::test]
 async fn one_damaged_ledger_of_several_leaves_the_others_and_a_damaged_directory_none() {
-    let old = Story::new();
+    let old = OffloadRig::new();
     let blobs = left_together(&old).await;
     let (key, bytes) = contents(&blobs).await.into_iter().find(|(key, _)| key.contains("/1-")).unwrap();
     let meta = fresh(&old).rig.meta;
     let look = async || {
-        let plan = planned(&*meta, &blobs, &Options { whole: true, ..Options::default() }).await;
+        let plan = planned(&*meta, &blobs, &Options { read_back: true, ..Options::default() }).await;
         (kinds(&plan), plan.to_string())
     };
     let (told, text) = look().await;
@@ -202,7 +203,7 @@ async fn one_damaged_ledger_of_several_leaves_the_others_and_a_damaged_directory
 
 #[tokio::test]
 async fn a_topic_without_a_name_is_attached_under_the_one_that_is_given() {
-    let mut old = Story::new();
+    let mut old = OffloadRig::new();
     old.hides_names();
     let blobs = left(&old, 2).await;
     let new = fresh(&old);
@@ -210,16 +211,16 @@ async fn a_topic_without_a_name_is_attached_under_the_one_that_is_given() {
     assert_eq!((kinds(&plan), plan.topics.len()), (vec!["GM-4018 nameless".to_owned()], 0));
     let Finding::Nameless { topic, ledgers: 2, .. } = plan.findings[0] else { panic!("{plan}") };
     let name = TopicName::parse("persistent://public/default/story").unwrap();
-    let options = Options { names: [(topic, name)].into(), whole: true };
+    let options = Options { names: [(topic, name)].into(), read_back: true };
     let plan = carried_out(new.rig.meta.clone(), &blobs, &options).await.unwrap();
     assert_eq!((kinds(&plan), plan.topics.len()), (vec![], 1));
     let mut owner = new.rig.open().await;
-    assert_story(&owner.read_all(owner.ml.first_position()).await, 0, 20);
+    assert_entries(&owner.read_all(owner.ml.first_position()).await, 0, 20);
 }
 
 #[tokio::test]
-async fn a_topic_that_is_there_is_left_alone_and_a_bucket_is_taken_over_by_its_name_only() {
-    let old = Story::new();
+async fn an_existing_topic_is_unchanged_and_adoption_needs_the_bucket_identity() {
+    let old = OffloadRig::new();
     let blobs = left(&old, 2).await;
     let new = fresh(&old);
     // A topic with the same name and id already exists, with other messages.

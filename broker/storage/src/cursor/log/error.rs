@@ -14,7 +14,7 @@ pub enum Failed {
     #[error("cursor log has another owner")]
     Lost,
     /// Metadata or bookies could not be reached when a ledger was needed.
-    #[error("no ledger for the cursor log can be had now")]
+    #[error("cannot create a cursor log ledger: bookies or the metadata store are unavailable")]
     Unavailable,
     /// The log was closed or its process is stopping.
     #[error("cursor log is closed")]
@@ -25,7 +25,7 @@ pub enum Failed {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
     /// The subscription has a cursor already.
-    #[error("the subscription exists already")]
+    #[error("the subscription already exists")]
     AlreadyExists,
     /// There is no such cursor.
     #[error("cursor {0} does not exist")]

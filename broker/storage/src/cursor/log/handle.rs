@@ -38,7 +38,8 @@ impl std::fmt::Debug for CursorLog {
 }
 
 impl CursorLog {
-    /// Recovers and replays the log of a bundle, and starts its task. Writes nothing unless a ledger was left open.
+    /// Recovers and replays the log of a bundle, and starts its task. Writes nothing unless a ledger was left
+    /// open.
     ///
     /// # Errors
     /// The log cannot be read completely. A partial log is never used.

@@ -36,7 +36,7 @@ pub enum OpenError {
         error: ReadError,
     },
     /// An entry of the log is of another kind.
-    #[error("entry {1} of ledger {0} is no cursor log entry")]
+    #[error("entry {1} of ledger {0} is not a cursor log entry")]
     NotOurs(LedgerId, EntryId),
     /// The log is corrupt.
     #[error(transparent)]
@@ -68,7 +68,7 @@ pub(super) async fn open(deps: &Deps, bundle: &Bundle) -> Result<Opened, OpenErr
         {
             continue;
         }
-        let cursors = settled(deps, bundle, &chain, replayed).await?;
+        let cursors = replayed_or_salvaged(deps, bundle, &chain, replayed).await?;
         return Ok(Opened { chain, revision, cursors });
     }
 }
@@ -78,7 +78,7 @@ async fn has_moved(deps: &Deps, key: &str, since: Option<Revision>) -> Result<bo
 }
 
 /// The replayed cursors. If the log may be affected by an accepted data loss, salvages what remains.
-async fn settled(
+async fn replayed_or_salvaged(
     deps: &Deps,
     bundle: &Bundle,
     chain: &Chain,
@@ -100,7 +100,7 @@ async fn settled(
         }
         Err(error) => return Err(error),
     };
-    salvage::keep_all(deps, bundle, &mut cursors).await?;
+    salvage::add_lost_cursors(deps, bundle, &mut cursors).await?;
     Ok(cursors)
 }
 

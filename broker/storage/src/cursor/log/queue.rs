@@ -16,7 +16,7 @@ pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
 /// A delta that was rejected because the queue is full. Pass it to `AckState::restore_delta` and retry later.
 pub struct QueueFull {
-    /// What was not queued.
+    /// The rejected delta.
     pub delta: Delta,
     /// Its callback, not called.
     pub done: Done,

@@ -105,15 +105,18 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
                 }
                 Err(ReadError::Lost(ids)) => {
                     tracing::warn!(
-                        code = %Code::LOST_FOR_GOOD, ledger = %ledger.id, first = %ids.first, last = %ids.last,
-                        "entries of a cursor log are lost for good: its subscriptions begin at the earliest message again"
+                        code = %Code::LOST_FOR_GOOD, ledger = %ledger.id,
+                        first = %ids.first, last = %ids.last,
+                        "cursor log entries are permanently lost; its subscriptions restart at the \
+                         earliest message"
                     );
                     next = ids.last.next();
                 }
                 Err(ReadError::NoSuchEntry(first)) => {
                     tracing::warn!(
                         code = %Code::LOST_FOR_GOOD, ledger = %ledger.id, %first,
-                        "a ledger of a cursor log was deleted after these metadata were copied: its subscriptions are forgotten"
+                        "a cursor log ledger was deleted after this metadata backup was taken; its \
+                         subscriptions are lost"
                     );
                     break;
                 }
@@ -125,7 +128,11 @@ pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cur
 }
 
 /// Adds the [`LOST_CURSORS`] subscription to every topic of the bundle.
-pub(super) async fn keep_all(deps: &Deps, bundle: &Bundle, cursors: &mut Cursors) -> Result<(), MetaError> {
+pub(super) async fn add_lost_cursors(
+    deps: &Deps,
+    bundle: &Bundle,
+    cursors: &mut Cursors,
+) -> Result<(), MetaError> {
     let Ok(name) = SubscriptionName::parse(LOST_CURSORS) else { return Ok(()) };
     let mut topics = 0_u64;
     for topic in topics_of(deps, bundle).await? {
@@ -146,8 +153,9 @@ pub(super) async fn keep_all(deps: &Deps, bundle: &Bundle, cursors: &mut Cursors
     }
     tracing::warn!(
         code = %Code::LOST_FOR_GOOD, %bundle, topics,
-        "the cursor log of a bundle may have lost subscriptions: `{LOST_CURSORS}` keeps all messages of its topics, and new \
-         subscriptions begin there; delete it on each topic once all subscribers are back"
+        "the bundle's cursor log may have lost subscriptions. The subscription `{LOST_CURSORS}` retains \
+         all messages, and new subscriptions start at its position. Delete it on each topic once all \
+         subscribers have reconnected"
     );
     Ok(())
 }
@@ -192,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_that_is_left_begins_at_the_earliest() {
+    fn salvaged_cursors_restart_at_the_earliest_position() {
         let mut salvage = Salvage::default();
         // The start of the snapshot is lost, and so is the creation of cursor 90.
         take(&mut salvage, &[Record::State(cursor(2, 1, "a", 40)), Record::State(cursor(3, 1, "b", 9))]);

@@ -114,7 +114,10 @@ impl ChainStore {
                 let (tombstone, record) = (deps.keys.tombstone(ledger.id), deps.keys.ledger(ledger.id));
                 let ops = vec![Op::delete(tombstone), Op::delete(record)];
                 if let Err(error) = deps.metadata.txn(Txn { compares: Vec::new(), ops }).await {
-                    tracing::debug!(ledger = %ledger.id, %error, "tombstone stays for now");
+                    tracing::debug!(
+                        ledger = %ledger.id, %error,
+                        "cannot remove the tombstone; the next sweep retries"
+                    );
                     deps.tombstones_left.notify_one();
                 }
             }

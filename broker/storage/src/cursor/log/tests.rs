@@ -315,7 +315,7 @@ async fn a_closed_log_needs_no_recovery_and_its_handle_is_dead() {
 }
 
 #[tokio::test]
-async fn rolls_keep_everything_and_delete_what_is_superfluous() {
+async fn rollovers_keep_all_cursors_and_delete_old_ledgers() {
     let world = World::new(2_000);
     let (log, tasks) = world.open().await;
     let entries = One(10_000);
@@ -351,7 +351,7 @@ async fn rolls_keep_everything_and_delete_what_is_superfluous() {
 }
 
 #[tokio::test]
-async fn group_commit_packs_what_waits() {
+async fn group_commit_batches_queued_requests() {
     let world = World::new(1 << 20);
     let (log, _) = world.open().await;
     let id = log.create(TopicId(1), name("a"), image()).await.unwrap();
@@ -463,7 +463,7 @@ async fn work_until_crash(world: &World, log: &CursorLog) -> Vec<(String, Acked,
 }
 
 #[tokio::test]
-async fn a_crash_at_any_step_keeps_what_was_told_durable() {
+async fn a_crash_at_any_step_keeps_confirmed_acks() {
     for crash in [Crash::Before, Crash::After, Crash::ThenNoBookies] {
         for step in 1..=7 {
             let world = World::new(1_500);
@@ -527,7 +527,7 @@ async fn the_museums_mutant_21_is_caught() {
 }
 
 #[test]
-fn a_reset_holds_both_places_until_it_is_durable() {
+fn a_seek_protects_both_positions_until_it_is_durable() {
     let mut floors = DurableFloor::default();
     assert_eq!(floors.minimum(), None);
     floors.add(CursorId(1), at(1, 5));

@@ -93,7 +93,10 @@ impl Worker {
                 Ok(Next::Wait) => {}
                 Ok(Next::Stop) => break Failed::Closed,
                 Err(failed) => {
-                    tracing::warn!(bundle = %self.store.bundle, error = %failed, "cursor log is poisoned");
+                    tracing::warn!(
+                        bundle = %self.store.bundle, error = %failed,
+                        "cursor log has failed and must be reopened"
+                    );
                     break failed;
                 }
             }
@@ -339,11 +342,17 @@ impl Worker {
                 Ok(id) => match self.store.deps.ledgers.plan_create(id, self.attributes(id)) {
                     Ok(plan) => return Ok(Some(plan)),
                     Err(error) => {
-                        tracing::debug!(bundle = %self.store.bundle, %error, "no ledger for cursors yet")
+                        tracing::debug!(
+                            bundle = %self.store.bundle, %error,
+                            "cannot create a cursor log ledger yet"
+                        )
                     }
                 },
                 Err(error) => {
-                    tracing::debug!(bundle = %self.store.bundle, %error, "no ledger id for cursors yet")
+                    tracing::debug!(
+                        bundle = %self.store.bundle, %error,
+                        "cannot allocate a cursor log ledger id yet"
+                    )
                 }
             }
             if self.writer.is_some() {

@@ -131,7 +131,8 @@ fn dense_alternation_is_a_golden_bitmap() {
         acked.holes.insert(at(1, 2 * e + 1));
     }
     let entries = pack(&[Record::Reset(CursorId(0), acked.clone())]);
-    // Pairs would take 80 bytes; a roaring array of 40 takes 16 + 80, so pairs win; a run of 5000 alternating ids does not.
+    // Pairs would take 80 bytes; a roaring array of 40 takes 16 + 80, so pairs win; a run of 5000 alternating
+    // ids does not.
     assert_eq!(entries[0][0..9], [1, 3, 88, 0, 1, 0, 1, 1, 0]);
     for e in 0..5000 {
         acked.holes.insert(at(1, 2 * e + 1));
@@ -149,7 +150,7 @@ fn newer_versions_and_unknown_kinds_are_refused() {
 }
 
 #[test]
-fn huge_cursors_are_cut_and_come_back_whole() {
+fn huge_cursors_are_split_and_replayed_completely() {
     let mut acked = Acked::below(at(1, 0));
     for ledger in 1..4 {
         // Worst case of a bitmap: every other id, over 8 million.
@@ -226,7 +227,10 @@ proptest! {
     }
 
     #[test]
-    fn damage_never_panics(flips in prop::collection::vec((any::<usize>(), any::<u8>()), 1..4), cut in any::<usize>()) {
+    fn corrupt_input_never_panics(
+        flips in prop::collection::vec((any::<usize>(), any::<u8>()), 1..4),
+        cut in any::<usize>(),
+    ) {
         let mut bytes = pack(&all())[0].to_vec();
         for (at, flip) in flips {
             let at = at % bytes.len();

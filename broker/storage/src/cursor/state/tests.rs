@@ -83,7 +83,7 @@ fn a_floor_runs_over_holes_into_the_next_ledger() {
 }
 
 #[test]
-fn numbers_that_are_no_entries_are_not_acked() {
+fn nonexistent_positions_are_not_acked() {
     let log = Chain(vec![3, 2]);
     let mut state = start();
     for p in [at(10, 3), at(15, 0), at(20, 2), at(u64::MAX, u64::MAX), at(10, u64::MAX), at(99, 0)] {

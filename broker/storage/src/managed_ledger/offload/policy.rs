@@ -71,14 +71,14 @@ pub fn due(
     open_bytes: u64,
     rules: &Rules,
     now_ms: u64,
-    passed_over: impl Fn(LedgerId) -> Option<u64>,
+    retry_at: impl Fn(LedgerId) -> Option<u64>,
 ) -> Due {
     let mut due = Due::default();
     let mut wake = |at_ms: u64| due.wake_ms = Some(due.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     let mut behind = open_bytes + segments.iter().map(Segment::bytes).sum::<u64>();
     // The ledgers of one attempt were prepared together and must be finished together.
-    let mut left: BTreeMap<AttemptId, Vec<LedgerId>> = BTreeMap::new();
-    let (mut next, mut upload, mut again) = (Collecting::default(), None, None);
+    let mut interrupted: BTreeMap<AttemptId, Vec<LedgerId>> = BTreeMap::new();
+    let (mut next, mut upload, mut again) = (UploadGroup::default(), None, None);
     for segment in segments {
         // As in Pulsar, the size counts this ledger and all newer ones, offloaded or not.
         let over = rules.bytes_max.is_some_and(|max| behind > max);
@@ -87,7 +87,7 @@ pub fn due(
         match &segment.offload {
             // An attempt that a previous owner, or an earlier load of this topic, left behind.
             Offload::Prepared(attempt) if !rules.is_uploading(segment.id()) => {
-                left.entry(attempt.id).or_default().push(segment.id());
+                interrupted.entry(attempt.id).or_default().push(segment.id());
             }
             Offload::Committed(_, at_ms) if at_ms.saturating_add(rules.lag_ms) <= now_ms => {
                 due.releases.push(segment.id());
@@ -106,8 +106,8 @@ pub fn due(
             }
             Offload::Prepared(_) | Offload::Released(_) => {}
         }
-        let passed_until = goes.and_then(|_| passed_over(segment.id()));
-        if let Some(until_ms) = passed_until {
+        let retry_ms = goes.and_then(|_| retry_at(segment.id()));
+        if let Some(until_ms) = retry_ms {
             if until_ms <= now_ms {
                 again = again.or(Some(segment.id()));
             } else {
@@ -128,20 +128,20 @@ pub fn due(
             due.upload.extend(again);
         }
     }
-    due.unfinished = left.into_values().collect();
+    due.unfinished = interrupted.into_values().collect();
     due
 }
 
 /// Collects consecutive small ledgers, oldest first, until they fill an object.
 #[derive(Debug, Default)]
-struct Collecting {
+struct UploadGroup {
     ledgers: Vec<LedgerId>,
     bytes: u64,
     oldest_ms: u64,
     is_asked: bool,
 }
 
-impl Collecting {
+impl UploadGroup {
     /// Considers the next ledger of the chain. `goes` is `None` if it is not due, and otherwise says whether
     /// it was requested manually. Returns an upload once nothing more can be added to it.
     fn take(&mut self, segment: &Segment, goes: Option<bool>, rule: &Together) -> Option<Vec<LedgerId>> {

@@ -52,7 +52,7 @@ fn object() -> ObjectRef {
 }
 
 #[test]
-fn by_size_the_oldest_beyond_the_threshold_go() {
+fn the_size_threshold_offloads_the_oldest_ledgers() {
     let due_over = |bytes| due(&chain(), 50, &Rules { bytes_max: Some(bytes), ..NOTHING }, 0).upload;
     // 450 bytes in all; ledger 4 and the open one are 150.
     assert_eq!(due_over(450), []);
@@ -66,7 +66,7 @@ fn by_size_the_oldest_beyond_the_threshold_go() {
 }
 
 #[test]
-fn by_age_each_goes_in_its_time() {
+fn the_age_threshold_offloads_each_ledger_when_it_is_old_enough() {
     let rules = Rules { age_max_ms: Some(500), ..NOTHING };
     assert_eq!(due(&chain(), 0, &rules, 1499), Due { wake_ms: Some(1500), ..Due::default() });
     let now = due(&chain(), 0, &rules, 1500);
@@ -74,7 +74,7 @@ fn by_age_each_goes_in_its_time() {
 }
 
 #[test]
-fn by_hand_what_lies_before_goes_one_after_the_other() {
+fn a_manual_request_offloads_earlier_ledgers_one_at_a_time() {
     let rules = Rules { before: Some(LedgerId(3)), ..NOTHING };
     assert_eq!(due(&chain(), 0, &rules, 0).upload, [LedgerId(1)]);
     let busy = Rules { uploading: Some((LedgerId(1), LedgerId(1))), ..rules };
@@ -86,7 +86,7 @@ fn by_hand_what_lies_before_goes_one_after_the_other() {
 }
 
 #[test]
-fn a_strange_attempt_is_ended_and_copies_go_after_the_lag() {
+fn an_interrupted_upload_is_finished_and_bookie_copies_are_released_after_the_lag() {
     let mut chain = chain();
     chain[0].offload = Offload::Committed(object(), 1000);
     chain[1].offload = Offload::Prepared(attempt());
@@ -123,7 +123,7 @@ fn small_ledgers_wait_for_each_other_until_there_are_enough_or_time_has_passed()
 }
 
 #[test]
-fn what_is_large_or_there_already_ends_what_goes_together() {
+fn a_large_or_offloaded_ledger_ends_a_group() {
     let off = Rules { bytes_max: Some(0), together: Together { below: 100, ..TOGETHER.together }, ..NOTHING };
     assert_eq!(due(&chain(), 0, &off, 5000).upload, ids(&[1]), "a ledger as large as the bound goes alone");
     let rules = Rules { bytes_max: Some(0), ..TOGETHER };
@@ -138,7 +138,7 @@ fn what_is_large_or_there_already_ends_what_goes_together() {
 }
 
 #[test]
-fn never_more_ledgers_go_together_than_one_transaction_takes() {
+fn a_group_of_ledgers_fits_into_one_transaction() {
     let one = &chain()[0];
     let many = (1..=TOGETHER_MAX as u64 + 5).map(|id| {
         let ledger = ClosedLedger { id: LedgerId(id), ..one.ledger().clone() };
@@ -151,7 +151,7 @@ fn never_more_ledgers_go_together_than_one_transaction_takes() {
 }
 
 #[test]
-fn a_strange_attempt_of_several_ledgers_is_ended_for_all_of_them_at_once() {
+fn an_interrupted_upload_of_several_ledgers_is_finished_for_all_at_once() {
     let mut chain = chain();
     let shared = Offload::Prepared(Attempt { together: Some(LedgerId(1)), ..attempt() });
     for segment in &mut chain[..3] {
@@ -163,7 +163,7 @@ fn a_strange_attempt_of_several_ledgers_is_ended_for_all_of_them_at_once() {
 }
 
 #[test]
-fn one_that_failed_holds_up_nothing_newer_and_goes_again_by_itself_when_its_pause_is_over() {
+fn a_failed_upload_blocks_no_newer_ledger_and_is_retried_alone_after_its_backoff() {
     let failed = |ledger| (ledger == LedgerId(2)).then_some(7000);
     let due_at = |chain: &[Segment], rules: &Rules, now_ms| super::due(chain, 0, rules, now_ms, failed);
     let rules = Rules { bytes_max: Some(0), ..TOGETHER };

@@ -4,18 +4,18 @@ use super::*;
 use crate::managed_ledger::event::{EventKind, Fetched};
 use geminga_offload::blob::Blobs as _;
 use geminga_offload::blob::sim::Fault;
-use geminga_offload::offloader::ChangeError as Doubt;
+use geminga_offload::offloader::ChangeError as OffloadChangeError;
 use geminga_offload::state::{Change as OffloadChange, Offload};
 use tokio::sync::oneshot;
 
 #[tokio::test]
 async fn offloaded_ledgers_read_back_when_bookies_have_none_of_them() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let (owner, ledgers) = story.released(3).await;
     assert_eq!(story.blobs.keys().len(), 3);
     let mut owner = story.reopened(owner).await;
     let all = owner.read_all(owner.ml.first_position()).await;
-    assert_story(&all, 0, 35);
+    assert_entries(&all, 0, 35);
     // Point reads and searches find their entries too.
     let token = match owner.ml.read_at(&[all[3].position, all[4].position, all[25].position], usize::MAX) {
         ReadOutcome::Pending(token) => Some(token),
@@ -38,8 +38,8 @@ async fn offloaded_ledgers_read_back_when_bookies_have_none_of_them() {
 }
 
 #[tokio::test]
-async fn a_reader_of_the_store_is_told_of_all_ledgers_behind_that_bookies_have_not() {
-    let story = Story::new();
+async fn later_offloaded_ledgers_are_prefetched() {
+    let story = OffloadRig::new();
     let (owner, ledgers) = story.released(3).await;
     let behind = |ledger| {
         owner
@@ -57,7 +57,7 @@ async fn a_reader_of_the_store_is_told_of_all_ledgers_behind_that_bookies_have_n
 
 #[tokio::test]
 async fn a_read_under_way_survives_the_release_of_its_ledger() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..15).await;
     let mut owner = story.reopened(owner).await;
@@ -71,10 +71,10 @@ async fn a_read_under_way_survives_the_release_of_its_ledger() {
     // The ledger is deleted from bookies before the read reaches them.
     story.offload_quietly(&mut owner, ledger).await;
     let read = owner.result(token).await.unwrap();
-    assert_story(&read, 0, 3);
+    assert_entries(&read, 0, 3);
 }
 
-impl Story {
+impl OffloadRig {
     /// Offloads and releases a ledger while the result of a pending fetch is held back.
     async fn offload_quietly(&self, owner: &mut Owner, ledger: LedgerId) {
         let mut kept = Vec::new();
@@ -83,7 +83,7 @@ impl Story {
         let record = Record(send);
         let run = self.tier().offloader.offload(jobs, &record);
         tokio::pin!(run);
-        let mut waiting: BTreeMap<Token, oneshot::Sender<Result<(), Doubt>>> = BTreeMap::new();
+        let mut waiting: BTreeMap<Token, oneshot::Sender<Result<(), OffloadChangeError>>> = BTreeMap::new();
         let mut out = Vec::new();
         let object = loop {
             tokio::select! {
@@ -105,14 +105,14 @@ impl Story {
                         waiting
                             .remove(&token)
                             .unwrap()
-                            .send(result.map_err(|e| Doubt::Unknown(e.to_string()))),
+                            .send(result.map_err(|e| OffloadChangeError::Unknown(e.to_string()))),
                     );
                 }
             }
         };
         assert!(object[0].shape.size > 0);
         self.release(owner, ledger).await.unwrap();
-        self.buried().await;
+        self.tombstones_cleared().await;
         assert_eq!(kept.len(), 1);
         let Event(EventKind::Fetched(fetched)) = kept.remove(0) else { panic!("only fetches are kept") };
         // Deliver the fetch as if the bookies had responded after the release, with no such entry.
@@ -124,8 +124,8 @@ impl Story {
 }
 
 #[tokio::test]
-async fn bookies_that_do_not_answer_are_made_up_for_by_the_object() {
-    let story = Story::new();
+async fn reads_fall_back_to_the_object_when_bookies_are_unreachable() {
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..15).await;
     let ledger = owner.ml.stats().ledgers[0].id;
@@ -140,12 +140,12 @@ async fn bookies_that_do_not_answer_are_made_up_for_by_the_object() {
     else {
         panic!("nothing is in memory")
     };
-    assert_story(&owner.result(token).await.unwrap(), 0, 10);
+    assert_entries(&owner.result(token).await.unwrap(), 0, 10);
 }
 
 #[tokio::test]
 async fn trim_and_deletion_reach_the_bucket_and_nothing_else_does() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let (mut owner, ledgers) = story.released(2).await;
     story.sweep().await;
     assert_eq!(story.blobs.keys().len(), 2, "what the topic references stays");
@@ -165,7 +165,7 @@ async fn trim_and_deletion_reach_the_bucket_and_nothing_else_does() {
 
 #[tokio::test]
 async fn an_attempt_of_a_dead_owner_is_given_up_by_the_next() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..15).await;
     let ledger = owner.ml.stats().ledgers[0].id;
@@ -189,7 +189,7 @@ async fn an_attempt_of_a_dead_owner_is_given_up_by_the_next() {
 
 #[tokio::test]
 async fn a_release_without_a_verified_object_is_refused() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..25).await;
     let ledgers: Vec<_> = owner.ml.stats().ledgers.iter().map(|l| l.id).collect();
@@ -203,8 +203,8 @@ async fn a_release_without_a_verified_object_is_refused() {
 }
 
 #[tokio::test]
-async fn a_ledger_whose_object_is_gone_is_read_from_bookies_and_goes_anew() {
-    let story = Story::new();
+async fn a_ledger_with_a_missing_object_is_read_from_bookies_and_uploaded_again() {
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..25).await;
     let ledger = owner.ml.stats().ledgers[0].id;
@@ -212,7 +212,7 @@ async fn a_ledger_whose_object_is_gone_is_read_from_bookies_and_goes_anew() {
     let key = story.blobs.keys().remove(0);
     story.blobs.observer().remove(&key).await.unwrap();
     let mut owner = story.reopened(owner).await;
-    assert_story(&owner.read_all(owner.ml.first_position()).await, 0, 25);
+    assert_entries(&owner.read_all(owner.ml.first_position()).await, 0, 25);
     // The bookie copies remain. They are what makes it safe to abandon the object.
     let held = owner.ml.held(ledger).unwrap();
     assert!(story.tier().look(&held).await.is_err());
@@ -233,18 +233,18 @@ async fn a_ledger_whose_object_is_gone_is_read_from_bookies_and_goes_anew() {
     assert_eq!(owner.ml.offload_due(&again, |_| None).upload, [ledger]);
     story.offload(&mut owner, ledger).await.unwrap();
     story.release(&mut owner, ledger).await.unwrap();
-    story.buried().await;
+    story.tombstones_cleared().await;
     story.sweep().await;
     let left = story.blobs.keys();
     assert!(left.len() == 1 && left[0] != key, "{left:?} after {key}");
     let mut owner = story.reopened(owner).await;
-    assert_story(&owner.read_all(owner.ml.first_position()).await, 0, 25);
+    assert_entries(&owner.read_all(owner.ml.first_position()).await, 0, 25);
     assert!(owner.ml.bookie_reader(ledger).is_none(), "bookies have let go");
 }
 
 #[tokio::test]
 async fn a_search_in_an_offloaded_ledger_reads_its_index_and_one_block() {
-    let mut story = Story::new();
+    let mut story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     let mut taken = Vec::new();
     for n in 0..35 {
@@ -257,12 +257,12 @@ async fn a_search_in_an_offloaded_ledger_reads_its_index_and_one_block() {
         story.offload(&mut owner, *ledger).await.unwrap();
         story.release(&mut owner, *ledger).await.unwrap();
     }
-    story.buried().await;
+    story.tombstones_cleared().await;
     let token = owner.ml.close();
     owner.changed(token).await.unwrap();
     for (n, (ms, at)) in taken.iter().enumerate().take(30) {
         for by_time in [true, false] {
-            story.forgets();
+            story.reset_tier();
             let mut owner = story.rig.open().await;
             drop(story.blobs.reads());
             // Entries hold 1, 2, 3, 1, ... messages; search for the last one of each. A time between two

@@ -20,7 +20,7 @@ async fn trimming_takes_whole_closed_ledgers_below_the_floor_and_their_bytes() {
         .await;
     assert_eq!(first, (p[20], 2));
     assert_eq!(owner.ml.clamp(p[3]), p[20]);
-    assert_story(&owner.read_all(p[0]).await, 20, 15);
+    assert_entries(&owner.read_all(p[0]).await, 20, 15);
     let tombstones = rig.deps.keys.tombstones_prefix();
     for _ in 0..1000 {
         if rig.meta.list(&tombstones, None, 10).await.unwrap().is_empty() {
@@ -45,7 +45,7 @@ async fn trimming_takes_whole_closed_ledgers_below_the_floor_and_their_bytes() {
 
 /// The trim needs several transactions, and a cursor seeks back during the first.
 #[tokio::test]
-async fn a_trim_goes_by_the_floor_as_it_is_and_not_as_it_was_when_it_began() {
+async fn a_trim_in_progress_uses_the_current_floor() {
     let rig = Rig::new(small());
     let mut owner = rig.open().await;
     let p = owner.append(0..800).await;
@@ -62,5 +62,5 @@ async fn a_trim_goes_by_the_floor_as_it_is_and_not_as_it_was_when_it_began() {
     let token = owner.ml.set_properties(BTreeMap::new());
     owner.changed(token).await.unwrap();
     assert_eq!(owner.ml.first_position(), p[650]);
-    assert_story(&owner.read_all(p[650]).await, 650, 150);
+    assert_entries(&owner.read_all(p[650]).await, 650, 150);
 }

@@ -14,13 +14,13 @@ impl Whole {
     /// Four bookies, with an open ledger on the first three.
     async fn new() -> Self {
         let scene = Scene::new(4);
-        let deps = scene.deps(&Look::default()).await;
+        let deps = scene.deps(&Scan::default()).await;
         let view = deps.means.registry.view();
         for (id, known) in &view.bookies {
             scene.put(Op::put(scene.keys.bookie(id), known.record.as_ref().unwrap().encode())).await;
             scene.put(Op::put(scene.keys.live_bookie(id), known.live.as_ref().unwrap().encode())).await;
         }
-        let (_, status) = scene.run(deps, &Look::default()).await;
+        let (_, status) = scene.run(deps, &Scan::default()).await;
         status.change(|f| f.leader = true);
         let whole = Self { scene, status, view };
         (0..3).for_each(|at| whole.scene.give(at, 5, 0..=LAST));
@@ -49,7 +49,7 @@ impl Whole {
 }
 
 #[tokio::test]
-async fn who_is_dead_or_another_store_or_hangs_is_away() {
+async fn a_dead_replaced_or_hanging_bookie_is_unreachable() {
     let whole = Whole::new().await;
     let Scene { bookies, refs, .. } = &whole.scene;
     bookies.faults(&refs[1].id, |f| f.down = true);
@@ -60,7 +60,7 @@ async fn who_is_dead_or_another_store_or_hangs_is_away() {
 }
 
 #[tokio::test]
-async fn a_lack_that_was_recorded_since_is_due_unless_the_ledger_is_deleted() {
+async fn a_new_repair_range_counts_unless_the_ledger_is_deleted() {
     let whole = Whole::new().await;
     let short = LedgerRecord { repair: vec![range(20, LAST, 2)], ..whole.open() };
     whole.put(&short).await;
@@ -74,7 +74,7 @@ async fn a_lack_that_was_recorded_since_is_due_unless_the_ledger_is_deleted() {
 }
 
 #[tokio::test]
-async fn a_tail_that_a_member_lacks_is_named_unless_it_was_on_its_way() {
+async fn missing_last_entries_are_reported_unless_they_were_in_flight() {
     let whole = Whole::new().await;
     let scene = &whole.scene;
     (0..2).for_each(|at| scene.give(at, 5, LAST + 1..LAST + 3));
@@ -98,11 +98,11 @@ async fn a_ledger_that_is_being_deleted_lacks_nothing() {
 }
 
 #[tokio::test]
-async fn who_dies_while_a_request_waits_for_its_turn_is_away() {
+async fn a_bookie_that_dies_while_an_audit_waits_is_unreachable() {
     // One bookie is in the open ledger's ensemble, and the other is in no ensemble.
     for at in [1, 3] {
         let whole = Whole::new().await;
-        let (id, turn) = (&whole.scene.refs[at].id, whole.status.asking.lock().await);
+        let (id, turn) = (&whole.scene.refs[at].id, whole.status.audit_lock.lock().await);
         let dies = async {
             whole.scene.bookies.faults(id, |f| f.down = true);
             drop(turn);
@@ -115,18 +115,18 @@ async fn who_dies_while_a_request_waits_for_its_turn_is_away() {
 #[tokio::test]
 async fn a_broker_that_does_not_repair_names_the_one_that_does() {
     let scene = Scene::new(3);
-    let d = scene.deps(&Look::default()).await;
+    let d = scene.deps(&Scan::default()).await;
     let call = RollCall { rpc: &scene.bookies, metadata: &*d.metadata, keys: &d.keys };
     let told = async || call.of(&Status::default()).await.unknown.unwrap();
-    assert_eq!(told().await, "no broker repairs yet");
+    assert_eq!(told().await, "no repair leader has been elected yet");
     crate::repair::leader::elected(&*d.metadata, &d.keys, &d.session, "host:1", 7).await;
-    assert!(told().await.starts_with("broker host:1 repairs"));
+    assert!(told().await.starts_with("broker host:1 is the repair leader"));
     scene.put(Op::put(d.keys.repair_leader(), "another-form")).await;
-    assert!(told().await.starts_with("broker another-form repairs"));
+    assert!(told().await.starts_with("broker another-form is the repair leader"));
 }
 
 #[tokio::test]
-async fn damage_that_no_watch_has_told_of_is_not_whole() {
+async fn corruption_that_no_watch_delivered_is_found() {
     let whole = Whole::new().await;
     let (id, known) = whole.view.bookies.first_key_value().unwrap();
     let record = BookieRecord { damage: 1, ..known.record.clone().unwrap() };
@@ -151,5 +151,5 @@ impl MetadataStore for CutOff {
 async fn without_metadata_nothing_is_known() {
     let whole = Whole::new().await;
     let figures = whole.by(&CutOff { inner: whole.scene.store.clone() }).await;
-    assert!(!figures.is_whole() && figures.unknown.unwrap().contains("metadata do not answer"));
+    assert!(!figures.is_whole() && figures.unknown.unwrap().contains("no response from the metadata store"));
 }

@@ -26,7 +26,7 @@ impl MetadataStore for Overtaken {
 }
 
 #[tokio::test]
-async fn copies_of_a_ledger_that_was_folded_meanwhile_stay() {
+async fn new_copies_of_a_concurrently_closed_ledger_are_kept() {
     let scene = Scene::new(3);
     (0..2).for_each(|at| scene.give(at, 5, 0..=LAST));
     let members = vec![Some(scene.refs[0].clone()), Some(scene.refs[1].clone()), None];
@@ -34,10 +34,10 @@ async fn copies_of_a_ledger_that_was_folded_meanwhile_stay() {
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), record.encode())).await;
     let open = scene.chain(&[], Some(5)).await;
     let folded = Chain { closed: vec![record.closed().unwrap()], open: None, ..open };
-    let mut deps = scene.deps(&Look::default()).await;
+    let mut deps = scene.deps(&Scan::default()).await;
     let by = Mutex::new(Some(folded.encode()));
     deps.metadata = Arc::new(Overtaken { inner: scene.store.clone(), key: scene.key(), by });
-    scene.run(deps, &Look::default()).await;
+    scene.run(deps, &Scan::default()).await;
     assert_eq!(scene.stored_chain().await, folded, "it was folded behind the first read");
     assert!(scene.holds_all(&scene.refs[2], 5));
     // The only spare accepts the copies. It would refuse them permanently had it been told to delete the
@@ -49,7 +49,7 @@ async fn copies_of_a_ledger_that_was_folded_meanwhile_stay() {
 
 /// A deleted ledger's record remains until all bookies confirm, which a bookie that lost data never does.
 #[tokio::test]
-async fn a_deleted_ledger_counts_on_no_store_that_lost_data() {
+async fn a_deleted_ledger_does_not_block_the_release_of_a_bookie() {
     let scene = Scene::new(3);
     (0..3).for_each(|at| scene.give(at, 5, 0..=LAST));
     let members = scene.refs.iter().cloned().map(Some).collect();
@@ -61,7 +61,7 @@ async fn a_deleted_ledger_counts_on_no_store_that_lost_data() {
         scene.bookies.with_store(&holder.id, |s| s.delete(holder, LedgerId(5))).unwrap().unwrap();
     }
     scene.lost_data(2).await;
-    let (found, status) = scene.look(&Look { lost_data: Some(2), all: true, ..Look::default() }).await;
+    let (found, status) = scene.look(&Scan { lost_data: Some(2), all: true, ..Scan::default() }).await;
     assert!(!found.stuck && !found.counted_on, "{:?}", status.figures());
     assert_eq!(scene.state_of(2).await, NodeState::Lost);
 }

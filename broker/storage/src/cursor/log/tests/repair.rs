@@ -53,7 +53,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn what_a_repairer_moved_is_rolled_over_and_deleted_where_it_is() {
+async fn a_repaired_ledger_is_deleted_from_its_new_bookies() {
     let world = World::over(4, 1 << 20);
     world.crashed().await;
     let (log, _) = world.open().await;
@@ -72,7 +72,7 @@ async fn what_a_repairer_moved_is_rolled_over_and_deleted_where_it_is() {
 }
 
 #[tokio::test]
-async fn an_answer_lost_before_a_repair_leaves_record_and_ledger_in_step() {
+async fn a_lost_response_followed_by_a_repair_keeps_the_right_revisions() {
     let world = World::over(4, 1 << 20);
     world.crashed().await;
     let (log, _) = world.open().await;
@@ -116,7 +116,7 @@ async fn a_ledger_that_moves_while_the_log_is_opened_is_found() {
 }
 
 #[tokio::test]
-async fn an_idle_log_replaces_a_wiped_member_and_gives_up_the_ledger_that_lacks_copies() {
+async fn an_idle_log_replaces_a_wiped_bookie_and_drops_the_under_replicated_ledger() {
     let world = World::over(4, 1 << 20);
     let (log, _) = world.open().await;
     log.create(TopicId(1), name("a"), image()).await.unwrap();
@@ -150,7 +150,7 @@ async fn an_idle_log_replaces_a_wiped_member_and_gives_up_the_ledger_that_lacks_
 
 /// Restored metadata lists a closed log whose ledger has since been rolled over and deleted.
 #[tokio::test]
-async fn a_log_that_was_deleted_after_a_backup_is_empty_and_not_in_the_way() {
+async fn a_log_deleted_after_a_metadata_backup_opens_empty() {
     let world = World::new(1 << 20);
     world.crashed().await;
     drop(world.open().await);

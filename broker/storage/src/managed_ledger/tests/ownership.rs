@@ -18,7 +18,7 @@ impl Rig {
 }
 
 /// Runs an owner until it is poisoned. Returns the number of acknowledged entries and the reason.
-async fn told_until_dead(owner: &mut Owner) -> (usize, PoisonReason) {
+async fn run_until_poisoned(owner: &mut Owner) -> (usize, PoisonReason) {
     let mut acked = 0;
     let reason = owner
         .until(|output| match output {
@@ -34,7 +34,7 @@ async fn told_until_dead(owner: &mut Owner) -> (usize, PoisonReason) {
 }
 
 #[tokio::test]
-async fn who_no_longer_owns_the_bundle_cannot_roll() {
+async fn a_former_owner_cannot_roll_over() {
     let rig = Rig::new(small());
     put_owner(&rig, "A").await;
     let mut a = rig.owned_by("A", 1).open().await;
@@ -42,16 +42,16 @@ async fn who_no_longer_owns_the_bundle_cannot_roll() {
     put_owner(&rig, "B").await;
     // A is not fenced. Appends to its open ledger are valid, but it must not create another ledger.
     a.send(5..30);
-    let (acked, reason) = told_until_dead(&mut a).await;
+    let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!(reason, PoisonReason::RecordLost);
     assert_eq!(acked, 5, "one ledger of 10 entries takes 5 more and no other follows");
     let mut b = rig.owned_by("B", 2).open().await;
     let first = b.ml.first_position();
-    assert_story(&b.read_all(first).await, 0, 10);
+    assert_entries(&b.read_all(first).await, 0, 10);
 }
 
 #[tokio::test]
-async fn of_two_believers_only_the_one_that_fenced_is_acknowledged() {
+async fn of_two_owners_only_the_one_that_fenced_gets_acknowledgements() {
     let rig = Rig::new(Config { roll_entries: 1000, ..small() });
     put_owner(&rig, "A").await;
     let mut a = rig.owned_by("A", 1).open().await;
@@ -62,12 +62,12 @@ async fn of_two_believers_only_the_one_that_fenced_is_acknowledged() {
     let between = b.append(5..8).await;
     // A resumes and still believes that it is the owner.
     a.send(100..110);
-    let (acked, reason) = told_until_dead(&mut a).await;
+    let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!((acked, reason), (0, PoisonReason::Writer(AppendError::Fenced)));
     b.append(8..12).await;
     let first = b.ml.first_position();
     let all = b.read_all(first).await;
-    assert_story(&all, 0, 12);
+    assert_entries(&all, 0, 12);
     assert_eq!(all[5].position, between[0]);
     // Opening the topic with A's old epoch fails.
     let (tx, _mailbox) = mpsc::channel(10);
@@ -95,5 +95,5 @@ async fn while_changes_are_held_back_a_ledger_grows_instead_of_rolling() {
     let after = owner.append(40..45).await;
     assert_ne!(after[4].ledger, grown[0].ledger, "it rolls once it may");
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 45);
+    assert_entries(&owner.read_all(first).await, 0, 45);
 }

@@ -63,7 +63,7 @@ async fn an_idle_topic_replaces_a_wiped_member_and_closes_the_ledger_for_repair(
     assert_eq!(rig.stored_segments().await, [closed], "the topic record says the same");
     owner.append(4..8).await;
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 8);
+    assert_entries(&owner.read_all(first).await, 0, 8);
 }
 
 impl Rig {
@@ -113,7 +113,7 @@ async fn a_bookie_out_of_reach_gets_its_deletions_when_it_is_back() {
     let told = rig.deps.tombstones_left.notified();
     tokio::time::timeout(Duration::from_secs(5), told).await.expect("what is left is told");
     let sweep = async || sweep_tombstones(&rig.deps, Duration::ZERO).await.unwrap();
-    assert_eq!(sweep().await, 1, "nobody forgets what it still holds");
+    assert_eq!(sweep().await, 1, "nobody reset_tier what it still holds");
     let held = |ledger| rig.bookies.with_store(&away, |s| s.entry(ledger, EntryId(0)).is_some()).unwrap();
     assert!(held(p[0].ledger));
     rig.bookies.faults(&away, |f| f.down = false);

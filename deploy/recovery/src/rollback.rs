@@ -12,13 +12,13 @@ use geminga_common::metadata::{MetaError, MetadataStore};
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
     /// Brokers are running. They still hold topic state from the newer metadata.
-    #[error("stop the brokers first, and wait for their leases to end: {0}")]
+    #[error("brokers are running: {0}. Stop them and wait for their leases to expire")]
     Running(String),
     /// The metadata store failed. Running the command again is safe.
     #[error(transparent)]
     Metadata(#[from] MetaError),
     /// The topic id counter could not be advanced.
-    #[error("the counter of topic ids: {0}")]
+    #[error("cannot advance the topic id counter: {0}")]
     TopicIds(#[from] RaiseError),
 }
 

@@ -6,20 +6,20 @@ use geminga_offload::state::Offload;
 
 #[tokio::test]
 async fn three_ledgers_in_one_object_read_back_when_bookies_have_none_of_them() {
-    let mut story = Story::new();
+    let mut story = OffloadRig::new();
     let (owner, ledgers) = story.released_together().await;
     let keys = story.blobs.keys();
     assert!(keys.len() == 1 && keys[0].contains(&format!("/{}-", ledgers[0])), "{keys:?}");
-    story.forgets();
+    story.reset_tier();
     let mut owner = story.reopened(owner).await;
     drop(story.blobs.reads());
     let all = owner.read_all(owner.ml.first_position()).await;
-    assert_story(&all, 0, 35);
+    assert_entries(&all, 0, 35);
     let reads = story.blobs.reads();
     assert!(reads.len() <= 4, "each small ledger comes by one request: {reads:?}");
     // Searches and point reads work in every ledger with an empty cache.
     for n in [0, 9, 10, 19, 20, 29] {
-        story.forgets();
+        story.reset_tier();
         owner = story.reopened(owner).await;
         let token = owner.ml.find_by_index(all[n].entry.header.first_index.0);
         assert_eq!(owner.found(token).await, Some(all[n].position), "entry {n}");
@@ -30,7 +30,7 @@ async fn three_ledgers_in_one_object_read_back_when_bookies_have_none_of_them() 
 
 #[tokio::test]
 async fn deletion_of_the_topic_frees_an_object_of_several_ledgers_once() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let (mut owner, _) = story.released_together().await;
     let token = owner.ml.delete();
     owner.changed(token).await.unwrap();
@@ -40,8 +40,8 @@ async fn deletion_of_the_topic_frees_an_object_of_several_ledgers_once() {
 }
 
 #[tokio::test]
-async fn what_a_change_throws_away_is_recorded_although_a_repairer_wrote_before_it() {
-    let story = Story::new();
+async fn garbage_is_recorded_when_a_change_races_with_a_repair() {
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..25).await;
     let ledgers: Vec<_> = owner.ml.stats().ledgers.iter().map(|l| l.id).take(2).collect();

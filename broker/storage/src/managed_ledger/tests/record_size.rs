@@ -18,11 +18,11 @@ async fn the_larger_the_record_the_larger_the_ledgers() {
     let mut owner = rig.open().await;
     assert_eq!(ledgers(&owner.append(90..130).await), 2);
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 130);
+    assert_entries(&owner.read_all(first).await, 0, 130);
 }
 
 #[test]
-fn no_topic_fills_its_record_by_living_long() {
+fn a_long_lived_topic_stays_below_the_record_size_limit() {
     let (config, hour) = (Config::default(), Duration::from_secs(3600));
     assert_eq!(config.rolls_at(400_000), config);
     // One burst every 15 minutes, each in a ledger that closes as idle. A ledger with three bookies and an

@@ -7,14 +7,14 @@ use geminga_offload::blob::Blobs as _;
 use geminga_offload::blob::sim::Fault;
 use geminga_offload::state::{Change as OffloadChange, Offload};
 
-async fn findings(story: &Story, whole: bool) -> (usize, Vec<Finding>) {
+async fn findings(story: &OffloadRig, whole: bool) -> (usize, Vec<Finding>) {
     let report = fsck(&story.rig.meta.inner, "test", "s3://here", &story.blobs, whole).await.unwrap();
     (report.referenced, report.findings)
 }
 
 #[tokio::test]
 async fn the_object_stays_until_the_last_of_its_ledgers_has_left_the_topic() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let (mut owner, ledgers) = story.released_together().await;
     for floor in &ledgers[1..] {
         story.trim_first(&mut owner, *floor).await;
@@ -26,7 +26,7 @@ async fn the_object_stays_until_the_last_of_its_ledgers_has_left_the_topic() {
     // The remaining ledger is read from the middle of the object.
     let mut owner = story.reopened(owner).await;
     let rest = owner.read_all(owner.ml.first_position()).await;
-    assert_story(&rest, 20, 15);
+    assert_entries(&rest, 20, 15);
     let token = owner.ml.delete();
     owner.changed(token).await.unwrap();
     assert_eq!(story.garbage().await, 1, "one removal, however many ledgers there were");
@@ -36,7 +36,7 @@ async fn the_object_stays_until_the_last_of_its_ledgers_has_left_the_topic() {
 
 #[tokio::test]
 async fn an_attempt_of_several_ledgers_of_a_dead_owner_is_given_up_as_a_whole_although_one_was_trimmed() {
-    let story = Story::new();
+    let story = OffloadRig::new();
     let mut owner = story.rig.open().await;
     owner.append(0..35).await;
     let ledgers: Vec<_> = owner.ml.stats().ledgers.iter().map(|l| l.id).take(3).collect();
@@ -65,8 +65,8 @@ async fn an_attempt_of_several_ledgers_of_a_dead_owner_is_given_up_as_a_whole_al
 }
 
 #[tokio::test]
-async fn damage_is_told_of_the_ledger_that_has_it_and_loss_of_all() {
-    let story = Story::new();
+async fn corruption_is_reported_for_one_ledger_and_a_missing_object_for_all() {
+    let story = OffloadRig::new();
     let (owner, ledgers) = story.released_together().await;
     let key = story.blobs.keys().remove(0);
     let second = owner.segment(ledgers[1]).offload.object().unwrap().base() as usize;

@@ -69,7 +69,7 @@ impl Rig {
 }
 
 #[tokio::test]
-async fn what_a_repairer_moved_is_kept_by_every_later_change() {
+async fn a_repair_survives_every_later_change() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     owner.append(0..15).await;
@@ -90,11 +90,11 @@ async fn what_a_repairer_moved_is_kept_by_every_later_change() {
     assert_eq!(state.properties.len(), 1);
     let mut owner = rig.open().await;
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 25);
+    assert_entries(&owner.read_all(first).await, 0, 25);
 }
 
 #[tokio::test]
-async fn a_new_owner_whose_first_write_crosses_a_repair_opens_over_it() {
+async fn opening_succeeds_when_it_races_with_a_repair() {
     let mut rig = Rig::over(4, small());
     let mut before = rig.open().await;
     before.append(0..15).await;
@@ -102,19 +102,19 @@ async fn a_new_owner_whose_first_write_crosses_a_repair_opens_over_it() {
     // ledger.
     let range = RepairRange { first: EntryId(0), last: None, slot: 1 };
     let repair = rig.repairs(|ledger| ledger.repair.push(range)).await;
-    *rig.meta.crosses.lock() = Some(repair);
+    *rig.meta.competing.lock() = Some(repair);
     rig.deps.owner_epoch = OwnerEpoch(2);
     let mut owner = rig.open().await;
-    assert!(rig.meta.crosses.lock().is_none(), "it has crossed");
+    assert!(rig.meta.competing.lock().is_none(), "it has crossed");
     let (state, ..) = rig.stored().await;
     assert_eq!((state.writer_epoch, state.segments().len()), (OwnerEpoch(2), 2));
     assert_eq!(state.segments()[0].ledger().repair, [range], "the repair's commit stands");
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 15);
+    assert_entries(&owner.read_all(first).await, 0, 15);
 }
 
 #[tokio::test]
-async fn an_answer_lost_before_a_repair_leaves_record_and_ledger_in_step() {
+async fn a_lost_response_followed_by_a_repair_keeps_the_right_revisions() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     owner.append(0..10).await;
@@ -138,11 +138,11 @@ async fn an_answer_lost_before_a_repair_leaves_record_and_ledger_in_step() {
     owner.changed(token).await.unwrap();
     assert_eq!(rig.first_member().await, Some(rig.spare()), "read back with the outcome");
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 15);
+    assert_entries(&owner.read_all(first).await, 0, 15);
 }
 
 #[tokio::test]
-async fn a_tombstone_names_who_holds_the_ledger_by_now() {
+async fn a_tombstone_names_the_repaired_ensemble() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     let p = owner.append(0..15).await;
@@ -168,7 +168,7 @@ async fn a_tombstone_names_who_holds_the_ledger_by_now() {
 }
 
 #[tokio::test]
-async fn a_record_that_says_more_than_a_repair_may_is_not_adopted() {
+async fn a_change_beyond_a_repair_is_not_adopted() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     owner.append(0..15).await;
@@ -188,14 +188,14 @@ async fn only_the_spare_holds(rig: &Rig, owner: &mut Owner) {
 }
 
 #[tokio::test]
-async fn a_read_that_finds_no_holder_looks_where_the_ledger_is_by_now() {
+async fn a_failed_read_reloads_the_record_and_finds_the_new_bookie() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     let p = owner.append(0..15).await;
     let first = owner.ml.first_position();
     let gets = rig.gets();
     owner.ml.cx.cache.trim(owner.ml.end_position());
-    assert_story(&owner.read_all(first).await, 0, 15);
+    assert_entries(&owner.read_all(first).await, 0, 15);
     assert_eq!(rig.gets(), gets, "a read that succeeds asks metadata nothing");
     only_the_spare_holds(&rig, &mut owner).await;
     let gets = rig.gets();
@@ -206,14 +206,14 @@ async fn a_read_that_finds_no_holder_looks_where_the_ledger_is_by_now() {
     };
     let points = owner.result(token).await.unwrap();
     assert_eq!(points.iter().map(|e| e.position).collect::<Vec<_>>(), [p[1], p[12]]);
-    assert_story(&owner.read_all(first).await, 0, 15);
+    assert_entries(&owner.read_all(first).await, 0, 15);
     assert_eq!(rig.gets(), gets + 1, "what one read has found all others know");
     // The reloaded record was adopted, so the next change does not conflict.
     assert_eq!(owner.ml.writes.record.revision, rig.stored().await.2);
 }
 
 #[tokio::test]
-async fn reads_that_fail_look_at_the_record_once_a_second_and_then_tell() {
+async fn failed_reads_reload_the_record_at_most_once_a_second() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     owner.append(0..15).await;

@@ -1,0 +1,75 @@
+//! Errors that end a rebuild.
+
+use crate::fsck::FsckError;
+use geminga_broker::namespace::NamespaceError;
+use geminga_broker_storage::managed_ledger::record::RecordError;
+use geminga_common::error::{Code, Coded};
+use geminga_common::metadata::MetaError;
+use geminga_offload::blob::BlobError;
+use geminga_offload::identity::StoreId;
+
+/// Why planning or applying a rebuild failed. The next run skips the work that was completed.
+#[derive(Debug, thiserror::Error)]
+pub enum RebuildError {
+    /// The metadata or the bucket cannot be read, or they do not belong together.
+    #[error(transparent)]
+    Check(#[from] FsckError),
+    /// The bucket has no identity for this cluster name.
+    #[error(
+        "the object store {0} holds no data of a cluster named {1}. Check offload.url and the cluster name"
+    )]
+    Unclaimed(String, String),
+    /// The operator must confirm the takeover with `--adopt`.
+    #[error(
+        "the object store {here} belongs to {owner}, which this metadata does not know. If its metadata is \
+         lost and no broker still uses the store, pass --adopt {id}"
+    )]
+    NotAdopted {
+        /// The store.
+        here: String,
+        /// The cluster that it belongs to.
+        owner: String,
+        /// The value for `--adopt`.
+        id: StoreId,
+    },
+    /// Brokers are running.
+    #[error(
+        "brokers of this cluster are running ({0}). Stop them first, or they could reuse the ids of the \
+         bucket's ledgers"
+    )]
+    Running(String),
+    /// A tenant, namespace, partition count or policy record cannot be read or written.
+    #[error("{0}: {1}")]
+    Namespace(String, NamespaceError),
+    /// An id counter cannot be decoded.
+    #[error("the counter {0} cannot be read: {1}; use a build as new as the brokers'")]
+    Counter(String, RecordError),
+    /// Another process is writing the same records.
+    #[error("another process is changing {0}. Stop it and run the command again")]
+    Contended(String),
+}
+
+impl From<MetaError> for RebuildError {
+    fn from(error: MetaError) -> Self {
+        RebuildError::Check(error.into())
+    }
+}
+
+impl From<BlobError> for RebuildError {
+    fn from(error: BlobError) -> Self {
+        RebuildError::Check(error.into())
+    }
+}
+
+impl Coded for RebuildError {
+    fn code(&self) -> Code {
+        match self {
+            RebuildError::Check(error) => error.code(),
+            RebuildError::Unclaimed(..) => Code::OBJECT_STORE_EMPTY,
+            RebuildError::NotAdopted { .. } => Code::OBJECT_STORE_FOREIGN,
+            RebuildError::Running(_) => Code::CLUSTER_RUNNING,
+            RebuildError::Namespace(..) | RebuildError::Counter(..) => Code::RECORD_UNREADABLE,
+            RebuildError::Contended(_) => Code::METADATA_UNKNOWN,
+        }
+    }
+}

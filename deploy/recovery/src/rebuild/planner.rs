@@ -1,0 +1,269 @@
+//! Plans a rebuild: reads the bucket, assembles its ledgers into topics, and compares them with the metadata.
+
+use super::error::RebuildError;
+use super::finding::Finding;
+use super::objects::{self, Found, Read};
+use super::plan::{Options, Plan, Topic};
+use crate::fsck::{FsckError, bucket};
+use futures::StreamExt as _;
+use geminga_broker_storage::managed_ledger::record;
+use geminga_broker_storage::managed_ledger::state::State;
+use geminga_common::ids::{LedgerId, Position, TopicId};
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::{MetaError, MetadataStore};
+use geminga_common::names::TopicName;
+use geminga_offload::blob::{BlobError, Blobs};
+use geminga_offload::identity::{InBucket, Recorded, Refusal, Step, decide, look};
+use geminga_offload::key::Named;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Number of objects that are read concurrently.
+const CONCURRENT_READS: usize = 8;
+
+/// Reads the bucket and plans the rebuild, without writing anything. `place` names the bucket in messages.
+/// `progress` receives the number of objects read and the total.
+///
+/// # Errors
+/// See [`RebuildError`].
+pub async fn plan(
+    meta: &dyn MetadataStore,
+    cluster: &str,
+    place: &str,
+    blobs: &dyn Blobs,
+    options: &Options,
+    progress: &(dyn Fn(usize, usize) + Sync),
+) -> Result<Plan, RebuildError> {
+    let mut plan = Plan::default();
+    check_identity(meta, cluster, place, blobs, &mut plan).await?;
+    let (objects, uploads) = bucket(blobs, cluster).await?;
+    plan.findings.extend(uploads.into_iter().map(|(key, id)| Finding::Upload { key, id: id.0 }));
+    let total = objects.len();
+    let reads = objects.into_iter().map(|(key, size)| objects::read(blobs, cluster, key, size, options));
+    let mut reads = futures::stream::iter(reads).buffered(CONCURRENT_READS).enumerate();
+    let mut read = Inventory::default();
+    while let Some((nth, outcome)) = reads.next().await {
+        outcome?.into_iter().for_each(|one| read.take(one, &mut plan));
+        progress(nth + 1, total);
+    }
+    drop(reads);
+    read.topics(blobs, options, &mut plan).await?;
+    for topic in &mut plan.topics {
+        topic.attached = match existing(meta, cluster, topic).await? {
+            Existing::Nothing => false,
+            Existing::Same => true,
+            Existing::Other(why) => {
+                plan.findings.push(Finding::NotAttached { topic: topic.name.clone(), why });
+                continue;
+            }
+        };
+    }
+    let left = |topic: &Topic| {
+        plan.findings.iter().any(|f| matches!(f, Finding::NotAttached { topic: t, .. } if *t == topic.name))
+    };
+    let left: BTreeSet<_> =
+        plan.topics.iter().filter(|topic| left(topic)).map(|topic| topic.name.clone()).collect();
+    plan.topics.retain(|topic| !left.contains(&topic.name));
+    Ok(plan)
+}
+
+/// Checks that the bucket belongs to this metadata or can be adopted.
+async fn check_identity(
+    meta: &dyn MetadataStore,
+    cluster: &str,
+    place: &str,
+    blobs: &dyn Blobs,
+    plan: &mut Plan,
+) -> Result<(), RebuildError> {
+    let key = Keys::new(cluster).object_store();
+    let stored = meta.get(&key).await?;
+    let recorded = stored.as_ref().map(|record| Recorded::decode(&record.value)).transpose();
+    let recorded = recorded.map_err(|why| FsckError::Identity(key, why))?;
+    let bucket = look(blobs, cluster).await?;
+    match (decide(cluster, place, recorded.as_ref(), &bucket), bucket) {
+        (Step::Good, _) => {}
+        // The metadata is not bound to another bucket, so this one can be adopted.
+        (Step::Confirm | Step::Refuse(Refusal::Taken { .. }), InBucket::Is(tag)) => {
+            plan.to_adopt = Some(tag.id);
+            plan.identity = Some((stored, tag));
+        }
+        (Step::Refuse(refusal), _) => return Err(FsckError::Wrong(refusal).into()),
+        _ => return Err(RebuildError::Unclaimed(place.to_owned(), cluster.to_owned())),
+    }
+    Ok(())
+}
+
+/// What the metadata holds under a topic's name.
+pub(super) enum Existing {
+    Nothing,
+    /// The same topic, with all ledgers in the same objects.
+    Same,
+    /// A different topic, with the reason why it is left unchanged.
+    Other(String),
+}
+
+pub(super) async fn existing(
+    meta: &dyn MetadataStore,
+    cluster: &str,
+    topic: &Topic,
+) -> Result<Existing, MetaError> {
+    let Some(stored) = meta.get(&Keys::new(cluster).topic(&topic.name)).await? else {
+        return Ok(Existing::Nothing);
+    };
+    let state = match record::decode(&stored.value) {
+        Ok((state, _)) => state,
+        Err(error) => return Ok(Existing::Other(format!("its record cannot be read: {error}"))),
+    };
+    if state.topic_id != topic.state.topic_id {
+        let (is, was) = (state.topic_id, topic.state.topic_id);
+        return Ok(Existing::Other(format!(
+            "another topic has this name (id {is}; the id in the bucket is {was}). Delete it and run the \
+             command again"
+        )));
+    }
+    for segment in topic.state.segments() {
+        let known = state.segments().binary_search_by_key(&segment.id(), |known| known.id()).ok();
+        let known = known.and_then(|at| state.segments()[at].offload.attempt());
+        if known != segment.offload.attempt() {
+            return Ok(Existing::Other(format!(
+                "a topic with this name and id exists, but does not refer to the object of ledger {}. It \
+                 has changed since, or is a different topic",
+                segment.id()
+            )));
+        }
+    }
+    Ok(Existing::Same)
+}
+
+/// What the bucket holds, by topic and ledger.
+#[derive(Default)]
+struct Inventory {
+    ledgers: BTreeMap<TopicId, BTreeMap<LedgerId, Vec<Found>>>,
+    bad: Vec<(Named, Finding)>,
+}
+
+impl Inventory {
+    fn take(&mut self, read: Read, plan: &mut Plan) {
+        match read {
+            Read::Found(found) => {
+                plan.record_ids(found.ledger(), found.topic);
+                let topic = self.ledgers.entry(found.topic).or_default();
+                topic.entry(found.ledger()).or_default().push(*found);
+            }
+            Read::Unusable(named, finding) => {
+                plan.record_ids(named.ledger, named.topic);
+                self.bad.push((named, finding));
+            }
+            Read::InvalidKey(finding) => plan.findings.push(finding),
+            Read::Gone => {}
+        }
+    }
+
+    /// Assembles the ledgers into topics.
+    async fn topics(self, blobs: &dyn Blobs, options: &Options, plan: &mut Plan) -> Result<(), BlobError> {
+        let mut chosen: BTreeMap<TopicId, Vec<Found>> = BTreeMap::new();
+        for (topic, ledgers) in self.ledgers {
+            for (_, attempts) in ledgers {
+                chosen.entry(topic).or_default().extend(choose(blobs, attempts, options, plan).await?);
+            }
+        }
+        for (named, finding) in self.bad {
+            let ledgers = chosen.get(&named.topic);
+            let whole = ledgers.is_some_and(|found| found.iter().any(|found| found.ledger() == named.ledger));
+            plan.findings.push(match finding {
+                Finding::Damaged { key, .. } if whole => Finding::Spare {
+                    key,
+                    size: 0,
+                    why: "it is corrupt, and another upload of its ledger is intact",
+                },
+                finding => finding,
+            });
+        }
+        let mut by_name: BTreeMap<TopicName, Vec<State>> = BTreeMap::new();
+        for (id, found) in chosen {
+            match name_of(id, &found, options) {
+                Ok(name) => by_name.entry(name.clone()).or_default().extend(chain(id, &name, found, plan)),
+                Err(finding) => plan.findings.push(finding),
+            }
+        }
+        for (name, states) in by_name {
+            plan.topics.extend(latest(name, states, &mut plan.findings));
+        }
+        Ok(())
+    }
+}
+
+/// Picks one intact upload of a ledger. If there are several, prefers the latest owner's, and verifies all of
+/// its checksums first.
+async fn choose(
+    blobs: &dyn Blobs,
+    mut attempts: Vec<Found>,
+    options: &Options,
+    plan: &mut Plan,
+) -> Result<Option<Found>, BlobError> {
+    attempts.sort_by_key(|found| (found.epoch, found.segment.offload.attempt()));
+    let several = attempts.len() > 1;
+    let mut chosen = None;
+    for found in attempts.into_iter().rev() {
+        let (key, size) = (found.key.clone(), found.object.shape.size);
+        if chosen.is_some() {
+            plan.findings.push(Finding::Spare { key, size, why: "another upload of its ledger is intact" });
+        } else if several && !options.read_back && !found.is_intact(blobs).await? {
+            let what = "block verification failed".to_owned();
+            plan.findings.push(Finding::Damaged { key, what });
+        } else {
+            chosen = Some(found);
+        }
+    }
+    Ok(chosen)
+}
+
+/// The topic's name from its objects, or else from the options.
+fn name_of(id: TopicId, found: &[Found], options: &Options) -> Result<TopicName, Finding> {
+    let stored = found.iter().rev().find_map(|found| TopicName::parse(found.name.as_ref()?).ok());
+    stored.or_else(|| options.names.get(&id).cloned()).ok_or_else(|| Finding::Nameless {
+        topic: id,
+        ledgers: found.len(),
+        bytes: found.iter().map(|found| found.segment.bytes()).sum(),
+    })
+}
+
+/// Builds a topic's chain of ledgers and reports its gaps. Returns `None` if message indexes overlap.
+fn chain(id: TopicId, name: &TopicName, found: Vec<Found>, plan: &mut Plan) -> Option<State> {
+    for pair in found.windows(2) {
+        let (end, next) = (pair[0].end, pair[1].segment.first_index);
+        let (after, before) = (pair[0].ledger(), pair[1].ledger());
+        if next < end {
+            let why =
+                format!("ledger {before} begins at message {next}, before ledger {after} ends at {end}");
+            plan.findings.push(Finding::NotAttached { topic: name.clone(), why });
+            return None;
+        }
+        if next > end {
+            let messages = next.0 - end.0;
+            plan.findings.push(Finding::Hole { topic: name.clone(), after, before, messages });
+        }
+    }
+    let (first, last) = (found.first()?, found.last()?);
+    let mut state = State::new(id, BTreeMap::new(), first.segment.closed_ms);
+    state.next_index = last.end;
+    state.last = Some(Position::new(last.ledger(), last.segment.last()));
+    state.next_ordinal = found.len() as u64;
+    state.last_stamp_ms = found.iter().map(|found| found.last_stamp_ms).max().unwrap_or_default();
+    let rises = state.set_chain(found.into_iter().map(|found| found.segment).collect(), None);
+    debug_assert!(rises, "they come in the order of their ids");
+    Some(state)
+}
+
+/// Of several topics with the same name, picks the one that was written last.
+fn latest(name: TopicName, mut states: Vec<State>, findings: &mut Vec<Finding>) -> Option<Topic> {
+    states.sort_by_key(|state| (state.last_stamp_ms, state.topic_id));
+    let state = states.pop()?;
+    findings.extend(states.iter().map(|older| Finding::Older {
+        topic: name.clone(),
+        id: older.topic_id,
+        by: state.topic_id,
+        ledgers: older.segments().len(),
+        bytes: older.segments().iter().map(|segment| segment.bytes()).sum(),
+    }));
+    Some(Topic { name, attached: false, state })
+}
