@@ -1,6 +1,8 @@
-//! Bytes of the values inside cursor log records: varints, strings, positions, holes, batches. Owner: [`super::record`], which
-//! documents the tables. Input comes from disk: nothing here panics on it, and nothing is allocated by a claimed length that
-//! the bytes do not bear out.
+//! Encodes and decodes the values inside cursor log records: varints, strings, positions, holes and batches.
+//! [`super::record`] has the byte tables.
+//!
+//! The input comes from disk and may be corrupt. Decoding never panics, and never allocates for a length that
+//! the input does not contain.
 
 use super::holes::{ENTRY_LIMIT, Holes};
 use super::state::{Acked, BATCH_WORDS_MAX, Batch};
@@ -8,21 +10,21 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 
-/// Bytes that are no record.
+/// Why an entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version.
-    #[error("cursor log entry version {0} is not known")]
+    #[error("unsupported cursor log entry version {0}")]
     Version(u8),
     /// Of a kind this version does not know.
-    #[error("cursor log record kind {0} is not known")]
+    #[error("unsupported cursor log record kind {0}")]
     Kind(u8),
     /// Ends too early, is too long, or holds an impossible value.
-    #[error("cursor log record is damaged: {0}")]
+    #[error("cursor log record is corrupt: {0}")]
     Damaged(&'static str),
 }
 
-/// Properties of a cursor: text by text.
+/// A subscription's properties.
 pub type Properties = BTreeMap<String, String>;
 
 const RANGES: u8 = 0;
@@ -81,7 +83,7 @@ pub(super) fn put_holes(out: &mut Vec<u8>, holes: &Holes) {
             None => {
                 out.push(ROARING);
                 put_varint(out, roaring as u64);
-                bitmap.serialize_into(&mut *out).expect("a vector takes any bytes");
+                bitmap.serialize_into(&mut *out).expect("writing to a Vec cannot fail");
             }
         }
     }
@@ -134,7 +136,8 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn take(&mut self, len: usize) -> Decoded<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Damaged("it ends too early"))?;
+        let (taken, rest) =
+            self.0.split_at_checked(len).ok_or(DecodeError::Damaged("unexpected end of data"))?;
         self.0 = rest;
         Ok(taken)
     }

@@ -1,17 +1,20 @@
-//! Whether what the last round found holds at this moment. Repair can wait for leases, watches and owners; whoever is about to take another
-//! disk away cannot, and so nothing that is only remembered counts for `whole`:
+//! The replica audit: checks whether the last repair round's result still holds right now.
 //!
-//! | asked, in this order | since the round does not know of |
+//! Repair can afford to wait for leases and watches. An operator who is about to remove another disk cannot,
+//! so the cluster is reported as fully replicated only after these live checks:
+//!
+//! | Checked, in this order | Detects |
 //! |---|---|
-//! | every store that it counted on | one that died or hangs while its lease stands |
-//! | the records of ledgers | an open one that went on without a member; one that has just closed short |
-//! | the members of each open ledger | a tail that its writer did not bring to all of them |
-//! | the records of bookies | what a watch has not told, or never will. Last: a store that has answered has registered its damage |
+//! | Every bookie that the round relied on | A bookie that died or hangs while its lease is still valid |
+//! | Ledger records | An open ledger with a vacant slot; a ledger just closed with missing copies |
+//! | The ensemble of each open ledger | Last entries that have not reached every member |
+//! | Bookie records | Changes that no watch has delivered |
 //!
-//! Nothing is changed or repaired from here. What cannot be asked is not whole.
+//! Bookie records come last, because a bookie registers any corruption before it responds. The audit changes
+//! nothing. If a check cannot be made, the cluster does not count as fully replicated.
 
 use super::leader::leader_name;
-use super::round::tells_of_a_lack;
+use super::round::lacks_copies;
 use super::status::{Figures, Status};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -27,18 +30,20 @@ use geminga_common::metadata::{MetadataStore, Pages};
 use std::fmt::Display;
 use std::time::Duration;
 
-/// A store that takes longer is away; of metadata that do, nothing is known.
-const PATIENCE: Duration = Duration::from_secs(2);
-const METADATA: &str = "metadata";
-/// Any would do: the answer comes from that very incarnation, and only once its journal has what was admitted before.
-const ASKED_FOR: LedgerId = LedgerId(0);
-/// Open ledgers that are asked for at a time.
-const AT_ONCE: usize = 16;
-/// Pauses before members are asked again for entries that may have been on their way.
-const ON_THEIR_WAY: [Duration; 3] =
+/// Timeout of each check. A slower bookie counts as unreachable; a slower metadata store makes the result
+/// unknown.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const METADATA: &str = "the metadata store";
+/// The ledger named in the liveness probe. Any id works: the response comes from the expected incarnation,
+/// and only after its journal holds all earlier writes.
+const PROBE_LEDGER: LedgerId = LedgerId(0);
+/// Number of open ledgers that are checked concurrently.
+const CONCURRENCY: usize = 16;
+/// Delays before bookies are asked again for entries that may have been in flight.
+const RECHECK_DELAYS: [Duration; 3] =
     [Duration::from_millis(20), Duration::from_millis(180), Duration::from_millis(800)];
 
-/// Whom to ask.
+/// A replica audit, with the services that it queries.
 pub struct RollCall<'r> {
     /// Calls to bookies.
     pub rpc: &'r dyn BookieRpc,
@@ -49,7 +54,7 @@ pub struct RollCall<'r> {
 }
 
 impl RollCall<'_> {
-    /// The figures of the last round, and the first thing found that speaks against them now.
+    /// The last round's stats, updated with the first problem that the live checks find.
     pub async fn of(&self, status: &Status) -> Figures {
         let mut figures = status.figures();
         figures.unknown = self.check(status, &mut figures).await.err();
@@ -58,74 +63,78 @@ impl RollCall<'_> {
 
     async fn check(&self, status: &Status, figures: &mut Figures) -> Result<(), String> {
         if !figures.leader {
-            return Err(match in_time(METADATA, leader_name(self.metadata, self.keys)).await? {
-                Some(member) => format!("broker {member} repairs, until its lease ends: ask there"),
-                None => "no broker repairs yet".to_owned(),
+            return Err(match with_timeout(METADATA, leader_name(self.metadata, self.keys)).await? {
+                Some(member) => {
+                    format!("broker {member} is the repair leader until its lease expires; query that broker")
+                }
+                None => "no repair leader has been elected yet".to_owned(),
             });
         }
         let Some(standings) = figures.standings.clone() else { return Ok(()) };
-        self.stores(&standings, figures).await;
+        self.probe_bookies(&standings, figures).await;
         if !figures.is_whole() {
             return Ok(());
         }
-        let _alone = status.asking.lock().await;
+        let _alone = status.audit_lock.lock().await;
         let ledgers = self.ledgers(&standings, figures).await;
-        // Once more: that may have taken a while, or failed for one that has gone meanwhile.
-        self.stores(&standings, figures).await;
+        // Probe again: the ledger check may have been slow, or may have failed because a bookie just went
+        // down.
+        self.probe_bookies(&standings, figures).await;
         ledgers?;
         figures.looking |=
-            !standings.hold_for(in_time(METADATA, registry::list(self.metadata, self.keys)).await?);
+            !standings.hold_for(with_timeout(METADATA, registry::list(self.metadata, self.keys)).await?);
         Ok(())
     }
 
-    /// Counts those that do not answer as away.
-    async fn stores(&self, standings: &Standings, figures: &mut Figures) {
+    /// Probes the bookies, and adds those that do not respond to the unreachable ones.
+    async fn probe_bookies(&self, standings: &Standings, figures: &mut Figures) {
         let silent = standings.all(Standing::Sound).map(|store| async move {
-            let answer = tokio::time::timeout(PATIENCE, self.rpc.stat(&store, ASKED_FOR)).await;
+            let answer = tokio::time::timeout(TIMEOUT, self.rpc.stat(&store, PROBE_LEDGER)).await;
             (!matches!(answer, Ok(Ok(_) | Err(ControlError::Tombstoned)))).then_some(store.id)
         });
         figures.away.extend(join_all(silent).await.into_iter().flatten());
     }
 
-    /// Goes through them until a page has one that is due.
+    /// Checks the ledger records, and stops after the first page with an under-replicated ledger.
     async fn ledgers(&self, standings: &Standings, figures: &mut Figures) -> Result<(), String> {
         let prefix = self.keys.ledgers_prefix();
         let mut pages = Pages::new(self.metadata, &prefix);
         while figures.is_whole() {
-            let Some(page) = in_time(METADATA, pages.next()).await? else { break };
+            let Some(page) = with_timeout(METADATA, pages.next()).await? else { break };
             let mut open = Vec::new();
             for stored in &page {
                 let record = LedgerRecord::decode(&stored.value);
                 let record = record.map_err(|_| format!("the record {} cannot be read", stored.key))?;
                 match record.closed() {
-                    None if tells_of_a_lack(&record) => figures.open_due += 1,
+                    None if lacks_copies(&record) => figures.open_due += 1,
                     None => open.push((record, None)),
                     Some(closed) if plan::needs(&closed, |member| standings.of(member)).none() => {}
                     Some(_) => {
                         let tombstone =
-                            in_time(METADATA, self.metadata.get(&self.keys.tombstone(record.id))).await?;
+                            with_timeout(METADATA, self.metadata.get(&self.keys.tombstone(record.id)))
+                                .await?;
                         figures.due += u64::from(tombstone.is_none());
                     }
                 }
             }
-            self.tails(open, figures).await?;
+            self.check_tails(open, figures).await?;
         }
         Ok(())
     }
 
-    /// Counts and names those of which a member stays behind.
-    async fn tails(
+    /// Counts and lists the open ledgers in which an ensemble member stays behind.
+    async fn check_tails(
         &self,
         mut open: Vec<(LedgerRecord, Option<EntryId>)>,
         figures: &mut Figures,
     ) -> Result<(), String> {
         let ask = |(record, last): (LedgerRecord, Option<EntryId>)| async move {
-            let found = in_time("the bookies of an open ledger", behind(self.rpc, &record, last)).await;
+            let found = with_timeout("the bookies of an open ledger", behind(self.rpc, &record, last)).await;
             found.map(|found| found.map(|found| (record, found)))
         };
-        let mut pauses = ON_THEIR_WAY.into_iter();
+        let mut pauses = RECHECK_DELAYS.into_iter();
         let behind = loop {
-            let answers = futures::stream::iter(open).map(ask).buffer_unordered(AT_ONCE);
+            let answers = futures::stream::iter(open).map(ask).buffer_unordered(CONCURRENCY);
             let behind: Vec<_> = answers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
             let Some(pause) = pauses.next().filter(|_| !behind.is_empty()) else { break behind };
             tokio::time::sleep(pause).await;
@@ -134,8 +143,8 @@ impl RollCall<'_> {
         for (record, (member, last)) in behind {
             let (bookie, owner) = (member.id, &record.attributes.owner);
             let why = format!(
-                "{bookie} is not known to have all up to entry {last} of this open ledger of {owner}; if its broker has died, \
-                 another closes it for repair about a minute later"
+                "{bookie} has not confirmed all entries up to {last} of this open ledger of {owner}. If \
+                 the owning broker has died, another broker closes the ledger for repair in about a minute"
             );
             figures.open_due += 1;
             figures.stuck.insert(record.id, why);
@@ -144,8 +153,11 @@ impl RollCall<'_> {
     }
 }
 
-async fn in_time<T>(whom: &str, call: impl Future<Output = Result<T, impl Display>>) -> Result<T, String> {
-    let answer = tokio::time::timeout(PATIENCE, call).await;
-    let answer = answer.map_err(|_| format!("{whom} do not answer within {PATIENCE:?}"))?;
-    answer.map_err(|error| format!("{whom} cannot be asked: {error}"))
+async fn with_timeout<T>(
+    target: &str,
+    call: impl Future<Output = Result<T, impl Display>>,
+) -> Result<T, String> {
+    let answer = tokio::time::timeout(TIMEOUT, call).await;
+    let answer = answer.map_err(|_| format!("no response from {target} within {TIMEOUT:?}"))?;
+    answer.map_err(|error| format!("cannot query {target}: {error}"))
 }

@@ -18,15 +18,15 @@ use std::time::Duration;
 const RETRY: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(120));
 /// Pause after the metadata watch has ended.
 const REWATCH_PAUSE: Duration = Duration::from_secs(2);
-/// Changes are given this long to come together: a bookie that returns brings several.
+/// Delay that lets related changes arrive together. A returning bookie causes several.
 const SETTLE: Duration = Duration::from_millis(300);
-/// While something is stuck, a ledger that closes with repair due is looked at this long after the last round at the earliest: with a bookie
-/// away every ledger closes so, and each look is a look at all of them.
+/// While a repair is stuck, the minimum time from the end of a round to a round triggered by a closing
+/// ledger. With a bookie down, every ledger closes under-replicated, and each round scans all such ledgers.
 const STUCK_PAUSE: Duration = Duration::from_secs(5);
-/// While something counts on a store that lost data, every ledger is looked at this often.
-const COUNTED_ON_AGAIN: Duration = Duration::from_secs(20);
-/// Every ledger is looked at this often, whatever happened: what a watch missed, and what an owner folded meanwhile.
-const AUDIT: Duration = Duration::from_secs(6 * 3600);
+/// Interval between full scans while a ledger still depends on a bookie that lost data.
+const DATA_LOSS_RESCAN: Duration = Duration::from_secs(20);
+/// Interval between unconditional full scans. They catch changes that the watch missed.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// The time of the next attempt if work remains. Otherwise resets the backoff.
 fn next_attempt(retries: &mut Retries, work_remains: bool, now: Mono) -> Option<Mono> {
@@ -43,7 +43,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Repairs in `tasks`, whenever this broker leads.
+    /// Starts the task. It repairs whenever this broker is the leader.
     pub fn start(deps: Deps, tasks: &TaskGroup) {
         let controller = Self { deps, rng: Mutex::new(Rng::from_system()) };
         let stop = tasks.token();
@@ -59,11 +59,11 @@ impl Controller {
         let d = &self.deps;
         loop {
             let generation = leader::elected(&*d.metadata, &d.keys, &d.session, &d.member, d.process).await;
-            tracing::info!("this broker repairs ledgers from now on");
+            tracing::info!("this broker is now the repair leader");
             d.status.change(|f| (f.leader, f.looking) = (true, true));
             let mut generations = d.session.generations();
             tokio::select! {
-                // The lease is gone, and with it the key.
+                // The lease expired, which deleted the leader key.
                 _ = generations.wait_for(|now| *now != generation) => {}
                 () = self.lead() => {}
             }
@@ -74,15 +74,15 @@ impl Controller {
         }
     }
 
-    /// Round after round, each when something changed or what was stuck may go on.
+    /// Runs a round whenever something changes or a stuck repair is due for a retry.
     async fn lead(&self) {
         let d = &self.deps;
         let mut absences = Absences::default();
         let mut seen = None;
         let (mut retry, mut recount) = (RETRY.start(), RETRY.start());
-        let mut audit_at = d.clock.mono();
+        let mut full_scan_at = d.clock.mono();
         let mut again = std::collections::BTreeSet::new();
-        let mut watched = round::Open::new();
+        let mut watched = round::OpenLedgers::new();
         loop {
             d.status.change(|f| f.looking = true);
             let mut registry = d.means.registry.subscribe();
@@ -91,28 +91,29 @@ impl Controller {
             let now = d.clock.mono();
             let (standings, given_up_at) = absences.look(d.means.registry.view(), now, d.means.grace);
             let stores = standings.stores();
-            let all = now >= audit_at || seen.as_ref() != Some(&stores);
+            let all = now >= full_scan_at || seen.as_ref() != Some(&stores);
             let round = Round::new(d, &self.rng, standings);
             let done = round.run(all, &again).await;
             let finished = watch.is_ok() && done.as_ref().is_ok_and(|found| !found.stuck);
             match &done {
                 Ok(_) if all => {
                     seen = Some(stores);
-                    audit_at = now + AUDIT;
+                    full_scan_at = now + FULL_SCAN_INTERVAL;
                 }
                 Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "ledgers cannot be looked at for repair now"),
+                Err(error) => tracing::warn!(%error, "ledger repair scan failed and will be retried"),
             }
             let retry_at = next_attempt(&mut retry, !finished, now);
             let (mut vanished, mut open_at) = (false, None);
-            // Behind a round that failed, what is watched stays so.
+            // After a failed round, keep watching the same ledgers.
             if let Ok(found) = done {
                 if found.counted_on {
-                    audit_at = audit_at.min(now + COUNTED_ON_AGAIN);
+                    full_scan_at = full_scan_at.min(now + DATA_LOSS_RESCAN);
                 }
                 again = found.stuck_owners;
                 open_at = next_attempt(&mut recount, found.open_due > 0, now);
-                // Folded while nobody watched: between one watch and the next, or in the pause behind a stuck round.
+                // A watched ledger closed unobserved, between two watches or during the pause after a stuck
+                // round.
                 vanished = !all && !watched.is_subset(&found.open_on_lost);
                 watched = found.open_on_lost;
                 d.status.change(|f| f.looking = vanished);
@@ -121,22 +122,23 @@ impl Controller {
                 seen = None;
                 continue;
             }
-            let wake = [retry_at, open_at, given_up_at].into_iter().flatten().fold(audit_at, Mono::min);
+            let wake = [retry_at, open_at, given_up_at].into_iter().flatten().fold(full_scan_at, Mono::min);
             let sleep = wake.saturating_sub(d.clock.mono());
             let earliest = tokio::time::Instant::now() + if finished { Duration::ZERO } else { STUCK_PAUSE };
-            let told = async {
-                let folded = news(d, watch.ok(), &watched).await;
+            let changed = async {
+                let folded = wait_for_change(d, watch.ok(), &watched).await;
                 tokio::time::sleep_until(earliest).await;
                 folded
             };
             let folded = tokio::select! {
                 _ = registry.changed() => false,
-                folded = told => folded,
+                folded = changed => folded,
                 () = tokio::time::sleep(sleep) => false,
             };
             d.status.change(|f| f.looking = true);
             if folded {
-                // A ledger that was open over a lost store has closed: its owner's record is to be looked at.
+                // An open ledger on a lost bookie has closed. Only a full scan finds it in its owner's
+                // record.
                 seen = None;
             }
             tokio::time::sleep(SETTLE).await;
@@ -144,8 +146,9 @@ impl Controller {
     }
 }
 
-/// Waits for a ledger to close with repair due (answers false), or for one of `watched` to be folded (true).
-async fn news(deps: &Deps, watch: Option<WatchStream>, watched: &round::Open) -> bool {
+/// Waits until a ledger closes under-replicated (returns false), or until the record of a `watched` ledger is
+/// deleted (returns true).
+async fn wait_for_change(deps: &Deps, watch: Option<WatchStream>, watched: &round::OpenLedgers) -> bool {
     let Some(mut watch) = watch else { return std::future::pending().await };
     while let Some(event) = watch.recv().await {
         match event {
@@ -164,7 +167,7 @@ async fn news(deps: &Deps, watch: Option<WatchStream>, watched: &round::Open) ->
             WatchEvent::Resync => return false,
         }
     }
-    // The store is on its way down; the next watch tells.
+    // The metadata store is shutting down. The next watch reports the error.
     tokio::time::sleep(REWATCH_PAUSE).await;
     false
 }

@@ -1,4 +1,4 @@
-//! One look at what may need repair, ledger by ledger, each repaired and published before the next.
+//! One repair round: scans ledgers, and repairs and publishes each one before it continues with the next.
 
 use super::deps::Deps;
 use super::owner_record::{self, Published};
@@ -18,26 +18,29 @@ use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Owners looked at again because something of theirs was stuck; the others wait for the next look at all.
+/// Maximum number of owner records that are rechecked for stuck repairs. The rest wait for the next full
+/// scan.
 const STUCK_OWNERS_MAX: usize = 1000;
 
-/// Ledgers that are open over a store that is lost, or has lost copies of them: when they close, their owners' records say so, and nothing else does.
-pub(super) type Open = BTreeSet<LedgerId>;
+/// Open ledgers with a bookie that is lost or has lost copies of them. Once they close, only their owners'
+/// records show that they need repair.
+pub(super) type OpenLedgers = BTreeSet<LedgerId>;
 
 /// What a round found.
 #[derive(Debug, Default)]
-pub(super) struct Found {
-    /// Something needs repair and could not get it.
+pub(super) struct RoundResult {
+    /// At least one ledger needs a repair that could not be completed.
     pub(super) stuck: bool,
-    /// See [`Open`].
-    pub(super) open_on_lost: Open,
-    /// Something counts on a store that lost data: it is looked at everything again.
+    /// See [`OpenLedgers`].
+    pub(super) open_on_lost: OpenLedgers,
+    /// A ledger still depends on a bookie that lost data, so another full scan is needed.
     pub(super) counted_on: bool,
-    /// Owners' records with something stuck: only a look at them finds it again.
+    /// Keys of owner records with a stuck repair. The next round must read them to find those ledgers again.
     pub(super) stuck_owners: BTreeSet<String>,
-    /// Closed ledgers that are stuck. One may be met twice: in its own record and in its owner's.
+    /// Closed ledgers that are stuck. It is a set because a ledger may be found in both its own and its
+    /// owner's record.
     due: BTreeSet<LedgerId>,
-    /// Open ledgers that are below their write quorum: their writers see to it, sooner or later.
+    /// Open ledgers below their write quorum. Their writers eventually close them for repair.
     pub(super) open_due: u64,
 }
 
@@ -55,19 +58,20 @@ impl<'r> Round<'r> {
         Self { deps, rng, standings, releases, inquiry: Inquiry::new(&*deps.means.rpc) }
     }
 
-    /// Looks at ledgers with repair recorded and at those of the owners in `again`, and with `all` at every closed ledger there is.
-    pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<Found, MetaError> {
-        let mut found = Found::default();
+    /// Checks all ledger records and the owner records in `again`. With `all`, checks every owner record
+    /// instead.
+    pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<RoundResult, MetaError> {
+        let mut found = RoundResult::default();
         let keys = &self.deps.keys;
         self.deps.status.change(|f| {
             f.away = self.standings.all(Standing::Away).map(|store| store.id).collect();
             f.standings = Some(self.standings.clone());
         });
-        self.pages(&keys.ledgers_prefix(), &mut found, Look::Own).await?;
+        self.pages(&keys.ledgers_prefix(), &mut found, RecordKind::Ledger).await?;
         if all {
-            tracing::info!(bookies = self.standings.in_service(), "looking at every ledger for lost copies");
-            self.pages(&keys.all_topics_prefix(), &mut found, Look::Owners).await?;
-            self.pages(&keys.all_cursor_logs_prefix(), &mut found, Look::Owners).await?;
+            tracing::info!(bookies = self.standings.in_service(), "scanning all ledgers for lost copies");
+            self.pages(&keys.all_topics_prefix(), &mut found, RecordKind::Owner).await?;
+            self.pages(&keys.all_cursor_logs_prefix(), &mut found, RecordKind::Owner).await?;
             let releases = self.releases.lock().clone();
             found.counted_on = releases.counted();
             releases.publish(&*self.deps.metadata, keys).await?;
@@ -81,29 +85,32 @@ impl<'r> Round<'r> {
         if let Some(due) = self.deps.status.round(found.due.len() as u64, found.open_due) {
             tracing::warn!(
                 due,
-                "ledgers are below their write quorum; `geminga_repair_ledgers_due` tells how many"
+                "ledgers are below their write quorum; see the metric `geminga_repair_ledgers_due`"
             );
         }
         Ok(found)
     }
 
-    async fn pages(&self, prefix: &str, found: &mut Found, look: Look) -> Result<(), MetaError> {
+    async fn pages(&self, prefix: &str, found: &mut RoundResult, look: RecordKind) -> Result<(), MetaError> {
         let mut pages = Pages::new(&*self.deps.metadata, prefix);
         while let Some(page) = pages.next().await? {
             for record in &page {
                 match look {
-                    Look::Own => self.own(record, found).await?,
-                    Look::Owners => self.owner(record, found).await?,
+                    RecordKind::Ledger => self.own(record, found).await?,
+                    RecordKind::Owner => self.owner(record, found).await?,
                 }
             }
         }
         Ok(())
     }
 
-    /// A ledger's own record.
-    async fn own(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
+    /// Checks a ledger's own record.
+    async fn own(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Ok(record) = LedgerRecord::decode(&stored.value) else {
-            tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "ledger record cannot be read");
+            tracing::error!(
+                code = %Code::RECORD_UNREADABLE, key = %stored.key,
+                "ledger record cannot be read"
+            );
             self.releases.lock().clear();
             return Ok(());
         };
@@ -113,13 +120,16 @@ impl<'r> Round<'r> {
             if on_lost {
                 found.open_on_lost.insert(record.id);
             }
-            found.open_due += u64::from(on_lost || tells_of_a_lack(&record));
+            found.open_due += u64::from(on_lost || lacks_copies(&record));
             self.releases.lock().look_at_open(&record, |member| self.standings.of(member));
             return Ok(());
         };
         let (Some(key), Some(ledger)) = (owner_record::key_of(&self.deps.keys, &record), record.closed())
         else {
-            tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, owner = %record.attributes.owner, "owner of a ledger has no name");
+            tracing::error!(
+                code = %Code::RECORD_UNREADABLE, key = %stored.key, owner = %record.attributes.owner,
+                "ledger record has an invalid owner name"
+            );
             self.releases.lock().clear();
             return Ok(());
         };
@@ -130,20 +140,22 @@ impl<'r> Round<'r> {
         self.repair(&key, ledger, found).await
     }
 
-    /// Whether a ledger with something to be done has been deleted. Its own record stays until every holder has confirmed; a store that lost
-    /// data does not, and is let go of once nothing counts on it. It is no matter when this is read: no id comes back, and what is deleted
-    /// right behind it is found by the next look.
+    /// Whether a ledger that needs repair has been deleted.
+    ///
+    /// Its own record remains until every bookie confirms the deletion. A bookie that lost data never
+    /// confirms, and is released once no ledger depends on it. Races are harmless here: ids are never reused,
+    /// and the next round notices a later deletion.
     async fn deleted(&self, ledger: &ClosedLedger) -> Result<bool, MetaError> {
         let needs = plan::needs(ledger, |member| self.standings.of(member));
-        // Those that wait for a bookie to come back may be thousands, and are asked for nothing meanwhile.
+        // Thousands of ledgers may be waiting for a bookie to return. Skip the metadata read for them.
         if needs.jobs.is_empty() && !members(ledger).any(|member| self.standings.has_damage(member)) {
             return Ok(false);
         }
         Ok(self.deps.metadata.get(&self.deps.keys.tombstone(ledger.id)).await?.is_some())
     }
 
-    /// An owner's record, with all its closed ledgers.
-    async fn owner(&self, stored: &Record, found: &mut Found) -> Result<(), MetaError> {
+    /// Checks all closed ledgers in an owner's record.
+    async fn owner(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "record cannot be read");
             self.releases.lock().clear();
@@ -159,7 +171,12 @@ impl<'r> Round<'r> {
         matches!(self.standings.of(member), Standing::Gone | Standing::Damaged)
     }
 
-    async fn repair(&self, key: &str, ledger: ClosedLedger, found: &mut Found) -> Result<(), MetaError> {
+    async fn repair(
+        &self,
+        key: &str,
+        ledger: ClosedLedger,
+        found: &mut RoundResult,
+    ) -> Result<(), MetaError> {
         let d = self.deps;
         d.status.change(|f| f.looked_at += 1);
         let damaged = |member: &BookieRef| self.standings.has_damage(member);
@@ -195,12 +212,12 @@ impl<'r> Round<'r> {
         match drive::make_good(&means, &next, damaged).await {
             Ok(false) => {}
             Ok(true) => {
-                tracing::info!(ledger = %ledger.id, key, "copies that were damaged have been made good");
+                tracing::info!(ledger = %ledger.id, key, "corrupt copies have been repaired");
                 d.status.change(|f| f.repaired += 1);
             }
             Err(missing) => stuck = stuck.or(Some(missing)),
         }
-        // The old one as well: it is the one that stands if the new one cannot be published.
+        // Check the old ensembles too. They stay in force if the new ones cannot be published.
         let damaged_stores = self.releases.lock().open();
         for store in damaged_stores {
             let on = |ledger: &ClosedLedger| members(ledger).any(|member| *member == store);
@@ -214,11 +231,12 @@ impl<'r> Round<'r> {
             None => d.status.free(ledger.id),
             Some(why) => self.stuck(key, ledger.id, &why, found),
         }
-        // Metadata that takes nothing ends the round: all of it is due again soon.
+        // A failed metadata write ends the round, which is then retried.
         refused.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Puts what was reached into the owner's record; answers why the ledger is not whole, as far as it is not.
+    /// Stores the repaired ensembles in the owner's record. Returns the reason if the ledger is still
+    /// under-replicated.
     async fn publish(
         &self,
         key: &str,
@@ -230,13 +248,13 @@ impl<'r> Round<'r> {
         match owner_record::publish(&*d.metadata, &d.keys, key, (old, new), op_id).await {
             Ok(Published::Done) => {
                 if why.is_none() {
-                    tracing::info!(ledger = %old.id, key, "ledger is on all of its write quorum again");
+                    tracing::info!(ledger = %old.id, key, "ledger is fully replicated again");
                     d.status.change(|f| f.repaired += 1);
                 }
             }
-            Ok(Published::Absent) => self.take_back(key, old, new).await?,
-            Ok(Published::Moved) => return Ok(Some("its record changes at the same time".to_owned())),
-            // One ledger's record must not keep all others from their repair.
+            Ok(Published::Absent) => self.delete_new_copies(key, old, new).await?,
+            Ok(Published::Moved) => return Ok(Some("its record is being changed concurrently".to_owned())),
+            // One invalid record must not block the repair of all other ledgers.
             Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_))) => {
                 return Ok(Some(error.to_string()));
             }
@@ -245,7 +263,7 @@ impl<'r> Round<'r> {
         Ok(why)
     }
 
-    fn stuck(&self, key: &str, ledger: LedgerId, why: &str, found: &mut Found) {
+    fn stuck(&self, key: &str, ledger: LedgerId, why: &str, found: &mut RoundResult) {
         found.stuck = true;
         if found.stuck_owners.len() < STUCK_OWNERS_MAX {
             found.stuck_owners.insert(key.to_owned());
@@ -256,9 +274,15 @@ impl<'r> Round<'r> {
         }
     }
 
-    /// The ledger left its owner while it was copied: copies that its deletion did not know of go too. One that is open in its owner's
-    /// record is about to be taken in, or has been by now, and stays: a bookie that is told to delete a ledger refuses it for ever.
-    async fn take_back(&self, key: &str, old: &ClosedLedger, new: &ClosedLedger) -> Result<(), MetaError> {
+    /// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that the
+    /// owner's record still lists, even as open, is left alone: a bookie rejects a deleted ledger
+    /// permanently.
+    async fn delete_new_copies(
+        &self,
+        key: &str,
+        old: &ClosedLedger,
+        new: &ClosedLedger,
+    ) -> Result<(), MetaError> {
         let d = self.deps;
         let owner = d.metadata.get(key).await?;
         if owner.is_some_and(|owner| owner_record::has(&d.keys, &owner, old.id)) {
@@ -267,7 +291,10 @@ impl<'r> Round<'r> {
         let before: BTreeSet<&BookieRef> = members(old).collect();
         for member in members(new).filter(|member| !before.contains(member)) {
             if let Err(error) = d.means.rpc.delete(member, old.id).await {
-                tracing::warn!(ledger = %old.id, bookie = %member, %error, "copies of a deleted ledger stay");
+                tracing::warn!(
+                    ledger = %old.id, bookie = %member, %error,
+                    "cannot delete the new copies of a deleted ledger"
+                );
                 continue;
             }
             let note = Op::delete(d.keys.former_holder(old.id, &member.id));
@@ -278,13 +305,13 @@ impl<'r> Round<'r> {
 }
 
 #[derive(Clone, Copy)]
-enum Look {
-    Own,
-    Owners,
+enum RecordKind {
+    Ledger,
+    Owner,
 }
 
-/// Whether the record of an open ledger says itself that copies are missing.
-pub(super) fn tells_of_a_lack(record: &LedgerRecord) -> bool {
+/// Whether an open ledger's record shows missing copies: a repair range or a vacant ensemble slot.
+pub(super) fn lacks_copies(record: &LedgerRecord) -> bool {
     !record.repair.is_empty() || record.fragments.last().is_some_and(|last| last.ensemble.contains(&None))
 }
 

@@ -1,6 +1,10 @@
-//! Carrying a plan out: counters, then topic after topic, then the adoption of the bucket. Each step finds what was done before.
+//! Applies a rebuild plan: raises the id counters, creates the topics, then adopts the bucket. Every step is
+//! idempotent.
 
-use super::{Finding, Plan, RebuildError, There, Topic, there};
+use super::error::RebuildError;
+use super::finding::Finding;
+use super::plan::{Plan, Topic};
+use super::planner::{Existing, existing};
 use crate::brokers::live_brokers;
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_broker::namespace::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
@@ -15,30 +19,30 @@ use geminga_offload::identity::{Recorded, StoreId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How often a topic's record is tried to be written against others.
+/// Attempts to write a topic record when other writers interfere.
 const ATTEMPTS: usize = 8;
 /// Keeps everything.
-const FOR_EVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
+const KEEP_FOREVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
-/// Where a plan is carried out.
+/// The cluster to rebuild into.
 pub struct Target {
     /// The metadata.
     pub meta: Arc<dyn MetadataStore>,
     /// Name of the cluster.
     pub cluster: String,
-    /// What the bucket is called.
+    /// The bucket's name in messages and in the identity record.
     pub place: String,
-    /// The identity that a person has named.
+    /// The identity given with `--adopt`.
     pub adopt: Option<StoreId>,
-    /// Nobody else can have these metadata open, so no broker can be alive.
+    /// Whether this process has exclusive access to the metadata, so that no broker can be running.
     pub alone: bool,
 }
 
-/// Attaches every topic of the plan that is not there, and takes the bucket over. Topics are marked as they are attached; what
-/// could not be is told in the plan's findings.
+/// Creates the plan's missing topics and adopts the bucket. Marks each created topic as attached, and adds a
+/// finding for each topic that could not be created.
 ///
 /// # Errors
-/// See [`RebuildError`]. Running it again goes on.
+/// See [`RebuildError`]. Another run continues where this one stopped.
 pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Result<(), RebuildError> {
     let Target { meta, cluster, place, adopt, alone } = target;
     let keys = Keys::new(cluster);
@@ -49,7 +53,7 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
         return Err(RebuildError::NotAdopted { here, owner, id: tag.id });
     }
     if !alone {
-        nobody_runs(&**meta, &keys).await?;
+        require_no_brokers(&**meta, &keys).await?;
     }
     if let Some((ledger, topic)) = plan.highest {
         raise(&**meta, &keys, ledger, topic).await?;
@@ -64,20 +68,20 @@ pub async fn apply(target: &Target, plan: &mut Plan, tasks: &TaskGroup) -> Resul
     for topic in plan.topics.iter_mut().filter(|topic| !topic.attached) {
         match attach(&**meta, &keys, cluster, &namespaces, &counts, topic).await {
             Ok(()) => topic.attached = true,
-            Err(Left::Topic(why)) => left.push(Finding::NotAttached { topic: topic.name.clone(), why }),
-            Err(Left::All(error)) => return Err(error),
+            Err(Failure::Topic(why)) => left.push(Finding::NotAttached { topic: topic.name.clone(), why }),
+            Err(Failure::All(error)) => return Err(error),
         }
     }
     plan.findings.extend(left);
-    take_over(&**meta, &keys, place, plan).await
+    adopt_bucket(&**meta, &keys, place, plan).await
 }
 
-async fn nobody_runs(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
+async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RebuildError> {
     let live = live_brokers(meta, keys).await?;
     if live.is_empty() { Ok(()) } else { Err(RebuildError::Running(live.join(", "))) }
 }
 
-/// Ids that are leased from now on lie above these.
+/// Ensures that all ids leased from now on are greater than these.
 async fn raise(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -91,7 +95,7 @@ async fn raise(
     })
 }
 
-/// How many partitions each partitioned topic has at least, by its name.
+/// The minimum partition count of each partitioned topic.
 fn partitions(topics: &[Topic]) -> BTreeMap<TopicName, u32> {
     let mut counts = BTreeMap::new();
     for name in topics.iter().map(|topic| &topic.name) {
@@ -103,24 +107,24 @@ fn partitions(topics: &[Topic]) -> BTreeMap<TopicName, u32> {
     counts
 }
 
-/// Why a topic is not attached: for itself, or because nothing works.
-enum Left {
+/// A failure that affects only one topic, or one that ends the run.
+enum Failure {
     Topic(String),
     All(RebuildError),
 }
 
-impl From<MetaError> for Left {
+impl From<MetaError> for Failure {
     fn from(error: MetaError) -> Self {
-        Left::All(error.into())
+        Failure::All(error.into())
     }
 }
 
-/// What stops everything, of an error about `what`; else it is this topic's own.
-fn fatal(what: &str, error: NamespaceError) -> Left {
+/// Classifies an error about `what`. Metadata failures end the run; other errors skip the topic.
+fn classify(what: &str, error: NamespaceError) -> Failure {
     match error {
-        NamespaceError::Metadata(error) => Left::All(error.into()),
-        NamespaceError::Decode(_) => Left::All(RebuildError::Namespace(what.to_owned(), error)),
-        error => Left::Topic(format!("{what}: {error}")),
+        NamespaceError::Metadata(error) => Failure::All(error.into()),
+        NamespaceError::Decode(_) => Failure::All(RebuildError::Namespace(what.to_owned(), error)),
+        error => Failure::Topic(format!("{what}: {error}")),
     }
 }
 
@@ -131,37 +135,37 @@ async fn attach(
     namespaces: &Namespaces,
     counts: &BTreeMap<TopicName, u32>,
     topic: &Topic,
-) -> Result<(), Left> {
-    surroundings(cluster, namespaces, counts, &topic.name).await?;
+) -> Result<(), Failure> {
+    create_parents(cluster, namespaces, counts, &topic.name).await?;
     let key = keys.topic(&topic.name);
     for _ in 0..ATTEMPTS {
         let guard = namespaces.topic_creation_guard(&topic.name).await;
-        let mut compares = guard.map_err(|error| fatal("it may not be created", error))?;
+        let mut compares = guard.map_err(|error| classify("creation refused", error))?;
         compares.push(Compare::Absent(key.clone()));
         let value = record::encode(&topic.state, Rng::from_system().next_u64());
         match meta.txn(Txn { compares, ops: vec![Op::put(key.clone(), value)] }).await {
             Ok(TxnOutcome::Committed(_)) => return Ok(()),
-            // Somebody else's doing, or ours: the record says.
+            // Either our write or someone else's may have committed. Read the record to find out.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => {
-                match there(meta, cluster, topic).await? {
-                    There::Nothing => {}
-                    There::Same => return Ok(()),
-                    There::Other(why) => return Err(Left::Topic(why)),
+                match existing(meta, cluster, topic).await? {
+                    Existing::Nothing => {}
+                    Existing::Same => return Ok(()),
+                    Existing::Other(why) => return Err(Failure::Topic(why)),
                 }
             }
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Left::All(RebuildError::Contended(key)))
+    Err(Failure::All(RebuildError::Contended(key)))
 }
 
-/// Tenant, namespace and partition count where they are missing, and a retention that keeps the topic.
-async fn surroundings(
+/// Creates the tenant, namespace and partition count if they are missing, and sets infinite retention.
+async fn create_parents(
     cluster: &str,
     namespaces: &Namespaces,
     counts: &BTreeMap<TopicName, u32>,
     name: &TopicName,
-) -> Result<(), Left> {
+) -> Result<(), Failure> {
     let (namespace, base) = (name.namespace(), name.base());
     if namespaces.tenant(namespace.tenant()).is_none() {
         let tenant = Tenant { allowed_clusters: [cluster.to_owned()].into(), ..Tenant::default() };
@@ -181,7 +185,7 @@ async fn surroundings(
         unless(made, |_| false, "its partitioned topic")?;
     }
     let kept = namespaces.update_topic_record(name, |record| {
-        record.policies.retention = Some(FOR_EVER);
+        record.policies.retention = Some(KEEP_FOREVER);
         Ok(())
     });
     unless(kept.await, |_| false, "its retention")
@@ -191,15 +195,15 @@ fn unless(
     done: Result<(), NamespaceError>,
     is_fine: impl Fn(&NamespaceError) -> bool,
     what: &str,
-) -> Result<(), Left> {
+) -> Result<(), Failure> {
     match done {
-        Err(error) if !is_fine(&error) => Err(fatal(what, error)),
+        Err(error) if !is_fine(&error) => Err(classify(what, error)),
         _ => Ok(()),
     }
 }
 
-/// The metadata name the bucket's identity from now on.
-async fn take_over(
+/// Stores the bucket's identity in the metadata.
+async fn adopt_bucket(
     meta: &dyn MetadataStore,
     keys: &Keys,
     place: &str,

@@ -1,7 +1,11 @@
-//! Objects as a rebuild reads them: which ledgers one holds, whether they are whole, and where along their topic they lie. Three requests
-//! for a ledger (trailer, index, last block), for several in one object two for each and two more; all bytes where they are to be checked.
+//! Reads objects for a rebuild: which ledgers each holds, whether they are intact, and which messages they
+//! cover.
+//!
+//! An object with one ledger costs three requests: trailer, index and last block. An object with several
+//! costs two per ledger, plus two. Verification reads every byte.
 
-use super::{Finding, Options};
+use super::finding::Finding;
+use super::plan::Options;
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_broker_storage::managed_ledger::state::Segment;
@@ -18,15 +22,15 @@ use geminga_offload::writer::Closed;
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) key: String,
-    /// The topic's name, where the object holds it.
+    /// The topic's name, if the object contains it.
     pub(super) name: Option<String>,
     pub(super) topic: TopicId,
     /// Epoch of the owner that uploaded it.
     pub(super) epoch: OwnerEpoch,
-    /// The ledger as the topic record is to hold it.
+    /// The ledger as it will appear in the topic record.
     pub(super) segment: Segment,
     pub(super) object: ObjectRef,
-    /// Index behind its last message.
+    /// The index after its last message.
     pub(super) end: MessageIndex,
     /// Time stamp of its last entry, ms since 1970.
     pub(super) last_stamp_ms: u64,
@@ -41,8 +45,8 @@ impl Found {
         Closed { entries: self.segment.entries(), length: self.segment.bytes() }
     }
 
-    /// Whether every byte is as it was written.
-    pub(super) async fn is_whole(&self, blobs: &dyn Blobs) -> Result<bool, BlobError> {
+    /// Reads the ledger's data and verifies its checksums.
+    pub(super) async fn is_intact(&self, blobs: &dyn Blobs) -> Result<bool, BlobError> {
         match verify::whole(blobs, &self.key, self.ledger(), self.closed(), &self.object).await {
             Ok(()) => Ok(true),
             Err(ObjectError::Blob(error)) if !matches!(error, BlobError::Absent(_)) => Err(error),
@@ -51,19 +55,19 @@ impl Found {
     }
 }
 
-/// What an object in the listing turned out to be.
+/// The result of reading one ledger of a listed object.
 pub(super) enum Read {
-    /// A ledger.
+    /// A usable ledger.
     Found(Box<Found>),
-    /// The name is that of a ledger's object, and it is not one that can be used.
-    Bad(Named, Finding),
-    /// The name is no such name.
-    Strange(Finding),
-    /// It is gone by now.
+    /// The key is a valid object key, but the content is unusable.
+    Unusable(Named, Finding),
+    /// The key is not a valid object key.
+    InvalidKey(Finding),
+    /// The object was deleted after the listing.
     Gone,
 }
 
-/// Reads one object of the listing: each of its ledgers.
+/// Reads one listed object, and returns a result for each of its ledgers.
 pub(super) async fn read(
     blobs: &dyn Blobs,
     cluster: &str,
@@ -72,8 +76,8 @@ pub(super) async fn read(
     options: &Options,
 ) -> Result<Vec<Read>, BlobError> {
     let Some(named) = key::read(cluster, &key) else {
-        let why = "its name is none that this build makes";
-        return Ok(vec![Read::Strange(Finding::Spare { key, size, why })]);
+        let why = "its key does not have the format of an offloaded ledger";
+        return Ok(vec![Read::InvalidKey(Finding::Spare { key, size, why })]);
     };
     let ledgers = match verify::discover(blobs, &key, size, &named).await {
         Ok(ledgers) => ledgers,
@@ -81,7 +85,7 @@ pub(super) async fn read(
     };
     let mut reads = Vec::with_capacity(ledgers.len());
     for (ledger, object) in ledgers {
-        reads.push(match open(blobs, cluster, &key, (ledger, object), named, options.whole).await {
+        reads.push(match open(blobs, cluster, &key, (ledger, object), named, options.read_back).await {
             Ok(found) => Read::Found(Box::new(found)),
             Err(error) => failed(key.clone(), Named { ledger, ..named }, error)?,
         });
@@ -94,9 +98,9 @@ fn failed(key: String, named: Named, error: ObjectError) -> Result<Read, BlobErr
         ObjectError::Blob(BlobError::Absent(_)) => Read::Gone,
         ObjectError::Blob(error) => return Err(error),
         ObjectError::Format { error: error @ FormatError::Version(_), .. } => {
-            Read::Bad(named, Finding::TooNew { key, what: error.to_string() })
+            Read::Unusable(named, Finding::TooNew { key, what: error.to_string() })
         }
-        error => Read::Bad(named, Finding::Damaged { key, what: error.to_string() }),
+        error => Read::Unusable(named, Finding::Damaged { key, what: error.to_string() }),
     })
 }
 
@@ -106,37 +110,38 @@ async fn open(
     key: &str,
     (ledger_id, object): (LedgerId, ObjectRef),
     named: Named,
-    whole: bool,
+    read_back: bool,
 ) -> Result<Found, ObjectError> {
     let footer = verify::footer(blobs, key, ledger_id, &object).await?;
     let other = |what| ObjectError::Other { key: key.to_owned(), what };
-    let tells = &footer.attributes;
-    // An object is named by the first of its ledgers.
+    let attributes = &footer.attributes;
+    // An object's key names its first ledger.
     let named_by = object.part.map_or(ledger_id, |part| part.first);
-    let is_named = tells.cluster == cluster
-        && (tells.topic_id, named_by, tells.attempt) == (named.topic, named.ledger, named.attempt.0);
+    let is_named = attributes.cluster == cluster
+        && (attributes.topic_id, named_by, attributes.attempt)
+            == (named.topic, named.ledger, named.attempt.0);
     if !is_named {
-        return Err(other("another ledger than its name says"));
+        return Err(other("a ledger that does not match its key"));
     }
-    let ledger = ClosedLedger::decode(&tells.record).map_err(|_| other("no record of its ledger"))?;
+    let ledger = ClosedLedger::decode(&attributes.record).map_err(|_| other("no record of its ledger"))?;
     let holds = (ledger.id, ledger.last.map(|last| last.0 + 1), ledger.length);
     if holds != (ledger_id, Some(footer.entries), footer.length) {
-        return Err(other("other entries than its ledger's record says"));
+        return Err(other("entries that do not match its ledger's record"));
     }
-    if whole {
+    if read_back {
         let closed = Closed { entries: footer.entries, length: footer.length };
         verify::whole(blobs, key, ledger_id, closed, &object).await?;
     }
     let last = last_header(blobs, key, &footer, object.base()).await?;
     let first_publish_ms = footer.rows[0].first_publish_ms;
-    let segment = Segment::new(ledger, tells.first_index, first_publish_ms, tells.closed_ms);
+    let segment = Segment::new(ledger, attributes.first_index, first_publish_ms, attributes.closed_ms);
     let mut segment = segment.ok_or_else(|| other("an empty ledger"))?;
     segment.offload = Offload::Released(object);
     Ok(Found {
         key: key.to_owned(),
-        name: tells.topic.clone(),
+        name: attributes.topic.clone(),
         topic: named.topic,
-        epoch: tells.owner_epoch,
+        epoch: attributes.owner_epoch,
         segment,
         object,
         end: MessageIndex(last.first_index.0 + u64::from(last.messages)),

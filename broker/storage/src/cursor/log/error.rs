@@ -3,7 +3,8 @@
 use crate::cursor::record::{CursorId, PROPERTIES_MAX};
 use geminga_bookie_client::ledgers::AppendError;
 
-/// Why a log takes no more writes. The outcome of requests that got this answer is unknown; open the log anew to learn it.
+/// Why a log is poisoned. A request that gets this error has an unknown outcome until the log is opened
+/// again.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failed {
     /// The writer failed.
@@ -13,18 +14,18 @@ pub enum Failed {
     #[error("cursor log has another owner")]
     Lost,
     /// Metadata or bookies could not be reached when a ledger was needed.
-    #[error("no ledger for the cursor log can be had now")]
+    #[error("cannot create a cursor log ledger: bookies or the metadata store are unavailable")]
     Unavailable,
     /// The log was closed or its process is stopping.
     #[error("cursor log is closed")]
     Closed,
 }
 
-/// Why a write was not made, or is not known to be.
+/// Why a write failed or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
     /// The subscription has a cursor already.
-    #[error("the subscription exists already")]
+    #[error("the subscription already exists")]
     AlreadyExists,
     /// There is no such cursor.
     #[error("cursor {0} does not exist")]

@@ -1,10 +1,10 @@
-//! Scripts, and a naive model: the set of acked entries and the set of acked messages.
+//! Scripted tests, and a comparison with a naive model that stores the acked messages as sets.
 
 use super::*;
 use crate::cursor::slots::Span;
 use proptest::prelude::*;
 
-/// A chain of ledgers: how many entries each holds; ids 10, 20, 30, …
+/// A chain of ledgers with ids 10, 20, 30 and so on, given by their entry counts.
 #[derive(Clone, Debug)]
 struct Chain(Vec<u64>);
 
@@ -83,7 +83,7 @@ fn a_floor_runs_over_holes_into_the_next_ledger() {
 }
 
 #[test]
-fn numbers_that_are_no_entries_are_not_acked() {
+fn nonexistent_positions_are_not_acked() {
     let log = Chain(vec![3, 2]);
     let mut state = start();
     for p in [at(10, 3), at(15, 0), at(20, 2), at(u64::MAX, u64::MAX), at(10, u64::MAX), at(99, 0)] {
@@ -212,7 +212,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Every entry is a batch of 8; a model entry holds the bits that are not acked, and 0 when it is acked whole.
+/// Every entry is a batch of 8. The model stores each entry's unacked bits, so 0 means fully acked.
 struct Model {
     left: BTreeMap<Position, u8>,
 }

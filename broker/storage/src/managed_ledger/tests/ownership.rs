@@ -1,4 +1,5 @@
-//! Owners that are no longer: the guard of every transaction, and changes that are held back while a lease is in doubt.
+//! Loss of ownership: the guard on every transaction, and changes that are postponed while the lease is in
+//! doubt.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,16 +9,14 @@ async fn put_owner(rig: &Rig, value: &'static str) {
     rig.meta.inner.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
 }
 
-impl Rig {
-    fn owned_by(&self, value: &'static str, epoch: u64) -> Rig {
-        let guard = vec![Compare::ValueIs("owner".into(), value.into())];
-        let deps = Deps { guard, owner_epoch: OwnerEpoch(epoch), ..self.deps.clone() };
-        Rig { deps, meta: self.meta.clone(), clock: self.clock.clone(), bookies: self.bookies.clone() }
-    }
+fn owned_by(rig: &Rig, value: &'static str, epoch: u64) -> Rig {
+    let guard = vec![Compare::ValueIs("owner".into(), value.into())];
+    let deps = Deps { guard, owner_epoch: OwnerEpoch(epoch), ..rig.deps.clone() };
+    Rig { deps, meta: rig.meta.clone(), clock: rig.clock.clone(), bookies: rig.bookies.clone() }
 }
 
-/// What an owner was told of its appends until it died.
-async fn told_until_dead(owner: &mut Owner) -> (usize, PoisonReason) {
+/// Runs an owner until it is poisoned. Returns the number of acknowledged entries and the reason.
+async fn run_until_poisoned(owner: &mut Owner) -> (usize, PoisonReason) {
     let mut acked = 0;
     let reason = owner
         .until(|output| match output {
@@ -33,45 +32,45 @@ async fn told_until_dead(owner: &mut Owner) -> (usize, PoisonReason) {
 }
 
 #[tokio::test]
-async fn who_no_longer_owns_the_bundle_cannot_roll() {
+async fn a_former_owner_cannot_roll_over() {
     let rig = Rig::new(small());
     put_owner(&rig, "A").await;
-    let mut a = rig.owned_by("A", 1).open().await;
+    let mut a = owned_by(&rig, "A", 1).open().await;
     a.append(0..5).await;
     put_owner(&rig, "B").await;
-    // Nobody has fenced A: what its ledger still takes is good, and its next ledger must not come to be.
+    // A is not fenced. Appends to its open ledger are valid, but it must not create another ledger.
     a.send(5..30);
-    let (acked, reason) = told_until_dead(&mut a).await;
+    let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!(reason, PoisonReason::RecordLost);
     assert_eq!(acked, 5, "one ledger of 10 entries takes 5 more and no other follows");
-    let mut b = rig.owned_by("B", 2).open().await;
+    let mut b = owned_by(&rig, "B", 2).open().await;
     let first = b.ml.first_position();
-    assert_story(&b.read_all(first).await, 0, 10);
+    assert_entries(&b.read_all(first).await, 0, 10);
 }
 
 #[tokio::test]
-async fn of_two_believers_only_the_one_that_fenced_is_acknowledged() {
+async fn of_two_owners_only_the_one_that_fenced_gets_acknowledgements() {
     let rig = Rig::new(Config { roll_entries: 1000, ..small() });
     put_owner(&rig, "A").await;
-    let mut a = rig.owned_by("A", 1).open().await;
+    let mut a = owned_by(&rig, "A", 1).open().await;
     a.append(0..5).await;
     // A is paused; its lease lapses; B takes the bundle and the topic.
     put_owner(&rig, "B").await;
-    let mut b = rig.owned_by("B", 2).open().await;
+    let mut b = owned_by(&rig, "B", 2).open().await;
     let between = b.append(5..8).await;
-    // A wakes and still believes.
+    // A resumes and still believes that it is the owner.
     a.send(100..110);
-    let (acked, reason) = told_until_dead(&mut a).await;
+    let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!((acked, reason), (0, PoisonReason::Writer(AppendError::Fenced)));
     b.append(8..12).await;
     let first = b.ml.first_position();
     let all = b.read_all(first).await;
-    assert_story(&all, 0, 12);
+    assert_entries(&all, 0, 12);
     assert_eq!(all[5].position, between[0]);
-    // Whoever comes with A's epoch is told that it owns nothing.
+    // Opening the topic with A's old epoch fails.
     let (tx, _mailbox) = mpsc::channel(10);
     let events: Events = Arc::new(move |event| drop(tx.try_send(event)));
-    let stale = rig.owned_by("A", 1).deps;
+    let stale = owned_by(&rig, "A", 1).deps;
     let again = ManagedLedger::open(stale, a.ml.topic().clone(), CreateMode::MustExist, events).await;
     assert_eq!(again.err(), Some(OpenError::NotOwner));
 }
@@ -94,5 +93,5 @@ async fn while_changes_are_held_back_a_ledger_grows_instead_of_rolling() {
     let after = owner.append(40..45).await;
     assert_ne!(after[4].ledger, grown[0].ledger, "it rolls once it may");
     let first = owner.ml.first_position();
-    assert_story(&owner.read_all(first).await, 0, 45);
+    assert_entries(&owner.read_all(first).await, 0, 45);
 }
