@@ -65,3 +65,50 @@ async fn connection(
         tracing::debug!(%error, "an HTTP connection ended");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SystemClock;
+    use crate::connections::{ConnectionLimits, PortLimiters};
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    /// While clients with incomplete requests use all connections, others are refused until those time out.
+    #[tokio::test]
+    async fn a_request_that_never_arrives_frees_its_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let limiters = PortLimiters::new(ConnectionLimits { pulsar: 1, http: 2 });
+        let router = Router::new().route("/here", get(async || "yes"));
+        let stop = CancellationToken::new();
+        let timeout = Duration::from_millis(300);
+        let serving =
+            serve(listener, limiters.http.clone(), SystemClock::shared(), router, timeout, stop.clone());
+        let clients = async {
+            let mut held = Vec::new();
+            for head in ["GET /here HTTP/1.1\r\nHost: a\r\n", ""] {
+                let mut client = TcpStream::connect(address).await.unwrap();
+                client.write_all(head.as_bytes()).await.unwrap();
+                held.push(client);
+            }
+            let asked = async || {
+                let mut client = TcpStream::connect(address).await?;
+                client.write_all(b"GET /here HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
+                let mut answer = String::new();
+                client.read_to_string(&mut answer).await?;
+                std::io::Result::Ok(answer)
+            };
+            for _ in 0..100 {
+                if asked().await.is_ok_and(|answer| answer.ends_with("yes")) {
+                    stop.cancel();
+                    return limiters.http.stats().refused;
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            panic!("nobody is let in");
+        };
+        let ((), refused) = tokio::join!(serving, clients);
+        assert!(refused > 0, "no connection was refused");
+    }
+}

@@ -53,7 +53,10 @@ fn over_older_metadata_nothing_serves_until_a_person_accepts_them() -> Result<()
         .spawn()?;
     again(|| {
         let (done, said) = accept(&etcd, &[])?;
-        ensure!(!done && said.contains("GM-1004") && said.matches(" saw those of ").count() == 3, "{said}");
+        ensure!(
+            !done && said.contains("GM-1004") && said.matches(" saw the version of ").count() == 3,
+            "{said}"
+        );
         Ok(())
     })?;
     ensure!(cluster.logs().contains("GM-5026"), "{}", cluster.logs());

@@ -108,7 +108,7 @@ fn a_bookie_that_comes_back_and_one_that_comes_back_empty_are_caught_up() -> Res
     cluster.signal("bookie-0", "-KILL")?;
     again(|| {
         let (done, said) = remove_bookie(&cluster, "bookie-0")?;
-        ensure!(done && said.contains("given up"), "{said}");
+        ensure!(done && said.contains("is removed"), "{said}");
         Ok(())
     })?;
     ensure!(cluster.start().is_err(), "a bookie that was given up starts again");

@@ -157,10 +157,10 @@ impl Killed {
                 line.starts_with("geminga_subscription_lost_entries_total") && line.contains("\"fresh\"")
             });
             says(line.context("no metric")?, &[&format!("}} {passed}.0")])?;
-            says(&log, &["entries of the topic are lost for good", "fresh"])?;
+            says(&log, &["entries of the topic are permanently lost", "fresh"])?;
         }
         let closings =
-            log.lines().filter(|l| l.contains("closed behind an accepted loss") && l.contains("kept"));
+            log.lines().filter(|l| l.contains("closed after an accepted loss") && l.contains("kept"));
         let tails: u64 =
             closings.map(behind_the_end).sum::<Option<u64>>().context("a closing that tells nothing")?;
         let told = passed + tails;

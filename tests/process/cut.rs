@@ -46,7 +46,7 @@ fn what_a_disk_took_back_is_told_and_can_be_accepted() -> Result<()> {
     eventually(Duration::from_secs(10), || {
         let stats = server.stats("kept")?;
         let reason = stats["subscriptions"]["s"]["waitReason"].as_str().unwrap_or_default().to_owned();
-        Ok(["GM-4005", "was confirmed but is not there", "accept-loss"]
+        Ok(["GM-4005", "was acknowledged but is missing", "accept-loss"]
             .iter()
             .all(|word| reason.contains(word)))
     })

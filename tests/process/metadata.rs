@@ -35,7 +35,7 @@ fn until_full(server: &Standalone) -> Result<(usize, String)> {
         if status != 204 {
             // Whether the one in doubt has happened was looked up, so this may be what the second attempt said.
             let coded = body.contains("GM-5001") || body.contains("GM-5002");
-            ensure!(status == 503 && coded && body.contains("make room"), "tenant {n}: {status} {body}");
+            ensure!(status == 503 && coded && body.contains("free space"), "tenant {n}: {status} {body}");
             return Ok((n, body));
         }
     }
@@ -92,7 +92,7 @@ fn metadata_on_a_full_disk_come_back_without_a_restart() -> Result<()> {
     for _ in 0..50 {
         let (status, body) = make(&server, made + 1)?;
         ensure!(status == 503 && body.contains("GM-5001"), "{status} {body}");
-        ensure!(body.contains("make room") && body.contains("metadata.redb"), "{body}");
+        ensure!(body.contains("free space") && body.contains("metadata.redb"), "{body}");
     }
     ensure!(server.request("GET", "/admin/v2/brokers/ready")?.0 == 200, "it is not the broker that failed");
     let second = refused(&small.path().join("data"), &[])?;

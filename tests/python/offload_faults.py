@@ -81,7 +81,7 @@ class Drill:
         last = run.stdout.strip().splitlines()[-1] if run.stdout.strip() else ""
         if run.returncode or not last.endswith(" 0 findings"):
             sys.exit(f"FAILED: fsck: exit {run.returncode}\n{run.stdout}{run.stderr}")
-        numbers = re.match(r"(\d+) objects of topics \(\d+ bytes\) .*, (\d+) uploads under way, (\d+) removals wait", last).groups()
+        numbers = re.match(r"(\d+) objects of topics \(\d+ bytes\) .*, (\d+) uploads in progress, (\d+) deletions pending", last).groups()
         return dict(zip(("referenced", "under way", "waiting"), map(int, numbers)))
 
     def files(self, size):

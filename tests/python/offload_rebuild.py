@@ -117,7 +117,7 @@ def adoption(drill):
         server.process.wait()
     dry = drill.rebuild("a dry run", 0, "5 topics, 0 of them attached, 0 findings", "--adopt", arguments=["--dry-run"])
     for topic in topics():
-        check(re.search(re.escape(f"+ {topic}: ") + r"\d+ ledgers, 600 entries, \d+ bytes, messages 0 up to and without 600", dry), f"planned: {topic}")
+        check(re.search(re.escape(f"+ {topic}: ") + r"\d+ ledgers, 600 entries, \d+ bytes, message indexes 0\.\.600", dry), f"planned: {topic}")
     drill.rebuild("nobody says so", 1, "GM-6010", "pass --adopt")
     drill.rebuild("another is named", 1, "GM-6010", arguments=["--adopt", "0" * 31 + "1"])
     drill.rebuild("what is no identity", 2, "--adopt", arguments=["--adopt", "x"])
@@ -170,7 +170,7 @@ def damaged(drill, store):
     kept = {path: path.read_bytes() for path in of_topic}
     of_topic[1].unlink()
     said = drill.rebuild("an object is missing", 3, "! GM-4017 hole: ", arguments=["--dry-run"])
-    check("readers go on behind" in said, "the hole is told")
+    check("readers will skip them" in said, "the hole is told")
     of_topic[1].write_bytes(kept[of_topic[1]][:-1])
     drill.rebuild("an object is cut off", 3, "! GM-4012 damaged: ", "! GM-4017 hole: ", arguments=["--dry-run"])
     flipped = bytearray(kept[of_topic[1]])

@@ -42,7 +42,7 @@ cache = "1 MiB"
 """
 SMALL_KIB, ENTRIES = 256, 20
 NAMESPACE = "public/default"
-WHAT = re.compile(r"(\d+) objects of topics \(\d+ bytes\) .*, (\d+) uploads under way, (\d+) removals wait, 0 findings$")
+WHAT = re.compile(r"(\d+) objects of topics \(\d+ bytes\) .*, (\d+) uploads in progress, (\d+) deletions pending, 0 findings$")
 # Requests of an upload at which the server is killed, besides moments of time.
 STEPS = [("put", "size", "range", "uploads", "begin", "part", "complete"), ("before", "after", "soon")]
 

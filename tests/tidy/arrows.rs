@@ -2,41 +2,24 @@
 
 use anyhow::{Context as _, Result};
 
-/// Package, then what it may import of ours.
-const MAY: &[(&str, &[&str])] = &[
-    ("geminga-proto", &[]),
-    ("tonic-prost-build", &[]),
-    ("geminga-common", &["geminga-proto"]),
-    ("geminga-bookie-client", &["geminga-common", "geminga-proto"]),
-    ("geminga-bookie", &["geminga-common", "geminga-proto", "geminga-bookie-client"]),
-    ("geminga-offload", &["geminga-common", "geminga-proto"]),
-    (
-        "geminga-broker-storage",
-        &["geminga-common", "geminga-proto", "geminga-bookie-client", "geminga-offload"],
-    ),
-    (
-        "geminga-broker",
-        &[
-            "geminga-common",
-            "geminga-proto",
-            "geminga-bookie-client",
-            "geminga-offload",
-            "geminga-broker-storage",
-        ],
-    ),
-    (
-        "geminga-recovery",
-        &[
-            "geminga-common",
-            "geminga-bookie-client",
-            "geminga-offload",
-            "geminga-broker-storage",
-            "geminga-broker",
-        ],
-    ),
-    ("geminga-allocator", &[]),
-    ("geminga-admin", &["geminga-common", "geminga-proto"]),
-    ("geminga-perf", &["geminga-common", "geminga-proto"]),
+/// A package, then the packages of ours that it may import. The `geminga-` prefix is left out of the latter.
+const MAY: &[(&str, &str)] = &[
+    ("geminga-proto", ""),
+    ("tonic-prost-build", ""),
+    ("geminga-common", "proto"),
+    ("geminga-bookie-client", "common proto"),
+    ("geminga-bookie", "common proto bookie-client"),
+    ("geminga-offload", "common proto"),
+    // Without `proto`, these two cannot name a wire command.
+    ("geminga-broker-storage", "common bookie-client offload"),
+    ("geminga-broker-core", "common bookie-client offload broker-storage"),
+    ("geminga-broker-pulsar", "common proto bookie-client broker-core"),
+    ("geminga-broker-http", "common proto bookie-client offload broker-storage broker-core"),
+    ("geminga-broker", "common proto bookie-client broker-storage broker-core broker-pulsar broker-http"),
+    ("geminga-recovery", "common bookie-client offload broker-storage broker-core"),
+    ("geminga-allocator", ""),
+    ("geminga-admin", "common proto"),
+    ("geminga-perf", "common proto"),
 ];
 /// These may import all others.
 const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
@@ -58,8 +41,9 @@ pub(crate) fn wrong(file: &str, manifest: &str) -> Result<Vec<String>> {
         for import in table.keys().filter(|key| key.starts_with("geminga")) {
             // A package may name itself among its dev-dependencies to switch its own test features on.
             let itself = import == name && section == "dev-dependencies";
-            let allowed =
-                may.is_none_or(|may| may.contains(&import.as_str())) && !TOPS.contains(&import.as_str());
+            let allowed = may
+                .is_none_or(|may| may.split(' ').any(|name| *import == format!("geminga-{name}")))
+                && !TOPS.contains(&import.as_str());
             if !allowed && !itself {
                 found.push(format!("{name} imports {import} ({section})"));
             }

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods)] // reads the real repository
 
 mod arrows;
+mod layers;
 mod licences;
 mod sizes;
 mod words;
@@ -69,6 +70,13 @@ fn packages_import_only_what_the_architecture_allows() -> Result<()> {
         wrong.extend(arrows::wrong(&name, &read(&name)?)?);
     }
     none("wrong arrows", &wrong)
+}
+
+#[test]
+fn the_core_uses_no_sockets_and_no_type_is_scattered() -> Result<()> {
+    let sources = sources()?;
+    none("sockets in a protocol-neutral crate", &layers::sockets(&sources))?;
+    none("types with methods in too many files", &layers::scattered_types(&sources))
 }
 
 #[test]

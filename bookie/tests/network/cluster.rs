@@ -245,7 +245,7 @@ fn told_who_is_slow(log: &Log) {
     let (latency, limit) = (of("latency_us"), of("limit_us"));
     assert!((50_000..3_000_000).contains(&latency) && (5000..latency).contains(&limit), "{line}");
     assert_eq!(of("avoided_s"), 60, "{line}");
-    assert!(line.contains("look at its disk, load and network"), "{line}");
+    assert!(line.contains("Check its disk, load and network"), "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -284,7 +284,7 @@ async fn an_open_ledger_leaves_a_slow_bookie_once_there_is_another_and_for_good(
     publish_until(&mut open, |_| since.elapsed() > Duration::from_secs(6)).await;
     let view = open.writer.view();
     assert!(!holders(&view).contains(&"b1"));
-    let left = log.lines(&["open ledger leaves a slow bookie", "slow=b1", "by=b4"]);
+    let left = log.lines(&["replacing a slow bookie in an open ledger", "slow=b1", "by=b4"]);
     assert_eq!(left.len(), 1, "who left for whom: {left:?}");
     assert_eq!(log.lines(&["GM-3020"]).len(), 1, "one line for one verdict, however long it stands");
     assert_eq!((view.fragments.len(), writing.placement.slow_verdicts()), (2, 1), "no flapping");

@@ -6,18 +6,19 @@ mod client;
 mod health;
 mod publish_order;
 mod rates;
+mod stats;
 mod unloaded_topics;
 
-use crate::admin::Admin;
-use crate::namespace::Policies;
-use crate::rest::api::BrokerApi as _;
-use crate::rest::stats::TopicStats;
 use crate::{Broker, Config, Deps};
 use client::Client;
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
 use geminga_bookie_client::memory::{Faults, MemoryBookies};
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::BookieRef;
+use geminga_broker_core::namespace::Policies;
+use geminga_broker_core::testing::TestCore;
+use geminga_broker_http::stats::TopicStats;
+use geminga_broker_http::{Backend, BrokerApi as _};
 use geminga_common::clock::{Clock, Mono, SystemClock};
 use geminga_common::ids::BookieId;
 use geminga_common::metadata::keys::Keys;
@@ -80,8 +81,8 @@ impl MetadataStore for FailingStore {
 }
 
 struct Server {
-    broker: Arc<Broker>,
-    admin: Admin,
+    admin: Backend,
+    metadata: Arc<dyn MetadataStore>,
     address: SocketAddr,
     bookies: MemoryBookies,
     switches: Arc<Switches>,
@@ -109,7 +110,7 @@ impl Server {
             rng: Rng::seeded(1),
             tasks: tasks.clone(),
         });
-        let mut deps = Deps::alone(metadata, Arc::new(ledgers), &tasks, "127.0.0.1:1").await;
+        let mut deps = Deps::alone(metadata.clone(), Arc::new(ledgers), &tasks, "127.0.0.1:1").await;
         deps.clock = Arc::new(JumpingClock(deps.clock, switches.clone()));
         let switch = switches.clone();
         deps.narrowest = Arc::new(move || {
@@ -121,7 +122,13 @@ impl Server {
         let pulsar = listen().await;
         let address = pulsar.local_addr().unwrap();
         broker.serve(pulsar, listen().await, geminga_common::connections::ConnectionLimits::NONE);
-        Self { admin: Admin(broker.clone()), broker, address, bookies, switches }
+        Self {
+            admin: Backend(TestCore::new(broker.core.clone()).admin),
+            metadata,
+            address,
+            bookies,
+            switches,
+        }
     }
 
     /// A connection that announces this client version.
@@ -138,7 +145,7 @@ impl Server {
             change(policies);
             Ok(())
         };
-        self.broker.namespaces.update_policies(topic().namespace(), change).await.unwrap();
+        self.admin.0.namespaces().update_policies(topic().namespace(), change).await.unwrap();
     }
 
     async fn stats(&self) -> TopicStats {

@@ -3,8 +3,8 @@
 use super::client::Event::{Disconnected, ProducerClosed, Receipt, SendError};
 use super::client::{CPP, GO, JAVA, send_frame};
 use super::*;
-use crate::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
 use geminga_bookie_client::rpc::AddError;
+use geminga_broker_core::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
 use geminga_proto::pulsar::ServerError;
 use geminga_proto::pulsar::command_subscribe::SubType;
 
@@ -127,8 +127,9 @@ async fn a_producer_gets_its_receipts_before_a_quota_or_an_unload_closes_it() {
             server.set_policies(set).await;
             eventually("the quota acts", async || server.stats().await.publish_wait_reason.is_some()).await;
         } else {
-            let topic = server.broker.topic_if_loaded(&topic()).unwrap();
-            topic.put(crate::topic::messages::Message::Unload(crate::topic::Reply::new(drop)));
+            let topic = server.admin.0.loaded_topic(&topic()).unwrap();
+            // The request is sent at once; its result is not awaited.
+            drop(topic.admin(geminga_broker_core::topic::AdminRequest::Unload));
         }
         server.bookie(|faults| faults.hold_answers = false);
         server.bookies.release(&server.bookies.refs()[0].id);

@@ -2,7 +2,7 @@
 
 use super::client::JAVA;
 use super::*;
-use crate::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
+use geminga_broker_core::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy};
 use geminga_proto::pulsar::ServerError;
 use geminga_proto::pulsar::command_subscribe::SubType;
 
@@ -29,8 +29,8 @@ fn one_hour_quota(policies: &mut Policies, policy: QuotaPolicy) {
 }
 
 async fn scan_loads_topic(server: &Server) -> bool {
-    server.broker.wake_dormant().await.unwrap();
-    server.broker.topic_if_loaded(&topic()).is_some()
+    server.admin.0.scan_unloaded_topics().await.unwrap();
+    server.admin.0.loaded_topic(&topic()).is_some()
 }
 
 #[tokio::test]

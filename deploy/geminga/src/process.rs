@@ -107,11 +107,14 @@ pub(crate) fn start_log(directives: &str) -> anyhow::Result<()> {
 }
 
 /// The crates whose names targets of log directives begin with.
-const PARTS: [&str; 7] = [
+const PARTS: &[&str] = &[
     "geminga",
     "geminga_bookie",
     "geminga_bookie_client",
     "geminga_broker",
+    "geminga_broker_core",
+    "geminga_broker_http",
+    "geminga_broker_pulsar",
     "geminga_broker_storage",
     "geminga_common",
     "geminga_offload",
@@ -253,7 +256,7 @@ pub(crate) fn addresses(
     http: &TcpListener,
     advertised: &str,
 ) -> anyhow::Result<Addresses> {
-    Ok(Addresses::new(pulsar.local_addr()?, http.local_addr()?, advertised))
+    Ok(geminga_broker::advertised_addresses(pulsar.local_addr()?, http.local_addr()?, advertised))
 }
 
 /// SIGTERM and SIGINT.

@@ -7,7 +7,7 @@
 use crate::alloc::bounded;
 use arbitrary::Unstructured;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use geminga_broker::rest::fuzz::show;
+use geminga_broker::http::fuzz::show;
 use geminga_proto::batch::BatchIter;
 use geminga_proto::broker_entry::BrokerEntry;
 use geminga_proto::decode::DecodeError;

@@ -4,7 +4,7 @@
 //! is undone exactly; a key gives the name it was made of, and keys of different names differ.
 
 use crate::alloc::bounded;
-use geminga_broker::rest::fuzz::path_names;
+use geminga_broker::http::fuzz::path_names;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::names::{
     Bundle, BundleRange, Bundles, Domain, NamespaceName, SubscriptionName, TenantName, TopicName,
@@ -100,7 +100,8 @@ fn foreign_key(text: &str) {
         let _log = keys.bundle_of_cursor_log_key(&key);
         let _bookies =
             (keys.bookie_of_key(&key), keys.live_bookie_of_key(&key), keys.live_broker_of_key(&key));
-        let _ledgers = (keys.ledger_of_key(&key), keys.tombstone_of_key(&key), keys.former_holder_of_key(&key));
+        let _ledgers =
+            (keys.ledger_of_key(&key), keys.tombstone_of_key(&key), keys.former_holder_of_key(&key));
         let _setting = keys.cfg_of_key(&key);
     }
 }

@@ -98,7 +98,7 @@ fn refusal(bytes: &[u8]) {
 
 /// A word of a newer version comes back as one that is not known.
 fn settled(text: &str) -> String {
-    text.replace("the bookie answered a word of a newer version", "the bookie does not know")
+    text.replace("unrecognized error code from the bookie", "the bookie reported an unknown outcome")
 }
 
 fn replicate(bytes: &[u8]) {

@@ -60,22 +60,22 @@ async fn an_idle_topic_replaces_a_wiped_member_and_closes_the_ledger_for_repair(
     assert_eq!(owner.ml.stats().rolls_for_repair, 1);
     let closed = ledger_record(&rig, p[0].ledger).await.expect("kept for the repairer").closed().unwrap();
     assert_eq!((closed.repair.len(), closed.repair[0].slot, closed.repair[0].last), (1, 1, Some(EntryId(3))));
-    assert_eq!(stored_segments(&rig,).await, [closed], "the topic record says the same");
+    assert_eq!(rig.stored_segments().await, [closed], "the topic record says the same");
     owner.append(4..8).await;
     let first = owner.ml.first_position();
     assert_entries(&owner.read_all(first).await, 0, 8);
 }
 
-async fn stored_segments(rig: &Rig) -> Vec<ClosedLedger> {
-    let topic = TopicName::parse("persistent://public/default/story").unwrap();
-    let stored = rig.meta.inner.get(&rig.deps.keys.topic(&topic)).await.unwrap().unwrap();
-    let (state, _) = record::decode(&stored.value).unwrap();
-    state.segments().iter().map(|s| s.ledger().clone()).collect()
+impl Rig {
+    async fn stored_segments(&self) -> Vec<ClosedLedger> {
+        let topic = TopicName::parse("persistent://public/default/story").unwrap();
+        let stored = self.meta.inner.get(&self.deps.keys.topic(&topic)).await.unwrap().unwrap();
+        let (state, _) = record::decode(&stored.value).unwrap();
+        state.segments().iter().map(|s| s.ledger().clone()).collect()
+    }
 }
 
-// The writer readmits a failed bookie after one second of tokio time, even if it is still down. Pausing that
-// clock keeps the first wait, 300 ticks of 2 ms, below one second on a busy machine.
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_ledger_degraded_while_a_bookie_was_away_closes_once_it_is_back_and_not_before() {
     let rig = Rig::new(small());
     let mut owner = rig.open().await;
@@ -86,7 +86,7 @@ async fn a_ledger_degraded_while_a_bookie_was_away_closes_once_it_is_back_and_no
     owner.quiet(Duration::from_secs(30)).await;
     assert!(owner.ml.has_open_ledger(), "the next one would lack the same bookie");
     rig.bookies.faults(&away, |f| f.down = false);
-    // Wait for the readmission.
+    // Readmission waits a second or two of real time, more where the machine is busy.
     for _ in 0..3000 {
         owner.quiet(Duration::from_millis(500)).await;
         if !owner.ml.has_open_ledger() {
@@ -96,7 +96,7 @@ async fn a_ledger_degraded_while_a_bookie_was_away_closes_once_it_is_back_and_no
     }
     assert!(!owner.ml.has_open_ledger());
     assert_eq!(owner.ml.stats().rolls_for_repair, 1);
-    let [closed] = &stored_segments(&rig).await[..] else { panic!() };
+    let [closed] = &rig.stored_segments().await[..] else { panic!() };
     assert!(closed.fragments.last().unwrap().vacant().is_empty());
     assert_eq!((closed.repair[0].first, closed.repair[0].slot), (EntryId(2), 2));
 }

@@ -9,10 +9,12 @@ async fn put_owner(rig: &Rig, value: &'static str) {
     rig.meta.inner.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
 }
 
-fn owned_by(rig: &Rig, value: &'static str, epoch: u64) -> Rig {
-    let guard = vec![Compare::ValueIs("owner".into(), value.into())];
-    let deps = Deps { guard, owner_epoch: OwnerEpoch(epoch), ..rig.deps.clone() };
-    Rig { deps, meta: rig.meta.clone(), clock: rig.clock.clone(), bookies: rig.bookies.clone() }
+impl Rig {
+    fn owned_by(&self, value: &'static str, epoch: u64) -> Rig {
+        let guard = vec![Compare::ValueIs("owner".into(), value.into())];
+        let deps = Deps { guard, owner_epoch: OwnerEpoch(epoch), ..self.deps.clone() };
+        Rig { deps, meta: self.meta.clone(), clock: self.clock.clone(), bookies: self.bookies.clone() }
+    }
 }
 
 /// Runs an owner until it is poisoned. Returns the number of acknowledged entries and the reason.
@@ -35,7 +37,7 @@ async fn run_until_poisoned(owner: &mut Owner) -> (usize, PoisonReason) {
 async fn a_former_owner_cannot_roll_over() {
     let rig = Rig::new(small());
     put_owner(&rig, "A").await;
-    let mut a = owned_by(&rig, "A", 1).open().await;
+    let mut a = rig.owned_by("A", 1).open().await;
     a.append(0..5).await;
     put_owner(&rig, "B").await;
     // A is not fenced. Appends to its open ledger are valid, but it must not create another ledger.
@@ -43,7 +45,7 @@ async fn a_former_owner_cannot_roll_over() {
     let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!(reason, PoisonReason::RecordLost);
     assert_eq!(acked, 5, "one ledger of 10 entries takes 5 more and no other follows");
-    let mut b = owned_by(&rig, "B", 2).open().await;
+    let mut b = rig.owned_by("B", 2).open().await;
     let first = b.ml.first_position();
     assert_entries(&b.read_all(first).await, 0, 10);
 }
@@ -52,11 +54,11 @@ async fn a_former_owner_cannot_roll_over() {
 async fn of_two_owners_only_the_one_that_fenced_gets_acknowledgements() {
     let rig = Rig::new(Config { roll_entries: 1000, ..small() });
     put_owner(&rig, "A").await;
-    let mut a = owned_by(&rig, "A", 1).open().await;
+    let mut a = rig.owned_by("A", 1).open().await;
     a.append(0..5).await;
     // A is paused; its lease lapses; B takes the bundle and the topic.
     put_owner(&rig, "B").await;
-    let mut b = owned_by(&rig, "B", 2).open().await;
+    let mut b = rig.owned_by("B", 2).open().await;
     let between = b.append(5..8).await;
     // A resumes and still believes that it is the owner.
     a.send(100..110);
@@ -70,7 +72,7 @@ async fn of_two_owners_only_the_one_that_fenced_gets_acknowledgements() {
     // Opening the topic with A's old epoch fails.
     let (tx, _mailbox) = mpsc::channel(10);
     let events: Events = Arc::new(move |event| drop(tx.try_send(event)));
-    let stale = owned_by(&rig, "A", 1).deps;
+    let stale = rig.owned_by("A", 1).deps;
     let again = ManagedLedger::open(stale, a.ml.topic().clone(), CreateMode::MustExist, events).await;
     assert_eq!(again.err(), Some(OpenError::NotOwner));
 }

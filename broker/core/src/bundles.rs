@@ -1,0 +1,39 @@
+//! Maps topics to bundles, and bundles to their owners.
+
+use crate::error::TopicError;
+use crate::namespace::Namespaces;
+use crate::namespace::ownership::{Grant, Ownership, Place, Undecided};
+use geminga_common::error::Code;
+use geminga_common::names::{self, Bundle, TopicName};
+
+#[derive(Clone)]
+pub(crate) struct Bundles {
+    pub(crate) namespaces: Namespaces,
+    pub(crate) ownership: Ownership,
+}
+
+impl Bundles {
+    pub(crate) fn bundle_of(&self, name: &TopicName) -> Result<Bundle, TopicError> {
+        let policies = self.namespaces.policies(name.namespace());
+        let policies = policies.ok_or_else(|| TopicError::NamespaceNotFound(name.clone()))?;
+        let bundles = policies.bundles.bounds().and_then(|bounds| names::Bundles::from_bounds(bounds).ok());
+        let corrupt = || format!("the bundle boundaries of {} are corrupt", name.namespace());
+        Ok(bundles.ok_or_else(|| TopicError::Metadata(Code::RECORD_UNREADABLE, corrupt()))?.bundle_of(name))
+    }
+
+    /// Finds the owner of a topic's bundle. This broker acquires a bundle that has none.
+    pub(crate) async fn owner(&self, name: &TopicName) -> Result<Place, TopicError> {
+        self.ownership.resolve(&self.bundle_of(name)?).await.map_err(|error| match error {
+            Undecided::NoSession => TopicError::NotReady,
+            Undecided::Metadata(reason) => TopicError::Metadata(Code::METADATA_UNAVAILABLE, reason),
+        })
+    }
+
+    /// Like [`Self::owner`], but fails if another broker is the owner.
+    pub(crate) async fn grant(&self, name: &TopicName) -> Result<Grant, TopicError> {
+        match self.owner(name).await? {
+            Place::Mine(grant) => Ok(grant),
+            Place::Other(member) => Err(TopicError::NotOwner(Box::new(member))),
+        }
+    }
+}

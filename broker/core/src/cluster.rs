@@ -1,0 +1,108 @@
+//! The cluster as this broker sees it: brokers, bookies, placement and repair.
+
+use crate::deps::{Addresses, Deps};
+use crate::namespace::NamespaceError;
+use crate::namespace::ownership::Member;
+use crate::storage::Storage;
+use geminga_bookie_client::placement::Figures as PlacementFigures;
+use geminga_broker_storage::repair;
+use geminga_common::metadata::list_all;
+use std::sync::Arc;
+
+/// Answers questions about the cluster.
+pub struct Cluster {
+    storage: Arc<Storage>,
+    addresses: Addresses,
+    member: Member,
+    boot: u64,
+    /// Shown if no bookie is registered, as in a standalone server.
+    default_bookies: Vec<String>,
+    repair: Option<repair::Means>,
+    repair_status: Arc<repair::Status>,
+}
+
+impl Cluster {
+    pub(crate) fn new(storage: Arc<Storage>, deps: &Deps) -> Self {
+        Self {
+            storage,
+            member: deps.addresses.member(),
+            addresses: deps.addresses.clone(),
+            boot: deps.boot,
+            default_bookies: deps.bookies.clone(),
+            repair: deps.repair.clone(),
+            repair_status: Arc::default(),
+        }
+    }
+
+    /// Joins the election of the broker that repairs ledgers.
+    pub(crate) fn start_repair(&self) {
+        let Some(means) = self.repair.clone() else { return };
+        let deps = repair::Deps {
+            means,
+            clock: self.storage.clock.clone(),
+            metadata: self.storage.gated.clone(),
+            keys: self.storage.keys.clone(),
+            session: self.storage.lease.clone(),
+            member: self.member.id.clone(),
+            process: self.boot,
+            status: self.repair_status.clone(),
+        };
+        repair::Controller::start(deps, &self.storage.tasks);
+    }
+
+    /// This broker's addresses.
+    #[must_use]
+    pub fn addresses(&self) -> &Addresses {
+        &self.addresses
+    }
+
+    /// This broker.
+    #[must_use]
+    pub fn member(&self) -> &Member {
+        &self.member
+    }
+
+    /// The live brokers, always including this one.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read.
+    pub async fn live_members(&self) -> Result<Vec<Member>, NamespaceError> {
+        let live = list_all(&*self.storage.metadata, &self.storage.keys.live_brokers_prefix()).await?;
+        let mut members: Vec<Member> =
+            live.iter().filter_map(|record| Member::decode(&record.value).ok()).collect();
+        if !members.contains(&self.member) {
+            members.push(self.member.clone());
+        }
+        Ok(members)
+    }
+
+    /// The names of the registered bookies.
+    pub async fn bookies(&self) -> Vec<String> {
+        let keys = &self.storage.keys;
+        let records =
+            self.storage.metadata.list(&keys.bookies_prefix(), None, 1000).await.unwrap_or_default();
+        let ids = records.iter().filter_map(|record| keys.bookie_of_key(&record.key));
+        let names: Vec<String> = ids.map(|id| id.to_string()).collect();
+        if names.is_empty() { self.default_bookies.clone() } else { names }
+    }
+
+    /// Placement stats; `None` with a single bookie.
+    #[must_use]
+    pub fn placement(&self) -> Option<PlacementFigures> {
+        let placement = &self.repair.as_ref()?.placement;
+        Some(PlacementFigures { degraded: placement.degraded(), slow_verdicts: placement.slow_verdicts() })
+    }
+
+    /// Repair stats of this broker; `None` with a single bookie.
+    #[must_use]
+    pub fn repairs(&self) -> Option<repair::Figures> {
+        self.repair.as_ref().map(|_| self.repair_status.figures())
+    }
+
+    /// Like [`Self::repairs`], but checked against the bookies and the metadata store now.
+    pub async fn audit_repairs(&self) -> Option<repair::Figures> {
+        let rpc = &*self.repair.as_ref()?.rpc;
+        let audit = repair::RollCall { rpc, metadata: &*self.storage.metadata, keys: &self.storage.keys };
+        Some(audit.of(&self.repair_status).await)
+    }
+}

@@ -1,0 +1,182 @@
+//! Assembles the parts of the core, starts them and drains them.
+
+use crate::auth::Authorizer;
+use crate::bundles::Bundles;
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::deps::{Addresses, Deps, Full, Plugins};
+use crate::health::HealthCheck;
+use crate::maintenance;
+use crate::namespace::ownership::{self, Ownership};
+use crate::namespace::{Defaults, NamespaceError, Namespaces};
+use crate::policies::PolicyResolver;
+use crate::schema::SchemaRegistry;
+use crate::size_limits::SizeLimits;
+use crate::storage::Storage;
+use crate::topic::context::TopicContext;
+use crate::topics::Topics;
+use geminga_bookie_client::registry::Registry;
+use geminga_bookie_client::registry::absence::Patience;
+use geminga_common::budget::Budget;
+use geminga_common::clock::Clock;
+use geminga_common::rng::Rng;
+use geminga_common::tasks::TaskGroup;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+/// The version that the broker reports: the Pulsar release whose behaviour it offers.
+pub const SERVER_VERSION: &str = "Pulsar Server Geminga-4.2.4";
+
+/// The time allowed for revoking the lease at shutdown.
+const LEASE_END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The core of a broker. Its public methods give no access to topics or metadata; open a [`crate::Session`] for that.
+pub struct Core {
+    pub(crate) topics: Arc<Topics>,
+    pub(crate) schemas: SchemaRegistry,
+    pub(crate) cluster: Cluster,
+    pub(crate) health: HealthCheck,
+    pub(crate) authorizer: Arc<dyn Authorizer>,
+    pub(crate) is_disk_full: Full,
+    publish_budget: Budget,
+    size_limits: SizeLimits,
+    in_cluster: bool,
+    /// Notified when a bookie has returned or was decommissioned, so that waiting ledger deletions can finish.
+    bookies_settled: Arc<Notify>,
+}
+
+impl Core {
+    /// Loads the namespaces and starts to follow bundle ownership.
+    ///
+    /// # Errors
+    /// The metadata store cannot be read or written.
+    pub async fn start(config: Config, deps: Deps, plugins: Plugins) -> Result<Arc<Self>, NamespaceError> {
+        let namespaces =
+            Namespaces::start(deps.metadata.clone(), Defaults::of_cluster(&config.cluster), &deps.tasks)
+                .await?;
+        namespaces.bootstrap().await?;
+        let storage = Arc::new(Storage::new(&config, &deps));
+        let ownership_deps = ownership::Deps {
+            metadata: deps.metadata.clone(),
+            keys: storage.keys.clone(),
+            member: deps.addresses.member(),
+            process: deps.boot,
+            session: deps.session.clone(),
+            rng: Rng::from_system(),
+        };
+        let (ownership, lost) = Ownership::start(ownership_deps, &deps.tasks);
+        let context = Arc::new(TopicContext {
+            clock: deps.clock.clone(),
+            tasks: deps.tasks.clone(),
+            draining: CancellationToken::new(),
+            policies: PolicyResolver::new(namespaces.clone(), &config, deps.tier.as_deref()),
+            formats: plugins.formats,
+            tier: deps.tier.clone(),
+            disk_full: Default::default(),
+            publish_latency: Default::default(),
+            boot: deps.boot,
+            ids: AtomicU64::new(1),
+            config: config.clone(),
+        });
+        let topics = Topics::new(context, storage.clone(), Bundles { namespaces, ownership });
+        maintenance::follow_changes(&topics, lost);
+        Ok(Arc::new(Self {
+            topics,
+            schemas: SchemaRegistry::new(deps.metadata.clone(), &config.cluster),
+            cluster: Cluster::new(storage.clone(), &deps),
+            health: HealthCheck::new(storage),
+            authorizer: plugins.authorizer,
+            is_disk_full: deps.full,
+            publish_budget: Budget::new(config.publish_budget.0),
+            size_limits: SizeLimits::new(deps.narrowest, config.max_message()),
+            in_cluster: deps.in_cluster,
+            bookies_settled: Arc::default(),
+        }))
+    }
+
+    /// Starts the background tasks: recovery of unowned bundles, repair, deletion and policies of unloaded topics.
+    pub fn start_maintenance(&self) {
+        maintenance::start(&self.topics, self.in_cluster, self.bookies_settled.clone());
+        self.cluster.start_repair();
+    }
+
+    /// Replaces failed bookies in open ledgers, even in idle ones, and closes ledgers that may need repair.
+    pub fn follow_bookies(&self, registry: &Registry, timeouts: Patience) {
+        maintenance::follow_bookies(&self.topics, registry, timeouts, self.bookies_settled.clone());
+    }
+
+    /// Unloads all topics and closes the cursor logs, then ends the lease so that other brokers can take over at once.
+    /// Returns `false` if the first part did not finish within `limit`.
+    pub async fn drain(&self, limit: Duration) -> bool {
+        let topics = &self.topics;
+        topics.context.draining.cancel();
+        let unload = async {
+            for handle in topics.loaded() {
+                handle.unload().await;
+            }
+            topics.cursor_logs.close_all().await;
+        };
+        let in_time = tokio::time::timeout(limit, unload).await.is_ok();
+        topics.cursor_logs.clear();
+        topics.bundles.ownership.release_all();
+        // Even if topics are late: while the lease exists, other brokers send all clients of its bundles here.
+        if tokio::time::timeout(LEASE_END_TIMEOUT, topics.storage.lease.end()).await.is_err() {
+            tracing::warn!("the metadata store did not revoke the lease in time; it will expire by itself");
+        }
+        in_time
+    }
+
+    /// Whether [`Self::drain`] has been called.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.topics.context.draining.is_cancelled()
+    }
+
+    /// The broker's settings.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.topics.context.config
+    }
+
+    /// The URLs under which clients reach this broker.
+    #[must_use]
+    pub fn addresses(&self) -> &Addresses {
+        self.cluster.addresses()
+    }
+
+    /// The broker's clock.
+    #[must_use]
+    pub fn clock(&self) -> &Arc<dyn Clock> {
+        &self.topics.context.clock
+    }
+
+    /// The group in which the broker's tasks run.
+    #[must_use]
+    pub fn tasks(&self) -> &TaskGroup {
+        &self.topics.context.tasks
+    }
+
+    /// Returns a number that is unique within this process, such as for [`crate::topic::Client::id`].
+    #[must_use]
+    pub fn next_id(&self) -> u64 {
+        self.topics.context.next_id()
+    }
+
+    /// Limits the bytes that wait for storage, over all connections and protocols.
+    #[must_use]
+    pub fn publish_budget(&self) -> &Budget {
+        &self.publish_budget
+    }
+
+    /// The limits on message size.
+    #[must_use]
+    pub fn size_limits(&self) -> &SizeLimits {
+        &self.size_limits
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,128 @@
+//! The dependencies of a broker. All access to the outside world is passed in here.
+
+use crate::auth::{AllowAll, Authorizer};
+use crate::format::EntryFormats;
+use crate::namespace::ownership::Member;
+use geminga_bookie_client::ledgers::Ledgers;
+use geminga_common::clock::Clock;
+use geminga_common::ids::BookieId;
+use geminga_common::lane::Lane;
+use geminga_common::metadata::MetadataStore;
+use geminga_common::metadata::session::Session;
+use geminga_common::tasks::TaskGroup;
+use geminga_offload::Tier;
+use std::sync::Arc;
+
+/// The dependencies of a broker.
+pub struct Deps {
+    /// The source of time.
+    pub clock: Arc<dyn Clock>,
+    /// The cluster's metadata store.
+    pub metadata: Arc<dyn MetadataStore>,
+    /// The address of that store, for the REST API to show.
+    pub metadata_url: String,
+    /// The process's lease in the metadata store. The broker ends it after draining.
+    pub session: Session,
+    /// The ledger client. It must write metadata through a [`crate::namespace::ownership::GatedStore`].
+    pub ledgers: Arc<dyn Ledgers>,
+    /// The group in which all tasks are spawned.
+    pub tasks: TaskGroup,
+    /// Low-priority threads that write to consumers that are far behind.
+    pub catch_up: Lane,
+    /// Bookie names to show if none is registered in the metadata store.
+    pub bookies: Vec<String>,
+    /// Unique for each start of any broker in the cluster.
+    pub boot: u64,
+    /// The addresses that clients use.
+    pub addresses: Addresses,
+    /// Other brokers may share the metadata, so their bundles must be recovered when they die.
+    pub in_cluster: bool,
+    /// The dependencies of ledger repair; `None` with a single bookie.
+    pub repair: Option<geminga_broker_storage::repair::Means>,
+    /// The object store, if one is configured.
+    pub tier: Option<Arc<Tier>>,
+    /// Reports whether the bookies' disks are full.
+    pub full: Full,
+    /// Reports the bookie with the lowest entry size limit.
+    pub narrowest: Narrowest,
+}
+
+/// Returns whether no bookie has space for messages.
+pub type Full = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Returns the bookie with the lowest entry size limit and that limit in bytes, if any limit is known.
+pub type Narrowest = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
+
+/// The implementations that the core gets from the crates above it.
+pub struct Plugins {
+    /// The entry format of each protocol.
+    pub formats: EntryFormats,
+    /// Decides every request.
+    pub authorizer: Arc<dyn Authorizer>,
+}
+
+impl Default for Plugins {
+    fn default() -> Self {
+        Self { formats: EntryFormats::default(), authorizer: Arc::new(AllowAll) }
+    }
+}
+
+/// The URLs under which clients reach a broker.
+#[derive(Clone, Debug)]
+pub struct Addresses {
+    /// `pulsar://host:port`.
+    pub pulsar: String,
+    /// `http://host:port`.
+    pub http: String,
+    /// The broker listens on a loopback address.
+    pub loopback: bool,
+}
+
+impl Addresses {
+    /// The broker as a cluster member. Its id is the address of its Pulsar port.
+    #[must_use]
+    pub fn member(&self) -> Member {
+        let id = self.pulsar.trim_start_matches("pulsar://").to_owned();
+        Member { id, pulsar_url: self.pulsar.clone(), http_url: self.http.clone() }
+    }
+}
+
+#[cfg(any(test, feature = "test-util"))]
+impl Deps {
+    /// The dependencies of the only broker of a cluster, with a lease that outlives any test.
+    ///
+    /// # Panics
+    /// The store refuses the lease.
+    pub async fn alone(
+        metadata: Arc<dyn MetadataStore>,
+        ledgers: Arc<dyn Ledgers>,
+        tasks: &TaskGroup,
+        address: &str,
+    ) -> Self {
+        let clock = geminga_common::clock::SystemClock::shared();
+        let ttl = std::time::Duration::from_secs(24 * 3600);
+        let settings = geminga_common::metadata::session::Settings { ttl, keys: Vec::new() };
+        let session = Session::start(metadata.clone(), clock.clone(), settings, tasks).await;
+        Self {
+            clock,
+            metadata,
+            metadata_url: "memory:".to_owned(),
+            session: session.expect("the store grants a lease"),
+            ledgers,
+            tasks: tasks.clone(),
+            catch_up: Lane::here(),
+            bookies: Vec::new(),
+            boot: 1,
+            addresses: Addresses {
+                pulsar: format!("pulsar://{address}"),
+                http: format!("http://{address}"),
+                loopback: true,
+            },
+            in_cluster: false,
+            repair: None,
+            tier: None,
+            full: Arc::new(|| false),
+            narrowest: Arc::new(|| None),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The errors of topic operations. Each protocol maps them to its own codes.
+
+use crate::namespace::ownership::Member;
+use crate::namespace::{NamespaceError, ResolveError};
+use crate::policies::Exceeded;
+use crate::schema::SchemaError;
+use geminga_broker_storage::managed_ledger::ReadError;
+use geminga_common::error::{Code, Coded};
+use geminga_common::metadata::MetaError;
+use geminga_common::names::TopicName;
+use std::time::Duration;
+
+/// Why an operation on a topic failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TopicError {
+    /// The topic is being unloaded, or the broker is stopping. Retryable.
+    #[error("topic is not loaded on this broker right now; try again")]
+    NotReady,
+    /// Another broker owns the topic.
+    #[error("topic is served by {}; look it up again", .0.pulsar_url)]
+    NotOwner(Box<Member>),
+    /// The authorizer refused the operation.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The topic does not exist and may not be created.
+    #[error("topic {0} does not exist")]
+    NotFound(TopicName),
+    /// The partitioned topic is being deleted.
+    #[error("partitioned topic {0} is being deleted; try again when it is gone")]
+    Deleting(TopicName),
+    /// The namespace does not exist.
+    #[error("namespace of {0} does not exist")]
+    NamespaceNotFound(TopicName),
+    /// The subscription does not exist and may not be created.
+    #[error("subscription {0} does not exist")]
+    SubscriptionNotFound(String),
+    /// A connected producer has the same name.
+    #[error("producer {0} is already connected to the topic")]
+    ProducerBusy(String),
+    /// An exclusive producer is connected or waiting.
+    #[error("topic has an exclusive producer")]
+    ProducerExclusive,
+    /// A newer exclusive producer took over.
+    #[error("producer is fenced: the topic epoch has moved on")]
+    ProducerFenced,
+    /// The subscription has an exclusive consumer or consumers of another type, or a limit is reached.
+    #[error("{0}")]
+    ConsumerBusy(&'static str),
+    /// Key hash ranges are invalid or overlap.
+    #[error("{0}")]
+    ConsumerAssign(&'static str),
+    /// The topic accepts no more messages.
+    #[error("topic was terminated")]
+    Terminated,
+    /// The operation is not possible on this kind of topic or subscription.
+    #[error("{0}")]
+    NotAllowed(String),
+    /// A precondition failed, for example because clients are connected.
+    #[error("{0}")]
+    Precondition(String),
+    /// The resource already exists, or the request conflicts with the topic's state.
+    #[error("{0}")]
+    Conflict(String),
+    /// Entries could not be written or read.
+    #[error("{0}: storage: {1}")]
+    Persistence(Code, String),
+    /// The entries are permanently lost, and an operator has accepted the loss.
+    #[error("{0}")]
+    Lost(String),
+    /// The disk is full. Producers are refused for this long.
+    #[error("{}: the store's disk is full; make room, and try again in {} ms", Code::DISK_FULL, .0.as_millis())]
+    DiskFull(Duration),
+    /// Metadata could not be read or written.
+    #[error("{0}: metadata: {1}")]
+    Metadata(Code, String),
+    /// The schema is not compatible with the topic's.
+    #[error("{0}")]
+    IncompatibleSchema(String),
+    /// The topic name is invalid.
+    #[error("{0}")]
+    InvalidName(String),
+    /// The backlog exceeds a quota that blocks producers.
+    #[error("Cannot create producer on topic with backlog quota exceeded ({})", .0.name())]
+    QuotaExceeded(Exceeded),
+    /// The topic has reached its producer limit.
+    #[error("{0}")]
+    Limit(String),
+}
+
+impl TopicError {
+    pub(crate) const EXCLUSIVE_CONSUMER: Self = Self::ConsumerBusy("Exclusive consumer is already connected");
+
+    pub(crate) fn storage(error: &impl Coded) -> Self {
+        Self::Persistence(error.code(), error.to_string())
+    }
+
+    /// An accepted loss is not a storage failure, and its message already has a code.
+    pub(crate) fn read(error: &ReadError) -> Self {
+        match error {
+            ReadError::Lost(..) => Self::Lost(error.to_string()),
+            error => Self::storage(error),
+        }
+    }
+
+    pub(crate) fn metadata(error: &MetaError) -> Self {
+        Self::Metadata(error.code(), error.to_string())
+    }
+
+    pub(crate) fn namespace(name: &TopicName, error: NamespaceError) -> Self {
+        match error {
+            NamespaceError::NamespaceNotFound(_)
+            | NamespaceError::TenantNotFound(_)
+            | NamespaceError::NamespaceDeleting(_) => Self::NamespaceNotFound(name.clone()),
+            NamespaceError::TopicDeleting(topic) => Self::Deleting(topic),
+            NamespaceError::Resolve(ResolveError::NotFound(_)) => Self::NotFound(name.clone()),
+            NamespaceError::Resolve(error) => Self::NotAllowed(error.to_string()),
+            NamespaceError::TooManyTopics(_) => Self::NotAllowed(error.to_string()),
+            NamespaceError::Metadata(error) => Self::metadata(&error),
+            NamespaceError::Decode(_) => Self::Metadata(Code::RECORD_UNREADABLE, error.to_string()),
+            other => Self::Metadata(Code::CONFLICT, other.to_string()),
+        }
+    }
+
+    pub(crate) fn schema(error: SchemaError) -> Self {
+        match error {
+            SchemaError::NotFound => Self::IncompatibleSchema("the topic has no schema".to_owned()),
+            SchemaError::Incompatible(_)
+            | SchemaError::TooLarge(_)
+            | SchemaError::UnknownType(_)
+            | SchemaError::TooManyVersions => Self::IncompatibleSchema(error.to_string()),
+            SchemaError::Metadata(error) => Self::metadata(&error),
+            SchemaError::Decode(_) => Self::Metadata(Code::RECORD_UNREADABLE, error.to_string()),
+            SchemaError::Conflict => Self::Metadata(Code::CONFLICT, error.to_string()),
+        }
+    }
+}

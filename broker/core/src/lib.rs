@@ -1,0 +1,56 @@
+//! The protocol-neutral core of a broker. It knows no wire command and no socket, and keeps no durable state of its
+//! own: everything is in ledgers and metadata.
+//!
+//! Protocols, the HTTP API and internal clients all enter through a [`Session`].
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`session`], [`auth`] | the entry point, and the authorization check that each of its methods makes |
+//! | [`topic`] | the task that owns a loaded topic; the sink traits that protocols implement |
+//! | [`mod@format`] | the trait through which the core parses a protocol's entries |
+//! | [`dispatch`] | pure state machines that assign entries to consumers |
+//! | [`namespace`] | tenants, namespaces, stored policies, partition counts, bundle ownership |
+//! | [`schema`] | the schema registry |
+//! | `core` | assembles the parts; start and drain |
+//! | `topics`, `bundles`, `cursor_logs`, `storage` | loading a topic, and the things that a load needs |
+//! | `policies` | the policies in effect on a topic |
+//! | `maintenance` | background tasks |
+//! | `cluster`, `health`, `size_limits` | the state of the cluster as this broker sees it |
+
+pub mod auth;
+mod bundles;
+mod cluster;
+mod config;
+mod core;
+mod cursor_logs;
+mod deps;
+pub mod dispatch;
+mod error;
+pub mod format;
+mod health;
+pub mod iso_time;
+mod mailbox;
+mod maintenance;
+mod meter;
+pub mod namespace;
+mod policies;
+mod reply;
+pub mod schema;
+pub mod session;
+mod size_limits;
+mod storage;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+pub mod topic;
+mod topics;
+
+pub use self::core::{Core, SERVER_VERSION};
+pub use cluster::Cluster;
+pub use config::{AROUND_MESSAGE, Config, OutOfRange};
+pub use deps::{Addresses, Deps, Full, Narrowest, Plugins};
+pub use error::TopicError;
+pub use health::Unhealthy;
+pub use policies::Exceeded;
+pub use reply::Reply;
+pub use session::Session;
+pub use size_limits::SizeLimits;

@@ -1,0 +1,76 @@
+//! Reacts to bookies that fail or return: open ledgers probe a suspect bookie, and deletions that waited for one finish.
+
+use crate::storage::Storage;
+use crate::topics::Topics;
+use geminga_bookie_client::registry::View;
+use geminga_bookie_client::registry::absence::{Absence, Patience};
+use geminga_broker_storage::managed_ledger::sweep_tombstones;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// The delay of a sweep after the broker starts or a bookie returns.
+const SWEEP_DELAY: Duration = Duration::from_secs(2);
+/// The pause between two ledgers in a sweep.
+const SWEEP_PAUSE: Duration = Duration::from_millis(10);
+/// The delay of the next sweep if deletions remain.
+const SWEEP_RETRY: Duration = Duration::from_secs(600);
+
+/// Follows the bookie registry. It uses a timer only while some bookie has no lease.
+pub(super) async fn follow(
+    topics: Arc<Topics>,
+    mut views: watch::Receiver<Arc<View>>,
+    timeouts: Patience,
+    settled: Arc<Notify>,
+) {
+    let (mut absence, clock) = (Absence::new(timeouts), &topics.context.clock);
+    loop {
+        let view = views.borrow_and_update().clone();
+        let observed = absence.observe(&view, clock.mono());
+        if observed.settled {
+            settled.notify_one();
+        }
+        if !observed.suspects.is_empty() {
+            let suspects = Arc::new(observed.suspects);
+            tracing::info!(
+                ?suspects,
+                "bookies seem to have failed or lost data; open ledgers are probing them"
+            );
+            topics.loaded().iter().for_each(|topic| topic.probe_bookies(suspects.clone()));
+            topics.cursor_logs.opened().iter().for_each(|log| log.probe(suspects.clone()));
+        }
+        let wait = observed.again.map(|at| at.saturating_sub(clock.mono()));
+        tokio::select! {
+            biased;
+            changed = views.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+        }
+    }
+}
+
+/// Finishes ledger deletions that were interrupted, or that a bookie did not answer. A tombstone is all that this
+/// needs, so any broker may do it.
+pub(super) async fn finish_deletions(storage: Arc<Storage>, bookies_settled: Arc<Notify>) {
+    let deps = storage.unowned_deps();
+    let mut wait = Some(SWEEP_DELAY);
+    loop {
+        wait = tokio::select! {
+            biased;
+            () = bookies_settled.notified() => Some(SWEEP_DELAY),
+            () = storage.tombstones_left.notified(), if wait.is_none() => Some(SWEEP_RETRY),
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {
+                match sweep_tombstones(&deps, SWEEP_PAUSE).await {
+                    Ok(0) => None,
+                    Ok(left) => {
+                        tracing::info!(left, "ledger deletions are waiting for unreachable bookies");
+                        Some(SWEEP_RETRY)
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot list deleted ledgers; retrying later");
+                        Some(SWEEP_RETRY)
+                    }
+                }
+            }
+        };
+    }
+}

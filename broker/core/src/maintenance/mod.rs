@@ -1,0 +1,78 @@
+//! The background tasks of a broker.
+//!
+//! | Module | Task |
+//! |---|---|
+//! | `changes` | passes lost bundles and changed policies on to loaded topics |
+//! | `orphans` | recovers the topics and cursor logs that a dead broker left open |
+//! | `bookies` | reacts to bookies that fail or return, and finishes ledger deletions |
+//! | `dead_ids` | lets bookies forget deleted ledgers |
+//! | `object_store` | deletes objects that no topic refers to |
+//! | `unloaded_topics` | applies policies to topics that are not loaded |
+
+mod bookies;
+mod changes;
+mod dead_ids;
+mod object_store;
+mod orphans;
+pub(crate) mod unloaded_topics;
+
+use crate::topics::Topics;
+use geminga_bookie_client::registry::Registry;
+use geminga_bookie_client::registry::absence::Patience;
+use geminga_common::names::Bundle;
+use geminga_common::tasks::OnFailure;
+use std::sync::Arc;
+use tokio::sync::{Notify, mpsc};
+use tokio_util::sync::CancellationToken;
+
+/// Starts the tasks without which loaded topics would be wrong.
+pub(crate) fn follow_changes(topics: &Arc<Topics>, lost: mpsc::Receiver<Bundle>) {
+    let stop = topics.context.tasks.token();
+    spawn(topics, "lost bundles", OnFailure::StopProcess, &stop, changes::lost_bundles(topics.clone(), lost));
+    spawn(topics, "policy changes", OnFailure::StopProcess, &stop, changes::policies(topics.clone()));
+}
+
+pub(crate) fn follow_bookies(
+    topics: &Arc<Topics>,
+    registry: &Registry,
+    timeouts: Patience,
+    settled: Arc<Notify>,
+) {
+    let follow = bookies::follow(topics.clone(), registry.subscribe(), timeouts, settled);
+    spawn(topics, "follow bookies", OnFailure::StopProcess, &topics.context.tasks.token(), follow);
+}
+
+pub(crate) fn start(topics: &Arc<Topics>, in_cluster: bool, bookies_settled: Arc<Notify>) {
+    let (storage, log) = (|| topics.storage.clone(), OnFailure::Log);
+    let (stop, draining) = (&topics.context.tasks.token(), &topics.context.draining);
+    spawn(
+        topics,
+        "finish ledger deletions",
+        log,
+        stop,
+        bookies::finish_deletions(storage(), bookies_settled),
+    );
+    spawn(topics, "dead ledger ids", log, stop, dead_ids::raise_periodically(storage()));
+    match topics.context.tier.clone() {
+        Some(tier) => {
+            spawn(topics, "sweep the object store", log, stop, object_store::sweep(storage(), tier))
+        }
+        None => spawn(topics, "find offloaded ledgers", log, stop, object_store::warn_if_needed(storage())),
+    }
+    spawn(topics, "unloaded topics", log, draining, unloaded_topics::scan_periodically(topics.clone()));
+    spawn(topics, "orphans", log, draining, orphans::recover(topics.clone(), in_cluster));
+}
+
+/// Runs `work` until it ends or `stop` is cancelled.
+fn spawn(
+    topics: &Topics,
+    name: &'static str,
+    on_failure: OnFailure,
+    stop: &CancellationToken,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let stop = stop.clone();
+    topics.context.tasks.spawn(name, on_failure, async move {
+        stop.run_until_cancelled(work).await;
+    });
+}

@@ -1,0 +1,74 @@
+//! Background work on the object store.
+
+use crate::storage::Storage;
+use geminga_broker_storage::managed_ledger::record;
+use geminga_common::error::Code;
+use geminga_common::metadata::MetaError;
+use geminga_offload::Tier;
+use geminga_offload::identity::Recorded;
+use std::sync::Arc;
+
+/// Topic records read at a time.
+const PAGE: usize = 1000;
+
+/// Periodically deletes the objects of ledgers that have left their topics.
+pub(super) async fn sweep(storage: Arc<Storage>, tier: Arc<Tier>) {
+    loop {
+        tokio::time::sleep(tier.config.sweep_interval()).await;
+        match tier.sweep(&*storage.gated, &storage.keys).await {
+            Ok(swept) if swept.removed + swept.failed > 0 => {
+                tracing::info!(swept.removed, swept.failed, swept.waiting, "object store swept");
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "cannot list the objects that are due for deletion"),
+        }
+    }
+}
+
+/// For a broker without an object store: warns if the cluster has offloaded ledgers. In a cluster that has never
+/// offloaded, this costs one metadata read.
+pub(super) async fn warn_if_needed(storage: Arc<Storage>) {
+    match count_offloaded(&storage).await {
+        Ok(found) if found.ledgers == 0 => {}
+        Ok(found) => tracing::warn!(
+            code = %Code::OBJECT_STORE_NOT_CONFIGURED,
+            found.topics,
+            found.ledgers,
+            found.only_there,
+            store = found.store,
+            "ledgers are in an object store and offload.url is not set here, so those without bookie copies cannot be \
+             read. Set it to that store."
+        ),
+        Err(error) => tracing::debug!(%error, "cannot check for offloaded ledgers"),
+    }
+}
+
+#[derive(Default)]
+struct Offloaded {
+    topics: usize,
+    ledgers: usize,
+    /// Ledgers without bookie copies.
+    only_there: usize,
+    /// The name of the store when it was last used.
+    store: String,
+}
+
+async fn count_offloaded(storage: &Storage) -> Result<Offloaded, MetaError> {
+    let mut found = Offloaded::default();
+    let Some(identity) = storage.metadata.get(&storage.keys.object_store()).await? else { return Ok(found) };
+    found.store =
+        Recorded::decode(&identity.value).map_or_else(|error| error.to_string(), |known| known.place);
+    let (prefix, mut after) = (storage.keys.all_topics_prefix(), None::<String>);
+    loop {
+        let page = storage.metadata.list(&prefix, after.as_deref(), PAGE).await?;
+        let Some(last) = page.last() else { return Ok(found) };
+        after = Some(last.key.clone());
+        // A corrupt record is reported when its topic is loaded.
+        for (state, _) in page.iter().filter_map(|stored| record::decode(&stored.value).ok()) {
+            let offloaded = || state.segments().iter().filter(|segment| segment.offload.object().is_some());
+            found.topics += usize::from(offloaded().next().is_some());
+            found.ledgers += offloaded().count();
+            found.only_there += offloaded().filter(|segment| !segment.offload.on_bookies()).count();
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Recovers the topics and cursor logs that a dead broker left open, so that their ledgers are closed and can be
+//! repaired even if no client asks for them.
+
+use crate::error::TopicError;
+use crate::namespace::ownership::Place;
+use crate::namespace::ownership::orphans::{Orphan, Sweep};
+use crate::topics::Topics;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use geminga_common::metadata::session::Standing;
+use geminga_common::names::TopicName;
+use geminga_common::retry::Backoff;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// The time between scans. A broker's death is noticed after its lease plus at most this time.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// Recoveries that run at the same time, over all bundles.
+const CONCURRENCY: usize = 8;
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
+
+/// Scans once, or with `repeat` forever. A bundle whose recovery is stuck delays no other.
+pub(super) async fn recover(topics: Arc<Topics>, repeat: bool) {
+    let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
+    let (mut sweep, permits) = (Sweep::default(), Semaphore::new(CONCURRENCY));
+    let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
+    loop {
+        if ownership.standing() == Standing::Held {
+            let found = sweep.look(&*storage.metadata, &storage.keys, &ownership.member().id).await;
+            let found = found.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot scan for bundles without an owner");
+                Vec::new()
+            });
+            for orphan in found.into_iter().filter(|orphan| busy.insert(orphan.bundle.clone())) {
+                let (topics, permits) = (&topics, &permits);
+                running.push(async move {
+                    recover_bundle(topics, &orphan, permits).await;
+                    orphan.bundle
+                });
+            }
+        }
+        let next = tokio::time::Instant::now() + INTERVAL;
+        loop {
+            if !repeat && running.is_empty() {
+                return;
+            }
+            tokio::select! {
+                Some(bundle) = running.next(), if !running.is_empty() => drop(busy.remove(&bundle)),
+                () = tokio::time::sleep_until(next), if repeat => break,
+            }
+        }
+    }
+}
+
+async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semaphore) {
+    let bundle = &orphan.bundle;
+    tracing::info!(%bundle, topics = orphan.topics.len(), "recovering ledgers that the previous owner left open");
+    let grant = match topics.bundles.ownership.resolve(bundle).await {
+        Ok(Place::Mine(grant)) => grant,
+        Ok(Place::Other(_)) => return,
+        Err(error) => return tracing::warn!(%bundle, %error, "cannot acquire the bundle yet"),
+    };
+    let permit = permits.acquire().await;
+    if let Err(error) = topics.cursor_logs.get(&grant).await {
+        tracing::warn!(%bundle, %error, "cannot recover the bundle's cursor log");
+    }
+    drop(permit);
+    let names = futures::stream::iter(&orphan.topics);
+    names.for_each_concurrent(CONCURRENCY, |name| recover_topic(topics, name, permits)).await;
+}
+
+/// Loading a topic recovers it. Storage failures are retried for as long as this broker owns the bundle.
+async fn recover_topic(topics: &Arc<Topics>, name: &TopicName, permits: &Semaphore) {
+    let mut retries = BACKOFF.start();
+    loop {
+        let permit = permits.acquire().await;
+        let Err(error @ (TopicError::Persistence(..) | TopicError::Metadata(..))) =
+            topics.open(name, false).await
+        else {
+            return;
+        };
+        drop(permit);
+        let pause = retries.next_delay();
+        tracing::warn!(topic = %name, %error, ?pause, "cannot recover the topic yet");
+        tokio::time::sleep(pause).await;
+    }
+}

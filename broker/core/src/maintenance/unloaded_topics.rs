@@ -1,0 +1,127 @@
+//! Applies policies to topics that are not loaded.
+//!
+//! Retention, TTL, backlog quotas and offloading are the work of a topic's task, which an unloaded topic does not have. This
+//! scan reads topic records and stored cursors, and loads each topic that has such work due.
+
+use crate::error::TopicError;
+use crate::namespace::ownership::orphans;
+use crate::policies::BacklogRules;
+use crate::topics::Topics;
+use futures::StreamExt as _;
+use geminga_broker_storage::managed_ledger::record;
+use geminga_broker_storage::managed_ledger::state::Segment;
+use geminga_common::ids::{Position, TopicId};
+use geminga_common::metadata::session::Standing;
+use geminga_common::metadata::{MetaError, Record};
+use geminga_common::names::TopicName;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time between two scans.
+const EVERY: Duration = Duration::from_secs(300);
+/// The shortest time between two scans when policies change, topics unload or a scan fails. A scan reads every topic record.
+const SOONEST: Duration = Duration::from_secs(60);
+/// The time before the first scan. Clients that reconnect load most topics by then.
+const FIRST: Duration = Duration::from_secs(20);
+/// Topics that are opened at a time.
+const AT_ONCE: usize = 4;
+
+pub(super) async fn scan_periodically(topics: Arc<Topics>) {
+    let mut changes = topics.context.policies.changes();
+    let mut last = tokio::time::Instant::now();
+    let mut next = last + FIRST;
+    loop {
+        tokio::select! {
+            biased;
+            changed = changes.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                next = next.min(last + SOONEST);
+            }
+            () = topics.unloaded_with_timer.notified() => next = next.min(last + SOONEST),
+            () = tokio::time::sleep_until(next) => {
+                let scanned = scan(&topics).await;
+                last = tokio::time::Instant::now();
+                next = last + EVERY;
+                if let Err(error) = scanned {
+                    tracing::debug!(%error, "cannot scan unloaded topics");
+                    next = last + SOONEST;
+                }
+            }
+        }
+    }
+}
+
+/// An unloaded topic that may have work due, depending on where its subscriptions are.
+struct Candidate {
+    name: TopicName,
+    topic: TopicId,
+    /// Offloading has work, whatever the subscriptions need.
+    offloads: bool,
+    /// Retention allows deleting the first ledger, which ends here, once all subscriptions are past it.
+    trimmable: Option<Position>,
+    /// TTL or a quota drops the backlog of a subscription that is not past this entry.
+    expiring: Option<Position>,
+}
+
+/// Loads the topics that have work due.
+pub(crate) async fn scan(topics: &Arc<Topics>) -> Result<(), MetaError> {
+    let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
+    if ownership.standing() != Standing::Held {
+        return Ok(());
+    }
+    for charge in orphans::in_charge_of(&*storage.metadata, &storage.keys, &ownership.member().id).await? {
+        let pick = |record: &Record| candidate(topics, record);
+        let candidates = orphans::topics_of(&*storage.metadata, &storage.keys, &charge.bundle, pick).await?;
+        let load = |found: Candidate| async move {
+            if let Err(error) = load_if_due(topics, &found).await {
+                tracing::debug!(topic = %found.name, %error, "cannot load a topic to apply its policies");
+            }
+        };
+        futures::stream::iter(candidates).for_each_concurrent(AT_ONCE, load).await;
+    }
+    Ok(())
+}
+
+async fn load_if_due(topics: &Arc<Topics>, found: &Candidate) -> Result<(), TopicError> {
+    if !found.offloads {
+        let cursors = topics.cursor_logs.get(&topics.bundles.grant(&found.name).await?).await?;
+        let stored = cursors.subscriptions(found.topic).await.map_err(|error| TopicError::storage(&error))?;
+        let is_needed = |entry: Position| stored.iter().any(|(_, _, image)| image.acked.floor <= entry);
+        if found.trimmable.is_none_or(is_needed) && !found.expiring.is_some_and(is_needed) {
+            return Ok(());
+        }
+    }
+    topics.open(&found.name, false).await.map(drop)
+}
+
+fn candidate(topics: &Topics, stored: &Record) -> Option<Candidate> {
+    let name = topics.storage.keys.topic_of_key(&stored.key).filter(|name| topics.get(name).is_none())?;
+    let (state, _) = record::decode(&stored.value).ok()?;
+    let (now_ms, first) = (topics.context.clock.wall_ms(), state.segments().first()?);
+    let policies = topics.context.policies.resolve(&name);
+    let offloads = topics.context.tier.is_some() && policies.offload.has_due(state.segments(), now_ms);
+    let trimmable =
+        (state.trim_choice(None, policies.backlog.retention, now_ms, 1) > 0).then(|| last_entry(first));
+    // A topic that expires before the next scan is loaded now, so that its own timer acts on time.
+    let expiring = last_expiring(&policies.backlog, state.segments(), now_ms + EVERY.as_millis() as u64);
+    let candidate = Candidate { name, topic: state.topic_id, offloads, trimmable, expiring };
+    (offloads || trimmable.is_some() || expiring.is_some()).then_some(candidate)
+}
+
+fn last_entry(ledger: &Segment) -> Position {
+    Position::new(ledger.id(), ledger.last())
+}
+
+/// The end of the last ledger that holds an entry which TTL or an evicting quota drops by `by_ms`.
+fn last_expiring(rules: &BacklogRules, ledgers: &[Segment], by_ms: u64) -> Option<Position> {
+    let (max_age_ms, max_bytes) = (rules.expire_after_ms(), rules.evict_above_bytes());
+    let mut bytes = 0;
+    let expires = |ledger: &&Segment| {
+        bytes += ledger.bytes();
+        max_age_ms.is_some_and(|age| ledger.first_publish_ms.saturating_add(age) <= by_ms)
+            || max_bytes.is_some_and(|limit| bytes > limit)
+    };
+    ledgers.iter().rev().find(expires).map(last_entry)
+}

@@ -1,0 +1,158 @@
+//! The administrative interface of the core.
+
+use crate::cluster::Cluster;
+use crate::core::Core;
+use crate::error::TopicError;
+use crate::format::EntryFormats;
+use crate::health::Unhealthy;
+use crate::namespace::Namespaces;
+use crate::namespace::ownership::{Member, Place};
+use crate::schema::SchemaRegistry;
+use crate::topic::snapshot::Snapshot;
+use crate::topic::{AdminRequest, TopicHandle};
+use futures::StreamExt as _;
+use geminga_common::clock::Clock;
+use geminga_common::metrics::HistogramSnapshot;
+use geminga_common::names::TopicName;
+use geminga_offload::Tier;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Topics that are asked for a snapshot at a time. Asking all at once would queue publishers behind every topic.
+const SNAPSHOT_CONCURRENCY: usize = 64;
+/// How long [`Admin::snapshot_all`] waits for the next answer before it leaves out the remaining topics.
+const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Unrestricted access to topics and metadata. Only [`crate::Session::admin`] creates it, after an authorization
+/// check, and its holder must use it only for the operation that was checked.
+#[derive(Clone)]
+pub struct Admin {
+    core: Arc<Core>,
+}
+
+impl Admin {
+    pub(super) fn new(core: Arc<Core>) -> Self {
+        Self { core }
+    }
+
+    /// Tenants, namespaces, policies and partition counts.
+    #[must_use]
+    pub fn namespaces(&self) -> &Namespaces {
+        &self.core.topics.bundles.namespaces
+    }
+
+    /// The schema registry.
+    #[must_use]
+    pub fn schemas(&self) -> &SchemaRegistry {
+        &self.core.schemas
+    }
+
+    /// Brokers, bookies and repair.
+    #[must_use]
+    pub fn cluster(&self) -> &Cluster {
+        &self.core.cluster
+    }
+
+    /// The object store, if one is configured.
+    #[must_use]
+    pub fn tier(&self) -> Option<&Tier> {
+        self.core.topics.context.tier.as_deref()
+    }
+
+    /// The entry formats of all protocols.
+    #[must_use]
+    pub fn formats(&self) -> &EntryFormats {
+        &self.core.topics.context.formats
+    }
+
+    /// The time from the arrival of a group of sends at a topic to its last receipt, over all topics.
+    #[must_use]
+    pub fn publish_latency(&self) -> HistogramSnapshot {
+        self.core.topics.context.publish_latency.snapshot()
+    }
+
+    /// The broker's clock.
+    #[must_use]
+    pub fn clock(&self) -> &dyn Clock {
+        &**self.core.clock()
+    }
+
+    /// Reads metadata, writes a message to the bookies and reads it back.
+    pub async fn health(&self) -> Result<(), Unhealthy> {
+        self.core.health.run(self.core.is_draining()).await
+    }
+
+    /// The owner of a topic. This broker becomes the owner if there is none.
+    pub async fn owner(&self, name: &TopicName) -> Result<Member, TopicError> {
+        Ok(match self.core.topics.bundles.owner(name).await? {
+            Place::Mine(_) => self.core.cluster.member().clone(),
+            Place::Other(member) => member,
+        })
+    }
+
+    /// The topics that are loaded on this broker.
+    #[must_use]
+    pub fn loaded_topics(&self) -> Vec<TopicHandle> {
+        self.core.topics.loaded()
+    }
+
+    /// A topic, if it is loaded on this broker.
+    #[must_use]
+    pub fn loaded_topic(&self, name: &TopicName) -> Option<TopicHandle> {
+        self.core.topics.get(name)
+    }
+
+    /// Loads an existing topic.
+    pub async fn topic(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
+        self.core.topics.open(name, false).await
+    }
+
+    /// Loads a topic, and creates it if its namespace allows auto-creation.
+    pub async fn topic_or_auto_create(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
+        self.core.topics.open_or_auto_create(name).await
+    }
+
+    /// Creates a topic. Of several concurrent calls, all but one fail with [`TopicError::Conflict`].
+    pub async fn create_topic(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
+        let _lock = self.namespaces().turn_of(name).await;
+        if self.namespaces().topic_stored(name).await.map_err(|error| TopicError::namespace(name, error))? {
+            return Err(TopicError::Conflict("This topic already exists".to_owned()));
+        }
+        self.core.topics.open(name, true).await
+    }
+
+    /// Passes the snapshot of each loaded topic to `each`. A topic that is stuck is left out.
+    pub async fn snapshot_all(&self, mut each: impl FnMut(&TopicName, Snapshot)) {
+        let topics = self.loaded_topics();
+        let mut unanswered = topics.len();
+        let requests =
+            topics.into_iter().map(|topic| async move { (topic.admin(AdminRequest::Snapshot).await, topic) });
+        let mut answers = futures::stream::iter(requests).buffer_unordered(SNAPSHOT_CONCURRENCY);
+        while let Ok(Some((answer, topic))) =
+            tokio::time::timeout(SNAPSHOT_IDLE_TIMEOUT, answers.next()).await
+        {
+            unanswered -= 1;
+            // A topic that has been unloaded since it was listed returns an error.
+            if let Ok(snapshot) = answer {
+                each(topic.name(), snapshot);
+            }
+        }
+        if unanswered > 0 {
+            tracing::warn!(unanswered, "topics did not report their stats in time and are left out");
+        }
+    }
+
+    /// Runs the periodic scan of unloaded topics now.
+    #[cfg(any(test, feature = "test-util"))]
+    pub async fn scan_unloaded_topics(&self) -> Result<(), geminga_common::metadata::MetaError> {
+        crate::maintenance::unloaded_topics::scan(&self.core.topics).await
+    }
+
+    /// Lists a topic that never answers, for as long as the returned value lives.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn add_stuck_topic(&self, name: TopicName) -> impl Sized + use<> {
+        let (handle, inbox) = TopicHandle::stuck(name);
+        self.core.topics.insert(handle);
+        inbox
+    }
+}

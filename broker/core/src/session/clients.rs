@@ -1,0 +1,113 @@
+//! The handles of a producer and of a consumer.
+//!
+//! No method waits: each puts one request into the topic's mailbox, and results arrive through a sink or a [`Reply`].
+//! Dropping a handle does not detach the client. Its owner must call `close`, unless the sink has reported `closed`.
+
+use crate::dispatch::ConsumerKey;
+use crate::reply::Reply;
+use crate::schema::SchemaVersion;
+use crate::topic::snapshot::ConsumerStats;
+use crate::topic::{
+    Ack, Admitted, ConsumerRequest, LastMessage, NewEntry, ProducerKey, Rejection, SeekTarget, TopicHandle,
+};
+use geminga_common::budget::Permit;
+use geminga_common::ids::Position;
+use geminga_common::names::{SubscriptionName, TopicName};
+use std::sync::Arc;
+
+/// A producer on a topic. Cheap to clone.
+#[derive(Clone)]
+pub struct Producer {
+    topic: TopicHandle,
+    key: ProducerKey,
+    /// Its name, which is generated if the client gave none.
+    pub name: Arc<str>,
+    /// The version of its schema, if it has one.
+    pub schema_version: Option<SchemaVersion>,
+    /// The topic epoch when it was added.
+    pub topic_epoch: Option<u64>,
+    /// It was queued for exclusive access, and must not publish before its sink is `activated`.
+    pub is_waiting: bool,
+}
+
+impl Producer {
+    pub(super) fn new(topic: TopicHandle, admitted: Admitted, schema_version: Option<SchemaVersion>) -> Self {
+        let Admitted { key, name, topic_epoch, ready } = admitted;
+        Self { topic, key, name: name.into(), schema_version, topic_epoch, is_waiting: !ready }
+    }
+
+    /// Appends entries in order. `permit` comes from [`crate::Core::publish_budget`], and is held until all are
+    /// answered. `rejection` stands for a send that followed the entries and that the protocol refused.
+    pub fn publish(&self, entries: Vec<NewEntry>, rejection: Option<Rejection>, permit: Permit) {
+        self.topic.publish(self.key, entries, rejection, permit);
+    }
+
+    /// Removes the producer. A reply is called after the last receipt.
+    pub fn close(&self, reply: Option<Reply<()>>) {
+        self.topic.remove_producer(self.key, reply);
+    }
+}
+
+/// A consumer on a subscription. Cheap to clone.
+#[derive(Clone)]
+pub struct Consumer {
+    topic: TopicHandle,
+    subscription: SubscriptionName,
+    key: ConsumerKey,
+}
+
+impl Consumer {
+    pub(super) fn new(topic: TopicHandle, subscription: SubscriptionName, key: ConsumerKey) -> Self {
+        Self { topic, subscription, key }
+    }
+
+    fn send(&self, request: ConsumerRequest) {
+        self.topic.consumer_request(self.key, request);
+    }
+
+    /// The name of its topic.
+    #[must_use]
+    pub fn topic(&self) -> &TopicName {
+        self.topic.name()
+    }
+
+    /// Allows the delivery of this many more messages.
+    pub fn flow(&self, permits: u32) {
+        self.send(ConsumerRequest::Flow(permits));
+    }
+
+    /// Acknowledges messages.
+    pub fn ack(&self, ack: Ack) {
+        self.send(ConsumerRequest::Ack(ack));
+    }
+
+    /// Redelivers these entries, or all unacknowledged ones. Later deliveries carry `epoch`, if it is given.
+    pub fn redeliver(&self, positions: Option<Vec<Position>>, epoch: Option<u64>) {
+        self.send(ConsumerRequest::Redeliver { positions, epoch });
+    }
+
+    /// Closes all consumers of the subscription and moves it. The reply is called once the move is durable.
+    pub fn seek(&self, to: SeekTarget, reply: Reply<()>) {
+        self.send(ConsumerRequest::Seek(self.subscription.clone(), to, reply));
+    }
+
+    /// Returns the id of the topic's last message and the subscription's mark-delete position.
+    pub fn last_message(&self, reply: Reply<LastMessage>) {
+        self.send(ConsumerRequest::LastMessage(self.subscription.clone(), reply));
+    }
+
+    /// Returns the consumer's stats.
+    pub fn stats(&self, reply: Reply<ConsumerStats>) {
+        self.send(ConsumerRequest::Stats(reply));
+    }
+
+    /// Deletes the subscription; with `force` even if it has other consumers.
+    pub fn unsubscribe(&self, force: bool, reply: Reply<()>) {
+        self.send(ConsumerRequest::Unsubscribe { force, reply });
+    }
+
+    /// Removes the consumer. Its unacknowledged messages go to other consumers.
+    pub fn close(&self, reply: Option<Reply<()>>) {
+        self.send(ConsumerRequest::Close(reply));
+    }
+}

@@ -1,0 +1,48 @@
+//! The schema checks for new producers and consumers.
+
+use crate::core::Core;
+use crate::error::TopicError;
+use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, Source};
+use crate::topic::TopicHandle;
+use geminga_common::names::TopicName;
+
+/// Registers a producer's schema and returns its version. A producer without a schema is refused if the topic has one
+/// and enforces validation.
+pub(super) async fn for_producer(
+    core: &Core,
+    name: &TopicName,
+    schema: Option<&SchemaData>,
+) -> Result<Option<SchemaVersion>, TopicError> {
+    let (rules, base) = (core.topics.context.policies.resolve(name).schema, name.base());
+    if let Some(schema) = schema.filter(|schema| schema.schema_type != SchemaType::AUTO_CONSUME) {
+        let source = Source::Producer { may_add: rules.auto_update };
+        let version = core.schemas.get_or_create(&base, schema, rules.compatibility, source).await;
+        return version.map(Some).map_err(TopicError::schema);
+    }
+    if rules.validation_enforced && core.schemas.latest(&base).await.map_err(TopicError::schema)?.is_some() {
+        let text = "the topic has a schema and schema validation is enforced: a producer needs a schema";
+        return Err(TopicError::IncompatibleSchema(text.to_owned()));
+    }
+    Ok(None)
+}
+
+/// Checks a consumer's schema against the topic's. An unused topic without a schema takes the consumer's.
+pub(super) async fn for_consumer(
+    core: &Core,
+    topic: &TopicHandle,
+    schema: &SchemaData,
+) -> Result<(), TopicError> {
+    if schema.schema_type == SchemaType::AUTO_CONSUME {
+        return Ok(());
+    }
+    let is_unused = topic.is_unused().await?;
+    let compatibility = core.topics.context.policies.resolve(topic.name()).schema.compatibility;
+    let base = topic.name().base();
+    let checked = match core.schemas.check_consumer(&base, schema, compatibility).await {
+        Err(SchemaError::NotFound) if is_unused => {
+            core.schemas.get_or_create(&base, schema, compatibility, Source::Consumer).await
+        }
+        checked => checked,
+    };
+    checked.map(drop).map_err(TopicError::schema)
+}

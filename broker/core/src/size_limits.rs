@@ -1,0 +1,77 @@
+//! The message size limit, which is lowered if a bookie accepts less than this broker.
+//!
+//! An entry that one bookie refuses and two others store would end its ledger, be recovered, and be sent again
+//! forever. Such a message must therefore reach none of them.
+
+use crate::config::{AROUND_MESSAGE, MESSAGE_MAX_LEAST};
+use crate::deps::Narrowest;
+use geminga_bookie_client::entry::HEADER_LEN;
+use geminga_common::clock::Mono;
+use geminga_common::error::Code;
+use geminga_common::log_limit::LogLimiter;
+
+/// The limits on message size.
+pub struct SizeLimits {
+    narrowest: Narrowest,
+    /// This broker's `max_message_size`.
+    configured: usize,
+    warnings: LogLimiter,
+}
+
+impl SizeLimits {
+    pub(crate) fn new(narrowest: Narrowest, configured: usize) -> Self {
+        Self { narrowest, configured, warnings: LogLimiter::default() }
+    }
+
+    /// The limit to announce to clients, in bytes.
+    pub fn announced(&self, now: Mono) -> usize {
+        let Some((bookie, entry_limit)) = (self.narrowest)() else { return self.configured };
+        let (takes, own) = (message_limit(entry_limit), self.configured);
+        if takes < own && self.warnings.admit(now).is_some() {
+            tracing::warn!(%bookie, takes, own, "a bookie's max_message_size is below this broker's; the lower limit applies");
+        }
+        takes.min(own)
+    }
+
+    /// Why a message of this size, including metadata, cannot be stored. Its producer may know an earlier, larger limit.
+    #[must_use]
+    pub fn refusal(&self, bytes: usize) -> Option<String> {
+        // Every bookie accepts this much, so most messages need no further check.
+        if HEADER_LEN + bytes <= AROUND_MESSAGE {
+            return None;
+        }
+        let (bookie, entry_limit) =
+            (self.narrowest)().filter(|(_, limit)| (HEADER_LEN + bytes) as u64 > *limit)?;
+        Some(format!(
+            "{}: the message has {bytes} bytes, and bookie {bookie} takes {}; it was not stored. Raise max_message_size of that bookie",
+            Code::MESSAGE_TOO_LARGE,
+            message_limit(entry_limit)
+        ))
+    }
+}
+
+/// The `max_message_size` of a bookie with this entry size limit.
+fn message_limit(entry_limit: u64) -> usize {
+    usize::try_from(entry_limit).unwrap_or(usize::MAX).saturating_sub(AROUND_MESSAGE).max(MESSAGE_MAX_LEAST)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_common::ids::BookieId;
+    use std::sync::Arc;
+
+    #[test]
+    fn the_lower_limit_is_announced_and_larger_messages_are_refused() {
+        let entry = (1 << 20) + AROUND_MESSAGE;
+        let narrowest: Narrowest = Arc::new(move || Some((BookieId::new("b2").unwrap(), entry as u64)));
+        assert_eq!(SizeLimits::new(narrowest.clone(), 4096).announced(Mono::ZERO), 4096);
+        let limits = SizeLimits::new(narrowest, 5 << 20);
+        assert_eq!(limits.announced(Mono::ZERO), 1 << 20);
+        assert_eq!(limits.refusal(entry - HEADER_LEN), None);
+        let reason = limits.refusal(entry - HEADER_LEN + 1).unwrap();
+        assert!(reason.starts_with("GM-3004") && reason.contains("bookie b2 takes 1048576"), "{reason}");
+        let alone = SizeLimits::new(Arc::new(|| None), 5 << 20);
+        assert_eq!((alone.announced(Mono::ZERO), alone.refusal(1 << 30)), (5 << 20, None));
+    }
+}

@@ -1,0 +1,108 @@
+//! The broker's connection to bookies and metadata, from which managed ledgers and cursor logs get their dependencies.
+
+use crate::config::Config;
+use crate::deps::Deps;
+use crate::namespace::ownership::{GatedStore, Grant};
+use geminga_bookie_client::ledgers::Ledgers;
+use geminga_broker_storage::cursor;
+use geminga_broker_storage::managed_ledger::{self as ml, CacheBudget};
+use geminga_common::clock::Clock;
+use geminga_common::ids::OwnerEpoch;
+use geminga_common::metadata::keys::Keys;
+use geminga_common::metadata::session::{Session, Standing};
+use geminga_common::metadata::{Compare, MetadataStore};
+use geminga_common::rng::Rng;
+use geminga_common::tasks::TaskGroup;
+use geminga_offload::Tier;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+pub(crate) struct Storage {
+    pub(crate) metadata: Arc<dyn MetadataStore>,
+    /// The same store, but it refuses writes while this broker's lease is in doubt.
+    pub(crate) gated: Arc<dyn MetadataStore>,
+    pub(crate) keys: Arc<Keys>,
+    pub(crate) lease: Session,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: TaskGroup,
+    /// Notified when a ledger deletion could not be finished, which leaves a tombstone.
+    pub(crate) tombstones_left: Arc<Notify>,
+    ledgers: Arc<dyn Ledgers>,
+    tier: Option<Arc<Tier>>,
+    cache: Arc<CacheBudget>,
+    topic_ids: Arc<ml::TopicIds>,
+    ledger_config: Arc<ml::Config>,
+    cursor_ledger_bytes: u64,
+}
+
+impl Storage {
+    pub(crate) fn new(config: &Config, deps: &Deps) -> Self {
+        Self {
+            metadata: deps.metadata.clone(),
+            gated: Arc::new(GatedStore::new(deps.metadata.clone(), deps.session.clone())),
+            keys: Arc::new(Keys::new(&config.cluster)),
+            lease: deps.session.clone(),
+            clock: deps.clock.clone(),
+            tasks: deps.tasks.clone(),
+            tombstones_left: Arc::default(),
+            ledgers: deps.ledgers.clone(),
+            tier: deps.tier.clone(),
+            cache: CacheBudget::new(config.cache.0 as usize),
+            topic_ids: Arc::default(),
+            ledger_config: Arc::new(ml::Config {
+                roll_bytes: config.ledger_size.0,
+                roll_entries: config.ledger_entries,
+                entry_bytes_max: config.max_entry(),
+                // The publish budget limits pending bytes, and must be reached first.
+                pending_bytes_max: usize::MAX,
+                ..ml::Config::default()
+            }),
+            cursor_ledger_bytes: config.cursor_ledger_size.0,
+        }
+    }
+
+    /// For a managed ledger whose transactions all compare `guard`.
+    pub(crate) fn ledger_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> ml::Deps {
+        let lease = self.lease.clone();
+        ml::Deps {
+            ledgers: self.ledgers.clone(),
+            meta: self.gated.clone(),
+            keys: self.keys.clone(),
+            clock: self.clock.clone(),
+            tasks: self.tasks.clone(),
+            cache: self.cache.clone(),
+            topic_ids: self.topic_ids.clone(),
+            config: self.ledger_config.clone(),
+            tier: self.tier.clone(),
+            owner_epoch,
+            guard,
+            tombstones_left: self.tombstones_left.clone(),
+            may_change: Arc::new(move || lease.standing() == Standing::Held),
+        }
+    }
+
+    /// For work on ledgers that belong to no topic, which needs no ownership.
+    pub(crate) fn unowned_deps(&self) -> ml::Deps {
+        self.ledger_deps(OwnerEpoch(0), Vec::new())
+    }
+
+    pub(crate) fn cursor_deps(&self, grant: &Grant) -> cursor::Deps {
+        cursor::Deps {
+            ledgers: self.ledgers.clone(),
+            metadata: self.gated.clone(),
+            keys: (*self.keys).clone(),
+            clock: self.clock.clone(),
+            tasks: self.tasks.clone(),
+            rng: Arc::new(Mutex::new(Rng::from_system())),
+            guard: grant.guard.clone(),
+            owner_epoch: grant.epoch,
+            tombstones_left: self.tombstones_left.clone(),
+            tombstone: ml::record::encode_tombstone,
+            config: cursor::Config {
+                ledger_bytes_max: self.cursor_ledger_bytes,
+                ..cursor::Config::default()
+            },
+        }
+    }
+}

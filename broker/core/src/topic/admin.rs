@@ -1,0 +1,133 @@
+//! Administrative requests: the task passes most of them to one part, and coordinates the rest itself.
+
+use super::message::Message;
+use super::request::AdminRequest;
+use super::snapshot::{OldestBacklog, QuotaSnapshot, Snapshot, SubscriptionSnapshot};
+use super::subscriptions::{self, admin};
+use super::task::{RecordChange, TopicTask};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use geminga_broker_storage::cursor::WriteError;
+use geminga_broker_storage::managed_ledger::EntryTime;
+use geminga_common::ids::Position;
+
+impl TopicTask {
+    pub(super) fn admin(&mut self, request: AdminRequest) {
+        let (topic, subs) = (&mut self.topic, &mut self.subscriptions);
+        match request {
+            AdminRequest::Snapshot(reply) => reply.send(Ok(self.snapshot())),
+            AdminRequest::CreateSubscription(name, at, properties, reply) => {
+                admin::create(subs, topic, name, &at, properties, reply);
+            }
+            AdminRequest::DeleteSubscription(name, force, reply) => {
+                admin::delete(subs, topic, name, force, reply)
+            }
+            AdminRequest::Seek(name, to, reply) => subscriptions::seek(subs, topic, name, None, to, reply),
+            AdminRequest::Skip(name, count, reply) => admin::skip(subs, topic, &name, count, reply),
+            AdminRequest::Expire(name, secs, reply) => admin::expire_by_age(subs, topic, name, secs, reply),
+            AdminRequest::ExpireTo(name, limit, reply) => admin::expire_to(subs, topic, &name, limit, reply),
+            AdminRequest::SetSubscriptionProperties(name, properties, reply) => {
+                admin::set_properties(subs, topic, name, properties, reply);
+            }
+            AdminRequest::Peek(name, nth, reply) => admin::peek(subs, topic, &name, nth, reply),
+            AdminRequest::LastMessage(reply) => subscriptions::last_message(subs, topic, None, reply),
+            AdminRequest::Entry(position, reply) => topic.read_entry(position, reply),
+            AdminRequest::FindTime(time_ms, reply) => topic.find_by_time(time_ms, reply),
+            AdminRequest::Terminate(reply) => self.terminate(reply),
+            AdminRequest::Truncate(reply) => {
+                admin::skip_everything(subs, topic);
+                self.retention.truncate(topic);
+                reply.send(Ok(()));
+            }
+            AdminRequest::Trim(reply) => {
+                topic.trim_due = true;
+                reply.send(Ok(()));
+            }
+            // The start of the ledger after the last one is valid: it selects every ledger.
+            AdminRequest::Offload(to, reply) if to.ledger > topic.log.end().ledger.next() => {
+                reply.send(Err(admin::past_the_end(topic, "offload", to)));
+            }
+            AdminRequest::Offload(to, reply) => reply.send(self.offloader.request(topic, to)),
+            AdminRequest::OffloadStatus(reply) => reply.send(Ok(self.offloader.status(topic))),
+            AdminRequest::Unload(reply) => self.unload(Some(reply)),
+            AdminRequest::Delete(force, reply) => self.delete(force, reply),
+        }
+    }
+
+    /// Idempotent, because the caller may not have received the first answer.
+    fn terminate(&mut self, reply: Reply<Option<Position>>) {
+        if self.topic.log.is_terminated() {
+            return reply.send(Ok(self.topic.log.last_confirmed()));
+        }
+        self.drain_producers(&TopicError::Terminated);
+        self.record_changes.insert(self.topic.log.terminate(), RecordChange::Terminate(reply));
+    }
+
+    /// Deletes the cursors first, so that an interrupted deletion leaves no cursor without a topic.
+    fn delete(&mut self, force: bool, reply: Reply<()>) {
+        if self.has_clients() && !force {
+            let text = "Topic has active producers/subscriptions";
+            return reply.send(Err(TopicError::Precondition(text.to_owned())));
+        }
+        self.close_clients(&TopicError::NotReady);
+        let (cursors, id) = (self.subscriptions.cursor_log(), self.topic.log.topic_id());
+        let mailbox = self.mailbox.clone();
+        self.topic.spawn(format!("delete {}", self.topic.name), async move {
+            mailbox.put(Message::CursorsDeleted(cursors.delete_topic(id).await, reply));
+        });
+    }
+
+    pub(super) fn cursors_deleted(
+        &mut self,
+        result: Result<(), WriteError>,
+        reply: Reply<()>,
+    ) -> Result<(), TopicError> {
+        if let Err(error) = result {
+            let error = TopicError::storage(&error);
+            reply.send(Err(error.clone()));
+            return Err(error);
+        }
+        // Clients may have connected in the meantime.
+        self.close_clients(&TopicError::NotReady);
+        self.subscriptions.clear();
+        self.record_changes.insert(self.topic.log.delete(), RecordChange::Delete(reply));
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Snapshot {
+        let offload = self.offloader.snapshot(&mut self.topic);
+        let topic = &self.topic;
+        let subscriptions: Vec<_> =
+            self.subscriptions.iter().map(|sub| subscriptions::snapshot(sub, topic)).collect();
+        let (ledger, rules) = (topic.log.stats(), &topic.policies.backlog);
+        let mut publishing = self.publisher.snapshot(topic);
+        if publishing.last_publish_ms == 0 {
+            publishing.last_publish_ms = ledger.last_publish_ms;
+        }
+        let (messages_out, bytes_out) = self.delivery.totals();
+        Snapshot {
+            publishing,
+            messages_out,
+            bytes_out,
+            oldest_backlog: self.oldest_backlog(&subscriptions),
+            created_ms: topic.log.created_ms(),
+            properties: topic.log.properties().clone(),
+            subscriptions,
+            quota: QuotaSnapshot {
+                size_limit: rules.size.map(|quota| quota.limit),
+                age_limit_ms: rules.age.map(|quota| quota.limit),
+                exceeded: topic.quota_exceeded,
+            },
+            offload,
+            ledger,
+        }
+    }
+
+    fn oldest_backlog(&self, subscriptions: &[SubscriptionSnapshot]) -> Option<OldestBacklog> {
+        let slowest =
+            subscriptions.iter().filter(|sub| sub.durable && sub.backlog > 0).min_by_key(|sub| sub.floor)?;
+        let exact = self.retention.oldest_ms().map(|ms| EntryTime { ms, worth_reading: false });
+        let time = exact.or_else(|| self.topic.log.entry_time(slowest.floor))?;
+        Some(OldestBacklog { subscription: slowest.name.clone(), position: slowest.floor, time })
+    }
+}

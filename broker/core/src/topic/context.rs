@@ -1,0 +1,57 @@
+//! The services that all topics of a broker share. A topic has no other access to the broker.
+
+use super::disk_full::DiskFullBackoff;
+use crate::config::Config;
+use crate::format::EntryFormats;
+use crate::policies::PolicyResolver;
+use geminga_common::clock::{Clock, Mono};
+use geminga_common::metrics::LatencyHistogram;
+use geminga_common::tasks::TaskGroup;
+use geminga_offload::Tier;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio_util::sync::CancellationToken;
+
+/// The time on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Now {
+    pub(crate) mono: Mono,
+    /// Milliseconds since 1970.
+    pub(crate) wall_ms: u64,
+}
+
+pub(crate) struct TopicContext {
+    pub(crate) config: Config,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: TaskGroup,
+    /// Cancelled when the broker starts to shut down.
+    pub(crate) draining: CancellationToken,
+    pub(crate) policies: PolicyResolver,
+    pub(crate) formats: EntryFormats,
+    /// The object store, if one is configured.
+    pub(crate) tier: Option<Arc<Tier>>,
+    /// Kept here because it must outlive the topics that it refers to.
+    pub(crate) disk_full: Mutex<DiskFullBackoff>,
+    /// The time from the arrival of a group of sends at a topic to its last receipt.
+    pub(crate) publish_latency: LatencyHistogram,
+    /// Unique for each start of any broker in the cluster.
+    pub(crate) boot: u64,
+    pub(crate) ids: AtomicU64,
+}
+
+impl TopicContext {
+    pub(crate) fn now(&self) -> Now {
+        Now { mono: self.clock.mono(), wall_ms: self.clock.wall_ms() }
+    }
+
+    /// Returns a number that is unique within this process.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.ids.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns a producer name that is unique within the cluster.
+    pub(crate) fn new_producer_name(&self) -> String {
+        format!("{}-{}-{}", self.config.cluster, self.boot, self.next_id())
+    }
+}

@@ -1,0 +1,131 @@
+//! The handle of a loaded topic.
+
+use super::message::Message;
+use super::publisher::Publish;
+use super::request::{
+    AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, NewEntry, ProducerKey, ProducerSpec,
+    Rejection,
+};
+use crate::dispatch::ConsumerKey;
+use crate::error::TopicError;
+use crate::mailbox::Mailbox;
+use crate::reply::Reply;
+use geminga_bookie_client::registry::absence::Suspect;
+use geminga_common::budget::Permit;
+use geminga_common::names::TopicName;
+use std::sync::Arc;
+
+/// Sends requests to a loaded topic, which handles them in order. After the topic has been unloaded, every request
+/// fails with [`TopicError::NotReady`]. Cheap to clone.
+#[derive(Clone)]
+pub struct TopicHandle {
+    name: Arc<TopicName>,
+    mailbox: Mailbox<Message>,
+}
+
+impl TopicHandle {
+    pub(super) fn new(name: Arc<TopicName>, mailbox: Mailbox<Message>) -> Self {
+        Self { name, mailbox }
+    }
+
+    /// The topic's name.
+    #[must_use]
+    pub fn name(&self) -> &TopicName {
+        &self.name
+    }
+
+    /// Sends an administrative request at once, and returns a future of its result.
+    pub fn admin<T: Send + 'static, F: FnOnce(Reply<T>) -> AdminRequest>(
+        &self,
+        request: F,
+    ) -> impl Future<Output = Result<T, TopicError>> + Send + use<T, F> {
+        let (reply, result) = Reply::channel();
+        self.mailbox.put(Message::Admin(Box::new(request(reply))));
+        result
+    }
+
+    /// Unloads the topic, unless it is unloaded already.
+    pub async fn unload(&self) {
+        let _unloaded_either_way = self.admin(AdminRequest::Unload).await;
+    }
+
+    /// Whether both handles belong to the same load of the topic.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.mailbox.is_same(&other.mailbox)
+    }
+
+    async fn ask<T: Send + 'static>(
+        &self,
+        message: impl FnOnce(Reply<T>) -> Message,
+    ) -> Result<T, TopicError> {
+        let (reply, result) = Reply::channel();
+        self.mailbox.put(message(reply));
+        result.await
+    }
+
+    pub(crate) async fn add_producer(&self, spec: ProducerSpec) -> Result<Attach<Admitted>, TopicError> {
+        self.ask(|reply| Message::AddProducer(Box::new(spec), reply)).await
+    }
+
+    pub(crate) fn publish(
+        &self,
+        producer: ProducerKey,
+        entries: Vec<NewEntry>,
+        rejection: Option<Rejection>,
+        permit: Permit,
+    ) {
+        self.mailbox.put(Message::Publish(Publish { producer, entries, rejection, permit }));
+    }
+
+    pub(crate) fn remove_producer(&self, producer: ProducerKey, reply: Option<Reply<()>>) {
+        self.mailbox.put(Message::RemoveProducer(producer, reply));
+    }
+
+    pub(crate) async fn subscribe(&self, spec: ConsumerSpec) -> Result<Attach<ConsumerKey>, TopicError> {
+        self.ask(|reply| Message::Subscribe(Box::new(spec), reply)).await
+    }
+
+    pub(crate) fn consumer_request(&self, consumer: ConsumerKey, request: ConsumerRequest) {
+        self.mailbox.put(Message::Consumer(consumer, request));
+    }
+
+    /// Whether the topic has no producer, no consumer and no entry.
+    pub(crate) async fn is_unused(&self) -> Result<bool, TopicError> {
+        self.ask(Message::IsUnused).await
+    }
+
+    pub(crate) fn policies_changed(&self) {
+        self.mailbox.put(Message::PoliciesChanged);
+    }
+
+    pub(crate) fn probe_bookies(&self, suspects: Arc<Vec<Suspect>>) {
+        self.mailbox.put(Message::SuspectBookies(suspects));
+    }
+
+    /// Ends the topic without writing or closing anything, because another broker owns it now.
+    pub async fn abandon(&self) {
+        let _ended_either_way = self.ask(Message::OwnershipLost).await;
+    }
+
+    /// Waits until all earlier requests are handled and no dispatch or read is in progress.
+    #[cfg(any(test, feature = "test-util"))]
+    pub async fn settled(&self) {
+        // The first answer can come from the same turn as the earlier requests, before that turn dispatches.
+        let _first = self.ask(Message::IsSettled).await;
+        while self.ask(Message::IsSettled).await == Ok(false) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn put(&self, message: Message) {
+        self.mailbox.put(message);
+    }
+
+    /// Returns a handle whose requests are never answered while the second value lives.
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn stuck(name: TopicName) -> (Self, impl Sized) {
+        let (mailbox, inbox) = crate::mailbox::mailbox();
+        (Self::new(Arc::new(name), mailbox), inbox)
+    }
+}

@@ -1,0 +1,43 @@
+//! The messages in a topic's mailbox.
+
+use super::offloader::Offloader;
+use super::publisher::Publish;
+use super::request::{
+    AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, ProducerKey, ProducerSpec,
+};
+use super::resume::Continuation;
+use super::retention::Retention;
+use super::subscriptions::Subscriptions;
+use crate::dispatch::ConsumerKey;
+use crate::reply::Reply;
+use geminga_bookie_client::registry::absence::Suspect;
+use geminga_broker_storage::cursor::WriteError;
+use geminga_broker_storage::managed_ledger::Event;
+use std::sync::Arc;
+
+pub(super) enum Message {
+    AddProducer(Box<ProducerSpec>, Reply<Attach<Admitted>>),
+    Publish(Publish),
+    /// Answered after the producer's last pending send.
+    RemoveProducer(ProducerKey, Option<Reply<()>>),
+    Subscribe(Box<ConsumerSpec>, Reply<Attach<ConsumerKey>>),
+    Consumer(ConsumerKey, ConsumerRequest),
+    Admin(Box<AdminRequest>),
+    /// Asks whether the topic has no producer, no consumer and no entry.
+    IsUnused(Reply<bool>),
+    /// Asks whether no dispatch or read for a subscription is in progress.
+    #[cfg(any(test, feature = "test-util"))]
+    IsSettled(Reply<bool>),
+    /// Wakes the task, which checks for new policies at the start of every turn.
+    PoliciesChanged,
+    /// These bookies seem to have failed; an open ledger that uses one should probe it.
+    SuspectBookies(Arc<Vec<Suspect>>),
+    /// Another broker owns the topic now: end without writing or closing anything.
+    OwnershipLost(Reply<()>),
+    Log(Event),
+    /// The first step of deleting the topic has finished.
+    CursorsDeleted(Result<(), WriteError>, Reply<()>),
+    Subscriptions(Continuation<Subscriptions>),
+    Retention(Continuation<Retention>),
+    Offloader(Continuation<Offloader>),
+}

@@ -1,0 +1,38 @@
+//! A loaded topic: one task that owns all of its state, and a handle that sends messages to that task.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `sink`, `request`, `snapshot` | the types that protocols implement, pass in and get back |
+//! | `handle`, `message` | the handle, and the messages that it sends |
+//! | `task`, `admin` | the task, which routes messages to the four parts below |
+//! | `publisher` | producers, appends, receipts, the publish rate |
+//! | `subscriptions` | consumers, delivery, acknowledgements, seeks |
+//! | `retention` | TTL, backlog quotas, trimming |
+//! | `offloader` | uploads to the object store, release of bookie copies |
+//! | `state`, `context`, `log`, `resume` | what the parts share |
+//!
+//! The parts never call each other, except that retention acknowledges on behalf of subscriptions. A part that
+//! cannot continue returns an error, and the task then closes the topic.
+
+mod access_mode;
+mod admin;
+pub(crate) mod context;
+pub(crate) mod disk_full;
+mod handle;
+mod log;
+mod message;
+mod offloader;
+mod publisher;
+mod request;
+mod resume;
+mod retention;
+mod sink;
+pub mod snapshot;
+mod state;
+mod subscriptions;
+pub(crate) mod task;
+
+pub use access_mode::AccessMode;
+pub use handle::TopicHandle;
+pub use request::*;
+pub use sink::*;

@@ -1,0 +1,377 @@
+//! Offloads a topic's closed ledgers to the object store.
+//!
+//! Whenever the list of ledgers changes or a deadline passes, the offloader decides what to upload, release or abort.
+//! The work runs beside the topic's task. A topic uploads one object at a time. A failure of the store or of the
+//! topic record pauses all of its uploads; a failure of one ledger pauses only that ledger.
+//!
+//! A turn costs one comparison without an object store, and two if nothing has changed.
+
+mod abandoned;
+mod release;
+mod skipped;
+#[cfg(test)]
+mod tests;
+mod uploads;
+
+use super::resume::Resume;
+use super::snapshot::{OffloadProgress, OffloadSnapshot, OffloadStatus};
+use super::state::TopicState;
+use crate::error::TopicError;
+use abandoned::AbandonedUploads;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use geminga_broker_storage::managed_ledger::offload::{Amount, Rules};
+use geminga_broker_storage::managed_ledger::{self as ml, Token};
+use geminga_common::error::Coded as _;
+use geminga_common::ids::{LedgerId, Position};
+use geminga_offload::offloader::{ChangeError, OffloadError, TopicRecord};
+use geminga_offload::state::{Change, ObjectRef};
+use release::{CheckEvent, Releases};
+use std::collections::{BTreeSet, HashMap};
+use tokio::sync::oneshot;
+use tokio_util::sync::DropGuard;
+use uploads::Uploads;
+
+/// The wait before a failed change of the topic record is decided again.
+const RECORD_RETRY_MS: u64 = 5_000;
+
+type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
+
+pub(super) struct Offloader {
+    /// The version of the ledger list at the last decision.
+    decided_version: Option<u64>,
+    /// When to decide again even if the list is unchanged, in milliseconds since 1970.
+    wake_ms: Option<u64>,
+    /// The first and last ledger of the upload in progress.
+    uploading: Option<((LedgerId, LedgerId), DropGuard)>,
+    /// Ledgers up to this one were offloaded before. One has lost its object and must be uploaded again.
+    reupload_through: Option<LedgerId>,
+    /// Ledgers for which the offloader itself, not an upload, is changing the topic record.
+    changing: BTreeSet<LedgerId>,
+    changes: HashMap<Token, (Vec<LedgerId>, Option<ChangeReply>)>,
+    /// The end of the latest manual offload, and the amount before it at that time.
+    requested: Option<(LedgerId, Amount)>,
+    uploads: Uploads,
+    releases: Releases,
+    abandoned: AbandonedUploads,
+    resume: Resume<Self>,
+}
+
+impl Offloader {
+    pub(super) fn new(resume: Resume<Self>) -> Self {
+        Self {
+            decided_version: None,
+            wake_ms: None,
+            uploading: None,
+            reupload_through: None,
+            changing: BTreeSet::new(),
+            changes: HashMap::new(),
+            requested: None,
+            uploads: Uploads::default(),
+            releases: Releases::default(),
+            abandoned: AbandonedUploads::default(),
+            resume,
+        }
+    }
+
+    pub(super) fn wake_ms(&self) -> Option<u64> {
+        self.wake_ms
+    }
+
+    /// Makes the next [`Self::run`] decide even if the ledger list is unchanged.
+    pub(super) fn reconsider(&mut self) {
+        self.decided_version = None;
+    }
+
+    fn wake_at(&mut self, at_ms: u64) {
+        self.wake_ms = Some(self.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
+    }
+
+    /// Starts the work that is due. Runs in every turn.
+    pub(super) fn run(&mut self, topic: &mut TopicState) {
+        if topic.context.tier.is_none() || topic.closing {
+            return;
+        }
+        let now_ms = topic.wall_ms();
+        let Some(ledger) = topic.log.ledgers() else { return };
+        let version = Some(ledger.chain_version());
+        if self.decided_version == version && self.wake_ms.is_none_or(|at| now_ms < at) {
+            return;
+        }
+        let rules = Rules {
+            before: self.uploads.manual_end,
+            again: self.reupload_through,
+            uploading: self.uploading.as_ref().map(|(ledgers, _)| *ledgers),
+            ..topic.policies.offload
+        };
+        self.uploads.skipped.retain(|id| ledger.is_not_offloaded(id));
+        let mut due = ledger.offload_due(&rules, |id| self.uploads.skipped.until_ms(id));
+        let first_not_offloaded = ledger.first_not_offloaded();
+        due.releases.retain(|id| !self.changing.contains(id));
+        self.decided_version = version;
+        self.wake_ms = due.wake_ms;
+        let is_requested = |ledgers: &Vec<LedgerId>| rules.before.is_none_or(|end| ledgers[0] < end);
+        let awaits_abandoned =
+            due.unfinished.iter().any(is_requested) && self.abandoned.wait(rules.before).is_none();
+        self.resolve_abandoned(topic, due.unfinished, now_ms);
+        self.check_releases(topic, &due.releases, now_ms);
+        if due.upload.is_empty() {
+            if rules.before.is_some() && rules.uploading.is_none() && !awaits_abandoned {
+                self.finish_manual(first_not_offloaded, now_ms);
+            }
+        } else if now_ms >= self.uploads.not_before_ms || rules.before.is_some() {
+            // A manual offload does not wait for the backoff.
+            self.start_upload(topic, &due.upload);
+        } else {
+            self.wake_at(self.uploads.not_before_ms);
+        }
+    }
+
+    /// Starts a manual offload of every closed ledger before a position.
+    pub(super) fn request(&mut self, topic: &mut TopicState, to: Position) -> Result<(), TopicError> {
+        let Some(ledger) = topic.log.ledgers() else {
+            return Err(TopicError::NotAllowed("the topic has no ledgers to offload".to_owned()));
+        };
+        if self.uploads.manual_end.is_some() {
+            return Err(TopicError::Conflict("Offload already in progress".to_owned()));
+        }
+        // The open ledger does not count towards the progress, even if it is closed later.
+        let end = ledger.open_ledger().map_or(to.ledger, |open| open.min(to.ledger));
+        self.requested = Some((end, ledger.not_offloaded_before(end)));
+        self.uploads.manual_end = Some(to.ledger);
+        self.uploads.manual_status = OffloadStatus::Running;
+        self.uploads.skipped.retry_now();
+        self.abandoned.retry_now();
+        self.reconsider();
+        Ok(())
+    }
+
+    /// Every ledger of the manual offload has been tried.
+    fn finish_manual(&mut self, first_not_offloaded: Option<LedgerId>, now_ms: u64) {
+        let end = self.uploads.manual_end.take();
+        let problem = self.uploads.skipped.wait(end).or_else(|| self.abandoned.wait(end).cloned());
+        self.uploads.manual_status =
+            problem.map_or(OffloadStatus::Success(first_not_offloaded), OffloadStatus::Error);
+        // Automatic uploads of later ledgers have waited for this.
+        self.reconsider();
+        self.wake_at(now_ms);
+    }
+
+    pub(super) fn status(&self, topic: &mut TopicState) -> (OffloadStatus, OffloadProgress) {
+        let progress =
+            self.requested.map_or_else(OffloadProgress::default, |(end, requested)| OffloadProgress {
+                requested,
+                left: topic.log.ledgers().map(|ledger| ledger.not_offloaded_before(end)).unwrap_or_default(),
+                wait: self.snapshot(topic).wait,
+            });
+        (self.uploads.manual_status.clone(), progress)
+    }
+
+    pub(super) fn snapshot(&self, topic: &mut TopicState) -> OffloadSnapshot {
+        let (releases_waiting, release_wait) = self.releases.waiting();
+        let failure = release_wait.or(self.uploads.store_failure.as_ref()).or(self.abandoned.wait(None));
+        // If nothing has failed, a slow object store can be the reason. The first upload can wait before the topic
+        // record mentions the store.
+        let slow_store = || {
+            let uses_store =
+                self.uploading.is_some() || topic.log.ledgers().is_some_and(|ledger| ledger.uses_store());
+            let tier = topic.context.tier.as_ref().filter(|_| uses_store)?;
+            tier.throttled_reason().or_else(|| tier.waiting_reason(topic.log.topic_id()))
+        };
+        OffloadSnapshot {
+            last_ledger: self.uploads.last_ledger,
+            last_success_ms: self.uploads.last_success_ms,
+            last_failure_ms: self.uploads.last_failure_ms,
+            wait: failure.cloned().or_else(|| self.uploads.skipped.wait(None)).or_else(slow_store),
+            releases_waiting,
+        }
+    }
+
+    fn start_upload(&mut self, topic: &mut TopicState, ledgers: &[LedgerId]) {
+        let (Some(tier), Some(ledger)) = (topic.context.tier.clone(), topic.log.ledgers()) else { return };
+        let jobs: Option<Vec<_>> = ledgers.iter().map(|id| ledger.offload_job(*id)).collect();
+        let (Some(jobs), Some(&first), Some(&last)) = (jobs, ledgers.first(), ledgers.last()) else { return };
+        let record = Record(self.resume.clone());
+        // The upload ends with the topic. The next owner aborts what it leaves behind.
+        let guard = topic.spawn_guarded(format!("offload of ledger {first}"), async move {
+            let result = tier.offloader.offload(jobs, &record).await;
+            record.0.run(move |this, topic| this.uploaded(topic, first, last, result));
+        });
+        self.uploading = Some(((first, last), guard));
+    }
+
+    fn uploaded(
+        &mut self,
+        topic: &TopicState,
+        first: LedgerId,
+        last: LedgerId,
+        result: Result<Vec<ObjectRef>, OffloadError>,
+    ) {
+        self.uploading = None;
+        self.reconsider();
+        let (name, now_ms) = (&topic.name, topic.wall_ms());
+        match result {
+            Ok(objects) => {
+                self.uploads.succeeded(first, last, now_ms);
+                let (ledgers, bytes) = (objects.len(), objects.first().map_or(0, ObjectRef::whole));
+                tracing::info!(topic = %name, %first, %last, ledgers, bytes, "offloaded");
+            }
+            Err(error) if !topic.log.has_closed(first) => {
+                tracing::info!(topic = %name, %first, %last, %error, "trimmed while it was uploaded");
+            }
+            Err(error) => {
+                let pause = self.uploads.failed(first, &error, now_ms);
+                tracing::warn!(topic = %name, %first, %last, %error, pause, "not offloaded; the ledgers stay on bookies");
+            }
+        }
+    }
+
+    /// Checks the objects of ledgers whose bookie copies are due for release.
+    fn check_releases(&mut self, topic: &mut TopicState, due: &[LedgerId], now_ms: u64) {
+        if !self.releases.should_check(due, now_ms) {
+            if !due.is_empty() && self.releases.checking.is_none() {
+                self.wake_at(self.releases.not_before_ms);
+            }
+            return;
+        }
+        let (Some(tier), Some(ledger)) = (topic.context.tier.clone(), topic.log.ledgers()) else { return };
+        let copies = |id| self.releases.is_last_chance(id).then(|| ledger.bookie_reader(id)).flatten();
+        let objects = due.iter().filter_map(|id| Some((ledger.held(*id)?, copies(*id)))).collect();
+        let (last, resume) = (ledger.unknown_last(due), self.resume.clone());
+        let report = move |event| resume.run(|this, topic| this.release_event(topic, event));
+        let check = release::check_objects(tier, objects, last, report);
+        self.releases.checking = Some(topic.spawn_guarded("check offloaded ledgers".to_owned(), check));
+    }
+
+    fn release_event(&mut self, topic: &mut TopicState, event: CheckEvent) {
+        let (name, now_ms) = (topic.name.clone(), topic.wall_ms());
+        match event {
+            CheckEvent::LastEntry(entry) => {
+                topic.log.set_batch(entry.position, topic.context.formats.batch_size(&entry))
+            }
+            CheckEvent::Checked(ledger, result) => {
+                self.releases.checked(ledger, &result);
+                let lag_ms = topic.policies.offload.lag_ms;
+                match result {
+                    Ok(seen) => {
+                        self.change_once(topic, vec![(ledger, Change::Release { seen, now_ms, lag_ms })])
+                    }
+                    Err(error) => {
+                        tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "keeping bookie copies");
+                    }
+                }
+            }
+            CheckEvent::Missing(ledger, gone) => {
+                tracing::warn!(topic = %name, %ledger, "the object is missing from the store; uploading it again from bookies");
+                let grace_ms = topic.log.ledgers().map_or(0, |ledger| ledger.removal_grace_ms());
+                self.reupload_through = self.reupload_through.max(Some(ledger));
+                self.change_once(topic, vec![(ledger, Change::Return { gone, now_ms, grace_ms })]);
+            }
+            CheckEvent::Finished => {
+                let (ledgers, _) = self.releases.waiting();
+                match self.releases.finished(now_ms) {
+                    Some(Some(reason)) => tracing::warn!(
+                        topic = %name, ledgers, reason,
+                        "keeping bookie copies of offloaded ledgers until their objects are verified in the store"
+                    ),
+                    Some(None) => {
+                        tracing::info!(topic = %name, "releasing bookie copies of offloaded ledgers again")
+                    }
+                    None => {}
+                }
+                self.reconsider();
+            }
+        }
+    }
+
+    /// Resolves uploads, each given by its ledgers, that an earlier owner left incomplete.
+    fn resolve_abandoned(&mut self, topic: &mut TopicState, mut uploads: Vec<Vec<LedgerId>>, now_ms: u64) {
+        if self.abandoned.resolving.is_some() {
+            return;
+        }
+        if uploads.is_empty() {
+            self.abandoned = AbandonedUploads::default();
+        }
+        uploads.retain(|ledgers| !ledgers.iter().any(|id| self.changing.contains(id)));
+        if uploads.is_empty() {
+            return;
+        }
+        if now_ms < self.abandoned.not_before_ms {
+            return self.wake_at(self.abandoned.not_before_ms);
+        }
+        let (Some(tier), Some(ledger)) = (topic.context.tier.clone(), topic.log.ledgers()) else { return };
+        let uploads: Vec<_> = uploads.iter().filter_map(|ledgers| ledger.unfinished(ledgers)).collect();
+        let resume = self.resume.clone();
+        let resolve = async move {
+            let apply = |changes| resume.run(|this, topic| this.change_once(topic, changes));
+            let blocked = abandoned::resolve(&tier, uploads, apply).await;
+            resume.run(|this, topic| {
+                if let Some((first, why)) = this.abandoned.finished(blocked, topic.wall_ms()) {
+                    tracing::warn!(topic = %topic.name, %first, why, "an incomplete upload cannot be resolved yet");
+                }
+                this.reconsider();
+            });
+        };
+        self.abandoned.resolving =
+            Some(topic.spawn_guarded("resolve incomplete uploads".to_owned(), resolve));
+    }
+
+    /// Changes the topic record, unless the offloader is already changing one of the same ledgers.
+    fn change_once(&mut self, topic: &mut TopicState, changes: Vec<(LedgerId, Change)>) {
+        if !changes.iter().any(|(ledger, _)| self.changing.contains(ledger)) {
+            self.changing.extend(changes.iter().map(|(ledger, _)| *ledger));
+            self.change(topic, changes, None);
+        }
+    }
+
+    fn change(
+        &mut self,
+        topic: &mut TopicState,
+        changes: Vec<(LedgerId, Change)>,
+        reply: Option<ChangeReply>,
+    ) {
+        let Some(ledger) = topic.log.ledgers() else { return };
+        let ledgers = changes.iter().map(|(ledger, _)| *ledger).collect();
+        self.changes.insert(ledger.change_offload(changes), (ledgers, reply));
+    }
+
+    /// Whether the token belongs to a change of offload state.
+    pub(super) fn awaits(&self, token: Token) -> bool {
+        self.changes.contains_key(&token)
+    }
+
+    pub(super) fn record_changed(
+        &mut self,
+        topic: &TopicState,
+        token: Token,
+        result: Result<(), ml::ChangeError>,
+    ) {
+        let Some((ledgers, reply)) = self.changes.remove(&token) else { return };
+        let result = result.map_err(|error| match error {
+            ml::ChangeError::Offload(refused) => ChangeError::Refused(refused),
+            ml::ChangeError::Dead => ChangeError::Unknown(error.to_string()),
+            other => ChangeError::NotWritten(other.to_string()),
+        });
+        if let Some(reply) = reply {
+            // If the upload has been cancelled, the next decision follows the record.
+            return drop(reply.send(result));
+        }
+        self.changing.retain(|ledger| !ledgers.contains(ledger));
+        if let Err(error) = result {
+            tracing::debug!(topic = %topic.name, ?ledgers, %error, "cannot change the offload state; retrying");
+            self.wake_at(topic.wall_ms() + RECORD_RETRY_MS);
+        }
+    }
+}
+
+/// Lets an upload change the topic record through the topic's task.
+struct Record(Resume<Offloader>);
+
+impl TopicRecord for Record {
+    fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>> {
+        let (reply, result) = oneshot::channel();
+        self.0.run(|offloader, topic| offloader.change(topic, changes, Some(reply)));
+        let unloaded = |_| Err(ChangeError::Unknown("the topic has left this broker".to_owned()));
+        result.map(move |result| result.unwrap_or_else(unloaded)).boxed()
+    }
+}

@@ -1,0 +1,178 @@
+//! Verifies an offloaded ledger's object before its bookie copies are deleted.
+//!
+//! When the deletion lag has passed, the object is checked in the store, and the result goes into the change of the
+//! topic record. If the check fails, the copies stay, stats and the log show the reason, and the check is repeated
+//! with backoff. An object that stays missing is given up once the bookies have returned the whole ledger and the
+//! store has been asked once more; the ledger is then uploaded again.
+
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_broker_storage::managed_ledger::offload::LedgerReader;
+use geminga_common::ids::LedgerId;
+use geminga_common::retry::Backoff;
+use geminga_offload::Tier;
+use geminga_offload::release::{Held, by_store, is_absent, reason};
+use geminga_offload::state::{Gone, Seen};
+use geminga_offload::verify::ObjectError;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::DropGuard;
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
+/// Consecutive checks that must find an object missing before it is given up. They span at least 35 seconds.
+const MISSES_MAX: u32 = 4;
+
+#[derive(Default)]
+pub(super) struct Releases {
+    /// Set while [`check_objects`] runs.
+    pub(super) checking: Option<DropGuard>,
+    pub(super) not_before_ms: u64,
+    failures: u32,
+    /// Ledgers whose copies are overdue, with the reason.
+    waiting: BTreeMap<LedgerId, String>,
+    /// Consecutive checks that found no object.
+    misses: BTreeMap<LedgerId, u32>,
+    last_logged: Option<String>,
+}
+
+impl Releases {
+    /// The number of overdue ledgers, and the reason for the first.
+    pub(super) fn waiting(&self) -> (u64, Option<&String>) {
+        (self.waiting.len() as u64, self.waiting.values().next())
+    }
+
+    /// Whether to check the `due` ledgers now. Forgets all other ledgers.
+    pub(super) fn should_check(&mut self, due: &[LedgerId], now_ms: u64) -> bool {
+        self.waiting.retain(|ledger, _| due.contains(ledger));
+        self.misses.retain(|ledger, _| due.contains(ledger));
+        !due.is_empty() && self.checking.is_none() && now_ms >= self.not_before_ms
+    }
+
+    pub(super) fn checked(&mut self, ledger: LedgerId, result: &Result<Seen, ObjectError>) {
+        match result {
+            Err(error) if is_absent(error) => *self.misses.entry(ledger).or_default() += 1,
+            _ => drop(self.misses.remove(&ledger)),
+        }
+        match result {
+            Ok(_) => drop(self.waiting.remove(&ledger)),
+            Err(error) => drop(self.waiting.insert(ledger, reason(error))),
+        }
+    }
+
+    /// Whether a ledger's object is given up if the next check does not find it either.
+    pub(super) fn is_last_chance(&self, ledger: LedgerId) -> bool {
+        self.misses.get(&ledger).is_some_and(|misses| misses + 1 >= MISSES_MAX)
+    }
+
+    /// Ends a round of checks. Returns the wait reason if it has changed, or `Some(None)` if it has cleared.
+    pub(super) fn finished(&mut self, now_ms: u64) -> Option<Option<String>> {
+        self.checking = None;
+        if self.waiting.is_empty() {
+            (self.failures, self.not_before_ms) = (0, 0);
+        } else {
+            self.not_before_ms = now_ms + BACKOFF.bound(self.failures).as_millis() as u64;
+            self.failures += 1;
+        }
+        let current = self.waiting.values().next().cloned();
+        (std::mem::replace(&mut self.last_logged, current.clone()) != current).then_some(current)
+    }
+}
+
+/// Progress of [`check_objects`].
+pub(super) enum CheckEvent {
+    /// The topic's last entry. Its batch size is stored with the release, so that the last message id of an idle topic
+    /// is known even while the object store is unreachable.
+    LastEntry(ReadEntry),
+    Checked(LedgerId, Result<Seen, ObjectError>),
+    /// The object is gone, and the bookies have the whole ledger.
+    Missing(LedgerId, Gone),
+    Finished,
+}
+
+/// Checks objects one at a time. An object comes with a reader of its bookie copies if it may be given up.
+pub(super) async fn check_objects(
+    tier: Arc<Tier>,
+    objects: Vec<(Held, Option<LedgerReader>)>,
+    last_ledger: Option<LedgerReader>,
+    report: impl Fn(CheckEvent),
+) {
+    if let Some(last) = last_ledger
+        && let Some(entry) = last.read_last().await
+    {
+        report(CheckEvent::LastEntry(entry));
+    }
+    let mut objects = objects.into_iter();
+    while let Some((object, copies)) = objects.next() {
+        let result = tier.look(&object).await;
+        if let (Err(error), Some(copies)) = (&result, copies)
+            && is_absent(error)
+            && let Some(gone) = confirm_missing(&tier, &object, &copies).await
+        {
+            report(CheckEvent::Missing(object.ledger, gone));
+        }
+        // If the store itself has failed, the remaining checks would fail in the same way.
+        if result.as_ref().is_err_and(by_store) {
+            objects.by_ref().for_each(|(other, _)| report(CheckEvent::Checked(other.ledger, result.clone())));
+        }
+        report(CheckEvent::Checked(object.ledger, result));
+    }
+    report(CheckEvent::Finished);
+}
+
+/// Reads the whole ledger from the bookies, and then asks the store once more.
+async fn confirm_missing(tier: &Tier, object: &Held, copies: &LedgerReader) -> Option<Gone> {
+    if let Err(error) = copies.read_whole().await {
+        tracing::warn!(
+            ledger = %object.ledger, %error,
+            "the object is missing from the store, and bookies do not have the whole ledger; restore the object"
+        );
+        return None;
+    }
+    tier.gone(object).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_offload::blob::BlobError;
+
+    fn absent() -> Result<Seen, ObjectError> {
+        Err(ObjectError::Blob(BlobError::Absent("k".into())))
+    }
+
+    #[test]
+    fn only_consecutive_misses_lead_to_giving_an_object_up() {
+        let (mut releases, ledger) = (Releases::default(), LedgerId(1));
+        let failed =
+            || Err(ObjectError::Blob(BlobError::Failed { key: "k".into(), reason: "timeout".into() }));
+        for _ in 0..2 {
+            for _ in 0..MISSES_MAX - 1 {
+                assert!(!releases.is_last_chance(ledger));
+                releases.checked(ledger, &absent());
+            }
+            assert!(releases.is_last_chance(ledger) && !releases.is_last_chance(LedgerId(2)));
+            // A store that does not answer says nothing about the object.
+            releases.checked(ledger, &failed());
+        }
+        assert!(!releases.is_last_chance(ledger));
+    }
+
+    #[test]
+    fn a_failed_check_is_logged_once_and_repeated_with_backoff() {
+        let mut releases = Releases::default();
+        let due = [LedgerId(1), LedgerId(2)];
+        assert!(releases.should_check(&due, 0) && !releases.should_check(&[], 0));
+        releases.checked(LedgerId(1), &absent());
+        let logged = releases.finished(1_000).flatten().unwrap();
+        assert!(logged.starts_with("GM-4011: "), "{logged}");
+        assert_eq!(releases.waiting(), (1, Some(&logged)));
+        assert!(!releases.should_check(&due, 5_999) && releases.should_check(&due, 6_000));
+        releases.checked(LedgerId(1), &absent());
+        assert_eq!(releases.finished(6_000), None, "the reason is unchanged");
+        assert!(!releases.should_check(&due, 15_999) && releases.should_check(&due, 16_000));
+        // The first ledger was trimmed.
+        assert!(releases.should_check(&[LedgerId(2)], 16_000));
+        assert_eq!(releases.waiting(), (0, None));
+        assert_eq!((releases.finished(16_000), releases.not_before_ms), (Some(None), 0));
+    }
+}

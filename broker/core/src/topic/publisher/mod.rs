@@ -1,0 +1,372 @@
+//! The incoming side of a topic: admits producers, appends their entries and sends receipts.
+//!
+//! A receipt is sent only after the log has reported the entry as durable.
+
+mod pending_sends;
+mod producers;
+mod throttle;
+
+use super::access_mode::AccessMode;
+use super::request::{Admitted, Attach, NewEntry, ProducerKey, ProducerSpec, Rejection};
+use super::snapshot::{PublisherSnapshot, PublishingSnapshot};
+use super::state::TopicState;
+use crate::error::TopicError;
+use crate::meter::Meter;
+use crate::reply::Reply;
+use geminga_broker_storage::codes;
+use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
+use geminga_common::budget::Permit;
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, Position};
+use pending_sends::{PendingSends, Run};
+use producers::{Producers, Verdict};
+use std::collections::HashMap;
+use throttle::Throttle;
+
+/// Consecutive sends of one producer.
+pub(super) struct Publish {
+    pub(super) producer: ProducerKey,
+    pub(super) entries: Vec<NewEntry>,
+    /// The send that followed them, if the protocol rejected it.
+    pub(super) rejection: Option<Rejection>,
+    /// Their share of the broker's publish budget, released when all are answered.
+    pub(super) permit: Permit,
+}
+
+/// A producer that gets exclusive access once its topic epoch is stored.
+struct PendingExclusive {
+    /// Its key, if it came from the queue of waiting producers.
+    waited_as: Option<ProducerKey>,
+    spec: Box<ProducerSpec>,
+    epoch: u64,
+    reply: Reply<Attach<Admitted>>,
+}
+
+#[derive(Default)]
+struct Counters {
+    messages: u64,
+    bytes: u64,
+    entries: u64,
+    last_publish_ms: u64,
+}
+
+pub(super) struct Publisher {
+    producers: Producers,
+    /// Entries that this turn has received and not yet passed to the log.
+    appends: Vec<ml::Append>,
+    pending: PendingSends,
+    storing_epochs: HashMap<ml::Token, PendingExclusive>,
+    throttle: Option<Throttle>,
+    counters: Counters,
+    /// Messages and bytes.
+    traffic: Meter<2>,
+    /// The topic was closed for a full disk and has stored nothing since.
+    disk_was_full: bool,
+}
+
+impl Publisher {
+    pub(super) fn new(topic: &TopicState) -> Self {
+        let now = topic.mono();
+        Self {
+            producers: Producers::new(topic.log.topic_epoch()),
+            appends: Vec::new(),
+            pending: PendingSends::default(),
+            storing_epochs: HashMap::new(),
+            throttle: topic.policies.publish_rate.and_then(|rate| Throttle::new(rate, now)),
+            counters: Counters::default(),
+            traffic: Meter::new(now),
+            disk_was_full: topic.context.disk_full.lock().contains(&topic.name),
+        }
+    }
+
+    pub(super) fn policies_changed(&mut self, topic: &TopicState) {
+        let rate = topic.policies.publish_rate;
+        if self.throttle.as_ref().map(Throttle::rate) != rate {
+            self.throttle = rate.and_then(|rate| Throttle::new(rate, topic.mono()));
+        }
+    }
+
+    /// The number of producers, without those that wait for exclusive access.
+    pub(super) fn producer_count(&self) -> usize {
+        self.producers.len()
+    }
+
+    /// Checks the topic's state and policies for a new producer.
+    pub(super) fn check_new(&self, topic: &TopicState, spec: &ProducerSpec) -> Result<(), TopicError> {
+        check_writable(topic)?;
+        if topic.policies.encryption_required && !spec.encrypted {
+            return Err(TopicError::Precondition("the namespace requires encrypted messages".to_owned()));
+        }
+        if topic.policies.limits.producers.is_some_and(|max| self.producers.len() as u64 >= max) {
+            return Err(TopicError::Limit("Topic reached max producers limit".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Adds a producer that has passed [`Self::check_new`].
+    pub(super) fn add(
+        &mut self,
+        topic: &mut TopicState,
+        mut spec: Box<ProducerSpec>,
+        reply: Reply<Attach<Admitted>>,
+    ) {
+        if spec.name.is_empty() {
+            spec.name = topic.context.new_producer_name();
+        }
+        let result = match self.producers.admit(spec, topic.now()) {
+            Verdict::Admitted(admitted) => Ok(Attach::Done(admitted)),
+            Verdict::NameHeld(holder) => Ok(Attach::HeldBy(holder)),
+            Verdict::Busy => Err(TopicError::ProducerExclusive),
+            Verdict::Fenced => Err(TopicError::ProducerFenced),
+            Verdict::RetryLater => Err(TopicError::NotReady),
+            Verdict::Exclusive(spec, epoch) => {
+                return self.store_epoch(topic, PendingExclusive { waited_as: None, spec, epoch, reply });
+            }
+        };
+        reply.send(result);
+    }
+
+    fn store_epoch(&mut self, topic: &mut TopicState, pending: PendingExclusive) {
+        // A producer from the queue always writes its epoch. Otherwise a run of refusals would recurse through the queue.
+        if pending.waited_as.is_none() && topic.log.topic_epoch() == Some(pending.epoch) {
+            return self.epoch_stored(topic, pending, Ok(()));
+        }
+        self.storing_epochs.insert(topic.log.set_topic_epoch(pending.epoch), pending);
+    }
+
+    /// Handles a completed change of the topic record, if it stored a topic epoch.
+    pub(super) fn record_changed(
+        &mut self,
+        topic: &mut TopicState,
+        token: ml::Token,
+        result: Result<(), TopicError>,
+    ) {
+        if let Some(pending) = self.storing_epochs.remove(&token) {
+            self.epoch_stored(topic, pending, result);
+        }
+    }
+
+    fn epoch_stored(
+        &mut self,
+        topic: &mut TopicState,
+        pending: PendingExclusive,
+        stored: Result<(), TopicError>,
+    ) {
+        let PendingExclusive { waited_as, spec, epoch, reply } = pending;
+        let connected = if self.producers.epoch_stored(epoch) { Ok(()) } else { Err(TopicError::NotReady) };
+        let fences = spec.mode == AccessMode::ExclusiveWithFencing;
+        // While the epoch was being stored, a fencing producer may have come in, or another epoch that a returning
+        // producer does not know may have been stored.
+        let known = spec.topic_epoch.map_or(epoch, |known| known.min(epoch));
+        let overtaken = self.producers.topic_epoch().is_some_and(|current| current > known)
+            || (!fences && self.producers.len() > 0);
+        let current = if overtaken { Err(TopicError::ProducerFenced) } else { Ok(()) };
+        if let Err(error) = stored.and(connected).and_then(|()| check_writable(topic)).and(current) {
+            reply.send(Err(error));
+            return self.activate_next(topic);
+        }
+        if fences {
+            self.close_all(&TopicError::ProducerFenced);
+        }
+        reply.send(Ok(Attach::Done(self.producers.make_exclusive(waited_as, spec, epoch, topic.now()))));
+    }
+
+    /// Gives exclusive access to the next waiting producer, if the topic is free.
+    fn activate_next(&mut self, topic: &mut TopicState) {
+        if topic.closing {
+            return;
+        }
+        let Some((key, spec, epoch)) = self.producers.next_exclusive() else { return };
+        let sink = spec.sink.clone();
+        let reply = Reply::new(move |result: Result<Attach<Admitted>, TopicError>| match result {
+            Ok(Attach::Done(admitted)) => sink.activated(admitted.topic_epoch),
+            Ok(Attach::HeldBy(_)) => sink.closed(&TopicError::NotReady),
+            Err(reason) => sink.closed(&reason),
+        });
+        self.store_epoch(topic, PendingExclusive { waited_as: Some(key), spec, epoch, reply });
+    }
+
+    /// Removes a producer that its client has closed. With a reply, this waits for the producer's last receipt.
+    pub(super) fn remove(&mut self, topic: &mut TopicState, key: ProducerKey, mut reply: Option<Reply<()>>) {
+        if let Some(producer) = self.producers.get_mut(key)
+            && producer.pending > 0
+            && let Some(reply) = reply.take()
+        {
+            return producer.close_replies.push(reply);
+        }
+        self.producers.remove(key);
+        self.activate_next(topic);
+        reply.into_iter().for_each(|reply| reply.send(Ok(())));
+    }
+
+    /// Closes one producer. The client repeats its unanswered sends after it reconnects.
+    fn close(&mut self, key: ProducerKey, reason: &TopicError) {
+        if let Some(producer) = self.producers.get_mut(key) {
+            producer.spec.sink.closed(reason);
+            self.producers.remove(key);
+        }
+    }
+
+    pub(super) fn close_all(&mut self, reason: &TopicError) {
+        self.producers.evict_all().iter().for_each(|spec| spec.sink.closed(reason));
+    }
+
+    /// Closes each producer after its last receipt. A client that is closed earlier ignores the receipts, and then
+    /// repeats or fails sends that were stored. Call [`Self::append`] first.
+    pub(super) fn drain(&mut self, reason: &TopicError) {
+        self.producers.drain(reason).iter().for_each(|spec| spec.sink.closed(reason));
+    }
+
+    /// Queues entries for this turn's append.
+    pub(super) fn publish(&mut self, topic: &mut TopicState, publish: Publish) {
+        let Publish { producer: key, entries, rejection, permit } = publish;
+        // The broker has closed this producer. Its client repeats the sends on the next one.
+        let Some(producer) = self.producers.get_mut(key).filter(|producer| producer.may_send()) else {
+            return;
+        };
+        if topic.log.is_terminated() {
+            // The client learns the reason when it reconnects. The Go client would ignore a send error and keep waiting.
+            return self.close(key, &TopicError::Terminated);
+        }
+        producer.pending += entries.len();
+        producer.stopped = rejection.as_ref().is_some_and(|rejection| rejection.closes_producer);
+        let mut sends = Vec::with_capacity(entries.len());
+        let (mut messages, mut bytes, mut chunks) = (0, 0, 0);
+        for entry in entries {
+            messages += u64::from(entry.messages);
+            bytes += entry.payload.len() as u64;
+            chunks += u64::from(entry.chunk);
+            sends.push(entry.ids);
+            let NewEntry { payload, messages, publish_ms, .. } = entry;
+            self.appends.push(ml::Append { payload, messages, publish_ms });
+        }
+        let now = topic.mono();
+        topic.has_chunks |= chunks > 0;
+        self.counters.messages += messages;
+        self.counters.bytes += bytes;
+        self.traffic.add([messages, bytes], now);
+        producer.traffic.add([messages, bytes, chunks], now);
+        let sink = producer.spec.sink.clone();
+        if let Some(until) = self.throttle.as_mut().and_then(|throttle| throttle.take(messages, bytes, now)) {
+            sink.throttle(until);
+        }
+        self.pending.push(Run::new(key, sink, sends, rejection, permit, now));
+        self.finish_answered_runs(topic);
+    }
+
+    /// Passes the queued entries to the log. An error means that the log is no longer usable: message sizes and
+    /// the publish budget were checked before.
+    pub(super) fn append(&mut self, topic: &mut TopicState) -> Result<(), TopicError> {
+        if self.appends.is_empty() {
+            return Ok(());
+        }
+        self.counters.entries += self.appends.len() as u64;
+        self.counters.last_publish_ms = topic.wall_ms();
+        let appended = topic.log.append(std::mem::take(&mut self.appends));
+        appended.map_err(|refused| TopicError::Persistence(Code::PERSISTENCE, refused.to_string()))
+    }
+
+    /// The oldest `count` pending sends are durable, from position `first` on.
+    pub(super) fn appended(&mut self, topic: &mut TopicState, mut first: Position, count: u32) {
+        if std::mem::take(&mut self.disk_was_full)
+            && let Some(after) = topic.context.disk_full.lock().succeeded(&topic.name, topic.mono())
+        {
+            tracing::info!(topic = %topic.name, ?after, "the topic takes messages again");
+        }
+        let mut left = count as usize;
+        while left > 0 {
+            let Some((key, answered)) = self.pending.acknowledge(first, left, &topic.context) else {
+                debug_assert!(false, "the ledger acknowledged more than was appended");
+                return;
+            };
+            first.entry = EntryId(first.entry.0 + answered as u64);
+            left -= answered;
+            self.finish_answered_runs(topic);
+            let Some(producer) = self.producers.get_mut(key) else { continue };
+            producer.pending -= answered;
+            if let Some(reason) = producer.draining.take_if(|_| producer.pending == 0) {
+                self.close(key, &reason);
+                self.activate_next(topic);
+            } else if producer.pending == 0 && !producer.close_replies.is_empty() {
+                let replies = std::mem::take(&mut producer.close_replies);
+                self.remove(topic, key, None);
+                replies.into_iter().for_each(|reply| reply.send(Ok(())));
+            }
+        }
+    }
+
+    /// The last `count` appends failed. Clients repeat such sends, so no later send of the same producers may be
+    /// stored: sends that are not yet appended fail too, and the producers are closed.
+    pub(super) fn append_failed(&mut self, topic: &mut TopicState, count: u32, error: &AppendFailure) {
+        let code = match error {
+            AppendFailure::Writer(error) => codes::append(error),
+            AppendFailure::NoBookies => Code::NOT_ENOUGH_BOOKIES,
+            _ => Code::PERSISTENCE,
+        };
+        let text = format!("{code}: {error}; no receipt was given, send it again");
+        let count = count as usize + std::mem::take(&mut self.appends).len();
+        for key in self.pending.fail_newest(count, &text) {
+            self.close(key, &TopicError::NotReady);
+        }
+        self.finish_answered_runs(topic);
+        // After any other failure the topic ends, and closes its waiting producers too.
+        if matches!(error, AppendFailure::NoBookies | AppendFailure::MetadataUnavailable) {
+            self.activate_next(topic);
+        }
+    }
+
+    /// Removes runs whose sends are all answered, and answers the rejected sends that followed them.
+    fn finish_answered_runs(&mut self, topic: &mut TopicState) {
+        while let Some(run) = self.pending.pop_answered() {
+            let Some(rejection) = run.rejection else { continue };
+            // A producer that is closed already repeats the send, and gets its answer then.
+            if self.producers.get_mut(run.producer).is_none() {
+                continue;
+            }
+            (rejection.respond)();
+            if rejection.closes_producer {
+                self.close(run.producer, &TopicError::NotReady);
+                self.activate_next(topic);
+            }
+        }
+    }
+
+    pub(super) fn snapshot(&self, topic: &TopicState) -> PublishingSnapshot {
+        let now = topic.mono();
+        let publishers = self.producers.iter().map(|producer| PublisherSnapshot {
+            id: producer.spec.id,
+            name: producer.spec.name.clone(),
+            mode: producer.spec.mode,
+            address: producer.spec.client.address().to_owned(),
+            client_version: producer.spec.client.version().to_owned(),
+            supports_partial_producer: producer.spec.supports_partial_producer,
+            connected_ms: producer.connected_ms,
+            rates: producer.traffic.rates(now),
+            metadata: producer.spec.metadata.clone(),
+        });
+        PublishingSnapshot {
+            messages_in: self.counters.messages,
+            bytes_in: self.counters.bytes,
+            entries_in: self.counters.entries,
+            rates: self.traffic.rates(now),
+            chunked: topic.has_chunks,
+            last_publish_ms: self.counters.last_publish_ms,
+            topic_epoch: self.producers.topic_epoch(),
+            waiting_producers: self.producers.waiting(),
+            publishers: publishers.collect(),
+            disk_full: self.disk_was_full,
+            throttled: self.throttle.as_ref().is_some_and(|throttle| throttle.is_holding(now)),
+            throttled_times: self.throttle.as_ref().map_or(0, Throttle::times),
+        }
+    }
+}
+
+fn check_writable(topic: &TopicState) -> Result<(), TopicError> {
+    if topic.closing {
+        return Err(TopicError::NotReady);
+    }
+    if topic.log.is_terminated() {
+        return Err(TopicError::Terminated);
+    }
+    topic.quota_exceeded.map_or(Ok(()), |exceeded| Err(TopicError::QuotaExceeded(exceeded)))
+}

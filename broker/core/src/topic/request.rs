@@ -1,0 +1,309 @@
+//! The arguments and results of operations on a topic.
+
+use super::access_mode::AccessMode;
+use super::sink::{Client, ConsumerSink, ProducerSink, SequenceIds};
+use super::snapshot::{ConsumerStats, OffloadProgress, OffloadStatus, Snapshot};
+use crate::dispatch::{KeySharedMode, SubscriptionType};
+use crate::reply::Reply;
+use geminga_bookie_client::entry::Payload;
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Identifies a producer within a loaded topic.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct ProducerKey(pub(crate) u64);
+
+/// A request for a producer.
+#[derive(Clone)]
+pub struct ProducerSpec {
+    /// The client's connection.
+    pub client: Arc<dyn Client>,
+    /// Receives receipts and events.
+    pub sink: Arc<dyn ProducerSink>,
+    /// The client's id for this producer.
+    pub id: u64,
+    /// The producer name; generated if empty.
+    pub name: String,
+    /// Raised by the client at each reconnect.
+    pub epoch: u64,
+    /// The access mode.
+    pub mode: AccessMode,
+    /// The topic epoch under which the client last had exclusive access.
+    pub topic_epoch: Option<u64>,
+    /// Shown in stats.
+    pub metadata: BTreeMap<String, String>,
+    /// A subscription to create before the first message.
+    pub initial_subscription: Option<SubscriptionName>,
+    /// The producer encrypts its messages.
+    pub encrypted: bool,
+    /// The client uses one name on all partitions and may connect to only some of them.
+    pub supports_partial_producer: bool,
+}
+
+impl ProducerSpec {
+    /// A shared producer with a generated name.
+    #[must_use]
+    pub fn new(client: Arc<dyn Client>, sink: Arc<dyn ProducerSink>) -> Self {
+        Self {
+            client,
+            sink,
+            id: 0,
+            name: String::new(),
+            epoch: 0,
+            mode: AccessMode::Shared,
+            topic_epoch: None,
+            metadata: BTreeMap::new(),
+            initial_subscription: None,
+            encrypted: false,
+            supports_partial_producer: false,
+        }
+    }
+}
+
+/// A producer that the topic has accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Admitted {
+    pub(crate) key: ProducerKey,
+    pub(crate) name: String,
+    pub(crate) topic_epoch: Option<u64>,
+    /// `false` while it waits for exclusive access.
+    pub(crate) ready: bool,
+}
+
+/// The result of adding a producer or consumer.
+pub(crate) enum Attach<T> {
+    Done(T),
+    /// This client holds the name or the subscription. The caller probes it, and retries if it is dead.
+    HeldBy(Arc<dyn Client>),
+}
+
+/// One entry to append.
+pub struct NewEntry {
+    /// Repeated in the receipt.
+    pub ids: SequenceIds,
+    /// The number of messages in the entry.
+    pub messages: u32,
+    /// The publish time by the producer's clock, in milliseconds since 1970.
+    pub publish_ms: u64,
+    /// The bytes to store.
+    pub payload: Payload,
+    /// The entry is a chunk of a larger message; for stats.
+    pub chunk: bool,
+}
+
+/// A send that the protocol rejected. Clients expect answers in send order, so the topic schedules this one too.
+pub struct Rejection {
+    /// Drop the producer's later sends, and close it after the answer.
+    pub closes_producer: bool,
+    /// Sends the error to the client.
+    pub respond: Box<dyn FnOnce() + Send + Sync>,
+}
+
+/// Where a new subscription starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum InitialPosition {
+    /// After the last message.
+    Latest,
+    /// At the first message.
+    Earliest,
+}
+
+/// The position to which a subscription moves.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SeekTarget {
+    /// The first message.
+    Earliest,
+    /// After the last message.
+    Latest,
+    /// This entry. A non-empty ack set has a bit for each message of the batch that is to be delivered.
+    Entry(Position, Vec<u64>),
+    /// The first message published at or after this time, in milliseconds since 1970.
+    Time(u64),
+}
+
+/// A request for a consumer.
+#[derive(Clone)]
+pub struct ConsumerSpec {
+    /// The client's connection.
+    pub client: Arc<dyn Client>,
+    /// Receives entries and events.
+    pub sink: Arc<dyn ConsumerSink>,
+    /// The client's id for this consumer.
+    pub id: u64,
+    /// The consumer name.
+    pub name: String,
+    /// The subscription.
+    pub subscription: SubscriptionName,
+    /// The subscription type.
+    pub kind: SubscriptionType,
+    /// Lower values are served first.
+    pub priority: i32,
+    /// The subscription is stored and outlives its consumers.
+    pub durable: bool,
+    /// Where a non-durable subscription starts.
+    pub start: Option<SeekTarget>,
+    /// Where a new subscription starts if `start` does not apply.
+    pub initial: InitialPosition,
+    /// If positive, a new subscription starts this many seconds in the past instead.
+    pub rollback_secs: u64,
+    /// Shown in stats.
+    pub metadata: BTreeMap<String, String>,
+    /// The properties of a new subscription.
+    pub properties: BTreeMap<String, String>,
+    /// How keys are assigned to consumers.
+    pub key_shared: KeySharedMode,
+    /// Key_Shared: a key may move to another consumer while it has unacknowledged messages.
+    pub allow_out_of_order: bool,
+    /// The consumer's epoch, repeated in deliveries.
+    pub epoch: Option<u64>,
+    /// Marks a new subscription as replicated.
+    pub replicated: bool,
+    /// Read the compacted view of the topic.
+    pub reads_compacted: bool,
+    /// The client returns a permit for each already acknowledged message of a redelivered batch.
+    pub returns_permits_for_acked: bool,
+}
+
+impl ConsumerSpec {
+    /// A consumer of a durable Exclusive subscription that starts at the latest message.
+    #[must_use]
+    pub fn new(client: Arc<dyn Client>, sink: Arc<dyn ConsumerSink>, subscription: SubscriptionName) -> Self {
+        Self {
+            client,
+            sink,
+            id: 0,
+            name: String::new(),
+            subscription,
+            kind: SubscriptionType::Exclusive,
+            priority: 0,
+            durable: true,
+            start: None,
+            initial: InitialPosition::Latest,
+            rollback_secs: 0,
+            metadata: BTreeMap::new(),
+            properties: BTreeMap::new(),
+            key_shared: KeySharedMode::AutoSplit,
+            allow_out_of_order: false,
+            epoch: None,
+            replicated: false,
+            reads_compacted: false,
+            returns_permits_for_acked: false,
+        }
+    }
+
+    /// Whether the consumer receives only certain key hash ranges.
+    pub(crate) fn has_ranges(&self) -> bool {
+        matches!(self.key_shared, KeySharedMode::Sticky(_))
+    }
+}
+
+/// An acknowledged entry, or part of one.
+pub struct AckedId {
+    /// The entry.
+    pub position: Position,
+    /// The number of messages in the batch; 0 if the client does not say.
+    pub batch_size: u32,
+    /// A bit for each message of the batch that is still unacknowledged; empty for the whole entry.
+    pub ack_set: Vec<u64>,
+}
+
+/// Acknowledgements from one consumer.
+pub struct Ack {
+    /// Acknowledge everything up to and including the first id.
+    pub cumulative: bool,
+    /// The entries.
+    pub ids: Vec<AckedId>,
+    /// Stored with the mark-delete position of a cumulative acknowledgement.
+    pub properties: Vec<(String, u64)>,
+    /// Called when the acknowledgements are durable. Without a receipt, a crash can undo them.
+    pub receipt: Option<Reply<()>>,
+}
+
+/// The end of a topic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LastMessage {
+    /// The last entry, if there is one.
+    pub position: Option<Position>,
+    /// The index of its last message if it is a batch.
+    pub batch_index: Option<i32>,
+    /// The subscription's mark-delete position as ledger and entry id. The entry id is -1 before the first entry.
+    pub mark_delete: Option<(u64, i64)>,
+}
+
+/// The last entry that an expiry by position covers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExpireLimit {
+    /// Nothing that is still stored.
+    Earliest,
+    /// Always refused: it lies after the last entry.
+    Latest,
+    /// Entries before this one.
+    Before(Position),
+    /// Entries up to and including this one.
+    Through(Position),
+}
+
+/// An administrative operation on a topic.
+pub enum AdminRequest {
+    /// Returns the state from which stats are rendered.
+    Snapshot(Reply<Snapshot>),
+    /// Creates a durable subscription with the given properties.
+    CreateSubscription(SubscriptionName, SeekTarget, BTreeMap<String, String>, Reply<()>),
+    /// Deletes a subscription; with `true` even if consumers are connected.
+    DeleteSubscription(SubscriptionName, bool, Reply<()>),
+    /// Moves a subscription and closes its consumers.
+    Seek(SubscriptionName, SeekTarget, Reply<()>),
+    /// Acknowledges this many entries; `None` acknowledges all.
+    Skip(SubscriptionName, Option<u64>, Reply<()>),
+    /// Acknowledges entries older than this many seconds, and returns their number.
+    Expire(SubscriptionName, u64, Reply<u64>),
+    /// Acknowledges entries up to a position. Fails if the position lies after the last entry.
+    ExpireTo(SubscriptionName, ExpireLimit, Reply<u64>),
+    /// Replaces a subscription's properties.
+    SetSubscriptionProperties(SubscriptionName, BTreeMap<String, String>, Reply<()>),
+    /// Stops accepting messages permanently, and returns the last position.
+    Terminate(Reply<Option<Position>>),
+    /// Acknowledges all entries on all subscriptions and deletes them, regardless of retention.
+    Truncate(Reply<()>),
+    /// Deletes the ledgers that neither a subscription nor retention needs.
+    Trim(Reply<()>),
+    /// Starts offloading every closed ledger before a position.
+    Offload(Position, Reply<()>),
+    /// Returns the state of the latest `Offload` request.
+    OffloadStatus(Reply<(OffloadStatus, OffloadProgress)>),
+    /// Reads the entry at a position.
+    Entry(Position, Reply<Option<ReadEntry>>),
+    /// Reads the n-th unacknowledged entry of a subscription, counted from 1.
+    Peek(SubscriptionName, u64, Reply<Option<ReadEntry>>),
+    /// Finds the first entry published at or after a time, in milliseconds since 1970.
+    FindTime(u64, Reply<Position>),
+    /// Returns the id of the last message.
+    LastMessage(Reply<LastMessage>),
+    /// Closes the topic on this broker: answers pending sends, stores acknowledgements and closes the ledger.
+    Unload(Reply<()>),
+    /// Deletes the topic; with `true` even if clients are connected.
+    Delete(bool, Reply<()>),
+}
+
+/// An operation of one consumer.
+pub(crate) enum ConsumerRequest {
+    /// Adds permits.
+    Flow(u32),
+    Ack(Ack),
+    /// Redelivers these entries, or all unacknowledged ones, and sets the consumer's epoch.
+    Redeliver {
+        positions: Option<Vec<Position>>,
+        epoch: Option<u64>,
+    },
+    Seek(SubscriptionName, SeekTarget, Reply<()>),
+    LastMessage(SubscriptionName, Reply<LastMessage>),
+    Stats(Reply<ConsumerStats>),
+    Unsubscribe {
+        force: bool,
+        reply: Reply<()>,
+    },
+    Close(Option<Reply<()>>),
+}

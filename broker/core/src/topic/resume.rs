@@ -1,0 +1,48 @@
+//! Continuations: how asynchronous work returns to one part of a topic's task.
+
+use super::state::TopicState;
+use crate::error::TopicError;
+use crate::reply::Reply;
+use std::sync::Arc;
+
+/// Runs on the topic's task with access to the part `P`. An error closes the topic.
+pub(super) type Continuation<P> = Box<dyn FnOnce(&mut P, &mut TopicState) -> Result<(), TopicError> + Send>;
+
+/// Schedules continuations from any thread. They are dropped if the topic has ended.
+pub(super) struct Resume<P>(Arc<dyn Fn(Continuation<P>) + Send + Sync>);
+
+impl<P> Clone for Resume<P> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<P: 'static> Resume<P> {
+    pub(super) fn new(schedule: impl Fn(Continuation<P>) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(schedule))
+    }
+
+    /// Schedules a continuation that can close the topic.
+    pub(super) fn try_run(
+        &self,
+        then: impl FnOnce(&mut P, &mut TopicState) -> Result<(), TopicError> + Send + 'static,
+    ) {
+        (self.0)(Box::new(then));
+    }
+
+    pub(super) fn run(&self, then: impl FnOnce(&mut P, &mut TopicState) + Send + 'static) {
+        self.try_run(|part, topic| {
+            then(part, topic);
+            Ok(())
+        });
+    }
+
+    /// Returns a reply that schedules `then` with its result.
+    pub(super) fn reply<T: Send + 'static>(
+        &self,
+        then: impl FnOnce(&mut P, &mut TopicState, Result<T, TopicError>) + Send + 'static,
+    ) -> Reply<T> {
+        let resume = self.clone();
+        Reply::new(move |result| resume.run(|part, topic| then(part, topic, result)))
+    }
+}

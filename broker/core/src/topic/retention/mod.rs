@@ -1,0 +1,164 @@
+//! Enforces TTL, backlog quotas and retention, by carrying out the decisions of the pure [`planner`].
+//!
+//! Expired entries are acknowledged like any others: written to the cursor log first, and trimmed only after that.
+
+mod planner;
+
+use super::resume::Resume;
+use super::state::TopicState;
+use super::subscriptions::{Subscriptions, expire_all};
+use crate::error::TopicError;
+use crate::policies::Exceeded;
+use geminga_broker_storage::managed_ledger::{self as ml, ReadEntry, ReadOutcome};
+use geminga_common::ids::Position;
+use planner::{Action, Planner, View};
+
+/// The most decisions in one turn.
+const ROUNDS_MAX: usize = 8;
+
+pub(super) struct Retention {
+    planner: Planner,
+    /// Retention keeps no ledger that ends below this position, because the topic was truncated.
+    truncated: Option<Position>,
+    /// A search for expired entries has finished, with the position to expire up to, if any.
+    expiry_found: Option<Option<Position>>,
+    resume: Resume<Self>,
+}
+
+impl Retention {
+    pub(super) fn new(resume: Resume<Self>) -> Self {
+        Self { planner: Planner::new(), truncated: None, expiry_found: None, resume }
+    }
+
+    /// When [`Self::enforce`] must run again, in milliseconds since 1970.
+    pub(super) fn wake_ms(&self) -> Option<u64> {
+        self.planner.wake_ms()
+    }
+
+    /// Whether a read or a search for the age of the backlog is in progress.
+    pub(super) fn is_checking_age(&self) -> bool {
+        self.planner.is_checking_age()
+    }
+
+    /// The time stamp of the oldest unacknowledged entry, if it has been read.
+    pub(super) fn oldest_ms(&self) -> Option<u64> {
+        self.planner.oldest_ms()
+    }
+
+    pub(super) fn rules_changed(&mut self) {
+        self.planner.rules_changed();
+    }
+
+    /// Runs in every turn. Returns a quota that has just been exceeded, for which producers must be closed.
+    pub(super) fn enforce(&mut self, topic: &mut TopicState, subs: &mut Subscriptions) -> Option<Exceeded> {
+        if topic.closing {
+            return None;
+        }
+        if let Some(below) = self.expiry_found.take() {
+            let expired = below.map_or(0, |below| expire_all(subs, topic, below));
+            self.planner.expired(expired > 0, topic.wall_ms());
+        }
+        let (mut actions, mut blocked) = (Vec::new(), None);
+        for _ in 0..ROUNDS_MAX {
+            let view = self.view(topic, subs);
+            self.planner.decide(&topic.policies.backlog, &view, &mut actions);
+            let mut decide_again = false;
+            for action in actions.drain(..) {
+                match action {
+                    Action::ReadTime(at) => decide_again |= self.read_time(topic, at),
+                    Action::Expire { before_ms, at_least } => self.find_expired(topic, before_ms, at_least),
+                    Action::Shrink(bytes) => {
+                        let dropped = expire_all(subs, topic, topic.log.position_leaving(bytes));
+                        tracing::info!(topic = %topic.name, dropped, "backlog quota: dropped the oldest entries");
+                        decide_again = true;
+                    }
+                    Action::Block(exceeded) => {
+                        let why = exceeded.name();
+                        tracing::info!(topic = %topic.name, why, "backlog quota exceeded: closing producers");
+                        blocked = Some(exceeded);
+                    }
+                    Action::Trim => self.trim(topic, subs),
+                }
+            }
+            if !decide_again {
+                break;
+            }
+        }
+        topic.quota_exceeded = self.planner.exceeded();
+        blocked
+    }
+
+    fn view(&self, topic: &TopicState, subs: &Subscriptions) -> View {
+        let (log, now_ms) = (&topic.log, topic.wall_ms());
+        let end = log.end();
+        let oldest = subs.lowest_floor().map(|floor| log.settle(floor)).filter(|floor| *floor < end);
+        let (floor, retention) = self.trim_limits(topic, subs);
+        View {
+            now_ms,
+            oldest,
+            end,
+            backlog_bytes: oldest.map_or(0, |floor| log.size_between(floor, end)),
+            trim_at_ms: log.next_trim_ms(floor, retention, now_ms),
+        }
+    }
+
+    /// Reads an entry's time stamp for the planner. Returns `true` if the planner has it already.
+    fn read_time(&mut self, topic: &mut TopicState, at: Position) -> bool {
+        let time_of = move |entries: &[ReadEntry]| {
+            entries.first().filter(|entry| entry.position == at).map(|entry| entry.entry.header.timestamp_ms)
+        };
+        let time_ms = match topic.log.read_at(&[at], 0) {
+            ReadOutcome::Ready(entries) => time_of(&entries),
+            ReadOutcome::AtEnd => None,
+            pending @ ReadOutcome::Pending(_) => {
+                let read = self.resume.reply(move |this, topic, read: Result<Vec<ReadEntry>, TopicError>| {
+                    this.planner.time_read(
+                        at,
+                        read.ok().and_then(|entries| time_of(&entries)),
+                        topic.wall_ms(),
+                    );
+                });
+                topic.when_read(pending, read);
+                return false;
+            }
+        };
+        self.planner.time_read(at, time_ms, topic.wall_ms());
+        true
+    }
+
+    fn find_expired(&self, topic: &mut TopicState, before_ms: u64, at_least: Option<Position>) {
+        let found = self.resume.reply(move |this, topic, found: Result<Position, TopicError>| {
+            // If the search failed, the one entry that is known to be old still expires.
+            this.expiry_found = Some(found.ok().max(at_least.map(|at| topic.log.next(at))));
+        });
+        topic.find_by_time(before_ms, found);
+    }
+
+    /// Deletes ledgers that all durable subscriptions have durably passed and that retention does not keep. Also call
+    /// it when the floor falls or retention grows, because a trim in progress obeys the latest call.
+    pub(super) fn trim(&self, topic: &mut TopicState, subs: &Subscriptions) {
+        let (floor, retention) = self.trim_limits(topic, subs);
+        topic.log.trim(floor, retention);
+    }
+
+    /// Exempts all current entries from retention, and closes the open ledger so that it can be deleted.
+    pub(super) fn truncate(&mut self, topic: &mut TopicState) {
+        self.truncated = Some(topic.log.end());
+        topic.log.roll_now();
+        topic.trim_due = true;
+    }
+
+    fn trim_limits(&self, topic: &TopicState, subs: &Subscriptions) -> (Option<Position>, ml::Retention) {
+        let floor = subs.trim_floor();
+        // A ledger that received entries after the truncation follows retention, as do all later ledgers.
+        match self.truncated.filter(|to| topic.log.closes_below(*to)) {
+            Some(to) => (Some(floor.map_or(to, |floor| floor.min(to))), ml::Retention::NONE),
+            None => (floor, topic.policies.backlog.retention),
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn set_truncated(&mut self, to: Position) {
+        self.truncated = Some(to);
+    }
+}

@@ -1,0 +1,122 @@
+//! The traits through which a topic talks to its clients. Each protocol implements them.
+//!
+//! Sink methods are called on the topic's task, once per batch. They must not block: they encode into a queue and
+//! return.
+
+use crate::error::TopicError;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
+use std::time::Duration;
+
+/// A client's connection.
+pub trait Client: Send + Sync {
+    /// Unique within this broker process.
+    fn id(&self) -> u64;
+
+    /// The remote address, for stats.
+    fn address(&self) -> &str;
+
+    /// The client library and its version, for stats.
+    fn version(&self) -> &str;
+
+    /// Checks whether the client is alive, because another one wants its producer name or exclusive subscription.
+    /// Before it returns `false`, the connection must be closed and its producers and consumers removed.
+    fn probe(&self, timeout: Duration) -> BoxFuture<'_, bool>;
+}
+
+/// The ids that the producer gave to the first and the last message of one entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SequenceIds {
+    /// The first message.
+    pub first: u64,
+    /// The last message, if the producer sent that id.
+    pub highest: Option<u64>,
+}
+
+/// Receives the events of one producer. Receipts and failures arrive in the order of the sends.
+pub trait ProducerSink: Send + Sync {
+    /// These sends are durable on the ack quorum, in consecutive entries of one ledger from `first` on.
+    fn receipts(&self, first: Position, sends: &[SequenceIds]);
+
+    /// These sends were not acknowledged and may be repeated. [`Self::closed`] follows.
+    fn failed(&self, sends: &[SequenceIds], reason: &str);
+
+    /// The publish rate is exceeded: accept no more sends from the client before `until`.
+    fn throttle(&self, until: Mono);
+
+    /// A producer that waited for exclusive access may now publish. This can be called before
+    /// `Session::producer` has returned.
+    fn activated(&self, topic_epoch: Option<u64>);
+
+    /// The broker has closed the producer and drops its further sends. This can be called before
+    /// `Session::producer` has returned.
+    fn closed(&self, reason: &TopicError);
+}
+
+/// One entry for a consumer.
+#[derive(Clone, Copy, Debug)]
+pub struct DeliveredEntry<'a> {
+    /// The entry's position.
+    pub position: Position,
+    /// The stored bytes. Clone the handle instead of copying large payloads.
+    pub payload: &'a Bytes,
+    /// How often the entry was delivered before.
+    pub redelivery_count: u32,
+    /// For a partly acknowledged batch, one bit for each message that is still unacknowledged; otherwise empty.
+    pub ack_set: &'a [u64],
+}
+
+/// Properties that all entries of one delivery share.
+#[derive(Clone, Copy, Debug)]
+pub struct DeliveryInfo {
+    /// The epoch from the consumer's latest subscribe or redelivery request.
+    pub consumer_epoch: Option<u64>,
+    /// The entries come from a closed ledger, so the consumer is behind and latency matters less.
+    pub catching_up: bool,
+}
+
+/// Why the broker closed a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConsumerClosed {
+    /// The consumer's own seek is in progress. The client should subscribe again.
+    OwnSeek,
+    /// The topic is closing, or the subscription was moved or deleted.
+    ByBroker,
+}
+
+/// Space that a connection has reserved for one consumer. Dropping it lets the next consumer write.
+pub trait WriteGrant: Send {
+    /// Whether the grant may be held during a read from storage.
+    fn allows_read(&self) -> bool;
+
+    /// Requests a grant that allows a read, because the consumer's next entries are not in memory.
+    fn request_read(&self, wake: Wake);
+}
+
+/// Called once, when a consumer may write again or its connection has closed.
+pub type Wake = Box<dyn FnOnce(Box<dyn WriteGrant>) + Send>;
+
+/// Receives the entries and events of one consumer.
+pub trait ConsumerSink: Send + Sync {
+    /// Queues entries for the client, in order. It must take all of them.
+    fn deliver(&self, info: DeliveryInfo, entries: &mut dyn Iterator<Item = DeliveredEntry<'_>>);
+
+    /// Returns `true` if the connection accepts more entries. Otherwise it queues the consumer for about `bytes` of
+    /// space, and later calls the callback that `wake` returns.
+    fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool;
+
+    /// Whether other consumers have filled the connection so far that entries already read must not be queued.
+    /// `granted` says that the consumer held a [`WriteGrant`] for that read.
+    fn is_full(&self, granted: bool) -> bool;
+
+    /// The consumer has become, or is no longer, the active one of a Failover subscription.
+    fn active_changed(&self, active: bool);
+
+    /// The topic is terminated and the subscription has no backlog.
+    fn end_of_topic(&self);
+
+    /// The broker has closed the consumer. This can be called before `Session::subscribe` has returned.
+    fn closed(&self, reason: ConsumerClosed);
+}

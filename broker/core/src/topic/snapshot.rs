@@ -1,0 +1,231 @@
+//! A copy of a topic's counters and state, from which stats and metrics are rendered. Taking it reads no storage.
+//!
+//! Times are milliseconds since 1970, and 0 if the event has not happened. Counters start when the topic is loaded.
+#![allow(missing_docs)] // most fields are named after the stats field that they fill
+
+use super::access_mode::AccessMode;
+use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType};
+use crate::policies::Exceeded;
+use geminga_broker_storage::managed_ledger as ml;
+use geminga_broker_storage::managed_ledger::offload::Amount;
+use geminga_common::ids::{LedgerId, Position};
+use geminga_common::names::SubscriptionName;
+use std::collections::BTreeMap;
+
+/// A topic.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    pub publishing: PublishingSnapshot,
+    /// Includes subscriptions that no longer exist, as does `bytes_out`.
+    pub messages_out: u64,
+    pub bytes_out: u64,
+    pub oldest_backlog: Option<OldestBacklog>,
+    pub created_ms: u64,
+    pub properties: BTreeMap<String, String>,
+    pub subscriptions: Vec<SubscriptionSnapshot>,
+    pub quota: QuotaSnapshot,
+    pub offload: OffloadSnapshot,
+    pub ledger: ml::Stats,
+}
+
+impl Snapshot {
+    /// The stable name of the reason why publishing is blocked or slowed, if it is.
+    #[must_use]
+    pub fn publish_wait(&self) -> Option<&'static str> {
+        let full = self.publishing.disk_full.then_some("disk_full");
+        let throttled = self.publishing.throttled.then_some("publish_rate");
+        full.or(self.quota.exceeded.map(Exceeded::name)).or(throttled)
+    }
+}
+
+/// The incoming side of a topic.
+#[derive(Clone, Debug)]
+pub struct PublishingSnapshot {
+    pub messages_in: u64,
+    pub bytes_in: u64,
+    pub entries_in: u64,
+    /// Messages and bytes per second.
+    pub rates: [f64; 2],
+    /// A chunked message was published.
+    pub chunked: bool,
+    pub last_publish_ms: u64,
+    pub topic_epoch: Option<u64>,
+    pub waiting_producers: usize,
+    pub publishers: Vec<PublisherSnapshot>,
+    /// The topic was closed for a full disk and has stored nothing since.
+    pub disk_full: bool,
+    /// The publish rate is pausing connections now.
+    pub throttled: bool,
+    pub throttled_times: u64,
+}
+
+/// A producer.
+#[derive(Clone, Debug)]
+pub struct PublisherSnapshot {
+    pub id: u64,
+    pub name: String,
+    pub mode: AccessMode,
+    pub address: String,
+    pub client_version: String,
+    pub connected_ms: u64,
+    pub supports_partial_producer: bool,
+    /// Messages, bytes and chunks per second.
+    pub rates: [f64; 3],
+    pub metadata: BTreeMap<String, String>,
+}
+
+/// A consumer. Its permits and unacknowledged messages are in [`SubscriptionSnapshot::dispatcher`].
+#[derive(Clone, Debug)]
+pub struct ConsumerSnapshot {
+    pub key: ConsumerKey,
+    pub name: String,
+    pub address: String,
+    pub client_version: String,
+    pub connected_ms: u64,
+    pub last_flow_ms: u64,
+    pub last_acked_ms: u64,
+    pub last_consumed_ms: u64,
+    pub first_flow_ms: u64,
+    pub first_consumed_ms: u64,
+    pub drained_hashes: u64,
+    pub chunk_rate: f64,
+    /// In the order of [`SubscriptionSnapshot::rates`].
+    pub rates: [f64; 5],
+    pub metadata: BTreeMap<String, String>,
+}
+
+/// The stats that a consumer can request about itself.
+#[derive(Clone, Debug)]
+pub struct ConsumerStats {
+    pub consumer: ConsumerSnapshot,
+    pub kind: SubscriptionType,
+    /// Negative after a batch that was larger than the remaining permits.
+    pub permits: i64,
+    pub unacked: u64,
+    /// The limit on unacknowledged messages is reached.
+    pub blocked: bool,
+    /// Entries of the subscription that expire per second.
+    pub expired_rate: f64,
+    /// Unacknowledged entries of the subscription.
+    pub backlog: u64,
+}
+
+/// How the most recent consumer subscribed. Stats keep showing this after the consumers have left.
+#[derive(Clone, Copy, Debug)]
+pub struct Mode {
+    pub kind: SubscriptionType,
+    /// Key_Shared: consumers name their hash ranges.
+    pub sticky: bool,
+    /// Key_Shared: out-of-order delivery is allowed.
+    pub out_of_order: bool,
+}
+
+/// A subscription.
+#[derive(Clone, Debug)]
+pub struct SubscriptionSnapshot {
+    pub name: SubscriptionName,
+    pub mode: Option<Mode>,
+    pub durable: bool,
+    pub replicated: bool,
+    /// Unacknowledged entries.
+    pub backlog: u64,
+    /// The first unacknowledged position.
+    pub floor: Position,
+    pub mark_delete: (u64, i64),
+    /// Individually acknowledged ranges, in Pulsar's notation.
+    pub holes: String,
+    pub hole_ranges: u64,
+    pub hole_bytes: u64,
+    pub properties: BTreeMap<String, String>,
+    pub messages_out: u64,
+    pub bytes_out: u64,
+    /// Entries whose delivery time has not come.
+    pub delayed: u64,
+    pub delay_index_bytes: u64,
+    /// Entries from the floor to the read position.
+    pub read_ahead: u64,
+    pub read: ReadState,
+    pub chunk_rate: f64,
+    pub expired: u64,
+    /// Entries expired within the window of the rates.
+    pub expired_recently: u64,
+    pub last_expired_ms: u64,
+    /// Permanently lost entries that were skipped.
+    pub lost: u64,
+    /// Per second: messages out, bytes out, messages redelivered, messages acknowledged, entries expired.
+    pub rates: [f64; 5],
+    /// Bytes from the floor to the end of the topic.
+    pub backlog_bytes: u64,
+    pub last_flow_ms: u64,
+    pub last_consumed_ms: u64,
+    pub last_acked_ms: u64,
+    pub last_floor_ms: u64,
+    pub active_consumer: Option<String>,
+    /// Why nothing is being delivered.
+    pub wait: Option<String>,
+    pub dispatcher: DispatcherStats,
+    pub consumers: Vec<ConsumerSnapshot>,
+}
+
+/// The read that a subscription has in progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadState {
+    Idle,
+    /// At the end of the topic, waiting for new entries.
+    Waiting,
+    Forward,
+    Replay,
+}
+
+/// The oldest entry that a durable subscription has not acknowledged.
+#[derive(Clone, Debug)]
+pub struct OldestBacklog {
+    pub subscription: SubscriptionName,
+    pub position: Position,
+    pub time: ml::EntryTime,
+}
+
+/// Backlog quotas.
+#[derive(Clone, Copy, Debug)]
+pub struct QuotaSnapshot {
+    pub size_limit: Option<u64>,
+    pub age_limit_ms: Option<u64>,
+    pub exceeded: Option<Exceeded>,
+}
+
+/// Offloading.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct OffloadSnapshot {
+    /// The ledger that was offloaded last.
+    pub last_ledger: Option<LedgerId>,
+    pub last_success_ms: u64,
+    pub last_failure_ms: u64,
+    /// Why an upload or a release of bookie copies is overdue.
+    pub wait: Option<String>,
+    /// Ledgers whose bookie copies are overdue for release.
+    pub releases_waiting: u64,
+}
+
+/// The state of the latest manual offload.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum OffloadStatus {
+    /// None was requested since the topic was loaded.
+    #[default]
+    NotRun,
+    Running,
+    /// All requested ledgers are offloaded. Holds the first ledger that is not.
+    Success(Option<LedgerId>),
+    /// It stopped early or skipped ledgers.
+    Error(String),
+}
+
+/// The progress of the latest manual offload.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct OffloadProgress {
+    /// The amount to offload at the time of the request.
+    pub requested: Amount,
+    /// The part of it that is neither offloaded nor trimmed yet.
+    pub left: Amount,
+    /// Why uploads are waiting or have failed.
+    pub wait: Option<String>,
+}

@@ -1,0 +1,192 @@
+//! Administrative operations on subscriptions.
+
+use super::table::Subscriptions;
+use super::{acks, attach, persist};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::request::{ExpireLimit, SeekTarget};
+use crate::topic::state::TopicState;
+use geminga_broker_storage::cursor::CursorImage;
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, Position};
+use geminga_common::names::SubscriptionName;
+use std::collections::BTreeMap;
+
+fn not_found(name: &SubscriptionName) -> TopicError {
+    TopicError::SubscriptionNotFound(name.to_string())
+}
+
+pub(in crate::topic) fn past_the_end(
+    topic: &TopicState,
+    action: &str,
+    position: impl std::fmt::Display,
+) -> TopicError {
+    let last = topic.log.last_confirmed().map_or_else(|| "none".to_owned(), |last| last.to_string());
+    TopicError::Conflict(format!(
+        "{}: cannot {action} up to position {position}: it lies after the last entry of {} (last entry: {last}). \
+         Nothing was changed. Pass the id of a message in this topic.",
+        Code::INVALID_POSITION,
+        topic.name
+    ))
+}
+
+pub(in crate::topic) fn create(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    name: SubscriptionName,
+    at: &SeekTarget,
+    properties: BTreeMap<String, String>,
+    reply: Reply<()>,
+) {
+    if subs.get(&name).is_some() {
+        return reply.send(Err(TopicError::Conflict("Subscription already exists for topic".to_owned())));
+    }
+    let start = match at {
+        SeekTarget::Earliest | SeekTarget::Time(_) => topic.log.first_position(),
+        SeekTarget::Latest => topic.log.end(),
+        SeekTarget::Entry(position, _) => topic.log.clamp(*position),
+    };
+    let image = CursorImage { properties, ..attach::new_cursor(topic, start) };
+    attach::create(subs, topic, name, image, reply);
+}
+
+pub(in crate::topic) fn delete(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    name: SubscriptionName,
+    force: bool,
+    reply: Reply<()>,
+) {
+    if !force && subs.get(&name).is_some_and(|sub| !sub.consumers.is_empty()) {
+        let text = "Subscription has active connected consumers";
+        return reply.send(Err(TopicError::Precondition(text.to_owned())));
+    }
+    attach::delete(subs, topic, name, None, reply);
+}
+
+/// Acknowledges the next `count` entries, or all. Answers once that is durable.
+pub(in crate::topic) fn skip(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    name: &SubscriptionName,
+    count: Option<u64>,
+    reply: Reply<()>,
+) {
+    let Some(sub) = subs.by_name.get_mut(name) else { return reply.send(Err(not_found(name))) };
+    let old_floor = sub.acks.floor();
+    if let Some(count) = count {
+        sub.acks.skip(count, &topic.log);
+    } else {
+        sub.acks.advance_floor(topic.log.end(), &topic.log);
+    }
+    acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+    if sub.is_durable() { sub.writes.receipts.push(reply) } else { reply.send(Ok(())) }
+}
+
+/// Acknowledges all entries on all subscriptions.
+pub(in crate::topic) fn skip_everything(subs: &mut Subscriptions, topic: &TopicState) {
+    for sub in subs.by_name.values_mut() {
+        let old_floor = sub.acks.floor();
+        sub.acks.advance_floor(topic.log.end(), &topic.log);
+        acks::after_change(sub, &mut subs.durable, topic, old_floor, topic.now());
+    }
+    persist::persist_all(subs, topic);
+}
+
+pub(in crate::topic) fn expire_by_age(
+    subs: &Subscriptions,
+    topic: &mut TopicState,
+    name: SubscriptionName,
+    seconds: u64,
+    reply: Reply<u64>,
+) {
+    if subs.get(&name).is_none() {
+        return reply.send(Err(not_found(&name)));
+    }
+    let before_ms = topic.wall_ms().saturating_sub(seconds.saturating_mul(1000));
+    let found = subs.resume.reply(move |subs, topic, found| expire_below(subs, topic, &name, found, reply));
+    topic.find_by_time(before_ms, found);
+}
+
+pub(in crate::topic) fn expire_to(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    name: &SubscriptionName,
+    limit: ExpireLimit,
+    reply: Reply<u64>,
+) {
+    let below = match limit {
+        ExpireLimit::Earliest => Ok(topic.log.first_position()),
+        ExpireLimit::Latest => Err(past_the_end(topic, "expire messages", "latest")),
+        ExpireLimit::Before(at) | ExpireLimit::Through(at) if Some(at) > topic.log.last_confirmed() => {
+            Err(past_the_end(topic, "expire messages", at))
+        }
+        ExpireLimit::Before(at) => Ok(at),
+        ExpireLimit::Through(at) => Ok(topic.log.next(at)),
+    };
+    expire_below(subs, topic, name, below, reply);
+}
+
+/// Answers with the number of expired entries, once the change is durable.
+fn expire_below(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    name: &SubscriptionName,
+    below: Result<Position, TopicError>,
+    reply: Reply<u64>,
+) {
+    let Some(sub) = subs.by_name.get_mut(name) else { return reply.send(Err(not_found(name))) };
+    match below.map(|below| acks::expire(sub, &mut subs.durable, topic, below)) {
+        Ok(expired) if sub.is_durable() && expired > 0 => {
+            sub.writes.receipts.push(Reply::new(move |durable| reply.send(durable.map(|()| expired))));
+        }
+        result => reply.send(result),
+    }
+}
+
+pub(in crate::topic) fn set_properties(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    name: SubscriptionName,
+    properties: BTreeMap<String, String>,
+    reply: Reply<()>,
+) {
+    let Some(sub) = subs.by_name.get_mut(&name) else { return reply.send(Err(not_found(&name))) };
+    let Some(cursor) = sub.cursor else {
+        sub.properties = properties;
+        return reply.send(Ok(()));
+    };
+    let incarnation = sub.incarnation;
+    let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
+    topic.spawn(format!("properties of {name}"), async move {
+        let result = cursors.update_properties(cursor, properties.clone()).await;
+        resume.run(move |subs, _| {
+            if let Some(sub) = subs.get_same(&name, incarnation).filter(|_| result.is_ok()) {
+                sub.properties = properties;
+            }
+            reply.send(result.map_err(|error| TopicError::storage(&error)));
+        });
+    });
+}
+
+/// Reads the n-th unacknowledged entry, counted from 1.
+pub(in crate::topic) fn peek(
+    subs: &Subscriptions,
+    topic: &mut TopicState,
+    name: &SubscriptionName,
+    nth: u64,
+    reply: Reply<Option<ReadEntry>>,
+) {
+    let Some(sub) = subs.get(name) else { return reply.send(Err(not_found(name))) };
+    let (mut from, mut left) = (sub.acks.floor(), nth.max(1));
+    while let Some(run) = sub.acks.next_unacked_run(from, topic.log.end(), left, &topic.log) {
+        if run.entries >= left {
+            let position = Position::new(run.first.ledger, EntryId(run.first.entry.0 + left - 1));
+            return topic.read_entry(position, reply);
+        }
+        left -= run.entries;
+        from = topic.log.next(run.last());
+    }
+    reply.send(Ok(None));
+}

@@ -1,0 +1,322 @@
+//! Delivers entries. For each subscription it repeats four steps: the dispatcher decides what to read, the log reads
+//! it, the dispatcher assigns the entries to consumers, and their sinks queue them.
+
+use super::subscription::{Reading, Subscription};
+use super::table::Subscriptions;
+use super::{acks, backpressure};
+use crate::dispatch::{self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, SubscriptionType};
+use crate::topic::resume::Resume;
+use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
+use crate::topic::state::TopicState;
+use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_storage::cursor::DurableFloor;
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadError, ReadLimit, ReadOutcome, Token};
+use geminga_common::error::Coded as _;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::collections::HashMap;
+
+/// The most reads for one subscription in one turn.
+const ROUNDS_MAX: usize = 64;
+
+/// The delivery state that all subscriptions of a topic share.
+#[derive(Default)]
+pub(in crate::topic) struct Delivery {
+    /// Reads in progress, with the name and incarnation of their subscriptions.
+    reads: HashMap<Token, (SubscriptionName, u64)>,
+    /// A subscription used up its rounds, so another turn must follow without waiting for a message.
+    has_more: bool,
+    messages_out: u64,
+    bytes_out: u64,
+    // Buffers that are reused between reads.
+    metas: Vec<EntryMeta>,
+    /// For each of `metas`, the index of its entry in the result of the read.
+    origins: Vec<u32>,
+    assignments: Vec<dispatch::Delivery>,
+    effects: Vec<Effect>,
+}
+
+impl Delivery {
+    pub(in crate::topic) fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// Messages and bytes delivered since the topic was loaded.
+    pub(in crate::topic) fn totals(&self) -> (u64, u64) {
+        (self.messages_out, self.bytes_out)
+    }
+
+    /// Whether the token belongs to a read for a subscription.
+    pub(in crate::topic) fn awaits(&self, token: Token) -> bool {
+        self.reads.contains_key(&token)
+    }
+
+    /// Dispatches every subscription until it has to wait.
+    pub(in crate::topic) fn dispatch_all(&mut self, subs: &mut Subscriptions, topic: &mut TopicState) {
+        self.has_more = false;
+        if topic.closing {
+            return;
+        }
+        for sub in subs.by_name.values_mut().filter(|sub| !sub.consumers.is_empty()) {
+            Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume }.run();
+        }
+    }
+
+    pub(in crate::topic) fn read_done(
+        &mut self,
+        subs: &mut Subscriptions,
+        topic: &mut TopicState,
+        token: Token,
+        result: Result<Vec<ReadEntry>, ReadError>,
+    ) {
+        let Some((name, incarnation)) = self.reads.remove(&token) else { return };
+        let Some(sub) = subs.by_name.get_mut(&name).filter(|sub| sub.incarnation == incarnation) else {
+            return;
+        };
+        // Its write grants are dropped with it, after the entries are queued.
+        let Some(reading) = sub.reading.take_if(|reading| reading.token == token) else { return };
+        let mut dispatch =
+            Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume };
+        match result {
+            Ok(entries) => dispatch.read_succeeded(&reading, &entries),
+            Err(error) => dispatch.read_failed(reading.read, &error),
+        }
+    }
+}
+
+/// Dispatches one subscription.
+struct Dispatch<'a> {
+    shared: &'a mut Delivery,
+    sub: &'a mut Subscription,
+    topic: &'a mut TopicState,
+    durable: &'a mut DurableFloor,
+    resume: &'a Resume<Subscriptions>,
+}
+
+impl Dispatch<'_> {
+    fn run(&mut self) {
+        // The first condition saves reading the clock.
+        if self.sub.read_backoff.retry_at().is_some() && !self.sub.read_backoff.may_read(self.topic.mono()) {
+            return;
+        }
+        let end = self.readable_end();
+        for _ in 0..ROUNDS_MAX {
+            if self.sub.reading.is_some() {
+                return;
+            }
+            let view = LogView { floor: self.sub.floor(self.topic), end };
+            let decision = self.sub.dispatcher.decide(self.topic.wall_ms(), view, &mut self.shared.effects);
+            self.sub.notify(&mut self.shared.effects);
+            match decision {
+                Decision::Wait(_) => return self.notify_end_of_topic(),
+                Decision::Read { read, from, entries, bytes, .. } => {
+                    self.read_forward(
+                        read,
+                        from,
+                        end,
+                        ReadLimit { entries: entries as usize, bytes: bytes as usize },
+                    );
+                }
+                Decision::Replay { read, positions, bytes } => self.replay(read, &positions, bytes as usize),
+            }
+        }
+        // A round may cover only a short run between acknowledged entries, so more may be ready.
+        self.shared.has_more |= self.sub.reading.is_none();
+    }
+
+    /// The end of the topic, or the last acknowledged entry if the acknowledgement state has reached its size limit.
+    /// Earlier entries must still be delivered, because only their acknowledgements shrink that state.
+    fn readable_end(&mut self) -> Position {
+        let (end, limit) = (self.topic.log.end(), self.topic.context.config.ack_state_max.0 as usize);
+        if !self.sub.ack_size.is_reached(&self.sub.acks, limit, self.topic.mono()) {
+            return end;
+        }
+        self.sub.acks.last_touched().map_or(end, |last| self.topic.log.next(last).min(end))
+    }
+
+    fn read_forward(&mut self, read: ReadId, from: Position, end: Position, limit: ReadLimit) {
+        // Acknowledged ranges are not read.
+        let Some(run) = self.sub.acks.next_unacked_run(from, end, limit.entries as u64, &self.topic.log)
+        else {
+            return self.offer(read, &[], end);
+        };
+        let limit = ReadLimit { entries: (run.entries as usize).min(limit.entries), ..limit };
+        match self.topic.log.read(run.first, limit, ReadClass::Tail) {
+            ReadOutcome::Ready(entries) => {
+                self.offer(read, &entries, self.after_forward(&entries, run.first))
+            }
+            ReadOutcome::Pending(token) => self.wait_for(token, read, false, run.first),
+            ReadOutcome::AtEnd => self.offer(read, &[], end),
+        }
+    }
+
+    fn replay(&mut self, read: ReadId, positions: &[Position], bytes: usize) {
+        let is_wanted =
+            |position: &Position| !self.sub.acks.is_acked(*position) && self.topic.log.holds(*position);
+        let wanted: Vec<Position> = positions.iter().copied().filter(is_wanted).collect();
+        let end = positions.last().map_or(self.sub.acks.floor(), |last| following(*last));
+        if wanted.is_empty() {
+            return self.offer(read, &[], end);
+        }
+        match self.topic.log.read_at(&wanted, bytes) {
+            ReadOutcome::Ready(entries) => self.offer(read, &entries, after_replay(&entries, end)),
+            ReadOutcome::Pending(token) => self.wait_for(token, read, true, end),
+            ReadOutcome::AtEnd => self.offer(read, &[], end),
+        }
+    }
+
+    fn wait_for(&mut self, token: Token, read: ReadId, replay: bool, bound: Position) {
+        self.shared.reads.insert(token, (self.sub.name.clone(), self.sub.incarnation));
+        self.sub.reading =
+            Some(Reading { token, read, replay, bound, grants: Vec::new(), grants_until: None });
+    }
+
+    fn after_forward(&self, entries: &[ReadEntry], from: Position) -> Position {
+        entries.last().map_or(from, |last| self.topic.log.next(last.position))
+    }
+
+    fn read_succeeded(&mut self, reading: &Reading, entries: &[ReadEntry]) {
+        if let Some(after) = self.sub.read_backoff.succeeded(self.topic.mono()) {
+            tracing::info!(topic = %self.topic.name, subscription = %self.sub.name, ?after, "reads work again");
+        }
+        let next = if reading.replay {
+            after_replay(entries, reading.bound)
+        } else {
+            self.after_forward(entries, reading.bound)
+        };
+        self.offer(reading.read, entries, next);
+    }
+
+    fn read_failed(&mut self, read: ReadId, error: &ReadError) {
+        self.sub.dispatcher.read_failed(read);
+        match *error {
+            // The next decision starts after the trimmed entries.
+            ReadError::Trimmed(_) => {}
+            ReadError::Lost(first, last) => acks::skip_lost(self.sub, self.durable, self.topic, first, last),
+            _ => {
+                let reason = format!("{}: {error}", error.code());
+                if let Some((since, pause)) = self.sub.read_backoff.failed(reason, self.topic.mono()) {
+                    tracing::warn!(
+                        code = %error.code(), topic = %self.topic.name, subscription = %self.sub.name, %error,
+                        ?since, ?pause, "a read failed; consumers wait while it is retried"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Offers entries to the dispatcher and queues those that it assigns. `next` is where the read stopped.
+    fn offer(&mut self, read: ReadId, entries: &[ReadEntry], next: Position) {
+        let Self { shared, sub, topic, .. } = self;
+        shared.metas.clear();
+        shared.origins.clear();
+        shared.assignments.clear();
+        let inspects = matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared)
+            || sub.consumers.values().any(|consumer| consumer.spec.has_ranges());
+        for (index, entry) in entries.iter().enumerate() {
+            if sub.acks.is_acked(entry.position) {
+                continue;
+            }
+            let unacked = sub.acks.fit_batch(entry.position, entry.entry.header.messages);
+            if unacked == 0 {
+                acks::acknowledge_exhausted(sub, self.durable, topic, entry.position);
+                continue;
+            }
+            // A malformed entry is dispatched like one without a key; the client decides what to do with it.
+            let hash_key = sub.kind != SubscriptionType::Shared;
+            let info = inspects
+                .then(|| topic.context.formats.inspect(entry, hash_key))
+                .flatten()
+                .unwrap_or_default();
+            shared.metas.push(EntryMeta {
+                position: entry.position,
+                messages: unacked,
+                acked_messages: entry.entry.header.messages - unacked,
+                sticky_hash: info.key_hash,
+                deliver_at_ms: info.deliver_at_ms,
+                chunk: info.chunk,
+                size_bytes: entry.entry.payload.len() as u32,
+            });
+            shared.origins.push(index as u32);
+        }
+        if !shared.metas.is_empty() {
+            backpressure::pause_overfull(self.resume, sub, &shared.metas);
+        }
+        let now_ms = topic.wall_ms();
+        if sub.dispatcher.offer(read, &shared.metas, next, now_ms, &mut shared.assignments) == Offered::Taken
+        {
+            self.queue(entries, now_ms);
+        }
+    }
+
+    /// Passes each run of consecutive assignments to its consumer's sink.
+    fn queue(&mut self, entries: &[ReadEntry], now_ms: u64) {
+        let Self { shared, sub, topic, resume, .. } = self;
+        let now = topic.mono();
+        let catching_up = entries.first().is_some_and(|first| topic.log.has_closed(first.position.ledger));
+        let entry_of =
+            |assigned: &dispatch::Delivery| &entries[shared.origins[assigned.index as usize] as usize];
+        // Exclusive and Failover dispatch does not parse entries; do so for stats only where chunks were published.
+        let is_chunk =
+            |entry| topic.context.formats.inspect(entry, false).is_some_and(|info| info.chunk.is_some());
+        for run in shared.assignments.chunk_by(|a, b| a.consumer == b.consumer) {
+            let key = run[0].consumer;
+            let Some(consumer) = sub.consumers.get_mut(&key) else { continue };
+            let mut delivered = run.iter().map(|assigned| {
+                let entry = entry_of(assigned);
+                DeliveredEntry {
+                    position: entry.position,
+                    payload: &entry.entry.payload,
+                    redelivery_count: assigned.redelivery_count,
+                    ack_set: sub.acks.remaining(entry.position).unwrap_or_default(),
+                }
+            });
+            let info = DeliveryInfo { consumer_epoch: consumer.spec.epoch, catching_up };
+            consumer.spec.sink.deliver(info, &mut delivered);
+            let (mut messages, mut bytes, mut redelivered, mut chunks) = (0, 0, 0, 0);
+            for assigned in run {
+                let meta = &shared.metas[assigned.index as usize];
+                messages += u64::from(meta.messages);
+                bytes += u64::from(meta.size_bytes);
+                redelivered += if assigned.redelivery_count > 0 { u64::from(meta.messages) } else { 0 };
+                chunks +=
+                    u64::from(meta.chunk.is_some() || (topic.has_chunks && is_chunk(entry_of(assigned))));
+            }
+            if consumer.first_consumed_ms == 0 {
+                consumer.first_consumed_ms = now_ms;
+            }
+            consumer.last_consumed_ms = now_ms;
+            consumer.traffic.add([messages, bytes, redelivered, 0, 0], now);
+            consumer.chunks.add([chunks], now);
+            sub.traffic.add([messages, bytes, redelivered, 0, 0], now);
+            sub.chunks.add([chunks], now);
+            sub.counters.last_consumed_ms = now_ms;
+            sub.counters.messages_out += messages;
+            sub.counters.bytes_out += bytes;
+            shared.messages_out += messages;
+            shared.bytes_out += bytes;
+            backpressure::pause_if_full(resume, key, consumer, &mut sub.dispatcher, bytes);
+        }
+    }
+
+    /// Notifies the consumers of a terminated topic, once, when no backlog is left.
+    fn notify_end_of_topic(&mut self) {
+        if !self.topic.log.is_terminated() || self.sub.acks.backlog(&self.topic.log) > 0 {
+            return;
+        }
+        for consumer in self.sub.consumers.values_mut().filter(|consumer| !consumer.reached_end) {
+            consumer.reached_end = true;
+            consumer.spec.sink.end_of_topic();
+        }
+    }
+}
+
+fn following(position: Position) -> Position {
+    Position::new(position.ledger, position.entry.next())
+}
+
+/// Where a replay that asked for positions below `end` has stopped. The size limit may have cut it short, so the next
+/// replay asks again for everything after the last entry returned.
+fn after_replay(entries: &[ReadEntry], end: Position) -> Position {
+    entries.last().map_or(end, |last| following(last.position))
+}

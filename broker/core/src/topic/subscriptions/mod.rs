@@ -1,0 +1,73 @@
+//! The outgoing side of a topic.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `subscription` | one subscription: its consumers, dispatcher and acknowledgement state |
+//! | `table` | all subscriptions of the topic, and the positions that protect ledgers from trimming |
+//! | `attach` | creating and deleting subscriptions, adding and removing consumers |
+//! | `delivery` | reading entries and passing them to consumers |
+//! | `backpressure` | consumers whose connection is full |
+//! | `read_backoff` | retries of failed reads |
+//! | `acks`, `persist` | applying acknowledgements, and writing them to the cursor log |
+//! | `seek` | moving a subscription |
+//! | `admin`, `queries` | administrative changes; stats and the last message id |
+
+mod acks;
+pub(super) mod admin;
+mod attach;
+mod backpressure;
+mod delivery;
+mod persist;
+mod queries;
+mod read_backoff;
+mod seek;
+mod subscription;
+mod table;
+
+pub(super) use acks::expire_all;
+pub(super) use attach::{create_initial, subscribe};
+pub(super) use delivery::Delivery;
+pub(super) use persist::persist_all;
+pub(super) use queries::{last_message, snapshot};
+pub(super) use seek::seek;
+pub(super) use table::Subscriptions;
+
+use super::request::ConsumerRequest;
+use super::state::TopicState;
+use crate::dispatch::ConsumerKey;
+
+/// Handles a request of a consumer. Requests of a consumer that is closed already are ignored or fail.
+pub(super) fn handle(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    key: ConsumerKey,
+    request: ConsumerRequest,
+) {
+    match request {
+        ConsumerRequest::Flow(permits) => {
+            if let Some(sub) = subs.of_consumer(key) {
+                sub.add_permits(key, permits, topic.wall_ms());
+            }
+        }
+        ConsumerRequest::Ack(ack) => acks::acknowledge(subs, topic, key, ack),
+        ConsumerRequest::Redeliver { positions, epoch } => {
+            if let Some(sub) = subs.of_consumer(key) {
+                sub.redeliver(key, positions.as_deref(), epoch, topic);
+            }
+        }
+        ConsumerRequest::Seek(name, to, reply) => seek(subs, topic, name, Some(key), to, reply),
+        ConsumerRequest::LastMessage(name, reply) => last_message(subs, topic, Some(&name), reply),
+        ConsumerRequest::Stats(reply) => reply.send(queries::consumer_stats(subs, topic, key)),
+        ConsumerRequest::Unsubscribe { force, reply } => attach::unsubscribe(subs, topic, key, force, reply),
+        ConsumerRequest::Close(reply) => {
+            attach::remove_consumer(subs, topic, key);
+            reply.into_iter().for_each(|reply| reply.send(Ok(())));
+        }
+    }
+}
+
+/// Runs after dispatch in every turn.
+pub(super) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
+    backpressure::release_grants(subs, topic);
+    persist::persist_due(subs, topic);
+}

@@ -1,0 +1,165 @@
+//! Read-only requests: stats and the last message id.
+
+use super::subscription::{Consumer, Subscription};
+use super::table::Subscriptions;
+use crate::dispatch::{ConsumerKey, WaitReason};
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::log::TopicLog;
+use crate::topic::request::LastMessage;
+use crate::topic::snapshot::{ConsumerSnapshot, ConsumerStats, ReadState, SubscriptionSnapshot};
+use crate::topic::state::TopicState;
+use geminga_bookie_client::rpc::ReadClass;
+use geminga_broker_storage::managed_ledger::{ReadEntry, ReadLimit};
+use geminga_common::clock::Mono;
+use geminga_common::names::SubscriptionName;
+
+/// The most acknowledged ranges that internal stats show.
+const HOLES_SHOWN: usize = 100;
+
+/// Returns the last message id, and the mark-delete position of a subscription.
+pub(in crate::topic) fn last_message(
+    subs: &Subscriptions,
+    topic: &mut TopicState,
+    subscription: Option<&SubscriptionName>,
+    reply: Reply<LastMessage>,
+) {
+    let mark_delete = subscription.and_then(|name| subs.get(name)).map(|sub| mark_delete(sub, topic));
+    let empty = LastMessage { position: None, batch_index: None, mark_delete };
+    let Some(position) = topic.log.last_confirmed() else { return reply.send(Ok(empty)) };
+    let last = move |batch_size: u32| LastMessage {
+        position: Some(position),
+        batch_index: batch_size.checked_sub(1).map(|index| index as i32),
+        mark_delete,
+    };
+    if let Some(batch_size) = topic.log.last_batch().filter(|_| topic.log.clamp(position) == position) {
+        return reply.send(Ok(last(batch_size)));
+    }
+    let read = subs.resume.reply(move |_, topic, read: Result<Vec<ReadEntry>, TopicError>| match read {
+        Ok(entries) => match entries.first() {
+            Some(entry) => {
+                let batch_size = topic.context.formats.batch_size(entry);
+                topic.log.set_batch(entry.position, batch_size);
+                reply.send(Ok(last(batch_size)));
+            }
+            // It was trimmed. A reader would wait forever for this id, so report an empty topic, as Pulsar does.
+            None => reply.send(Ok(empty)),
+        },
+        // A lost entry still has the last id.
+        Err(TopicError::Lost(_)) => reply.send(Ok(last(0))),
+        Err(error) => reply.send(Err(error)),
+    });
+    let outcome = topic.log.read(position, ReadLimit { entries: 1, bytes: 1 }, ReadClass::Tail);
+    topic.when_read(outcome, read);
+}
+
+/// The position before the floor, as ledger and entry id. The entry id is -1 before a ledger's first entry.
+fn mark_delete(sub: &Subscription, topic: &TopicState) -> (u64, i64) {
+    let floor = sub.floor(topic);
+    let in_previous_ledger = (floor.entry.0 == 0).then(|| topic.log.previous_position(floor)).flatten();
+    match in_previous_ledger {
+        Some(before) => (before.ledger.0, before.entry.0 as i64),
+        None => (floor.ledger.0, floor.entry.0 as i64 - 1),
+    }
+}
+
+pub(super) fn consumer_stats(
+    subs: &mut Subscriptions,
+    topic: &TopicState,
+    key: ConsumerKey,
+) -> Result<ConsumerStats, TopicError> {
+    let sub = subs.of_consumer(key).ok_or(TopicError::NotReady)?;
+    let consumer = sub.consumers.get(&key).ok_or(TopicError::NotReady)?;
+    let dispatcher = sub.dispatcher.stats();
+    let dispatched = dispatcher.consumers.iter().find(|c| c.key == key).ok_or(TopicError::NotReady)?;
+    let now = topic.mono();
+    let [.., expired_rate] = sub.traffic.rates(now);
+    Ok(ConsumerStats {
+        consumer: consumer_snapshot(sub, key, consumer, now),
+        kind: sub.kind,
+        permits: dispatched.permits,
+        unacked: dispatched.unacked_messages,
+        blocked: dispatched.blocked_on_unacked,
+        expired_rate,
+        backlog: sub.acks.backlog(&topic.log),
+    })
+}
+
+fn consumer_snapshot(
+    sub: &Subscription,
+    key: ConsumerKey,
+    consumer: &Consumer,
+    now: Mono,
+) -> ConsumerSnapshot {
+    ConsumerSnapshot {
+        key,
+        name: consumer.spec.name.clone(),
+        address: consumer.spec.client.address().to_owned(),
+        client_version: consumer.spec.client.version().to_owned(),
+        connected_ms: consumer.connected_ms,
+        last_flow_ms: consumer.last_flow_ms,
+        last_acked_ms: consumer.last_acked_ms,
+        last_consumed_ms: consumer.last_consumed_ms,
+        first_flow_ms: consumer.first_flow_ms,
+        first_consumed_ms: consumer.first_consumed_ms,
+        drained_hashes: sub.dispatcher.drained_by(key),
+        chunk_rate: consumer.chunks.rates(now)[0],
+        rates: consumer.traffic.rates(now),
+        metadata: consumer.spec.metadata.clone(),
+    }
+}
+
+fn read_state(sub: &Subscription) -> ReadState {
+    let at_end = matches!(sub.wait_reason(), Some(WaitReason::CaughtUp | WaitReason::DelayedUntil(_)));
+    match &sub.reading {
+        Some(reading) if reading.replay => ReadState::Replay,
+        Some(_) => ReadState::Forward,
+        None if at_end && !sub.consumers.is_empty() => ReadState::Waiting,
+        None => ReadState::Idle,
+    }
+}
+
+pub(in crate::topic) fn snapshot(sub: &Subscription, topic: &TopicState) -> SubscriptionSnapshot {
+    let (floor, now, log) = (sub.floor(topic), topic.mono(), &topic.log);
+    let (delayed, delay_index_bytes) = sub.dispatcher.delayed(topic.wall_ms());
+    let [.., expired_recently] = sub.traffic.recent(now);
+    let active = sub.dispatcher.active_consumer().and_then(|key| sub.consumers.get(&key));
+    SubscriptionSnapshot {
+        name: sub.name.clone(),
+        mode: sub.mode,
+        durable: sub.is_durable(),
+        replicated: sub.replicated,
+        backlog: sub.acks.backlog(log),
+        floor,
+        mark_delete: mark_delete(sub, topic),
+        holes: sub.acks.individually_deleted(HOLES_SHOWN),
+        hole_ranges: sub.acks.deleted_ranges_count(),
+        hole_bytes: sub.acks.size() as u64,
+        properties: sub.properties.clone(),
+        messages_out: sub.counters.messages_out,
+        bytes_out: sub.counters.bytes_out,
+        delayed,
+        delay_index_bytes,
+        read_ahead: TopicLog::entries_between(&**log, floor, sub.dispatcher.read_position()),
+        read: read_state(sub),
+        chunk_rate: sub.chunks.rates(now)[0],
+        expired_recently,
+        expired: sub.counters.expired,
+        last_expired_ms: sub.counters.last_expired_ms,
+        lost: sub.counters.lost,
+        rates: sub.traffic.rates(now),
+        backlog_bytes: log.size_between(floor, log.end()),
+        last_flow_ms: sub.counters.last_flow_ms,
+        last_consumed_ms: sub.counters.last_consumed_ms,
+        last_acked_ms: sub.counters.last_acked_ms,
+        last_floor_ms: sub.counters.last_floor_ms,
+        active_consumer: active.map(|consumer| consumer.spec.name.clone()),
+        wait: sub.read_backoff.wait_reason().or_else(|| sub.wait_reason().map(|reason| reason.to_string())),
+        dispatcher: sub.dispatcher.stats(),
+        consumers: sub
+            .consumers
+            .iter()
+            .map(|(key, consumer)| consumer_snapshot(sub, *key, consumer, now))
+            .collect(),
+    }
+}

@@ -1,0 +1,127 @@
+//! Moves a subscription: its consumers are closed, the new position is made durable, and then the request is answered.
+
+use super::read_backoff::ReadBackoff;
+use super::subscription::ConsumerIdentity;
+use super::table::Subscriptions;
+use crate::dispatch::ConsumerKey;
+use crate::error::TopicError;
+use crate::reply::Reply;
+use crate::topic::request::SeekTarget;
+use crate::topic::sink::ConsumerClosed;
+use crate::topic::state::TopicState;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::time::Duration;
+
+/// How long a non-durable subscription is kept after a seek. Its reader normally returns at once; if the connection
+/// breaks just then, clients retry within a minute.
+const READER_RETURN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A seek in progress.
+struct Seek {
+    name: SubscriptionName,
+    incarnation: u64,
+    reply: Reply<()>,
+}
+
+/// `requester` is `None` for an administrator.
+pub(in crate::topic) fn seek(
+    subs: &mut Subscriptions,
+    topic: &mut TopicState,
+    name: SubscriptionName,
+    requester: Option<ConsumerKey>,
+    to: SeekTarget,
+    reply: Reply<()>,
+) {
+    let Some(sub) = subs.by_name.get_mut(&name) else {
+        return reply.send(Err(TopicError::SubscriptionNotFound(name.to_string())));
+    };
+    if sub.fenced {
+        let text = "another seek of the subscription is in progress";
+        return reply.send(Err(TopicError::Precondition(text.to_owned())));
+    }
+    sub.fenced = true;
+    sub.dispatcher.set_fenced(true);
+    sub.read_backoff = ReadBackoff::default();
+    if !sub.is_durable() && !sub.consumers.is_empty() {
+        sub.closed_by_seek =
+            sub.consumers.values().map(|consumer| ConsumerIdentity::of(&consumer.spec)).collect();
+    }
+    for (key, consumer) in std::mem::take(&mut sub.consumers) {
+        sub.dispatcher.remove_consumer(key, topic.wall_ms());
+        subs.by_consumer.remove(&key);
+        let is_requester = requester == Some(key);
+        consumer.spec.sink.closed(if is_requester {
+            ConsumerClosed::OwnSeek
+        } else {
+            ConsumerClosed::ByBroker
+        });
+    }
+    let seek = Seek { name, incarnation: sub.incarnation, reply };
+    let (position, ack_set) = match to {
+        SeekTarget::Earliest => (topic.log.first_position(), Vec::new()),
+        SeekTarget::Latest => (topic.log.end(), Vec::new()),
+        SeekTarget::Entry(position, ack_set) if topic.log.clamp(position) == position => (position, ack_set),
+        SeekTarget::Entry(position, _) => (topic.log.clamp(position), Vec::new()),
+        SeekTarget::Time(time_ms) => {
+            let found = subs.resume.reply(|subs, topic, found| match found {
+                Ok(position) => reset(subs, topic, seek, position, &[]),
+                Err(error) => finish(subs, topic, seek, Err(error)),
+            });
+            return topic.find_by_time(time_ms, found);
+        }
+    };
+    reset(subs, topic, seek, position, &ack_set);
+}
+
+fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position: Position, ack_set: &[u64]) {
+    let Some(sub) = subs.get_same(&seek.name, seek.incarnation) else {
+        return seek.reply.send(Err(TopicError::SubscriptionNotFound(seek.name.to_string())));
+    };
+    sub.acks.reset(position, (!ack_set.is_empty()).then_some((ack_set, 0)), &topic.log);
+    sub.acks_changed(topic.mono());
+    sub.dispatcher.reset(sub.acks.floor());
+    sub.reading = None;
+    // Unwritten acknowledgements are obsolete, and writes in progress precede the reset in the cursor log.
+    sub.writes.dirty_since = None;
+    // Their receipts wait for the reset: until that is durable, a crash would bring the messages back.
+    let receipts = std::mem::take(&mut sub.writes.receipts);
+    let Some(cursor) = sub.cursor else {
+        receipts.into_iter().for_each(|receipt| receipt.send(Ok(())));
+        return finish(subs, topic, seek, Ok(()));
+    };
+    let acked = sub.acks.acked().clone();
+    let floor = acked.floor;
+    // Trimming must not pass the new position.
+    subs.durable.resetting(cursor, floor);
+    topic.trim_due = true;
+    let (cursors, resume) = (subs.cursor_log(), subs.resume.clone());
+    topic.spawn(format!("seek of {}", seek.name), async move {
+        let result = cursors.reset(cursor, acked).await.map_err(|error| TopicError::storage(&error));
+        resume.try_run(move |subs, topic| {
+            receipts.into_iter().for_each(|receipt| receipt.send(result.clone()));
+            if result.is_err() {
+                seek.reply.send(result.clone());
+                return result;
+            }
+            if subs.get_same(&seek.name, seek.incarnation).is_some() {
+                subs.durable.reset(cursor, floor);
+            }
+            finish(subs, topic, seek, Ok(()));
+            Ok(())
+        });
+    });
+}
+
+fn finish(subs: &mut Subscriptions, topic: &TopicState, seek: Seek, result: Result<(), TopicError>) {
+    if let Some(sub) = subs.get_same(&seek.name, seek.incarnation) {
+        sub.fenced = false;
+        sub.dispatcher.set_fenced(false);
+        if !sub.is_durable() {
+            // Keep it for its reader, which does not know the position that a seek by time has found.
+            sub.dispatcher.reset(sub.acks.floor());
+            subs.awaiting_readers.insert(seek.name, topic.mono() + READER_RETURN_TIMEOUT);
+        }
+    }
+    seek.reply.send(result);
+}

@@ -1,0 +1,353 @@
+//! One subscription: its consumers, its dispatcher and its acknowledgement state.
+//!
+//! The *floor* is the first position that is not acknowledged; Pulsar's mark-delete position lies just before it.
+
+use super::read_backoff::ReadBackoff;
+use crate::dispatch::{
+    self, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicShape, WaitReason,
+};
+use crate::error::TopicError;
+use crate::meter::Meter;
+use crate::reply::Reply;
+use crate::topic::context::Now;
+use crate::topic::request::{Attach, ConsumerSpec};
+use crate::topic::sink::WriteGrant;
+use crate::topic::snapshot::Mode;
+use crate::topic::state::TopicState;
+use geminga_broker_storage::cursor::{AckState, Acked, CursorId, Log as _};
+use geminga_broker_storage::managed_ledger::Token;
+use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// Messages out, bytes out, messages redelivered, messages acknowledged, entries expired.
+pub(super) type Traffic = Meter<5>;
+
+/// Recognises a consumer when it subscribes again. Most clients generate a random name if the user gives none. The
+/// C++ and Python clients do not, and then the id is unique only within the connection.
+#[derive(PartialEq, Eq)]
+pub(super) struct ConsumerIdentity {
+    name: String,
+    id: u64,
+    connection: Option<u64>,
+}
+
+impl ConsumerIdentity {
+    pub(super) fn of(spec: &ConsumerSpec) -> Self {
+        Self {
+            name: spec.name.clone(),
+            id: spec.id,
+            connection: spec.name.is_empty().then(|| spec.client.id()),
+        }
+    }
+}
+
+/// A consumer. Times are milliseconds since 1970, and 0 before the first event.
+pub(super) struct Consumer {
+    pub(super) spec: Box<ConsumerSpec>,
+    pub(super) connected_ms: u64,
+    pub(super) first_flow_ms: u64,
+    pub(super) last_flow_ms: u64,
+    pub(super) first_consumed_ms: u64,
+    pub(super) last_consumed_ms: u64,
+    pub(super) last_acked_ms: u64,
+    pub(super) traffic: Traffic,
+    pub(super) chunks: Meter<1>,
+    /// It was notified of the end of a terminated topic.
+    pub(super) reached_end: bool,
+    /// It waits for a write grant from its connection.
+    pub(super) awaits_grant: bool,
+    /// It held a grant for a read from storage, and has been sent nothing since.
+    pub(super) granted_read: bool,
+}
+
+/// A read from storage that is in progress.
+pub(in crate::topic) struct Reading {
+    pub(super) token: Token,
+    /// The dispatcher's id for the read.
+    pub(super) read: ReadId,
+    pub(super) replay: bool,
+    /// The first position of a forward read, or the position after the last one of a replay.
+    pub(super) bound: Position,
+    /// Write grants that are held until the read ends or `grants_until` passes.
+    pub(super) grants: Vec<Box<dyn WriteGrant>>,
+    pub(super) grants_until: Option<Mono>,
+}
+
+/// Counters since the topic was loaded. Times are milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counters {
+    pub(super) messages_out: u64,
+    pub(super) bytes_out: u64,
+    /// Entries expired by TTL, by a backlog quota or on request.
+    pub(super) expired: u64,
+    /// Entries skipped because they are permanently lost.
+    pub(super) lost: u64,
+    pub(super) last_expired_ms: u64,
+    pub(super) last_flow_ms: u64,
+    pub(super) last_consumed_ms: u64,
+    pub(super) last_acked_ms: u64,
+    /// When the floor last moved.
+    pub(super) last_floor_ms: u64,
+}
+
+/// Limits the size of the individually acknowledged ranges. Measuring is too expensive to do for every acknowledgement.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AckSizeLimit {
+    /// Something was acknowledged since the last measurement.
+    changed: bool,
+    measured: Mono,
+    reached: bool,
+}
+
+impl AckSizeLimit {
+    /// Time between measurements below the limit. At the limit, every change is measured.
+    const INTERVAL: Duration = Duration::from_millis(100);
+
+    /// Whether forward reads must stop. They resume at seven eighths of the limit.
+    pub(super) fn is_reached(&mut self, acks: &AckState, limit: usize, now: Mono) -> bool {
+        if self.changed && (self.reached || now >= self.measured + Self::INTERVAL) {
+            self.changed = false;
+            self.measured = now;
+            self.reached = acks.size() > if self.reached { limit - limit / 8 } else { limit };
+        }
+        self.reached
+    }
+}
+
+/// Acknowledgements on their way to the cursor log.
+#[derive(Default)]
+pub(super) struct CursorWrites {
+    /// The time of the oldest change that is in no write yet.
+    pub(super) dirty_since: Option<Mono>,
+    /// Receipts that are due with the next write.
+    pub(super) receipts: Vec<Reply<()>>,
+    /// Writes in progress, oldest first.
+    pub(super) in_flight: VecDeque<CursorWrite>,
+    pub(super) next_ticket: u64,
+}
+
+pub(super) struct CursorWrite {
+    pub(super) ticket: u64,
+    /// The floor that this write makes durable.
+    pub(super) floor: Position,
+    pub(super) receipts: Vec<Reply<()>>,
+}
+
+pub(in crate::topic) struct Subscription {
+    pub(super) name: SubscriptionName,
+    /// Distinguishes this subscription from earlier ones of the same name, so that their late results are ignored.
+    pub(super) incarnation: u64,
+    /// Its cursor in the bundle's cursor log; `None` if it is not durable.
+    pub(super) cursor: Option<CursorId>,
+    pub(super) acks: AckState,
+    pub(super) ack_size: AckSizeLimit,
+    pub(super) writes: CursorWrites,
+    pub(super) dispatcher: Dispatcher,
+    /// The type of the current consumers, or of the last one.
+    pub(super) kind: SubscriptionType,
+    /// `None` until a consumer has joined since the topic was loaded.
+    pub(super) mode: Option<Mode>,
+    pub(super) consumers: BTreeMap<ConsumerKey, Consumer>,
+    pub(in crate::topic) reading: Option<Reading>,
+    pub(super) read_backoff: ReadBackoff,
+    /// A seek or a deletion is in progress: nothing is delivered, and consumers and other seeks are refused.
+    pub(super) fenced: bool,
+    /// The consumers that the last seek of a non-durable subscription closed. They resume here when they return.
+    pub(super) closed_by_seek: Vec<ConsumerIdentity>,
+    /// Stored and shown in stats; there is no replication yet.
+    pub(super) replicated: bool,
+    pub(super) properties: BTreeMap<String, String>,
+    pub(super) counters: Counters,
+    pub(super) traffic: Traffic,
+    pub(super) chunks: Meter<1>,
+}
+
+impl Subscription {
+    pub(super) fn new(
+        topic: &TopicState,
+        name: SubscriptionName,
+        cursor: Option<CursorId>,
+        acked: Acked,
+    ) -> Self {
+        let (kind, now) = (SubscriptionType::Exclusive, topic.mono());
+        Self {
+            name,
+            incarnation: topic.context.next_id(),
+            cursor,
+            dispatcher: new_dispatcher(topic, kind, acked.floor),
+            acks: if cursor.is_some() { AckState::new(acked) } else { AckState::non_durable(acked) },
+            ack_size: AckSizeLimit { changed: true, ..AckSizeLimit::default() },
+            writes: CursorWrites::default(),
+            kind,
+            mode: None,
+            consumers: BTreeMap::new(),
+            reading: None,
+            read_backoff: ReadBackoff::default(),
+            fenced: false,
+            closed_by_seek: Vec::new(),
+            replicated: false,
+            properties: BTreeMap::new(),
+            counters: Counters::default(),
+            traffic: Traffic::new(now),
+            chunks: Meter::new(now),
+        }
+    }
+
+    /// Adds a consumer. If no other is connected, its type becomes the subscription's.
+    pub(super) fn add_consumer(
+        &mut self,
+        topic: &TopicState,
+        spec: Box<ConsumerSpec>,
+    ) -> Result<Attach<ConsumerKey>, TopicError> {
+        if self.consumers.is_empty() && spec.kind != self.kind {
+            self.kind = spec.kind;
+            self.dispatcher = new_dispatcher(topic, spec.kind, self.acks.floor());
+            self.reading = None;
+        }
+        if spec.kind != self.kind {
+            let text = "Subscription is of different type: another type of consumer is connected";
+            return Err(TopicError::ConsumerBusy(text));
+        }
+        let (key, now) = (ConsumerKey(topic.context.next_id()), topic.now());
+        let consumer = dispatch::ConsumerSpec {
+            key,
+            name: spec.name.clone(),
+            priority: spec.priority,
+            key_shared: spec.key_shared.clone(),
+            allow_out_of_order: spec.allow_out_of_order,
+            returns_permits_for_acked: spec.returns_permits_for_acked,
+        };
+        let mut effects = match self.dispatcher.add_consumer(consumer, now.wall_ms) {
+            Ok(effects) => effects,
+            Err(error) => return self.refusal(&error),
+        };
+        self.mode =
+            Some(Mode { kind: spec.kind, sticky: spec.has_ranges(), out_of_order: spec.allow_out_of_order });
+        let consumer = Consumer {
+            spec,
+            connected_ms: now.wall_ms,
+            first_flow_ms: 0,
+            last_flow_ms: 0,
+            first_consumed_ms: 0,
+            last_consumed_ms: 0,
+            last_acked_ms: 0,
+            traffic: Traffic::new(now.mono),
+            chunks: Meter::new(now.mono),
+            reached_end: false,
+            awaits_grant: false,
+            granted_read: false,
+        };
+        self.consumers.insert(key, consumer);
+        self.notify(&mut effects);
+        Ok(Attach::Done(key))
+    }
+
+    fn refusal(&self, error: &AddError) -> Result<Attach<ConsumerKey>, TopicError> {
+        Err(match error {
+            AddError::ExclusiveTaken { holder } => match self.consumers.get(holder) {
+                Some(holder) => return Ok(Attach::HeldBy(holder.spec.client.clone())),
+                None => TopicError::EXCLUSIVE_CONSUMER,
+            },
+            AddError::KeySharedModeMismatch => {
+                TopicError::ConsumerBusy("the subscription's consumers use another Key_Shared mode")
+            }
+            AddError::OutOfOrderMismatch => {
+                TopicError::ConsumerBusy("the subscription's consumers differ on out-of-order delivery")
+            }
+            AddError::NoRanges => {
+                TopicError::ConsumerAssign("a sticky consumer must name its key hash ranges")
+            }
+            AddError::BadRange { .. } => TopicError::ConsumerAssign("a key hash range is not valid"),
+            AddError::RangeTaken { .. } => {
+                TopicError::ConsumerAssign("a key hash range overlaps that of another consumer")
+            }
+            AddError::AlreadyAttached { .. } => TopicError::ConsumerBusy("the consumer is already connected"),
+        })
+    }
+
+    /// Passes the dispatcher's notifications to the consumers.
+    pub(super) fn notify(&self, effects: &mut Vec<Effect>) {
+        for Effect::ActiveConsumerChange { consumer, active } in effects.drain(..) {
+            if let Some(consumer) = self.consumers.get(&consumer) {
+                consumer.spec.sink.active_changed(active);
+            }
+        }
+    }
+
+    pub(super) fn add_permits(&mut self, key: ConsumerKey, permits: u32, now_ms: u64) {
+        self.dispatcher.flow(key, permits);
+        self.counters.last_flow_ms = now_ms;
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.last_flow_ms = now_ms;
+            if consumer.first_flow_ms == 0 {
+                consumer.first_flow_ms = now_ms;
+            }
+        }
+    }
+
+    pub(super) fn redeliver(
+        &mut self,
+        key: ConsumerKey,
+        positions: Option<&[Position]>,
+        epoch: Option<u64>,
+        topic: &TopicState,
+    ) {
+        if let Some(consumer) = self.consumers.get_mut(&key).filter(|_| epoch.is_some()) {
+            consumer.spec.epoch = epoch;
+        }
+        self.dispatcher.redeliver(key, positions, self.floor(topic));
+    }
+
+    /// Counts messages that a consumer has acknowledged.
+    pub(super) fn count_acks(&mut self, key: ConsumerKey, messages: u64, now: Now) {
+        self.counters.last_acked_ms = now.wall_ms;
+        self.traffic.add([0, 0, 0, messages, 0], now.mono);
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.last_acked_ms = now.wall_ms;
+            consumer.traffic.add([0, 0, 0, messages, 0], now.mono);
+        }
+    }
+
+    /// Schedules a cursor write and a size check after `acks` has changed.
+    pub(super) fn acks_changed(&mut self, now: Mono) {
+        self.ack_size.changed = true;
+        if self.needs_write() {
+            self.writes.dirty_since.get_or_insert(now);
+        }
+    }
+
+    /// The floor, moved past ledger ends and trimmed ledgers.
+    pub(super) fn floor(&self, topic: &TopicState) -> Position {
+        topic.log.settle(self.acks.floor())
+    }
+
+    /// Why nothing is being delivered.
+    pub(super) fn wait_reason(&self) -> Option<WaitReason> {
+        self.dispatcher.wait_reason().map(|reason| match reason {
+            // At the limit, the dispatcher is given an earlier end than the topic's.
+            WaitReason::CaughtUp if self.ack_size.reached => WaitReason::AckStateFull,
+            other => other,
+        })
+    }
+
+    pub(super) fn is_durable(&self) -> bool {
+        self.cursor.is_some()
+    }
+
+    /// Whether it is a non-durable subscription without consumers.
+    pub(super) fn is_abandoned(&self) -> bool {
+        !self.is_durable() && self.consumers.is_empty()
+    }
+
+    pub(super) fn needs_write(&self) -> bool {
+        self.is_durable() && (self.acks.is_dirty() || !self.writes.receipts.is_empty())
+    }
+}
+
+fn new_dispatcher(topic: &TopicState, kind: SubscriptionType, floor: Position) -> Dispatcher {
+    let shape = TopicShape { name: topic.name.to_string(), partition: topic.name.partition_index() };
+    Dispatcher::new(kind, &shape, topic.policies.dispatch.clone(), floor)
+}

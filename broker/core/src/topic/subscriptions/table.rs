@@ -1,0 +1,167 @@
+//! The subscriptions of a topic, by name and by consumer.
+
+use super::subscription::Subscription;
+use crate::dispatch::ConsumerKey;
+use crate::reply::Reply;
+use crate::topic::context::Now;
+use crate::topic::resume::Resume;
+use crate::topic::sink::{ConsumerClosed, WriteGrant};
+use crate::topic::state::TopicState;
+use geminga_broker_storage::cursor::{self, CursorId, CursorImage, CursorLog, DurableFloor};
+use geminga_common::clock::Mono;
+use geminga_common::ids::Position;
+use geminga_common::names::SubscriptionName;
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+/// A durable subscription whose cursor is being written.
+pub(super) struct Creating {
+    /// Entries from here on must not be trimmed in the meantime.
+    pub(super) start: Position,
+    pub(super) replies: Vec<Reply<()>>,
+}
+
+pub(in crate::topic) struct Subscriptions {
+    pub(super) by_name: BTreeMap<SubscriptionName, Subscription>,
+    pub(super) by_consumer: HashMap<ConsumerKey, SubscriptionName>,
+    pub(super) creating: HashMap<SubscriptionName, Creating>,
+    /// Non-durable subscriptions whose consumers a seek has closed, and until when they are kept.
+    pub(super) awaiting_readers: BTreeMap<SubscriptionName, Mono>,
+    /// The floors that are durable. Trimming obeys these, never the floors in memory.
+    pub(super) durable: DurableFloor,
+    /// The write grants received in this turn.
+    pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
+    pub(super) cursors: CursorLog,
+    pub(super) resume: Resume<Self>,
+}
+
+impl Subscriptions {
+    pub(in crate::topic) fn new(
+        topic: &TopicState,
+        cursors: CursorLog,
+        stored: cursor::log::Subscriptions,
+        resume: Resume<Self>,
+    ) -> Self {
+        let mut subs = Self {
+            by_name: BTreeMap::new(),
+            by_consumer: HashMap::new(),
+            creating: HashMap::new(),
+            awaiting_readers: BTreeMap::new(),
+            durable: DurableFloor::default(),
+            grants: Vec::new(),
+            cursors,
+            resume,
+        };
+        for (name, cursor, image) in stored {
+            subs.insert_durable(topic, name, cursor, image);
+        }
+        subs
+    }
+
+    pub(super) fn insert_durable(
+        &mut self,
+        topic: &TopicState,
+        name: SubscriptionName,
+        cursor: CursorId,
+        image: CursorImage,
+    ) {
+        self.durable.add(cursor, image.acked.floor);
+        let mut sub = Subscription::new(topic, name.clone(), Some(cursor), image.acked);
+        sub.properties = image.properties;
+        sub.replicated = image.replicated;
+        self.by_name.insert(name, sub);
+    }
+
+    pub(in crate::topic) fn iter(&self) -> impl Iterator<Item = &Subscription> {
+        self.by_name.values()
+    }
+
+    pub(in crate::topic) fn get(&self, name: &SubscriptionName) -> Option<&Subscription> {
+        self.by_name.get(name)
+    }
+
+    /// The subscription, unless it has been deleted or replaced by a new one of the same name.
+    pub(super) fn get_same(
+        &mut self,
+        name: &SubscriptionName,
+        incarnation: u64,
+    ) -> Option<&mut Subscription> {
+        self.by_name.get_mut(name).filter(|sub| sub.incarnation == incarnation)
+    }
+
+    pub(super) fn of_consumer(&mut self, key: ConsumerKey) -> Option<&mut Subscription> {
+        self.by_name.get_mut(self.by_consumer.get(&key)?)
+    }
+
+    pub(in crate::topic) fn consumer_count(&self) -> usize {
+        self.by_consumer.len()
+    }
+
+    pub(in crate::topic) fn cursor_log(&self) -> CursorLog {
+        self.cursors.clone()
+    }
+
+    /// Whether a cursor write is in progress.
+    pub(in crate::topic) fn is_writing(&self) -> bool {
+        self.iter().any(|sub| !sub.writes.in_flight.is_empty())
+    }
+
+    /// The lowest floor of a durable subscription, as it is in memory.
+    pub(in crate::topic) fn lowest_floor(&self) -> Option<Position> {
+        self.iter().filter(|sub| sub.is_durable()).map(|sub| sub.acks.floor()).min()
+    }
+
+    /// The position below which no durable subscription needs entries, even after a crash; `None` if there is none.
+    pub(in crate::topic) fn trim_floor(&self) -> Option<Position> {
+        self.durable.minimum().into_iter().chain(self.creating.values().map(|new| new.start)).min()
+    }
+
+    pub(in crate::topic) fn policies_changed(&mut self, topic: &TopicState) {
+        let limits = &topic.policies.dispatch;
+        for sub in self.by_name.values_mut() {
+            sub.dispatcher.set_unacked_limits(
+                limits.unacked_messages_per_consumer_max,
+                limits.unacked_messages_per_subscription_max,
+            );
+        }
+    }
+
+    pub(in crate::topic) fn close_all_consumers(&mut self) {
+        self.by_consumer.clear();
+        for sub in self.by_name.values_mut() {
+            for consumer in std::mem::take(&mut sub.consumers).into_values() {
+                consumer.spec.sink.closed(ConsumerClosed::ByBroker);
+            }
+        }
+    }
+
+    /// Forgets all subscriptions, after their cursors have been deleted.
+    pub(in crate::topic) fn clear(&mut self) {
+        self.by_name.clear();
+    }
+
+    /// Removes non-durable subscriptions whose readers did not return after a seek.
+    pub(in crate::topic) fn drop_absent_readers(&mut self, now: Mono) {
+        for (name, _) in self.awaiting_readers.extract_if(.., |_, until| *until <= now) {
+            if self.by_name.get(&name).is_some_and(Subscription::is_abandoned) {
+                self.by_name.remove(&name);
+            }
+        }
+    }
+
+    /// The earliest time at which a subscription has work to do without a message.
+    pub(in crate::topic) fn deadline(&self, topic: &TopicState, now: Now) -> Option<Mono> {
+        let write_interval = topic.context.config.cursor_write_interval();
+        let deadlines = self.iter().flat_map(|sub| {
+            let has_consumers = !sub.consumers.is_empty();
+            let dispatch = sub.dispatcher.next_wakeup_ms().filter(|_| has_consumers);
+            [
+                sub.writes.dirty_since.map(|since| since + write_interval),
+                dispatch.map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms))),
+                sub.read_backoff.retry_at().filter(|_| has_consumers),
+                sub.reading.as_ref().and_then(|reading| reading.grants_until),
+            ]
+        });
+        deadlines.flatten().chain(self.awaiting_readers.values().copied()).min()
+    }
+}

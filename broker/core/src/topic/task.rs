@@ -1,0 +1,447 @@
+//! The task that owns a topic.
+//!
+//! In one turn it takes all messages from the mailbox and handles them, then appends once, dispatches every
+//! subscription and writes the cursors that are due. A turn never waits: slow work runs elsewhere and returns as a
+//! message. Between turns the task sleeps until the next message or deadline, so an idle topic costs no CPU.
+
+use super::context::TopicContext;
+use super::handle::TopicHandle;
+use super::message::Message;
+use super::offloader::Offloader;
+use super::publisher::Publisher;
+use super::request::{Admitted, Attach, ProducerSpec};
+use super::resume::{Continuation, Resume};
+use super::retention::Retention;
+use super::state::TopicState;
+use super::subscriptions::{self, Delivery, Subscriptions};
+use crate::error::TopicError;
+use crate::mailbox::{Inbox, Mailbox, mailbox};
+use crate::reply::Reply;
+use geminga_bookie_client::ledgers::AppendError;
+use geminga_broker_storage::cursor::{self, CursorLog};
+use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
+use geminga_common::clock::Mono;
+use geminga_common::error::Coded as _;
+use geminga_common::ids::Position;
+use geminga_common::names::TopicName;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often an open ledger is checked for time-based rollover.
+const TICK: Duration = Duration::from_secs(5);
+/// The longest that clients wait for the first age check.
+const AGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The mailbox of a topic that is being loaded. The managed ledger needs it before the task can be built.
+pub(crate) struct TopicMailbox {
+    mailbox: Mailbox<Message>,
+    inbox: Inbox<Message>,
+}
+
+impl TopicMailbox {
+    pub(crate) fn new() -> Self {
+        let (mailbox, inbox) = mailbox();
+        Self { mailbox, inbox }
+    }
+
+    /// The callback for the managed ledger's events.
+    pub(crate) fn log_events(&self) -> ml::Events {
+        let mailbox = self.mailbox.clone();
+        Arc::new(move |event| mailbox.put(Message::Log(event)))
+    }
+}
+
+/// What the broker must know about a topic that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Exit {
+    /// A transaction on the topic record failed its guard, so the bundle may have another owner.
+    pub(crate) ownership_in_doubt: bool,
+    /// The topic was waiting for a TTL, quota or retention deadline.
+    pub(crate) had_timer: bool,
+}
+
+/// New clients that wait while a topic that was just loaded checks the age of its backlog.
+///
+/// The check needs a read. Without the wait, the first consumer would receive messages that expired while the topic
+/// was not loaded, and the first producer would get past an age quota.
+struct HeldClients {
+    deadline: Mono,
+    requests: Vec<Message>,
+}
+
+/// A change of the topic record that the task is waiting for.
+pub(super) enum RecordChange {
+    Close,
+    Terminate(Reply<Option<Position>>),
+    Delete(Reply<()>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// Waiting for the ledger to close and for the last cursor writes.
+    Unloading {
+        ledger_closed: bool,
+    },
+    Ended,
+}
+
+pub(crate) struct TopicTask {
+    pub(super) topic: TopicState,
+    pub(super) publisher: Publisher,
+    pub(super) subscriptions: Subscriptions,
+    pub(super) delivery: Delivery,
+    pub(super) retention: Retention,
+    pub(super) offloader: Offloader,
+    pub(super) record_changes: HashMap<ml::Token, RecordChange>,
+    pub(super) mailbox: Mailbox<Message>,
+    inbox: Inbox<Message>,
+    policy_changes: watch::Receiver<u64>,
+    phase: Phase,
+    held: Option<HeldClients>,
+    /// Answered once the topic has ended and the broker has removed it from its table.
+    after_exit: Vec<(Reply<()>, Result<(), TopicError>)>,
+    ownership_in_doubt: bool,
+    outputs: Vec<ml::Output>,
+    ticked: Mono,
+}
+
+impl TopicTask {
+    /// Boxed, because the future of `run` would otherwise hold two copies of the task, and there are many topics.
+    pub(crate) fn new(
+        context: Arc<TopicContext>,
+        name: TopicName,
+        TopicMailbox { mailbox, inbox }: TopicMailbox,
+        ledger: ManagedLedger,
+        cursors: CursorLog,
+        stored: cursor::log::Subscriptions,
+    ) -> Box<Self> {
+        // Subscribe first, so that no change after the policies are resolved is missed.
+        let policy_changes = context.policies.changes();
+        let topic = TopicState::new(context, Arc::new(name), Box::new(ledger));
+        let held = HeldClients { deadline: topic.mono() + AGE_CHECK_TIMEOUT, requests: Vec::new() };
+        Box::new(Self {
+            publisher: Publisher::new(&topic),
+            subscriptions: Subscriptions::new(
+                &topic,
+                cursors,
+                stored,
+                resume(&mailbox, Message::Subscriptions),
+            ),
+            delivery: Delivery::default(),
+            retention: Retention::new(resume(&mailbox, Message::Retention)),
+            offloader: Offloader::new(resume(&mailbox, Message::Offloader)),
+            record_changes: HashMap::new(),
+            mailbox,
+            inbox,
+            policy_changes,
+            phase: Phase::Serving,
+            held: topic.policies.backlog.depend_on_age().then_some(held),
+            after_exit: Vec::new(),
+            ownership_in_doubt: false,
+            outputs: Vec::new(),
+            ticked: Mono::ZERO,
+            topic,
+        })
+    }
+
+    pub(crate) fn handle(&self) -> TopicHandle {
+        TopicHandle::new(self.topic.name.clone(), self.mailbox.clone())
+    }
+
+    /// Runs until the topic is unloaded or fails. `on_exit` is called before any waiting request is answered.
+    pub(crate) async fn run(mut self: Box<Self>, on_exit: impl FnOnce(Exit)) {
+        let mut batch = Vec::new();
+        let draining = self.topic.context.draining.clone();
+        // The first turn applies retention and offload policies even if no client ever comes.
+        self.mailbox.put(Message::PoliciesChanged);
+        while self.phase != Phase::Ended {
+            let wait = self.deadline().map(|at| at.saturating_sub(self.topic.mono()));
+            let more_to_dispatch = self.delivery.has_more();
+            let sleep = async {
+                match wait {
+                    // Let other tasks on this thread run, then continue.
+                    _ if more_to_dispatch => tokio::task::yield_now().await,
+                    Some(wait) => tokio::time::sleep(wait).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = draining.cancelled(), if self.phase == Phase::Serving => self.unload(None),
+                () = self.inbox.take(&mut batch) => {}
+                () = sleep => {}
+            }
+            self.refresh_policies();
+            for message in batch.drain(..) {
+                self.handle_message(message);
+            }
+            self.finish_turn();
+        }
+        let had_timer = self.retention.wake_ms().is_some();
+        on_exit(Exit { ownership_in_doubt: self.ownership_in_doubt, had_timer });
+        self.after_exit.drain(..).for_each(|(reply, result)| reply.send(result));
+    }
+
+    /// A policy applies to every request that is sent after the change was answered.
+    fn refresh_policies(&mut self) {
+        if !self.policy_changes.has_changed().unwrap_or(false) {
+            return;
+        }
+        self.policy_changes.mark_unchanged();
+        let policies = self.topic.context.policies.resolve(&self.topic.name);
+        let old = std::mem::replace(&mut self.topic.policies, policies);
+        if old.backlog != self.topic.policies.backlog {
+            self.retention.rules_changed();
+            self.retention.trim(&mut self.topic, &self.subscriptions);
+        }
+        self.offloader.reconsider();
+        self.publisher.policies_changed(&self.topic);
+        self.subscriptions.policies_changed(&self.topic);
+    }
+
+    fn handle_message(&mut self, message: Message) {
+        if let Some(held) = &mut self.held
+            && matches!(message, Message::AddProducer(..) | Message::Subscribe(..))
+        {
+            return held.requests.push(message);
+        }
+        let result = self.route(message);
+        self.settle(result);
+    }
+
+    fn route(&mut self, message: Message) -> Result<(), TopicError> {
+        let (topic, subs) = (&mut self.topic, &mut self.subscriptions);
+        match message {
+            Message::Publish(publish) => self.publisher.publish(topic, publish),
+            Message::Log(event) => {
+                topic.log.on_event(event, &mut self.outputs);
+                self.handle_outputs();
+            }
+            Message::Consumer(key, request) => subscriptions::handle(subs, topic, key, request),
+            Message::AddProducer(spec, reply) => self.add_producer(spec, reply),
+            Message::RemoveProducer(key, reply) => self.publisher.remove(topic, key, reply),
+            Message::Subscribe(spec, reply) => subscriptions::subscribe(subs, topic, spec, reply),
+            Message::Admin(request) => self.admin(*request),
+            Message::IsUnused(reply) => {
+                let is_empty = topic.log.last_confirmed().is_none();
+                reply.send(Ok(is_empty && !self.has_clients()));
+            }
+            #[cfg(any(test, feature = "test-util"))]
+            Message::IsSettled(reply) => {
+                let reading = subs.iter().any(|sub| sub.reading.is_some());
+                reply.send(Ok(!reading && !self.delivery.has_more()));
+            }
+            Message::PoliciesChanged => {}
+            Message::SuspectBookies(suspects) => {
+                if let Some(ledger) = topic.log.ledgers() {
+                    ledger.probe(&suspects);
+                }
+            }
+            Message::OwnershipLost(reply) => {
+                self.after_exit.push((reply, Ok(())));
+                return Err(TopicError::NotReady);
+            }
+            Message::CursorsDeleted(result, reply) => return self.cursors_deleted(result, reply),
+            Message::Subscriptions(then) => return then(subs, topic),
+            Message::Retention(then) => return then(&mut self.retention, topic),
+            Message::Offloader(then) => return then(&mut self.offloader, topic),
+        }
+        Ok(())
+    }
+
+    /// Does the work that a step has left to the task: trimming, and ending the topic.
+    fn settle(&mut self, result: Result<(), TopicError>) {
+        if let Err(reason) = result {
+            return self.fail(&reason);
+        }
+        if std::mem::take(&mut self.topic.trim_due) {
+            self.retention.trim(&mut self.topic, &self.subscriptions);
+        }
+        if self.phase == (Phase::Unloading { ledger_closed: true }) && !self.subscriptions.is_writing() {
+            self.end(&TopicError::NotReady);
+        }
+    }
+
+    fn finish_turn(&mut self) {
+        if self.phase == Phase::Ended {
+            return;
+        }
+        let now = self.topic.mono();
+        if now >= self.ticked + TICK {
+            self.ticked = now;
+            self.topic.log.on_tick(&mut self.outputs);
+            self.handle_outputs();
+            self.settle(Ok(()));
+        }
+        self.subscriptions.drop_absent_readers(now);
+        self.append();
+        if let Some(exceeded) = self.retention.enforce(&mut self.topic, &mut self.subscriptions) {
+            self.drain_producers(&TopicError::QuotaExceeded(exceeded));
+        }
+        let checked = self.held.take_if(|held| !self.retention.is_checking_age() || now >= held.deadline);
+        for request in checked.into_iter().flat_map(|held| held.requests) {
+            self.handle_message(request);
+        }
+        self.offloader.run(&mut self.topic);
+        self.delivery.dispatch_all(&mut self.subscriptions, &mut self.topic);
+        subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
+    }
+
+    /// The earliest time at which the task has work to do without a message.
+    fn deadline(&self) -> Option<Mono> {
+        let now = self.topic.now();
+        let timers = [self.retention.wake_ms(), self.offloader.wake_ms()].into_iter().flatten();
+        timers
+            .filter(|_| !self.topic.closing)
+            .map(|at_ms| now.mono + Duration::from_millis(at_ms.saturating_sub(now.wall_ms)))
+            .chain(self.subscriptions.deadline(&self.topic, now))
+            .chain(self.topic.log.has_open_ledger().then_some(self.ticked + TICK))
+            .chain(self.held.as_ref().map(|held| held.deadline))
+            .min()
+    }
+
+    /// Adds a producer, after creating its initial subscription if it names one.
+    fn add_producer(&mut self, mut spec: Box<ProducerSpec>, reply: Reply<Attach<Admitted>>) {
+        if let Err(error) = self.publisher.check_new(&self.topic, &spec) {
+            return reply.send(Err(error));
+        }
+        let missing = spec.initial_subscription.take().filter(|name| self.subscriptions.get(name).is_none());
+        let Some(name) = missing else { return self.publisher.add(&mut self.topic, spec, reply) };
+        let mailbox = self.mailbox.clone();
+        let created = Reply::new(move |created| match created {
+            Ok(()) => mailbox.put(Message::AddProducer(spec, reply)),
+            Err(error) => reply.send(Err(error)),
+        });
+        subscriptions::create_initial(&mut self.subscriptions, &mut self.topic, name, created);
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        self.publisher.producer_count() > 0 || self.subscriptions.consumer_count() > 0
+    }
+
+    fn append(&mut self) {
+        if let Err(reason) = self.publisher.append(&mut self.topic) {
+            self.fail(&reason);
+        }
+    }
+
+    /// Stops accepting sends, and closes each producer after its last receipt.
+    pub(super) fn drain_producers(&mut self, reason: &TopicError) {
+        self.append();
+        self.publisher.drain(reason);
+    }
+
+    fn handle_outputs(&mut self) {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        for output in outputs.drain(..) {
+            self.handle_output(output);
+        }
+        self.outputs = outputs;
+    }
+
+    fn handle_output(&mut self, output: ml::Output) {
+        let topic = &mut self.topic;
+        match output {
+            ml::Output::Appended { first, count } => self.publisher.appended(topic, first, count),
+            ml::Output::AppendFailed { count, error } => self.publisher.append_failed(topic, count, &error),
+            ml::Output::Read { token, result } if self.delivery.awaits(token) => {
+                self.delivery.read_done(&mut self.subscriptions, topic, token, result);
+            }
+            ml::Output::Read { token, result } => topic.read_done(token, result),
+            ml::Output::Found { token, result } => topic.search_done(token, result),
+            ml::Output::RecordChanged { token, result } if self.offloader.awaits(token) => {
+                self.offloader.record_changed(topic, token, result);
+            }
+            ml::Output::RecordChanged { token, result } => {
+                let result = result.map_err(|error| TopicError::Metadata(error.code(), error.to_string()));
+                match self.record_changes.remove(&token) {
+                    Some(change) => self.record_changed(change, result),
+                    None => self.publisher.record_changed(topic, token, result),
+                }
+            }
+            ml::Output::Trimmed { first, ledgers } => {
+                tracing::debug!(topic = %topic.name, %first, ledgers, "trimmed consumed ledgers");
+            }
+            ml::Output::Poisoned(ml::PoisonReason::Writer(AppendError::DiskFull)) => self.disk_full(),
+            ml::Output::Poisoned(reason) => {
+                self.ownership_in_doubt |= matches!(reason, ml::PoisonReason::RecordLost);
+                self.fail(&TopicError::storage(&reason));
+            }
+        }
+    }
+
+    fn record_changed(&mut self, change: RecordChange, result: Result<(), TopicError>) {
+        match change {
+            // A ledger that could not be closed is recovered when the topic is next loaded.
+            RecordChange::Close if self.phase == Phase::Ended => {}
+            RecordChange::Close => self.phase = Phase::Unloading { ledger_closed: true },
+            RecordChange::Terminate(reply) => {
+                if result.is_ok() {
+                    self.publisher.close_all(&TopicError::Terminated);
+                }
+                // The second of two concurrent requests fails only because the first succeeded.
+                let result = if self.topic.log.is_terminated() { Ok(()) } else { result };
+                reply.send(result.map(|()| self.topic.log.last_confirmed()));
+            }
+            RecordChange::Delete(reply) => {
+                self.after_exit.push((reply, result));
+                self.end(&TopicError::NotReady);
+            }
+        }
+    }
+
+    /// Starts an orderly close: no new work, pending sends answered, acknowledgements stored, the ledger closed.
+    pub(super) fn unload(&mut self, reply: Option<Reply<()>>) {
+        self.after_exit.extend(reply.map(|reply| (reply, Ok(()))));
+        if self.phase != Phase::Serving {
+            return;
+        }
+        self.phase = Phase::Unloading { ledger_closed: false };
+        self.topic.closing = true;
+        self.drain_producers(&TopicError::NotReady);
+        self.subscriptions.close_all_consumers();
+        subscriptions::persist_all(&mut self.subscriptions, &self.topic);
+        self.record_changes.insert(self.topic.log.close(), RecordChange::Close);
+    }
+
+    /// Ends the topic because its log or cursors can no longer be written. Clients reconnect and load it again.
+    fn fail(&mut self, reason: &TopicError) {
+        tracing::warn!(topic = %self.topic.name, why = %reason, "topic is closed and will be opened again on demand");
+        self.end(&TopicError::NotReady);
+    }
+
+    /// Like [`Self::fail`], but loading the topic again would fail in the same way, so producers must back off.
+    fn disk_full(&mut self) {
+        let name = &self.topic.name;
+        let failure = self.topic.context.disk_full.lock().failed(name, self.topic.mono());
+        let (since, pause) = (failure.since, failure.pause);
+        if failure.should_log {
+            tracing::warn!(
+                topic = %name, ?since, ?pause,
+                "the store's disk is full: the topic takes no messages and refuses producers for a while; free disk space"
+            );
+        } else {
+            tracing::debug!(topic = %name, ?since, ?pause, "the store's disk is still full");
+        }
+        self.end(&TopicError::DiskFull(pause));
+    }
+
+    pub(super) fn close_clients(&mut self, reason: &TopicError) {
+        self.publisher.close_all(reason);
+        self.subscriptions.close_all_consumers();
+    }
+
+    fn end(&mut self, reason: &TopicError) {
+        self.close_clients(reason);
+        self.phase = Phase::Ended;
+        self.topic.closing = true;
+    }
+}
+
+fn resume<P: 'static>(mailbox: &Mailbox<Message>, wrap: fn(Continuation<P>) -> Message) -> Resume<P> {
+    let mailbox = mailbox.clone();
+    Resume::new(move |then| mailbox.put(wrap(then)))
+}

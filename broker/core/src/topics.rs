@@ -1,0 +1,228 @@
+//! The table of loaded topics. Each topic is loaded once: concurrent requests wait for the same load.
+
+use crate::bundles::Bundles;
+use crate::cursor_logs::CursorLogs;
+use crate::error::TopicError;
+use crate::namespace::ownership::Grant;
+use crate::storage::Storage;
+use crate::topic::TopicHandle;
+use crate::topic::context::TopicContext;
+use crate::topic::task::{Exit, TopicMailbox, TopicTask};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use geminga_broker_storage::managed_ledger::{self as ml, ManagedLedger};
+use geminga_common::error::Code;
+use geminga_common::names::TopicName;
+use geminga_common::tasks::OnFailure;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// Attempts to create a topic while its namespace or partitioned topic keeps changing.
+const CREATION_ATTEMPTS: usize = 32;
+
+type Loading = Shared<BoxFuture<'static, Result<TopicHandle, TopicError>>>;
+
+enum Slot {
+    /// With a number that identifies this load.
+    Loading(u64, Loading),
+    Ready(TopicHandle),
+}
+
+pub(crate) struct Topics {
+    pub(crate) context: Arc<TopicContext>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) bundles: Bundles,
+    pub(crate) cursor_logs: CursorLogs,
+    /// Notified when a topic is unloaded while it waits for a TTL, quota or retention deadline.
+    pub(crate) unloaded_with_timer: Notify,
+    slots: Mutex<HashMap<TopicName, Slot>>,
+}
+
+impl Topics {
+    pub(crate) fn new(context: Arc<TopicContext>, storage: Arc<Storage>, bundles: Bundles) -> Arc<Self> {
+        let cursor_logs = CursorLogs::new(storage.clone());
+        let (unloaded_with_timer, slots) = (Notify::new(), Mutex::default());
+        Arc::new(Self { context, storage, bundles, cursor_logs, unloaded_with_timer, slots })
+    }
+
+    pub(crate) fn loaded(&self) -> Vec<TopicHandle> {
+        self.slots.lock().values().filter_map(Slot::handle).collect()
+    }
+
+    pub(crate) fn get(&self, name: &TopicName) -> Option<TopicHandle> {
+        self.slots.lock().get(name)?.handle()
+    }
+
+    /// Loads a topic, and creates it if the namespace allows auto-creation.
+    pub(crate) async fn open_or_auto_create(
+        self: &Arc<Self>,
+        name: &TopicName,
+    ) -> Result<TopicHandle, TopicError> {
+        let namespaces = &self.bundles.namespaces;
+        let rule =
+            namespaces.auto_creation(name.namespace()).map_err(|error| TopicError::namespace(name, error))?;
+        // A partition of an existing partitioned topic may always be created.
+        let create =
+            rule.allowed || (name.partition_index().is_some() && namespaces.check_load(name).is_ok());
+        self.open(name, create).await
+    }
+
+    /// Loads a topic. With `create`, a missing topic is created regardless of the auto-creation policy.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        name: &TopicName,
+        create: bool,
+    ) -> Result<TopicHandle, TopicError> {
+        loop {
+            let (id, loading, started_here) = {
+                let mut slots = self.slots.lock();
+                match slots.get(name) {
+                    Some(Slot::Ready(handle)) => return Ok(handle.clone()),
+                    Some(Slot::Loading(id, loading)) => (*id, loading.clone(), false),
+                    None if self.context.draining.is_cancelled() => return Err(TopicError::NotReady),
+                    None => {
+                        let id = self.context.next_id();
+                        let loading = self.clone().load(name.clone(), create, id).boxed().shared();
+                        slots.insert(name.clone(), Slot::Loading(id, loading.clone()));
+                        // Spawned, so that it finishes even if the caller is cancelled.
+                        self.context.tasks.spawn(
+                            format!("open {name}"),
+                            OnFailure::Log,
+                            loading.clone().map(drop),
+                        );
+                        (id, loading, true)
+                    }
+                }
+            };
+            let result = loading.await;
+            if result.is_err() {
+                let mut slots = self.slots.lock();
+                if slots.get(name).is_some_and(|slot| slot.is_load(id)) {
+                    slots.remove(name);
+                }
+            }
+            match result {
+                // The load was started by a caller that may not create the topic.
+                Err(TopicError::NotFound(_)) if create && !started_here => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn load(
+        self: Arc<Self>,
+        name: TopicName,
+        create: bool,
+        id: u64,
+    ) -> Result<TopicHandle, TopicError> {
+        if !name.is_persistent() {
+            let text = "non-persistent topics are not supported by this broker";
+            return Err(TopicError::NotAllowed(text.to_owned()));
+        }
+        self.bundles.namespaces.check_load(&name).map_err(|error| TopicError::namespace(&name, error))?;
+        let grant = self.bundles.grant(&name).await?;
+        let cursors = self.cursor_logs.get(&grant).await?;
+        let mailbox = TopicMailbox::new();
+        let ledger = self.open_ledger(&name, &grant, create, mailbox.log_events()).await?;
+        let stored =
+            cursors.subscriptions(ledger.topic_id()).await.map_err(|error| TopicError::storage(&error))?;
+        let task = TopicTask::new(self.context.clone(), name.clone(), mailbox, ledger, cursors, stored);
+        let handle = task.handle();
+        {
+            let mut slots = self.slots.lock();
+            // If the bundle was lost during the load, its topics were unloaded before this one was in the table.
+            if !slots.get(&name).is_some_and(|slot| slot.is_load(id))
+                || !self.bundles.ownership.stands(&grant)
+            {
+                return Err(TopicError::NotReady);
+            }
+            slots.insert(name.clone(), Slot::Ready(handle.clone()));
+        }
+        let (topics, exiting) = (self.clone(), handle.clone());
+        let run = task.run(move |exit| topics.exited(&exiting, exit));
+        self.context.tasks.spawn(format!("topic {name}"), OnFailure::StopProcess, run);
+        Ok(handle)
+    }
+
+    /// Opens a topic's managed ledger, or creates it in a transaction that compares everything that allowed it.
+    async fn open_ledger(
+        &self,
+        name: &TopicName,
+        grant: &Grant,
+        create: bool,
+        events: ml::Events,
+    ) -> Result<ManagedLedger, TopicError> {
+        let namespaces = &self.bundles.namespaces;
+        let refusal = |error| TopicError::namespace(name, error);
+        let mut mode = ml::CreateMode::MustExist;
+        // Held until the topic exists, so that concurrent creations cannot exceed the namespace's topic limit.
+        let mut reservation = None;
+        for _ in 0..CREATION_ATTEMPTS {
+            let deps = self.storage.ledger_deps(grant.epoch, grant.guard.clone());
+            match ManagedLedger::open(deps, name.clone(), mode, events.clone()).await {
+                Ok(ledger) => return Ok(ledger),
+                Err(ml::OpenError::NotFound | ml::OpenError::CreationLost) if create => {
+                    if name.partition_index().is_none() && reservation.is_none() {
+                        reservation = namespaces.room_for(name.namespace(), 1).await.map_err(refusal)?;
+                    }
+                    let guard = namespaces.topic_creation_guard(name).await.map_err(refusal)?;
+                    mode = ml::CreateMode::CreateIfMissing(Default::default(), guard);
+                }
+                Err(ml::OpenError::NotFound) => return Err(TopicError::NotFound(name.clone())),
+                Err(ml::OpenError::NotOwner) => {
+                    self.verify_ownership(name);
+                    return Err(TopicError::NotReady);
+                }
+                Err(other) => return Err(TopicError::storage(&other)),
+            }
+        }
+        Err(TopicError::Metadata(
+            Code::CONFLICT,
+            "the topic's namespace keeps changing; try again".to_owned(),
+        ))
+    }
+
+    fn exited(&self, handle: &TopicHandle, exit: Exit) {
+        {
+            let mut slots = self.slots.lock();
+            if matches!(slots.get(handle.name()), Some(Slot::Ready(listed)) if listed.is_same(handle)) {
+                slots.remove(handle.name());
+            }
+        }
+        if exit.ownership_in_doubt {
+            self.verify_ownership(handle.name());
+        }
+        if exit.had_timer {
+            self.unloaded_with_timer.notify_one();
+        }
+    }
+
+    /// Checks in the background whether this broker still owns a topic's bundle.
+    fn verify_ownership(&self, name: &TopicName) {
+        let Ok(bundle) = self.bundles.bundle_of(name) else { return };
+        let ownership = self.bundles.ownership.clone();
+        self.context
+            .tasks
+            .spawn("verify ownership", OnFailure::Log, async move { ownership.verify(&bundle).await });
+    }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn insert(&self, handle: TopicHandle) {
+        self.slots.lock().insert(handle.name().clone(), Slot::Ready(handle));
+    }
+}
+
+impl Slot {
+    fn handle(&self) -> Option<TopicHandle> {
+        match self {
+            Self::Ready(handle) => Some(handle.clone()),
+            Self::Loading(..) => None,
+        }
+    }
+
+    fn is_load(&self, id: u64) -> bool {
+        matches!(self, Self::Loading(other, _) if *other == id)
+    }
+}

@@ -1,0 +1,62 @@
+//! The stats of one topic on request: its snapshot, the fields that need an entry to be read, and the query options.
+
+use super::Backend;
+use crate::api::{ApiError, StatsOptions};
+use crate::stats::TopicStats;
+use geminga_broker_core::topic::snapshot::Snapshot;
+use geminga_common::names::TopicName;
+use std::time::Duration;
+
+/// Stats must answer while bookies do not: after this time the age of the backlog stays an estimate.
+const AGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn collect(
+    admin: &Backend,
+    topic: &TopicName,
+    options: StatsOptions,
+) -> Result<TopicStats, ApiError> {
+    let mut snapshot = admin.snapshot_of(topic).await?;
+    if let Some(oldest) = snapshot.oldest_backlog.as_mut().filter(|oldest| oldest.time.worth_reading)
+        && let Ok(Ok(Some(read))) =
+            tokio::time::timeout(AGE_READ_TIMEOUT, admin.entry(topic, oldest.position)).await
+    {
+        oldest.time.ms = read.entry.header.timestamp_ms;
+    }
+    let mut stats = super::stats::topic_stats(&admin.0, &snapshot);
+    if options.earliest_time_in_backlog {
+        add_earliest_times(admin, topic, &snapshot, &mut stats).await?;
+    }
+    if options.exclude_publishers {
+        stats.publishers.clear();
+    }
+    for subscription in stats.subscriptions.values_mut() {
+        if options.exclude_consumers {
+            subscription.consumers.clear();
+        }
+        if !options.subscription_backlog_size {
+            subscription.backlog_size = -1;
+        }
+    }
+    Ok(stats)
+}
+
+async fn add_earliest_times(
+    admin: &Backend,
+    topic: &TopicName,
+    snapshot: &Snapshot,
+    stats: &mut TopicStats,
+) -> Result<(), ApiError> {
+    let mut earliest = None;
+    for sub in &snapshot.subscriptions {
+        let first = if sub.backlog > 0 { admin.entry(topic, sub.floor).await? } else { None };
+        // The producer's time. The entry's own time stamp is adjusted to rise along the topic.
+        let time =
+            first.and_then(|entry| admin.0.formats().inspect(&entry, false)).map(|info| info.publish_ms);
+        if let Some(stats) = stats.subscriptions.get_mut(sub.name.as_str()) {
+            stats.earliest_msg_publish_time_in_backlog = time.map_or(-1, |ms| ms as i64);
+        }
+        earliest = earliest.into_iter().chain(time.filter(|_| sub.durable)).min();
+    }
+    stats.earliest_msg_publish_time_in_backlogs = earliest.unwrap_or(0);
+    Ok(())
+}

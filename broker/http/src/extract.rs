@@ -1,0 +1,91 @@
+//! Extractors: the resource that a handler works on, parsed from the path and checked.
+//!
+//! Extraction runs after authorization, so it may read metadata and reveal whether a resource exists.
+
+use super::request::Request;
+use super::response::{Answer, RestError};
+use crate::state::Rest;
+use geminga_broker_core::namespace::Policies;
+use geminga_common::names::{NamespaceName, TenantName, TopicName};
+use std::sync::Arc;
+
+/// The third argument of a handler.
+pub(super) trait Extract: Sized + Send + Sync + 'static {
+    fn extract(rest: &Rest, req: &Request) -> impl Future<Output = Answer<Self>> + Send;
+}
+
+impl Extract for () {
+    async fn extract(_: &Rest, _: &Request) -> Answer<Self> {
+        Ok(())
+    }
+}
+
+impl Extract for TenantName {
+    async fn extract(_: &Rest, req: &Request) -> Answer<Self> {
+        req.tenant()
+    }
+}
+
+impl Extract for NamespaceName {
+    async fn extract(_: &Rest, req: &Request) -> Answer<Self> {
+        req.namespace()
+    }
+}
+
+impl Extract for TopicName {
+    async fn extract(_: &Rest, req: &Request) -> Answer<Self> {
+        req.topic()
+    }
+}
+
+/// A namespace that exists, with its policies. It may be in the process of being deleted.
+pub(super) struct KnownNamespace {
+    pub(super) name: NamespaceName,
+    pub(super) policies: Arc<Policies>,
+}
+
+impl Extract for KnownNamespace {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        let name = req.namespace()?;
+        Ok(Self { policies: policies_of(rest, &name)?, name })
+    }
+}
+
+/// The policies of a namespace, or 404.
+pub(super) fn policies_of(rest: &Rest, name: &NamespaceName) -> Answer<Arc<Policies>> {
+    rest.namespaces.policies(name).ok_or_else(|| RestError::not_found("Namespace does not exist"))
+}
+
+/// A topic whose namespace exists and is not being deleted. The topic itself need not exist.
+pub(super) struct LiveTopic(pub(super) TopicName);
+
+impl Extract for LiveTopic {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        let topic = req.topic()?;
+        rest.namespaces.live_policies(topic.namespace())?;
+        Ok(Self(topic))
+    }
+}
+
+/// A stored topic, a partitioned topic, or one of its partitions.
+pub(super) struct KnownTopic(pub(super) TopicName);
+
+impl Extract for KnownTopic {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        let LiveTopic(topic) = LiveTopic::extract(rest, req).await?;
+        rest.namespaces.check_known(&topic).await?;
+        Ok(Self(topic))
+    }
+}
+
+/// A known topic that can have policies, which a single partition cannot.
+pub(super) struct PolicyTopic(pub(super) TopicName);
+
+impl Extract for PolicyTopic {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        if req.topic()?.partition_index().is_some() {
+            return Err(RestError::precondition("Not allowed to set/get topic policy for a partition"));
+        }
+        Ok(Self(KnownTopic::extract(rest, req).await?.0))
+    }
+}

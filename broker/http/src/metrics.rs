@@ -1,0 +1,36 @@
+//! The broker's `/metrics` page. Topic metrics have Pulsar's names and come from the same snapshot as the
+//! REST stats, so the two cannot disagree.
+
+mod cluster;
+mod offload;
+mod topics;
+
+use super::stats::TopicStats;
+use crate::state::Rest;
+use geminga_common::metrics::{self, Labels, Page};
+use geminga_common::names::TopicName;
+
+/// Renders the page for a snapshot of the loaded topics.
+pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
+    let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
+    topics::add(&mut page, &labels, stats);
+    offload::add_broker(&mut page, &labels, rest);
+    if let Some(stats) = rest.broker.repairs() {
+        page.add_all(cluster::REPAIR, &labels, &stats);
+    }
+    if let Some(stats) = rest.broker.placement() {
+        page.add_all(cluster::PLACEMENT, &labels, &stats);
+    }
+    if let Some(latency) = rest.broker.publish_latency() {
+        let help = "Time from the arrival of a producer's group of sends at the topic to its last receipt.";
+        page.histogram("geminga_publish_latency_seconds", help, &labels, latency);
+    }
+    let version = labels.with("version", &rest.version);
+    page.gauge("pulsar_version_info", "Always 1; the label has the version.", &version, 1.0);
+    for limiter in [&rest.limiters.pulsar, &rest.limiters.http] {
+        metrics::add_connections(&mut page, &labels, limiter);
+    }
+    metrics::add_process(&mut page, &labels);
+    metrics::add_registered(&mut page);
+    page.encode()
+}

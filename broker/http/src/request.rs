@@ -1,0 +1,232 @@
+//! A parsed request: path segments, query, and a body that is read by Pulsar's lenient rules.
+//!
+//! Topic names in paths are encoded once, subscription names twice; in both `+` means a space, because Pulsar decodes them
+//! as form values.
+
+use super::response::RestError;
+use super::routing::route::{Query, QueryKind, Route};
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, StatusCode, header};
+use geminga_broker_core::namespace::lenient;
+use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Largest request body in bytes: a schema definition with room for its escapes.
+const BODY_BYTES_MAX: usize = 4 << 20;
+/// How long a client may take for a request's body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The content type of partition metadata with properties.
+const PARTITIONED_METADATA: &str = "application/vnd.partitioned-topic-metadata+json";
+
+pub(super) struct Request {
+    /// The matched route, which names the path parameters. Set by dispatch.
+    pub(super) route: Option<&'static Route>,
+    pub(super) segments: Vec<String>,
+    pub(super) trailing_slash: bool,
+    query: BTreeMap<String, String>,
+    pub(super) headers: HeaderMap,
+    body: Bytes,
+}
+
+fn form_decode(text: &str) -> Option<String> {
+    percent_decode(&text.replace('+', " "))
+}
+
+/// Splits a path. Empty segments are dropped, as in Pulsar; the Go client's tests send doubled slashes.
+pub(super) fn path_segments(path: &str) -> Vec<String> {
+    path.split('/').filter(|segment| !segment.is_empty()).map(str::to_owned).collect()
+}
+
+impl Request {
+    pub(super) async fn read(request: axum::extract::Request) -> Result<Self, RestError> {
+        let (parts, body) = request.into_parts();
+        let segments = path_segments(parts.uri.path());
+        if parts.uri.path().contains("%00") {
+            return Err(RestError::bad("a path must not hold %00"));
+        }
+        let trailing_slash = parts.uri.path().ends_with('/');
+        let mut query = BTreeMap::new();
+        for pair in parts.uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let decoded = form_decode(key).zip(form_decode(value));
+            let (key, value) = decoded.ok_or_else(|| RestError::bad("the query is not properly encoded"))?;
+            query.insert(key, value);
+        }
+        let body = read_body(&parts.headers, body).await?;
+        Ok(Self { route: None, segments, trailing_slash, query, headers: parts.headers, body })
+    }
+
+    fn find_param(&self, name: &str) -> Option<&str> {
+        self.segments.get(self.route?.pattern.index_of(name)?).map(String::as_str)
+    }
+
+    pub(super) fn has_param(&self, name: &str) -> bool {
+        self.find_param(name).is_some()
+    }
+
+    /// A path parameter, still percent-encoded. The route's pattern must capture it.
+    pub(super) fn param(&self, name: &str) -> &str {
+        debug_assert!(self.has_param(name), "the route has no path parameter {name}");
+        self.find_param(name).unwrap_or_default()
+    }
+
+    pub(super) fn tenant(&self) -> Result<TenantName, RestError> {
+        tenant_of(self.param("tenant"))
+    }
+
+    pub(super) fn namespace(&self) -> Result<NamespaceName, RestError> {
+        namespace_of(self.param("tenant"), self.param("namespace"))
+    }
+
+    /// The topic domain. Paths without one, such as those of schemas, name persistent topics.
+    pub(super) fn domain(&self) -> Result<Domain, RestError> {
+        let Some(text) = self.find_param("domain") else { return Ok(Domain::Persistent) };
+        Domain::parse(text).map_err(|_| RestError::precondition(format!("unknown topic domain '{text}'")))
+    }
+
+    pub(super) fn topic(&self) -> Result<TopicName, RestError> {
+        topic_of(self.domain()?, self.namespace()?, self.param("topic"))
+    }
+
+    pub(super) fn subscription(&self) -> Result<SubscriptionName, RestError> {
+        subscription_of(self.param("subscription"))
+    }
+
+    pub(super) fn query(&self, parameter: Query) -> Option<&str> {
+        self.query.get(parameter.name).map(String::as_str)
+    }
+
+    /// A boolean query parameter. Any value other than `true` is false.
+    pub(super) fn flag(&self, parameter: Query) -> bool {
+        let default = matches!(parameter.kind, QueryKind::Flag { default: true });
+        self.query(parameter).map_or(default, |text| text.eq_ignore_ascii_case("true"))
+    }
+
+    pub(super) fn has_body(&self) -> bool {
+        !self.body.is_empty()
+    }
+
+    fn content_type(&self) -> &str {
+        self.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("")
+    }
+
+    pub(super) fn is_partitioned_metadata(&self) -> bool {
+        self.content_type().starts_with(PARTITIONED_METADATA)
+    }
+
+    /// The body as JSON; `None` when it is empty or `null`.
+    pub(super) fn json(&self) -> Result<Option<Value>, RestError> {
+        if self.body.is_empty() {
+            return Ok(None);
+        }
+        let kind = self.content_type();
+        let json = kind.starts_with("application/json")
+            || (kind.starts_with("application/") && kind.contains("+json"));
+        if !json {
+            return Err(RestError::new(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "the body must be application/json",
+            ));
+        }
+        let value: Value = serde_json::from_slice(&self.body)
+            .map_err(|e| RestError::bad(format!("the body is no JSON: {e}")))?;
+        Ok(if value.is_null() { None } else { Some(value) })
+    }
+
+    /// The body as JSON; 400 when it is empty.
+    pub(super) fn json_required(&self) -> Result<Value, RestError> {
+        if self.body.is_empty() {
+            return Err(RestError::bad("The request entity cannot be empty."));
+        }
+        Ok(self.json()?.unwrap_or(Value::Null))
+    }
+
+    /// As [`Self::json_required`], for the one body that clients also send as plain text: a partition count.
+    pub(super) fn json_even_as_text(&self) -> Result<Value, RestError> {
+        if self.content_type().starts_with("text/plain") && !self.body.is_empty() {
+            return serde_json::from_slice(&self.body)
+                .map_err(|e| RestError::bad(format!("the body is no JSON: {e}")));
+        }
+        self.json_required()
+    }
+
+    /// The body read into a type.
+    pub(super) fn body_as<T: DeserializeOwned>(&self) -> Result<Option<T>, RestError> {
+        self.json()?.map(typed).transpose()
+    }
+
+    /// The body as an integer.
+    pub(super) fn integer(&self) -> Result<i64, RestError> {
+        let value = self.json_required()?;
+        lenient::integer(&value).ok_or_else(|| RestError::bad(format!("{value} is not a whole number")))
+    }
+
+    /// The body as a string map; empty without a body.
+    pub(super) fn properties(&self) -> Result<BTreeMap<String, String>, RestError> {
+        Ok(self.body_as()?.unwrap_or_default())
+    }
+}
+
+/// A JSON value read into a type.
+pub(super) fn typed<T: DeserializeOwned>(value: Value) -> Result<T, RestError> {
+    serde_json::from_value(value).map_err(|error| RestError::bad(format!("the body does not fit: {error}")))
+}
+
+async fn read_body(headers: &HeaderMap, body: Body) -> Result<Bytes, RestError> {
+    let encoded = headers.get(header::CONTENT_ENCODING).is_some_and(|value| value != "identity");
+    if encoded {
+        return Err(RestError::bad("encoded request bodies are not accepted"));
+    }
+    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
+    let late = |_| {
+        let text = format!("the request body did not arrive within {} s", BODY_TIMEOUT.as_secs());
+        RestError::new(StatusCode::REQUEST_TIMEOUT, text)
+    };
+    read.map_err(late)?.map_err(|_| {
+        RestError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("a request body has at most {BODY_BYTES_MAX} bytes"),
+        )
+    })
+}
+
+pub(super) fn tenant_of(text: &str) -> Result<TenantName, RestError> {
+    let decoded = percent_decode(text).unwrap_or_default();
+    TenantName::parse(&decoded)
+        .map_err(|error| RestError::precondition(format!("Tenant name is not valid: {error}")))
+}
+
+pub(super) fn namespace_of(tenant: &str, local: &str) -> Result<NamespaceName, RestError> {
+    let wrong = |error| RestError::precondition(format!("Namespace name is not valid: {error}"));
+    let (tenant, local) =
+        (percent_decode(tenant).unwrap_or_default(), percent_decode(local).unwrap_or_default());
+    NamespaceName::new(TenantName::parse(&tenant).map_err(wrong)?, &local).map_err(wrong)
+}
+
+pub(super) fn topic_of(
+    domain: Domain,
+    namespace: NamespaceName,
+    encoded: &str,
+) -> Result<TopicName, RestError> {
+    let wrong = || RestError::precondition("Topic name is not valid");
+    let local = form_decode(encoded).ok_or_else(wrong)?;
+    TopicName::new(domain, namespace, &local)
+        .map_err(|error| RestError::precondition(format!("Topic name is not valid: {error}")))
+}
+
+pub(super) fn subscription_of(encoded: &str) -> Result<SubscriptionName, RestError> {
+    let wrong = || RestError::precondition("Subscription name is not valid");
+    let once = percent_decode(encoded).ok_or_else(wrong)?;
+    // The second decoding may meet a bare `%` that the client never meant as an escape.
+    let twice = form_decode(&once).unwrap_or(once);
+    SubscriptionName::parse(&twice).map_err(|_| wrong())
+}
+
+/// Parses a number in a path. Other text answers 404, as in Pulsar.
+pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, RestError> {
+    text.parse().map_err(|_| RestError::not_found(format!("'{text}' is not a number in range")))
+}

@@ -1,0 +1,88 @@
+//! Stats of all topics that this broker has loaded.
+
+use super::bundles::range_of;
+use crate::request::Request;
+use crate::response::{Answer, RestError, SortedJson};
+use crate::routing::route::{GET, Route};
+use crate::state::Rest;
+use crate::stats::{PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
+use geminga_broker_core::auth::Permission;
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::SuperUser;
+    let at = |suffix: &str| format!("/admin/v2/broker-stats/{suffix}");
+    let mut routes = vec![
+        Route::new(GET, at("topics|destinations"), SuperUser, topics)
+            .doc("Get the stats of loaded topics, by namespace, bundle and domain"),
+    ];
+    for report in ["metrics", "mbeans", "load-report", "bookieops", "allocator-stats"] {
+        let feature = format!("broker-stats/{report} (see /metrics)");
+        routes.push(Route::unsupported::<()>(GET, at(&format!("{report}/*")), SuperUser, &feature));
+    }
+    routes.push(Route::refuse::<()>(GET, at("*"), SuperUser, RestError::unknown_path()));
+    routes.push(Route::other_methods::<()>(at("*"), SuperUser));
+    routes
+}
+
+type ByName<T> = BTreeMap<String, T>;
+
+/// The main stats of a topic.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct TopicSummary {
+    average_msg_size: f64,
+    backlog_size: u64,
+    bytes_in_count: u64,
+    bytes_out_count: u64,
+    msg_in_count: u64,
+    msg_out_count: u64,
+    msg_rate_in: f64,
+    msg_rate_out: f64,
+    msg_throughput_in: f64,
+    msg_throughput_out: f64,
+    producer_count: usize,
+    publishers: Vec<PublisherStats>,
+    replication: ByName<ReplicatorStats>,
+    storage_size: u64,
+    subscriptions: ByName<SubscriptionStats>,
+}
+
+impl From<TopicStats> for TopicSummary {
+    fn from(stats: TopicStats) -> Self {
+        Self {
+            average_msg_size: stats.average_msg_size,
+            backlog_size: stats.backlog_size,
+            bytes_in_count: stats.bytes_in_counter,
+            bytes_out_count: stats.bytes_out_counter,
+            msg_in_count: stats.msg_in_counter,
+            msg_out_count: stats.msg_out_counter,
+            msg_rate_in: stats.msg_rate_in,
+            msg_rate_out: stats.msg_rate_out,
+            msg_throughput_in: stats.msg_throughput_in,
+            msg_throughput_out: stats.msg_throughput_out,
+            producer_count: stats.publishers.len(),
+            publishers: stats.publishers,
+            replication: stats.replication,
+            storage_size: stats.storage_size,
+            subscriptions: stats.subscriptions,
+        }
+    }
+}
+
+async fn topics(
+    rest: &Rest,
+    _: &Request,
+    _: &(),
+) -> Answer<SortedJson<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
+    let mut namespaces: ByName<ByName<ByName<ByName<TopicSummary>>>> = BTreeMap::new();
+    for (topic, stats) in rest.broker.snapshot().await {
+        let bundles = namespaces.entry(topic.namespace().to_string()).or_default();
+        let domains = bundles.entry(range_of(rest, &topic)).or_default();
+        let topics = domains.entry(topic.domain().as_str().to_owned()).or_default();
+        topics.insert(topic.to_string(), stats.into());
+    }
+    Ok(SortedJson(namespaces))
+}

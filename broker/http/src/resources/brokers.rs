@@ -1,0 +1,148 @@
+//! Brokers: membership, health and configuration.
+
+use super::EmptyObject;
+use super::bundles::range_of;
+use crate::request::Request;
+use crate::response::{Answer, Json, RestError, Text};
+use crate::routing::route::{ANY, GET, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::Permission;
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{Authenticated, Public, SuperUser};
+    let at = |suffix: &str| format!("/admin/v2/brokers{suffix}");
+    let unsupported =
+        |method, suffix, feature| Route::unsupported::<()>(method, at(suffix), SuperUser, feature);
+    vec![
+        Route::new(GET, at("/health"), SuperUser, health).doc("Write a message and read it back"),
+        Route::new(GET, at("/ready"), Public, ready).doc("Check that the broker has started"),
+        Route::new(GET, at("/version"), Authenticated, version).doc("Get the broker's version"),
+        Route::new(GET, at("/leaderBroker"), SuperUser, leader).doc("Get the leader broker"),
+        Route::new(GET, at("/configuration"), SuperUser, dynamic_names)
+            .doc("List dynamic settings (always empty)"),
+        Route::new(GET, at("/configuration/values"), SuperUser, dynamic_values)
+            .doc("Get the values of dynamic settings (always empty)"),
+        Route::new(GET, at("/configuration/runtime"), SuperUser, runtime).doc("Get the broker's settings"),
+        Route::new(GET, at("/internal-configuration"), SuperUser, internal)
+            .doc("Get the location of the metadata"),
+        unsupported(GET, "/backlog-quota-check", "an immediate backlog quota check"),
+        unsupported(ANY, "/configuration/*", "changing settings of a running broker"),
+        unsupported(ANY, "/shutdown", "shutting a broker down over REST"),
+        Route::new(GET, at(""), SuperUser, list).doc("List live brokers"),
+        // As in Pulsar, any cluster name returns all brokers.
+        Route::new(GET, at("/{cluster}"), SuperUser, list).doc("List live brokers"),
+        Route::new(GET, at("/{cluster}/{broker}/ownedNamespaces"), SuperUser, owned)
+            .doc("List this broker's bundles that have loaded topics"),
+        Route::other_methods::<()>(at(""), SuperUser),
+        Route::other_methods::<()>(at("/{cluster}"), SuperUser),
+    ]
+}
+
+/// A broker's id and HTTP address.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct BrokerInfo {
+    broker_id: String,
+    service_url: String,
+}
+
+/// Settings under Pulsar's names. All values are strings.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct RuntimeConfiguration {
+    allow_auto_subscription_creation: String,
+    allow_auto_topic_creation: String,
+    allow_auto_topic_creation_type: &'static str,
+    cluster_name: String,
+    default_num_partitions: String,
+    default_number_of_namespace_bundles: String,
+}
+
+/// The location of the metadata. There is one store, so all addresses are equal.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct InternalConfiguration {
+    configuration_metadata_store_url: String,
+    configuration_store_servers: String,
+    ledgers_root_path: String,
+    metadata_store_url: String,
+    zookeeper_servers: String,
+}
+
+/// The ownership of a bundle.
+#[derive(Serialize, JsonSchema)]
+struct OwnershipStatus {
+    broker_assignment: &'static str,
+    is_active: bool,
+    is_controlled: bool,
+}
+
+async fn list(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+    Ok(Json(rest.broker.brokers().await?))
+}
+
+async fn health(rest: &Rest, _: &Request, _: &()) -> Answer<Text> {
+    rest.broker.health().await?;
+    Ok(Text("ok".into()))
+}
+
+async fn ready(_: &Rest, _: &Request, _: &()) -> Answer<Text> {
+    Ok(Text("ok".into()))
+}
+
+async fn version(rest: &Rest, _: &Request, _: &()) -> Answer<Text> {
+    Ok(Text(rest.version.to_string()))
+}
+
+async fn leader(rest: &Rest, _: &Request, _: &()) -> Answer<Json<BrokerInfo>> {
+    let leader = rest.broker.leader().await?;
+    Ok(Json(BrokerInfo { broker_id: leader.broker_id, service_url: leader.http_url }))
+}
+
+async fn dynamic_names(_: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+    Ok(Json(Vec::new()))
+}
+
+async fn dynamic_values(_: &Rest, _: &Request, _: &()) -> Answer<Json<EmptyObject>> {
+    Ok(Json(EmptyObject {}))
+}
+
+async fn runtime(rest: &Rest, _: &Request, _: &()) -> Answer<Json<RuntimeConfiguration>> {
+    let defaults = rest.namespaces.defaults();
+    let rule = defaults.auto_topic_creation;
+    let topic_type = if rule.partitions.is_some() { "partitioned" } else { "non-partitioned" };
+    Ok(Json(RuntimeConfiguration {
+        allow_auto_subscription_creation: defaults.auto_subscription_creation.to_string(),
+        allow_auto_topic_creation: rule.allowed.to_string(),
+        allow_auto_topic_creation_type: topic_type,
+        cluster_name: defaults.cluster.clone(),
+        default_num_partitions: rule.partitions.unwrap_or(1).to_string(),
+        default_number_of_namespace_bundles: defaults.bundles.to_string(),
+    }))
+}
+
+async fn internal(rest: &Rest, _: &Request, _: &()) -> Answer<Json<InternalConfiguration>> {
+    let url = || rest.metadata_url.to_string();
+    Ok(Json(InternalConfiguration {
+        configuration_metadata_store_url: url(),
+        configuration_store_servers: url(),
+        ledgers_root_path: rest.namespaces.cluster_keys().root().to_owned(),
+        metadata_store_url: url(),
+        zookeeper_servers: url(),
+    }))
+}
+
+async fn owned(rest: &Rest, req: &Request, _: &()) -> Answer<Json<BTreeMap<String, OwnershipStatus>>> {
+    if req.param("broker") != rest.broker.this_broker().broker_id {
+        return Err(RestError::not_implemented("listing the bundles of another broker"));
+    }
+    let mut owned = BTreeMap::new();
+    for (topic, _) in rest.broker.snapshot().await {
+        let status = OwnershipStatus { broker_assignment: "shared", is_active: true, is_controlled: false };
+        owned.insert(format!("{}/{}", topic.namespace(), range_of(rest, &topic)), status);
+    }
+    Ok(Json(owned))
+}

@@ -1,0 +1,149 @@
+//! Bundles, and operations on all topics of a namespace or of one bundle.
+
+use super::namespace_path;
+use super::namespaces::all_topics;
+use crate::api::ApiError;
+use crate::extract::{Extract, KnownNamespace};
+use crate::request::Request;
+use crate::response::{Answer, Json, NoContent, RestError};
+use crate::routing::route::{DELETE, GET, POST, PUT, Route};
+use crate::state::Rest;
+use crate::stored::Stored;
+use geminga_broker_core::auth::{NamespaceOperation, Permission};
+use geminga_broker_core::namespace::{BundlesData, DomainMode};
+use geminga_common::names::{BundleRange, Bundles, NamespaceName, SubscriptionName, TopicName, topic_hash};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use NamespaceOperation::{ClearBacklog, DeleteBundle, GetBundle, Unsubscribe};
+    use Permission::{Namespace, SuperUser};
+    let at = namespace_path;
+    vec![
+        Route::new(GET, at("/bundles"), Namespace(GetBundle), get).doc("Get the bundle boundaries"),
+        Route::new(PUT, at("/unload"), SuperUser, unload).doc("Unload a namespace"),
+        Route::new(PUT, at("/{bundle}/unload"), SuperUser, unload).doc("Unload a bundle"),
+        Route::unsupported::<NamespaceName>(PUT, at("/{bundle}/split"), SuperUser, "splitting bundles"),
+        Route::new(GET, at("/{bundle}/topicHashPositions"), Namespace(GetBundle), hash_positions)
+            .doc("Get the hashes of a bundle's topics"),
+        Route::new(POST, at("/clearBacklog"), Namespace(ClearBacklog), clear)
+            .doc("Clear all backlogs in a namespace"),
+        Route::new(POST, at("/clearBacklog/{subscription}"), Namespace(ClearBacklog), clear)
+            .doc("Clear a subscription's backlog on all topics of a namespace"),
+        Route::new(POST, at("/unsubscribe/{subscription}"), Namespace(Unsubscribe), unsubscribe)
+            .doc("Delete a subscription from all topics of a namespace"),
+        Route::new(POST, at("/{bundle}/clearBacklog"), Namespace(ClearBacklog), clear)
+            .doc("Clear all backlogs in a bundle"),
+        Route::new(POST, at("/{bundle}/clearBacklog/{subscription}"), Namespace(ClearBacklog), clear)
+            .doc("Clear a subscription's backlog on all topics of a bundle"),
+        Route::new(POST, at("/{bundle}/unsubscribe/{subscription}"), Namespace(Unsubscribe), unsubscribe)
+            .doc("Delete a subscription from all topics of a bundle"),
+        Route::unsupported::<Scope>(
+            DELETE,
+            at("/{bundle}"),
+            Namespace(DeleteBundle),
+            "deleting a single bundle",
+        ),
+    ]
+}
+
+/// A namespace, narrowed to one of its bundles if the path names one.
+struct Scope {
+    name: NamespaceName,
+    range: Option<BundleRange>,
+}
+
+impl Extract for Scope {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        let name = req.namespace()?;
+        Ok(Self { range: bundle_in_path(rest, req, &name)?, name })
+    }
+}
+
+/// The hash of each topic in a bundle.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct TopicHashPositions {
+    bundle: String,
+    namespace: String,
+    topic_hash_positions: BTreeMap<String, u32>,
+}
+
+/// The bundle that the path names, if any. Fails with 412 if the namespace has no such bundle.
+fn bundle_in_path(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer<Option<BundleRange>> {
+    if !req.has_param("bundle") {
+        return Ok(None);
+    }
+    let text = req.param("bundle");
+    let wrong = || RestError::precondition(format!("Invalid bundle range: {text}"));
+    let range = BundleRange::parse(text).map_err(|_| wrong())?;
+    let policies = rest.namespaces.live_policies(name)?;
+    let bundles =
+        policies.bundles.bounds().and_then(|bounds| Bundles::from_bounds(bounds).ok()).ok_or_else(wrong)?;
+    if bundles.ranges().any(|known| known == range) { Ok(Some(range)) } else { Err(wrong()) }
+}
+
+/// The hash range of the bundle that contains a topic.
+pub(super) fn range_of(rest: &Rest, topic: &TopicName) -> String {
+    let stored = rest.namespaces.policies(topic.namespace()).and_then(|policies| policies.bundles.bounds());
+    let bundles = stored.and_then(|bounds| Bundles::from_bounds(bounds).ok());
+    bundles.unwrap_or_else(|| Bundles::default_of(1)).bundle_of(topic).range.to_string()
+}
+
+async fn persistent_topics(rest: &Rest, scope: &Scope) -> Answer<Vec<TopicName>> {
+    rest.namespaces.live_policies(&scope.name)?;
+    let topics = all_topics(rest, &scope.name, DomainMode::Persistent).await?.into_iter();
+    Ok(topics.filter(|topic| scope.range.is_none_or(|range| range.contains(topic_hash(topic)))).collect())
+}
+
+async fn get(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Stored<BundlesData>>> {
+    Ok(Json(Stored(namespace.policies.bundles.clone())))
+}
+
+async fn unload(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    rest.namespaces.live_policies(name)?;
+    rest.broker.unload_bundles(name, bundle_in_path(rest, req, name)?).await?;
+    Ok(NoContent)
+}
+
+async fn hash_positions(rest: &Rest, req: &Request, scope: &Scope) -> Answer<Json<TopicHashPositions>> {
+    let topics = persistent_topics(rest, scope).await?;
+    Ok(Json(TopicHashPositions {
+        bundle: req.param("bundle").to_owned(),
+        namespace: scope.name.to_string(),
+        topic_hash_positions: topics.iter().map(|topic| (topic.to_string(), topic_hash(topic))).collect(),
+    }))
+}
+
+/// Clears the backlog of one subscription, or of all, on every topic that has it.
+async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> Answer {
+    let only = req.has_param("subscription").then(|| req.subscription()).transpose()?;
+    for topic in persistent_topics(rest, scope).await? {
+        let subscriptions = match rest.broker.subscriptions(&topic).await {
+            Err(ApiError::TopicNotFound(_)) => continue,
+            other => other?,
+        };
+        for subscription in subscriptions.iter().filter_map(|text| SubscriptionName::parse(text).ok()) {
+            if only.as_ref().is_some_and(|only| *only != subscription) {
+                continue;
+            }
+            match rest.broker.skip_all(&topic, &subscription).await {
+                Err(ApiError::TopicNotFound(_) | ApiError::SubscriptionNotFound { .. }) | Ok(()) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(NoContent)
+}
+
+async fn unsubscribe(rest: &Rest, req: &Request, scope: &Scope) -> Answer {
+    let subscription = req.subscription()?;
+    for topic in persistent_topics(rest, scope).await? {
+        match rest.broker.delete_subscription(&topic, &subscription, false).await {
+            Err(ApiError::TopicNotFound(_) | ApiError::SubscriptionNotFound { .. }) | Ok(()) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(NoContent)
+}

@@ -1,0 +1,39 @@
+//! Pulsar features that Geminga does not have. A feature that Pulsar can turn off answers as it does when off.
+
+use crate::request::Request;
+use crate::response::{Answer, Json, RestError};
+use crate::routing::route::{ANY, GET, Route};
+use crate::state::Rest;
+use axum::http::StatusCode;
+use geminga_broker_core::auth::Permission;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::Authenticated;
+    let refuse = |pattern: &str, error| Route::refuse::<()>(ANY, pattern, Authenticated, error);
+    let unsupported = |pattern: &str, feature| Route::unsupported::<()>(ANY, pattern, Authenticated, feature);
+    let unavailable = |reason: &str| RestError::new(StatusCode::SERVICE_UNAVAILABLE, reason);
+    let no_worker = RestError::conflict(
+        "Pulsar Function Worker is not enabled, probably functionsWorkerEnabled is set to false",
+    );
+    let no_packages = unavailable("Package Management Service is not enabled in the broker.");
+    let no_transactions =
+        unavailable("This Broker is not configured with transactionCoordinatorEnabled=true.");
+    let no_group = RestError::not_found("ResourceGroup does not exist");
+    vec![
+        refuse("/admin/v2/worker|worker-stats|functions/*", no_worker.clone()),
+        refuse("/admin/v3/functions|function|sinks|sink|sources|source/*", no_worker),
+        refuse("/admin/v3/packages/*", no_packages),
+        refuse("/admin/v3/transactions/*", no_transactions),
+        unsupported("/admin/v2/resource-quotas/*", "resource quotas"),
+        unsupported("/topics/*", "producing over HTTP"),
+        unsupported("/ws/*", "the WebSocket proxy"),
+        Route::new(GET, "/admin/v2/resourcegroups", Permission::SuperUser, resource_groups)
+            .doc("List resource groups (always empty)"),
+        Route::refuse::<()>(GET, "/admin/v2/resourcegroups/{group}", Permission::SuperUser, no_group),
+        unsupported("/admin/v2/resourcegroups/*", "resource groups"),
+    ]
+}
+
+async fn resource_groups(_: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+    Ok(Json(Vec::new()))
+}

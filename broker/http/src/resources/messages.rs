@@ -1,0 +1,91 @@
+//! Single messages and message ids of a non-partitioned topic or one partition.
+
+use super::topic_path;
+use super::topics::{hide_partitioned, or_unused, plain_only};
+use crate::api::{Place, Target};
+use crate::message;
+use crate::position::PositionBody;
+use crate::request::{Request, number};
+use crate::response::{Answer, Json, Payload, RestError, message_id};
+use crate::routing::route::{GET, PUT, Query, QueryKind, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_common::ids::Position;
+use geminga_common::ids::{EntryId, LedgerId};
+use geminga_common::names::TopicName;
+use geminga_proto::admin::MessageId;
+
+const INITIAL_POSITION: Query = Query::new(
+    "initialPosition",
+    QueryKind::OneOf(&["earliest", "latest"]),
+    "The end to count from; latest by default.",
+);
+const MESSAGE_POSITION: Query =
+    Query::new("messagePosition", QueryKind::Integer, "The entry to return, from 1.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    let at = topic_path;
+    let peek = Permission::Topic(TopicOperation::PeekMessages);
+    let backlog = Permission::Topic(TopicOperation::GetBacklogSize);
+    vec![
+        Route::new(GET, at("/lastMessageId"), peek, last_id).doc("Get the id of the last message"),
+        Route::new(GET, at("/messageid/{timestamp}"), peek, id_by_time)
+            .doc("Get the id of the first message published at or after a time"),
+        Route::unsupported::<TopicName>(
+            GET,
+            at("/getMessageIdByIndex"),
+            peek,
+            "message ids by index over REST",
+        ),
+        Route::new(GET, at("/examinemessage"), peek, examine)
+            .query(&[INITIAL_POSITION, MESSAGE_POSITION])
+            .doc("Read the n-th entry from either end"),
+        Route::new(GET, at("/ledger/{ledger}/entry/{entry}"), peek, read).doc("Read an entry by its id"),
+        Route::new(PUT, at("/backlogSize"), backlog, backlog_size)
+            .body::<PositionBody>()
+            .doc("Get the stored bytes from a message to the end"),
+        Route::unsupported::<TopicName>(GET, at("/backlog"), backlog, "the offline backlog estimate"),
+    ]
+}
+
+async fn last_id(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<MessageId>> {
+    hide_partitioned(rest, topic)?;
+    let last = or_unused(rest, topic, rest.broker.last_message_id(topic).await, Place::default)?;
+    Ok(Json(message_id(last)))
+}
+
+async fn id_by_time(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<MessageId>> {
+    let since: i64 = number(req.param("timestamp"))?;
+    plain_only(
+        rest,
+        topic,
+        "Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition",
+    )?;
+    Ok(Json(message_id(rest.broker.find_by_time(topic, u64::try_from(since).unwrap_or(0)).await?)))
+}
+
+async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Payload> {
+    plain_only(rest, topic, "Examine messages on a partitioned topic is not allowed")?;
+    let from_start = req.query(INITIAL_POSITION) == Some("earliest");
+    let nth = req.query(MESSAGE_POSITION).map_or(Ok(1), number::<i64>)?;
+    match rest.broker.examine(topic, from_start, u64::try_from(nth).unwrap_or(1).max(1)).await? {
+        Some(entry) => message::show(&entry),
+        None => Err(RestError::precondition("Could not examine messages due to the total message is zero")),
+    }
+}
+
+async fn read(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Payload> {
+    plain_only(rest, topic, "GetMessageById is not allowed on partitioned-topic")?;
+    let at = Position::new(LedgerId(number(req.param("ledger"))?), EntryId(number(req.param("entry"))?));
+    message::show(&rest.broker.read_entry(topic, at).await?)
+}
+
+async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<u64>> {
+    plain_only(rest, topic, "Get backlog size on a partitioned topic is not allowed")?;
+    let from = match PositionBody::required(req)?.start() {
+        Target::At { position, .. } => Place::from(position),
+        Target::Earliest => Place::default(),
+        _ => return Err(RestError::bad("the body is not a message id")),
+    };
+    Ok(Json(rest.broker.backlog_bytes_from(topic, from).await?))
+}

@@ -1,0 +1,196 @@
+//! Namespaces: creation, deletion, topic lists and replication clusters.
+
+use super::namespace_path;
+use super::policies;
+use crate::extract::{KnownNamespace, policies_of};
+use crate::request::{Request, typed};
+use crate::response::{Answer, EmptyOk, Json, NoContent, RestError, names};
+use crate::routing::route::{ANY, DELETE, GET, POST, PUT, Query, QueryKind, Route};
+use crate::state::Rest;
+use crate::stored::Stored;
+use axum::http::StatusCode;
+use geminga_broker_core::auth::{ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation};
+use geminga_broker_core::namespace::{BundlesData, DomainMode, NamespaceError, Policies};
+use geminga_common::names::{NamespaceName, TenantName, TopicName};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Maximum number of bundles in a new namespace, as in Pulsar.
+const BUNDLES_MAX: i32 = 128;
+
+const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405.");
+const MODE: Query = Query::new(
+    "mode",
+    QueryKind::OneOf(&["PERSISTENT", "NON_PERSISTENT", "ALL"]),
+    "The domains to list; PERSISTENT by default.",
+);
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{Namespace, NamespacePolicy, SuperUser, TenantAdmin};
+    use PolicyOperation::{Read, Write};
+    let (at, of_tenant) = (namespace_path, "/admin/v2/namespaces/{tenant}");
+    let no_affinity = RestError::not_found("Namespace local-policies does not exist");
+    let affinity = at("/persistence/bookieAffinity");
+    vec![
+        Route::new(GET, of_tenant, TenantAdmin, list).doc("List the namespaces of a tenant"),
+        Route::other_methods::<()>(of_tenant, Permission::Authenticated),
+        Route::new(GET, at(""), NamespacePolicy(Read(ALL_POLICIES)), get)
+            .doc("Get all policies of a namespace"),
+        Route::new(PUT, at(""), TenantAdmin, create)
+            .optional_body::<Stored<Policies>>()
+            .doc("Create a namespace"),
+        Route::new(DELETE, at(""), TenantAdmin, delete).query(&[FORCE]).doc("Delete an empty namespace"),
+        Route::other_methods::<NamespaceName>(at(""), TenantAdmin),
+        Route::new(GET, at("/topics"), Namespace(NamespaceOperation::GetTopics), list_topics)
+            .query(&[MODE])
+            .doc("List the topics of a namespace"),
+        Route::new(GET, at("/replication"), NamespacePolicy(Read("replication")), replication)
+            .doc("Get the replication clusters"),
+        Route::new(POST, at("/replication"), NamespacePolicy(Write("replication")), set_replication)
+            .body::<BTreeSet<String>>()
+            .doc("Set the replication clusters; only this cluster is accepted"),
+        Route::other_methods::<NamespaceName>(at("/replication"), TenantAdmin),
+        Route::unsupported::<NamespaceName>(POST, at("/migration"), SuperUser, "cluster migration"),
+        Route::refuse::<NamespaceName>(GET, &affinity, SuperUser, no_affinity),
+        Route::unsupported::<NamespaceName>(ANY, &affinity, SuperUser, "bookie affinity"),
+    ]
+}
+
+/// As in Pulsar, one unknown segment below a namespace answers 405, and a longer unknown path answers 404.
+pub(crate) fn unknown_paths() -> Vec<Route> {
+    let permission = Permission::Authenticated;
+    vec![
+        Route::other_methods::<NamespaceName>(namespace_path("/{unknown}"), permission),
+        Route::refuse::<NamespaceName>(ANY, namespace_path("/*"), permission, RestError::unknown_path()),
+    ]
+}
+
+fn check_tenant(rest: &Rest, tenant: &TenantName) -> Answer<()> {
+    rest.namespaces.tenant(tenant).map(drop).ok_or_else(|| RestError::not_found("Tenant not found"))
+}
+
+async fn list(rest: &Rest, _: &Request, tenant: &TenantName) -> Answer<Json<Vec<String>>> {
+    check_tenant(rest, tenant)?;
+    Ok(names(rest.namespaces.namespaces_of(tenant)))
+}
+
+async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> Answer<Json<Stored<Policies>>> {
+    check_tenant(rest, name.tenant())?;
+    let mut policies = Policies::clone(&*policies_of(rest, name)?);
+    policies.is_allow_auto_update_schema.get_or_insert(true);
+    Ok(Json(Stored(policies)))
+}
+
+async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    if req.flag(FORCE) {
+        return Err(RestError::not_allowed("Broker doesn't allow forced deletion of namespaces"));
+    }
+    let non_persistent = rest.broker.loaded_topics(name).iter().any(|topic| !topic.is_persistent());
+    if non_persistent {
+        return Err(NamespaceError::NamespaceNotEmpty(name.clone()).into());
+    }
+    match rest.namespaces.delete_namespace(name).await {
+        Err(NamespaceError::NamespaceNotFound(_)) => {
+            Err(RestError::not_found(format!("Namespace {name} does not exist.")))
+        }
+        other => Ok(other.map(|()| NoContent)?),
+    }
+}
+
+async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    let given: Option<Value> = req.json()?;
+    let cluster = &rest.namespaces.defaults().cluster;
+    let fresh = rest.namespaces.fresh_policies();
+    let policies = match given {
+        None => fresh,
+        Some(value) => {
+            let bundles = value.get("bundles").filter(|bundles| !bundles.is_null()).cloned();
+            let mut policies: Policies = typed(value)?;
+            policies.bundles = match bundles {
+                None => fresh.bundles,
+                Some(_) => checked_bundles(&policies.bundles, fresh.bundles)?,
+            };
+            if policies.replication_clusters.is_empty() {
+                policies.replication_clusters = fresh.replication_clusters;
+            }
+            policies.deleted = false;
+            policies
+        }
+    };
+    let foreign: Vec<&String> = policies.replication_clusters.iter().filter(|c| *c != cluster).collect();
+    if !foreign.is_empty() {
+        let text = format!(
+            "Cluster [{}] is not in the list of allowed clusters list for tenant [{}]",
+            foreign[0],
+            name.tenant()
+        );
+        return Err(RestError::new(StatusCode::FORBIDDEN, text));
+    }
+    policies::check_all(rest, &policies)?;
+    match rest.namespaces.create_namespace(name, &policies).await {
+        Err(NamespaceError::TenantNotFound(_)) => Err(RestError::not_found("Tenant does not exist")),
+        other => Ok(other.map(|()| NoContent)?),
+    }
+}
+
+/// Validates the bundles of a new namespace. A count of 0 selects the default.
+fn checked_bundles(given: &BundlesData, fresh: BundlesData) -> Result<BundlesData, RestError> {
+    if given.boundaries.is_empty() {
+        return match given.num_bundles {
+            0 => Ok(fresh),
+            count @ 1..=BUNDLES_MAX => Ok(BundlesData::equal(count as u32)),
+            _ => Err(RestError::precondition(format!("A namespace has 1 to {BUNDLES_MAX} bundles"))),
+        };
+    }
+    match given.bounds() {
+        Some(bounds) if bounds.len() - 1 <= BUNDLES_MAX as usize => {
+            Ok(BundlesData { boundaries: given.boundaries.clone(), num_bundles: bounds.len() as i32 - 1 })
+        }
+        _ => Err(RestError::precondition(
+            "The bundle boundaries do not cover 0x00000000 to 0xffffffff in order",
+        )),
+    }
+}
+
+async fn list_topics(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer<Json<Vec<String>>> {
+    let mode = match req.query(MODE).unwrap_or("PERSISTENT") {
+        "PERSISTENT" => DomainMode::Persistent,
+        "NON_PERSISTENT" => DomainMode::NonPersistent,
+        "ALL" => DomainMode::All,
+        other => {
+            return Err(RestError::not_found(format!(
+                "'{other}' is no value of mode; there are PERSISTENT, NON_PERSISTENT and ALL"
+            )));
+        }
+    };
+    Ok(names(all_topics(rest, name, mode).await?))
+}
+
+/// Stored topics, partitions, and the non-persistent topics that this broker has loaded.
+pub(super) async fn all_topics(
+    rest: &Rest,
+    name: &NamespaceName,
+    mode: DomainMode,
+) -> Result<BTreeSet<TopicName>, RestError> {
+    policies_of(rest, name)?;
+    let mut topics: BTreeSet<TopicName> = rest.namespaces.topics(name, mode).await?.into_iter().collect();
+    let loaded = rest.broker.loaded_topics(name).into_iter();
+    topics.extend(loaded.filter(|topic| !topic.is_persistent() && mode.takes(topic)));
+    Ok(topics)
+}
+
+async fn replication(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Vec<String>>> {
+    Ok(names(&namespace.policies.replication_clusters))
+}
+
+async fn set_replication(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer<EmptyOk> {
+    let clusters: BTreeSet<String> = req.body_as()?.unwrap_or_default();
+    if clusters.is_empty() {
+        return Err(RestError::precondition("ClusterIds should not be null or empty"));
+    }
+    if let Some(other) = clusters.iter().find(|c| **c != rest.namespaces.defaults().cluster) {
+        return Err(RestError::new(StatusCode::FORBIDDEN, format!("Invalid cluster id: {other}")));
+    }
+    rest.namespaces.live_policies(name)?;
+    Ok(EmptyOk)
+}

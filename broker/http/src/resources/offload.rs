@@ -1,0 +1,81 @@
+//! Manual offload of a topic to the object store.
+
+use super::topic_path;
+use super::topics::{or_unused, plain_only};
+use crate::api::{OffloadState, OffloadStatus, Place, Target};
+use crate::extract::Extract;
+use crate::position::PositionBody;
+use crate::request::Request;
+use crate::response::{Answer, Json, NoContent, RestError, message_id};
+use crate::routing::route::{GET, PUT, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_common::ids::EntryId;
+use geminga_common::names::TopicName;
+use geminga_proto::admin::{OffloadProgress, OperationState};
+
+/// The start of the 501 reason for requests that need an object store.
+pub(super) const NO_STORE: &str =
+    "no object store is configured (offload.url in the broker's configuration), so offloading";
+
+pub(crate) fn routes() -> Vec<Route> {
+    let (path, permission) = (topic_path("/offload"), Permission::Topic(TopicOperation::Offload));
+    vec![
+        Route::new(PUT, &path, permission, start)
+            .body::<PositionBody>()
+            .doc("Offload the closed ledgers before a message; needs an object store"),
+        Route::new(GET, &path, permission, progress).doc("Get the progress of a manual offload"),
+        Route::other_methods::<OffloadTopic>(&path, permission),
+    ]
+}
+
+/// A non-partitioned topic or a single partition.
+struct OffloadTopic(TopicName);
+
+impl Extract for OffloadTopic {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        let topic = req.topic()?;
+        plain_only(
+            rest,
+            &topic,
+            "Offload of a partitioned topic is not allowed, please try do it on specific topic partition",
+        )?;
+        Ok(Self(topic))
+    }
+}
+
+async fn start(rest: &Rest, req: &Request, OffloadTopic(topic): &OffloadTopic) -> Answer {
+    if rest.broker.offload_store().is_none() {
+        return Err(RestError::not_implemented(NO_STORE));
+    }
+    let Target::At { position, .. } = PositionBody::required(req)?.start() else {
+        return Err(RestError::bad("the body is not a message id"));
+    };
+    rest.broker.offload_topic(topic, position).await?;
+    Ok(NoContent)
+}
+
+async fn progress(
+    rest: &Rest,
+    _: &Request,
+    OffloadTopic(topic): &OffloadTopic,
+) -> Answer<Json<OffloadProgress>> {
+    let report = or_unused(rest, topic, rest.broker.offload_status(topic).await, OffloadStatus::default)?;
+    let (status, last_error, first) = match report.state {
+        OffloadState::NotRun => (OperationState::NotRun, String::new(), None),
+        OffloadState::Running => (OperationState::Running, String::new(), None),
+        OffloadState::Success(first) => (OperationState::Success, String::new(), Some(first)),
+        OffloadState::Error(error) => (OperationState::Error, error, None),
+    };
+    let first = first.map(|ledger| message_id(Place { ledger, entry: ledger.map(|_| EntryId(0)) }));
+    Ok(Json(OffloadProgress {
+        bytes: report.bytes,
+        first_unoffloaded_message: first,
+        last_error,
+        ledgers: report.ledgers,
+        offloaded_bytes: report.bytes_done,
+        offloaded_ledgers: report.ledgers_done,
+        status,
+        wait_reason: report.wait,
+    }))
+}

@@ -1,0 +1,188 @@
+//! Offload policies as Pulsar's clients send them.
+//!
+//! When ledgers are offloaded is a policy; the destination is broker configuration. Clients send all their fields
+//! with every policy, so a field is accepted if it has the client's default or matches the configuration.
+
+use super::offload::NO_STORE;
+use super::policy_table::{Check, check};
+use crate::api::OffloadStore;
+use crate::response::RestError;
+use crate::state::Rest;
+use geminga_broker_core::namespace::Policies;
+use serde_json::{Value, json};
+
+/// Refuses an offload policy if there is no object store, or if it names another one.
+pub(super) fn needs_store(rest: &Rest, path: &str, value: &Value, is_off: bool) -> Result<(), RestError> {
+    if !path.starts_with("offload") || is_off {
+        return Ok(());
+    }
+    let store = rest.broker.offload_store().ok_or_else(|| RestError::not_implemented(NO_STORE))?;
+    let Value::Object(fields) = value else { return Ok(()) };
+    match fields.iter().find(|(name, value)| !value.is_null() && !holds(&store, name, value)) {
+        Some((name, _)) => {
+            let OffloadStore { driver, bucket, .. } = store;
+            Err(RestError::not_implemented(format!(
+                "{name} is the broker's configuration here (driver {driver}, bucket '{bucket}'); setting it"
+            )))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether a field is a policy, has its default value, or matches the configuration.
+fn holds(store: &OffloadStore, name: &str, value: &Value) -> bool {
+    let text = value.as_str().unwrap_or_default();
+    match name {
+        "managedLedgerOffloadThresholdInBytes"
+        | "managedLedgerOffloadThresholdInSeconds"
+        | "managedLedgerOffloadDeletionLagInMillis" => true,
+        // `S3` is Pulsar's driver for S3-compatible stores.
+        "managedLedgerOffloadDriver" => {
+            text.eq_ignore_ascii_case(store.driver) || (text == "S3" && store.driver == "aws-s3")
+        }
+        // Derived from the driver.
+        "s3Driver" | "gcsDriver" | "fileSystemDriver" => value.is_boolean(),
+        "managedLedgerOffloadedReadPriority" => ["tiered-storage-first", "bookkeeper-first"]
+            .contains(&text.to_ascii_lowercase().replace('_', "-").as_str()),
+        // The bucket determines the region.
+        _ if name.ends_with("OffloadRegion") => value.is_string(),
+        _ if name.ends_with("OffloadBucket") => text == store.bucket,
+        _ if name.ends_with("OffloadServiceEndpoint") => text.trim_end_matches('/') == store.endpoint,
+        _ => is_default(name, value),
+    }
+}
+
+/// Whether the value is what Pulsar 4.2 clients send for an unset field.
+fn is_default(name: &str, value: &Value) -> bool {
+    match name {
+        "offloadersDirectory" => *value == json!("./offloaders"),
+        "managedLedgerExtraConfigurations" => *value == json!({}),
+        "s3ManagedLedgerOffloadRoleSessionName" => *value == json!("pulsar-s3-offload"),
+        "managedLedgerOffloadMaxThreads" | "managedLedgerOffloadReadThreads" => *value == json!(2),
+        "managedLedgerOffloadPrefetchRounds" => *value == json!(1),
+        _ if name.ends_with("OffloadMaxBlockSizeInBytes") => {
+            [json!(64 << 20), json!(128 << 20)].contains(value)
+        }
+        _ if name.ends_with("OffloadReadBufferSizeInBytes") => *value == json!(1 << 20),
+        _ => false,
+    }
+}
+
+/// Validates the numeric fields.
+pub(super) fn check_offload(value: &Value) -> Result<(), RestError> {
+    let rules = [
+        ("managedLedgerOffloadThresholdInBytes", Check::OffOrMore("managedLedgerOffloadThresholdInBytes")),
+        (
+            "managedLedgerOffloadThresholdInSeconds",
+            Check::OffOrMore("managedLedgerOffloadThresholdInSeconds"),
+        ),
+        (
+            "managedLedgerOffloadDeletionLagInMillis",
+            Check::NotNegative("managedLedgerOffloadDeletionLagInMillis"),
+        ),
+    ];
+    let given = |name: &str| value.get(name).filter(|value| !value.is_null());
+    rules.iter().try_for_each(|(name, rule)| given(name).map_or(Ok(()), |value| check(*rule, value)))
+}
+
+/// Synchronizes the thresholds and deletion lag, which a namespace stores both as separate fields and inside its
+/// offload policies. As in Pulsar, the last write applies to both.
+pub(super) fn agree(policies: &mut Policies, changed: &str) {
+    let Policies { offload_threshold, offload_threshold_in_seconds, offload_deletion_lag_ms, .. } = policies;
+    match (changed, &mut policies.offload_policies) {
+        ("offload_threshold", Some(shared)) => {
+            shared.managed_ledger_offload_threshold_in_bytes = Some(*offload_threshold);
+        }
+        ("offload_threshold_in_seconds", Some(shared)) => {
+            shared.managed_ledger_offload_threshold_in_seconds = Some(*offload_threshold_in_seconds);
+        }
+        ("offload_deletion_lag_ms", Some(shared)) => {
+            shared.managed_ledger_offload_deletion_lag_in_millis = *offload_deletion_lag_ms;
+        }
+        ("offload_policies", Some(shared)) => {
+            *offload_threshold = shared.managed_ledger_offload_threshold_in_bytes.unwrap_or(-1);
+            *offload_threshold_in_seconds = shared.managed_ledger_offload_threshold_in_seconds.unwrap_or(-1);
+            *offload_deletion_lag_ms = shared.managed_ledger_offload_deletion_lag_in_millis;
+        }
+        ("offload_policies", None) => {
+            (*offload_threshold, *offload_threshold_in_seconds, *offload_deletion_lag_ms) = (-1, -1, None);
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use geminga_broker_core::namespace::OffloadPolicies;
+
+    fn store() -> OffloadStore {
+        OffloadStore { driver: "aws-s3", bucket: "tier".to_owned(), endpoint: "http://s3:9000".to_owned() }
+    }
+
+    #[test]
+    fn client_defaults_are_accepted_and_another_store_is_refused() {
+        // The Java client of 4.2.4, with a driver, a bucket, an endpoint and one threshold set.
+        let sent = json!({
+            "offloadersDirectory": "./offloaders", "managedLedgerOffloadDriver": "aws-s3",
+            "managedLedgerOffloadMaxThreads": 2, "managedLedgerOffloadReadThreads": 2,
+            "managedLedgerOffloadPrefetchRounds": 1, "managedLedgerOffloadThresholdInSeconds": -1,
+            "managedLedgerOffloadThresholdInBytes": 100, "managedLedgerOffloadDeletionLagInMillis": 0,
+            "managedLedgerOffloadedReadPriority": "TIERED_STORAGE_FIRST", "managedLedgerExtraConfigurations": {},
+            "s3ManagedLedgerOffloadRegion": "r", "s3ManagedLedgerOffloadBucket": "tier",
+            "s3ManagedLedgerOffloadServiceEndpoint": "http://s3:9000/",
+            "s3ManagedLedgerOffloadMaxBlockSizeInBytes": 67_108_864,
+            "s3ManagedLedgerOffloadReadBufferSizeInBytes": 1_048_576,
+            "s3ManagedLedgerOffloadRoleSessionName": "pulsar-s3-offload",
+            "gcsManagedLedgerOffloadMaxBlockSizeInBytes": 134_217_728,
+            "gcsManagedLedgerOffloadReadBufferSizeInBytes": 1_048_576,
+            "managedLedgerOffloadBucket": "tier", "managedLedgerOffloadRegion": "r",
+            "managedLedgerOffloadServiceEndpoint": "http://s3:9000",
+            "managedLedgerOffloadMaxBlockSizeInBytes": 67_108_864,
+            "managedLedgerOffloadReadBufferSizeInBytes": 1_048_576,
+            "s3Driver": true, "gcsDriver": false, "fileSystemDriver": false
+        });
+        for (name, value) in sent.as_object().unwrap() {
+            assert!(holds(&store(), name, value), "{name}");
+        }
+        for (name, value) in [
+            ("managedLedgerOffloadDriver", json!("azureblob")),
+            ("managedLedgerOffloadBucket", json!("other")),
+            ("s3ManagedLedgerOffloadServiceEndpoint", json!("http://elsewhere")),
+            ("s3ManagedLedgerOffloadCredentialId", json!("key")),
+            ("s3ManagedLedgerOffloadMaxBlockSizeInBytes", json!(5)),
+            ("offloadersDirectory", json!("/plugins")),
+        ] {
+            assert!(!holds(&store(), name, &value), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_last_write_applies_to_both_copies() {
+        let shared = |bytes| OffloadPolicies {
+            managed_ledger_offload_threshold_in_bytes: Some(bytes),
+            ..OffloadPolicies::default()
+        };
+        let mut policies = Policies { offload_policies: Some(shared(0)), ..Policies::default() };
+        agree(&mut policies, "offload_policies");
+        assert_eq!(policies.offload_threshold, 0);
+        policies.offload_threshold = -1;
+        agree(&mut policies, "offload_threshold");
+        assert_eq!(policies.offload_policies, Some(shared(-1)));
+        policies.offload_threshold = 5;
+        agree(&mut policies, "offload_threshold");
+        policies.offload_policies = Some(OffloadPolicies::default());
+        agree(&mut policies, "offload_policies");
+        assert_eq!(policies.offload_threshold, -1, "policies without a threshold clear it");
+        policies.offload_threshold = 0;
+        policies.offload_deletion_lag_ms = Some(7);
+        policies.offload_policies = None;
+        agree(&mut policies, "offload_policies");
+        let left = (
+            policies.offload_threshold,
+            policies.offload_threshold_in_seconds,
+            policies.offload_deletion_lag_ms,
+        );
+        assert_eq!(left, (-1, -1, None));
+    }
+}

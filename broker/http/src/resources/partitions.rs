@@ -1,0 +1,245 @@
+//! Partitioned topics: their partition count, creation, growth and deletion.
+
+use super::topic_path;
+use super::topics::{self, DELETE_SCHEMA, FORCE, delete_metadata, or_unused, partitions_of};
+use crate::api::{ApiError, Target};
+use crate::extract::KnownNamespace;
+use crate::request::{Request, typed};
+use crate::response::{Answer, Json, NoContent, RestError, message_id, names};
+use crate::routing::route::{DELETE, GET, POST, PUT, Query, Route};
+use crate::state::Rest;
+use axum::http::StatusCode;
+use geminga_broker_core::auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
+use geminga_broker_core::namespace::{NamespaceError, lenient};
+use geminga_common::names::{SubscriptionName, TopicName};
+use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+const MORE_THAN_0: &str = "Number of partitions should be more than 0";
+
+const AUTO_CREATE: Query =
+    Query::flag("checkAllowAutoCreation", "Apply the topic auto-creation policy if the topic is missing.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    use NamespaceOperation::{CreateTopic, GetTopics};
+    use Permission::{Namespace, Topic, TopicPolicy};
+    use TopicOperation::{Delete, Lookup, Terminate};
+    let path = topic_path("/partitions");
+    vec![
+        Route::new(GET, super::topics_path("/partitioned"), Namespace(GetTopics), list)
+            .doc("List partitioned topics"),
+        Route::new(GET, &path, Topic(Lookup), metadata).query(&[AUTO_CREATE]).doc("Get the partition count"),
+        Route::new(PUT, &path, Namespace(CreateTopic), create)
+            .body::<u32>()
+            .doc("Create a partitioned topic"),
+        Route::new(POST, &path, TopicPolicy(PolicyOperation::Write("partitions")), grow)
+            .body::<u32>()
+            .doc("Increase the partition count"),
+        Route::new(DELETE, &path, Topic(Delete), delete)
+            .query(&[FORCE, DELETE_SCHEMA])
+            .doc("Delete a partitioned topic"),
+        Route::other_methods::<TopicName>(&path, Topic(Lookup)),
+        Route::new(POST, topic_path("/createMissedPartitions"), Namespace(CreateTopic), create_missed)
+            .doc("Check that a partitioned topic exists; partitions are created on first use"),
+        Route::new(POST, topic_path("/terminate/partitions"), Topic(Terminate), terminate)
+            .doc("Terminate all partitions and return their last message ids"),
+    ]
+}
+
+async fn list(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Json<Vec<String>>> {
+    let domain = req.domain()?;
+    let topics = rest.namespaces.partitioned_topics(&namespace.name).into_iter().map(|(topic, _)| topic);
+    Ok(names(topics.filter(|topic| topic.domain() == domain)))
+}
+
+/// Adds partitions and copies the existing subscriptions to them, as in Pulsar, so that subscribers miss no
+/// messages. Repeating the request with the same count completes an interrupted one.
+async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+    let wanted = req.integer()?;
+    let no_topic = || RestError::conflict(format!("Topic {topic} is not the partitioned topic."));
+    rest.namespaces.live_policies(topic.namespace())?;
+    let current = partitions_of(rest, topic).ok_or_else(no_topic)?;
+    let wanted = u32::try_from(wanted).unwrap_or(0);
+    rest.namespaces.grow_partitioned(topic, wanted).await?;
+    if topic.is_persistent() {
+        // Listed after the count is stored: any later subscriber sees the new partitions itself.
+        let subscriptions = subscriptions(rest, topic, current).await.map_err(not_completed)?;
+        let lacking = if wanted > current { current..wanted } else { 0..wanted };
+        for partition in lacking.map(|index| topic.partition(index)) {
+            for (name, properties) in &subscriptions {
+                // Start at the earliest message, because a producer may already use the partition.
+                let made =
+                    rest.broker.create_subscription(&partition, name, Target::Earliest, properties.clone());
+                match made.await {
+                    Ok(()) | Err(ApiError::Exists(_)) => {}
+                    Err(error) => return Err(not_completed(error.into())),
+                }
+            }
+        }
+    }
+    Ok(NoContent)
+}
+
+/// Turns a redirect into 501. The count is already stored, and the brokers would redirect to each other forever.
+fn not_completed(error: RestError) -> RestError {
+    if error.elsewhere.is_none() {
+        return error;
+    }
+    RestError::new(
+        StatusCode::NOT_IMPLEMENTED,
+        "this release does not make subscriptions on new partitions of a topic that several brokers serve: the partitions are there; create each subscription on \
+         each of them at 'earliest'",
+    )
+}
+
+/// Durable subscriptions of the first `count` partitions, with their properties.
+async fn subscriptions(
+    rest: &Rest,
+    topic: &TopicName,
+    count: u32,
+) -> Result<BTreeMap<SubscriptionName, BTreeMap<String, String>>, RestError> {
+    let mut all = BTreeMap::new();
+    for partition in (0..count).map(|index| topic.partition(index)) {
+        let names = rest.broker.subscriptions(&partition).await;
+        for name in or_unused(rest, &partition, names, Vec::new)? {
+            let wrong = |error: geminga_common::names::NameError| {
+                RestError::from(ApiError::Internal(error.to_string()))
+            };
+            let Entry::Vacant(new) = all.entry(SubscriptionName::parse(&name).map_err(wrong)?) else {
+                continue;
+            };
+            match rest.broker.subscription_properties(&partition, new.key()).await {
+                Ok(properties) => drop(new.insert(properties)),
+                // Unsubscribed meanwhile.
+                Err(ApiError::SubscriptionNotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// The metadata of a topic, if it is partitioned.
+pub(super) fn stored_metadata(rest: &Rest, topic: &TopicName) -> Option<PartitionedTopicMetadata> {
+    let record = rest.namespaces.partitioned(topic)?;
+    Some(PartitionedTopicMetadata {
+        partitions: record.partitions,
+        deleted: record.deleted,
+        properties: record.properties.clone(),
+    })
+}
+
+async fn metadata(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<PartitionedTopicMetadata>> {
+    rest.namespaces.live_policies(topic.namespace())?;
+    if let Some(metadata) = stored_metadata(rest, topic) {
+        return Ok(Json(metadata));
+    }
+    let partitions = if req.flag(AUTO_CREATE) {
+        rest.namespaces.partition_metadata(topic, true).await?
+    } else {
+        let loaded = !topic.is_persistent() && rest.broker.loaded_topics(topic.namespace()).contains(topic);
+        if !loaded {
+            rest.namespaces.check_known(topic).await?;
+        }
+        0
+    };
+    Ok(Json(PartitionedTopicMetadata { partitions, ..Default::default() }))
+}
+
+/// The body is a number, a quoted number or, with its own content type, an object with properties.
+async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+    rest.namespaces.live_policies(topic.namespace())?;
+    let value = req.json_even_as_text()?;
+    let (count, properties) = if req.is_partitioned_metadata() && value.is_object() {
+        let count = value.get("partitions").and_then(lenient::integer).unwrap_or(0);
+        let properties = value.get("properties").filter(|p| !p.is_null()).cloned();
+        (count, properties.map(typed).transpose()?.unwrap_or_default())
+    } else {
+        let wrong = || RestError::bad(format!("{value} is not a whole number"));
+        (lenient::integer(&value).ok_or_else(wrong)?, Default::default())
+    };
+    if topic.partition_index().is_some() {
+        return Err(NamespaceError::PartitionOfPartition(topic.clone()).into());
+    }
+    if count <= 0 {
+        return Err(RestError::new(StatusCode::NOT_ACCEPTABLE, MORE_THAN_0));
+    }
+    let count = u32::try_from(count).unwrap_or(u32::MAX);
+    if !topic.is_persistent() && rest.broker.loaded_topics(topic.namespace()).contains(topic) {
+        return Err(NamespaceError::TopicExists(topic.clone()).into());
+    }
+    rest.namespaces.create_partitioned(topic, count, properties).await?;
+    Ok(NoContent)
+}
+
+/// Deletes the partitions first and the metadata last, so that an interrupted deletion can be repeated. The
+/// metadata is marked beforehand; otherwise a reconnecting producer would recreate a partition.
+async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+    let deletion = match rest.namespaces.begin_deletion(topic).await {
+        Ok(deletion) => deletion,
+        Err(NamespaceError::NotPartitioned(_)) => {
+            rest.namespaces.live_policies(topic.namespace())?;
+            if rest.namespaces.topic_stored(topic).await? {
+                return Err(RestError::conflict(format!(
+                    "{topic} is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete."
+                )));
+            }
+            return Err(RestError::not_found(format!("Topic {topic} not found.")));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let force = req.flag(FORCE);
+    if let Err(error) = delete_partitions(rest, topic, deletion.partitions, force).await {
+        // A redirected forced deletion continues on another broker, so the mark must stay.
+        if !force || error.elsewhere.is_none() {
+            let kept = rest.namespaces.abandon_deletion(topic, deletion).await;
+            if let Err(error) = kept {
+                tracing::warn!(%topic, %error, "the deletion failed, and the topic is still marked: delete it again");
+            }
+        }
+        return Err(error);
+    }
+    match rest.namespaces.delete_partitioned(topic, deletion).await {
+        // Another request finished the same deletion.
+        Err(NamespaceError::NotPartitioned(_)) | Ok(()) => {}
+        Err(error) => return Err(error.into()),
+    }
+    delete_metadata(rest, req, topic).await?;
+    Ok(NoContent)
+}
+
+async fn delete_partitions(rest: &Rest, topic: &TopicName, count: u32, force: bool) -> Result<(), RestError> {
+    for partition in (0..count).map(|index| topic.partition(index)) {
+        let deleted = rest.broker.delete_topic(&partition, force).await;
+        // Do not redirect for a partition that is already deleted, or the redirects would never end.
+        let remote = matches!(deleted, Err(ApiError::Elsewhere(_)));
+        if !remote || rest.namespaces.topic_stored(&partition).await? {
+            or_unused(rest, &partition, deleted, || ())?;
+        }
+    }
+    Ok(())
+}
+
+/// Partitions exist by their count and are created on first use, so none is ever missing.
+async fn create_missed(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+    match partitions_of(rest, topic) {
+        Some(_) => Ok(NoContent),
+        None => Err(RestError::not_found(format!("Topic {topic} does not exist"))),
+    }
+}
+
+async fn terminate(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<BTreeMap<String, MessageId>>> {
+    let Some(count) = partitions_of(rest, topic) else {
+        rest.namespaces.check_known(topic).await?;
+        return Err(RestError::not_allowed(
+            "Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands",
+        ));
+    };
+    let mut ends = BTreeMap::new();
+    for index in 0..count {
+        let partition = topic.partition(index);
+        ends.insert(index.to_string(), message_id(topics::terminate(rest, &partition).await?));
+    }
+    Ok(Json(ends))
+}

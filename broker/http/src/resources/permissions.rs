@@ -1,0 +1,137 @@
+//! Grants of actions to roles, on namespaces and topics. Grants are stored but not enforced.
+
+use super::{namespace_path, topic_path};
+use crate::extract::{KnownNamespace, LiveTopic};
+use crate::request::Request;
+use crate::response::{Answer, Json, NoContent, RestError};
+use crate::routing::route::{DELETE, GET, POST, Route};
+use crate::state::Rest;
+use crate::stored::{Grants, Stored};
+use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_core::namespace::{AuthAction, Policies};
+use geminga_common::names::{NamespaceName, TopicName, percent_decode};
+use std::collections::{BTreeMap, BTreeSet};
+
+type Actions = BTreeSet<Stored<AuthAction>>;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{Namespace, Topic};
+    use {NamespaceOperation as N, TopicOperation as T};
+    let namespace = |suffix: &str| namespace_path(&format!("/permissions{suffix}"));
+    let topic = |suffix: &str| topic_path(&format!("/permissions{suffix}"));
+    let unsupported = |method, operation| {
+        Route::unsupported::<NamespaceName>(
+            method,
+            namespace("/*"),
+            Namespace(operation),
+            "permissions on subscriptions",
+        )
+    };
+    vec![
+        Route::new(GET, namespace(""), Namespace(N::GetPermission), of_namespace)
+            .doc("Get the grants on a namespace"),
+        Route::new(GET, namespace("/subscription"), Namespace(N::GetPermission), of_subscriptions)
+            .doc("Get the roles that may use each subscription"),
+        Route::new(POST, namespace("/{role}"), Namespace(N::GrantPermission), grant_on_namespace)
+            .body::<Actions>()
+            .doc("Set a role's actions on a namespace"),
+        Route::new(DELETE, namespace("/{role}"), Namespace(N::RevokePermission), revoke_on_namespace)
+            .doc("Revoke a role's actions on a namespace"),
+        unsupported(POST, N::GrantPermission),
+        unsupported(DELETE, N::RevokePermission),
+        Route::other_methods::<NamespaceName>(namespace("/*"), Namespace(N::GetPermission)),
+        Route::new(GET, topic(""), Topic(T::GetPermission), of_topic)
+            .doc("Get the grants on a topic, including those on its namespace"),
+        Route::new(POST, topic("/{role}"), Topic(T::GrantPermission), grant_on_topic)
+            .body::<Actions>()
+            .doc("Set a role's actions on a topic"),
+        Route::new(DELETE, topic("/{role}"), Topic(T::RevokePermission), revoke_on_topic)
+            .doc("Revoke a role's actions on a topic"),
+        Route::other_methods::<LiveTopic>(topic("/*"), Topic(T::GetPermission)),
+    ]
+}
+
+/// Parses the body of a grant. An unknown action is refused, whereas Pulsar stores null for it.
+fn actions(req: &Request) -> Answer<BTreeSet<AuthAction>> {
+    let value = req.json_required()?;
+    serde_json::from_value(value).map_err(|error| RestError::bad(format!("not a list of actions: {error}")))
+}
+
+fn decoded_role(req: &Request) -> Answer<String> {
+    percent_decode(req.param("role"))
+        .ok_or_else(|| RestError::precondition("the role is not properly encoded"))
+}
+
+async fn of_namespace(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Stored<Grants>>> {
+    Ok(Json(Stored(namespace.policies.auth_policies.namespace_auth.clone())))
+}
+
+async fn of_subscriptions(
+    _: &Rest,
+    _: &Request,
+    namespace: &KnownNamespace,
+) -> Answer<Json<BTreeMap<String, BTreeSet<String>>>> {
+    Ok(Json(namespace.policies.auth_policies.subscription_auth_roles.clone()))
+}
+
+async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    let (role, actions) = (decoded_role(req)?, actions(req)?);
+    let change = |policies: &mut Policies| {
+        policies.auth_policies.namespace_auth.insert(role.clone(), actions.clone());
+        Ok(())
+    };
+    rest.namespaces.update_policies(name, change).await?;
+    Ok(NoContent)
+}
+
+async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    let role = decoded_role(req)?;
+    let change = |policies: &mut Policies| {
+        policies.auth_policies.namespace_auth.remove(&role);
+        Ok(())
+    };
+    rest.namespaces.update_policies(name, change).await?;
+    Ok(NoContent)
+}
+
+async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<Stored<Grants>>> {
+    let policies = rest.namespaces.live_policies(topic.namespace())?;
+    let mut grants = policies.auth_policies.namespace_auth.clone();
+    for (role, actions) in
+        policies.auth_policies.destination_auth.get(&topic.to_string()).into_iter().flatten()
+    {
+        grants.entry(role.clone()).or_default().extend(actions);
+    }
+    Ok(Json(Stored(grants)))
+}
+
+async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> Answer {
+    set_on_topic(rest, topic, req.param("role"), Some(actions(req)?)).await
+}
+
+async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> Answer {
+    set_on_topic(rest, topic, req.param("role"), None).await
+}
+
+async fn set_on_topic(
+    rest: &Rest,
+    topic: &TopicName,
+    role: &str,
+    actions: Option<BTreeSet<AuthAction>>,
+) -> Answer {
+    let name = topic.to_string();
+    let change = |policies: &mut Policies| {
+        let topics = &mut policies.auth_policies.destination_auth;
+        let roles = topics.entry(name.clone()).or_default();
+        match &actions {
+            Some(actions) => drop(roles.insert(role.to_owned(), actions.clone())),
+            None => drop(roles.remove(role)),
+        }
+        if roles.is_empty() {
+            topics.remove(&name);
+        }
+        Ok(())
+    };
+    rest.namespaces.update_policies(topic.namespace(), change).await?;
+    Ok(NoContent)
+}

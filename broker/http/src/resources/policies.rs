@@ -1,0 +1,387 @@
+//! Policies of namespaces and topics. Each row of `policy_table` yields routes to read, set and remove it.
+//!
+//! A value is set by writing its JSON field and deserializing the record again, so the record's lenient
+//! parsing applies to every policy.
+
+use super::offload_policies::{agree, needs_store};
+use super::policy_table::Check;
+use super::policy_table::{NAMESPACE, Row, TOPIC, check};
+use super::{namespace_path, topic_path};
+use crate::enforced;
+use crate::extract::{KnownNamespace, PolicyTopic};
+use crate::request::Request;
+use crate::response::{Answer, Json, NoContent, RestError};
+use crate::routing::route::{DELETE, GET, POST, PUT, Query, QueryKind, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
+use geminga_broker_core::namespace::{NamespaceError, Policies, TopicPolicies, TopicRecord, lenient};
+use geminga_common::names::{NamespaceName, TopicName};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, Error as _};
+use serde_json::{Map, Value, json};
+
+pub(super) const APPLIED: Query = Query::flag("applied", "Return the inherited value if the topic has none.");
+const GLOBAL: Query = Query::flag("isGlobal", "Global policies are refused with 501.");
+const MESSAGE_TTL: Query =
+    Query::new("messageTTL", QueryKind::Integer, "The TTL in seconds, instead of a body.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{NamespacePolicy, TopicPolicy};
+    use PolicyOperation::{Read, Write};
+    let mut routes = vec![
+        Route::new(
+            GET,
+            namespace_path("/schemaAutoUpdateCompatibilityStrategy"),
+            NamespacePolicy(Read("schemaCompatibilityStrategy")),
+            deprecated_strategy,
+        )
+        .doc("Get the deprecated schema update strategy (never set)"),
+        Route::new(
+            DELETE,
+            namespace_path("/removeOffloadPolicies"),
+            NamespacePolicy(Write("offloadPolicies")),
+            remove_offload_policies,
+        )
+        .doc("Remove the offload policies of a namespace"),
+        Route::new(DELETE, topic_path("/policies"), TopicPolicy(Write(ALL_POLICIES)), clear_topic)
+            .doc("Remove all policies of a topic"),
+    ];
+    routes.extend(NAMESPACE.iter().flat_map(namespace_routes));
+    routes.extend(TOPIC.iter().flat_map(topic_routes));
+    routes
+}
+
+fn namespace_routes(row: &Row) -> Vec<Route> {
+    let (name, path) = (row.path, namespace_path(&format!("/{{policy:{}}}", row.path)));
+    let read = Permission::NamespacePolicy(PolicyOperation::Read(name));
+    let write = Permission::NamespacePolicy(PolicyOperation::Write(name));
+    let mut set = Route::new(if row.put { PUT } else { POST }, &path, write, set_on_namespace)
+        .body_schema(row.schema, true);
+    // An unenforced policy can only be turned off, so OpenAPI does not offer its setter.
+    if enforced::NAMESPACE.contains(&name) {
+        set = set.doc(format!("Set the {name} policy of a namespace"));
+    }
+    let get = Route::new(GET, &path, read, of_namespace).response_schema(row.schema);
+    let mut routes = vec![get.doc(format!("Get the {name} policy of a namespace")), set];
+    if row.deletable {
+        let remove = Route::new(DELETE, &path, write, remove_from_namespace);
+        routes.push(remove.doc(format!("Remove the {name} policy of a namespace")));
+    }
+    routes.push(Route::other_methods::<KnownNamespace>(&path, read));
+    routes
+}
+
+fn topic_routes(row: &Row) -> Vec<Route> {
+    let (name, path) = (row.path, topic_path(&format!("/{{policy:{}}}", row.path)));
+    let read = Permission::TopicPolicy(PolicyOperation::Read(name));
+    let write = Permission::TopicPolicy(PolicyOperation::Write(name));
+    let in_query = name == MESSAGE_TTL.name;
+    let mut set = Route::new(if row.put { PUT } else { POST }, &path, write, set_on_topic)
+        .query(if in_query { &[GLOBAL, MESSAGE_TTL] } else { &[GLOBAL] })
+        .body_schema(row.schema, !in_query);
+    if enforced::TOPIC.contains(&name) {
+        set = set.doc(format!("Set the {name} policy of a topic"));
+    }
+    vec![
+        Route::new(GET, &path, read, of_topic)
+            .query(&[APPLIED])
+            .response_schema(row.schema)
+            .doc(format!("Get the {name} policy of a topic")),
+        set,
+        Route::new(DELETE, &path, write, remove_from_topic)
+            .query(&[GLOBAL])
+            .doc(format!("Remove the {name} policy of a topic")),
+        Route::other_methods::<PolicyTopic>(&path, read),
+    ]
+}
+
+fn find(table: &'static [Row], path: &str) -> Answer<&'static Row> {
+    table.iter().find(|row| row.path == path).ok_or_else(RestError::unknown_path)
+}
+
+fn object(record: &impl Serialize) -> Map<String, Value> {
+    match serde_json::to_value(record) {
+        Ok(Value::Object(map)) => map,
+        _ => Map::new(),
+    }
+}
+
+/// Returns the record with one JSON field set or removed.
+fn with_field<T: Serialize + DeserializeOwned>(
+    record: &T,
+    field: &str,
+    value: Option<Value>,
+) -> Result<T, serde_json::Error> {
+    let mut map = object(record);
+    match &value {
+        Some(value) => map.insert(field.to_owned(), value.clone()),
+        None => map.remove(field),
+    };
+    let changed = serde_json::from_value(Value::Object(map))?;
+    if let (Some(Value::Object(given)), Some(Value::Object(taken))) = (&value, object(&changed).get(field))
+        && let Some(names) = unknown(given, taken)
+    {
+        return Err(serde_json::Error::custom(format!("the policy has no field named {}", names.join(", "))));
+    }
+    Ok(changed)
+}
+
+/// Returns the given field names if none of them is known.
+///
+/// Pulsar ignores unknown fields so that newer tools work. But a policy with only misspelt fields would be
+/// reset to its defaults, and resetting retention deletes messages.
+fn unknown<'g>(given: &'g Map<String, Value>, taken: &Map<String, Value>) -> Option<Vec<&'g str>> {
+    let given = || given.iter().filter(|(_, value)| !value.is_null());
+    for (name, value) in given() {
+        // Per-cluster policies are nested one level deeper.
+        if let (Value::Object(given), Some(Value::Object(taken))) = (value, taken.get(name))
+            && let Some(names) = unknown(given, taken)
+        {
+            return Some(names);
+        }
+    }
+    let names: Vec<&str> = given().map(|(name, _)| name.as_str()).collect();
+    let known = names.iter().any(|name| taken.contains_key(*name));
+    (!known && !names.is_empty()).then_some(names)
+}
+
+/// Refuses a value of the wrong type.
+fn fits(policies: &Policies, row: &Row, value: &Value) -> Result<(), RestError> {
+    if row.per_cluster {
+        return Ok(());
+    }
+    let changed = with_field::<Policies>(policies, row.field, Some(value.clone()));
+    changed.map(drop).map_err(|error| RestError::bad(error.to_string()))
+}
+
+/// Whether the value turns the policy off, which is accepted even for an unenforced policy.
+fn is_off(row: &Row, value: &Value) -> bool {
+    match row.check {
+        Check::NotNegative(_) => lenient::integer(value) == Some(0),
+        _ => match value {
+            Value::Bool(on) => !on,
+            Value::Number(n) => n.as_f64().is_some_and(|n| n < 0.0),
+            _ => false,
+        },
+    }
+}
+
+fn refuse_unenforced(list: &[&str], row: &Row, value: &Value) -> Result<(), RestError> {
+    if list.contains(&row.path) || is_off(row, value) {
+        return Ok(());
+    }
+    Err(RestError::not_implemented(format!(
+        "policy {} is not enforced, so it is not stored either; setting it",
+        row.path
+    )))
+}
+
+async fn deprecated_strategy(_: &Rest, _: &Request, _: &NamespaceName) -> Answer {
+    Ok(NoContent)
+}
+
+async fn of_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Option<Json<Value>>> {
+    let row = find(NAMESPACE, req.param("policy"))?;
+    let cluster = &rest.namespaces.defaults().cluster;
+    let field = object(&*namespace.policies).remove(row.field);
+    let field = if row.per_cluster { field.and_then(|map| map.get(cluster).cloned()) } else { field };
+    let default = match row.path {
+        "maxTopicsPerNamespace" => Some(json!(0)),
+        "isAllowAutoUpdateSchema" => Some(json!(true)),
+        "dispatcherPauseOnAckStatePersistent" => Some(json!(false)),
+        _ => None,
+    };
+    Ok(field.or(default).map(Json))
+}
+
+async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer {
+    let row = find(NAMESPACE, req.param("policy"))?;
+    let value = req.json_required()?;
+    // Setting null removes the policy, as in Pulsar.
+    if value.is_null() {
+        return set_field(rest, &namespace.name, row, None).await;
+    }
+    needs_store(rest, row.path, &value, is_off(row, &value))?;
+    if !enforced::NAMESPACE.contains(&row.path) {
+        fits(&namespace.policies, row, &value)?;
+        refuse_unenforced(enforced::NAMESPACE, row, &value)?;
+    }
+    check(row.check, &value)?;
+    let cluster = &rest.namespaces.defaults().cluster;
+    let value = if row.per_cluster { json!({ cluster: value }) } else { value };
+    set_field(rest, &namespace.name, row, Some(value)).await
+}
+
+async fn remove_from_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer {
+    set_field(rest, &namespace.name, find(NAMESPACE, req.param("policy"))?, None).await
+}
+
+async fn remove_offload_policies(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer {
+    set_field(rest, &namespace.name, find(NAMESPACE, "offloadPolicies")?, None).await
+}
+
+async fn set_field(rest: &Rest, name: &NamespaceName, row: &'static Row, value: Option<Value>) -> Answer {
+    let mut wrong = None;
+    let outcome = rest.namespaces.update_policies(name, |policies| {
+        match with_field(policies, row.field, value.clone()) {
+            Ok(changed) => {
+                *policies = changed;
+                agree(policies, row.field);
+            }
+            Err(error) => {
+                wrong = Some(error.to_string());
+                return Err(NamespaceError::Refused("the value does not fit the policy"));
+            }
+        }
+        Ok(())
+    });
+    let outcome = outcome.await;
+    if let Some(wrong) = wrong {
+        return Err(RestError::bad(wrong));
+    }
+    outcome?;
+    Ok(NoContent)
+}
+
+async fn of_topic(
+    rest: &Rest,
+    req: &Request,
+    PolicyTopic(topic): &PolicyTopic,
+) -> Answer<Option<Json<Value>>> {
+    let row = find(TOPIC, req.param("policy"))?;
+    let own =
+        rest.namespaces.topic_record(topic).and_then(|record| object(&record.policies).remove(row.field));
+    let inherited = || if req.flag(APPLIED) { applied(rest, topic, row) } else { None };
+    Ok(own.or_else(inherited).map(|value| match value {
+        Value::Bool(flag) if row.path == "autoSubscriptionCreation" => {
+            Json(json!({ "allowAutoSubscriptionCreation": flag }))
+        }
+        value => Json(value),
+    }))
+}
+
+async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> Answer {
+    let row = find(TOPIC, req.param("policy"))?;
+    let value = match req.query(MESSAGE_TTL) {
+        Some(text) if row.path == MESSAGE_TTL.name => Value::from(text),
+        _ => req.json_required()?,
+    };
+    if value.is_null() {
+        return set_topic_field(rest, req, topic, row, None).await;
+    }
+    needs_store(rest, row.path, &value, is_off(row, &value))?;
+    refuse_unenforced(enforced::TOPIC, row, &value)?;
+    check(row.check, &value)?;
+    set_topic_field(rest, req, topic, row, Some(value)).await
+}
+
+async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> Answer {
+    set_topic_field(rest, req, topic, find(TOPIC, req.param("policy"))?, None).await
+}
+
+async fn set_topic_field(
+    rest: &Rest,
+    req: &Request,
+    topic: &TopicName,
+    row: &Row,
+    value: Option<Value>,
+) -> Answer {
+    if req.flag(GLOBAL) {
+        return Err(RestError::not_implemented(
+            "global topic policies (there is no geo-replication); setting one",
+        ));
+    }
+    let mut wrong = None;
+    let outcome = rest.namespaces.update_topic_record(topic, |record| {
+        match with_field::<TopicPolicies>(&record.policies, row.field, value.clone()) {
+            Ok(changed) => record.policies = changed,
+            Err(error) => {
+                wrong = Some(error.to_string());
+                return Err(NamespaceError::Refused("the value does not fit the policy"));
+            }
+        }
+        Ok(())
+    });
+    let outcome = outcome.await;
+    if let Some(wrong) = wrong {
+        return Err(RestError::bad(wrong));
+    }
+    outcome?;
+    Ok(NoContent)
+}
+
+async fn clear_topic(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+    let clear = |record: &mut TopicRecord| {
+        record.policies = TopicPolicies::default();
+        Ok(())
+    };
+    rest.namespaces.update_topic_record(topic, clear).await?;
+    Ok(NoContent)
+}
+
+/// The value that a topic inherits: its namespace's, or else the broker's default.
+fn applied(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Value> {
+    let policies = rest.namespaces.policies(topic.namespace())?;
+    let cluster = &rest.namespaces.defaults().cluster;
+    let field = |name: &str| object(&*policies).remove(name);
+    match row.path {
+        "messageTTL" => field("message_ttl_in_seconds").or(Some(json!(0))),
+        "retention" => field("retention_policies")
+            .or(Some(json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 }))),
+        "maxProducers" => field("max_producers_per_topic").or(Some(json!(0))),
+        "maxConsumers" => field("max_consumers_per_topic").or(Some(json!(0))),
+        "maxConsumersPerSubscription" => field("max_consumers_per_subscription"),
+        "maxSubscriptionsPerTopic" => field("max_subscriptions_per_topic"),
+        "maxUnackedMessagesOnConsumer" => field("max_unacked_messages_per_consumer").or(Some(json!(50_000))),
+        "maxUnackedMessagesOnSubscription" => {
+            field("max_unacked_messages_per_subscription").or(Some(json!(200_000)))
+        }
+        "publishRate" => field("publishMaxMessageRate")?.get(cluster).cloned(),
+        "deduplicationEnabled" => field("deduplicationEnabled").or(Some(json!(false))),
+        "schemaCompatibilityStrategy" => {
+            field("schema_compatibility_strategy").filter(|s| s != "UNDEFINED").or(Some(json!("FULL")))
+        }
+        "schemaValidationEnforced" => field("schema_validation_enforced"),
+        "autoSubscriptionCreation" => {
+            let own =
+                policies.auto_subscription_creation.as_ref().map(|own| own.allow_auto_subscription_creation);
+            Some(json!(own.unwrap_or(rest.namespaces.defaults().auto_subscription_creation)))
+        }
+        "replication" => field("replication_clusters"),
+        "offloadPolicies" => field("offload_policies"),
+        _ => None,
+    }
+}
+
+/// Fields of a namespace's record that are not in the policy table but may be set at creation.
+const OTHERS: &[&str] = &[
+    "auth_policies",        // stored, as in Pulsar with authorization off
+    "backlog_quota_map",    // enforced
+    "bundles",              // checked by the caller
+    "deleted",              // cleared by the caller
+    "properties",           // only stored
+    "replication_clusters", // checked by the caller
+];
+
+/// Validates the policies of a new namespace, and refuses any that is not enforced.
+pub(super) fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestError> {
+    let (given, empty) = (object(policies), object(&Policies::default()));
+    for (field, value) in given.iter().filter(|(field, value)| empty.get(*field) != Some(value)) {
+        match NAMESPACE.iter().find(|row| row.field == field) {
+            Some(row) => {
+                needs_store(rest, row.path, value, is_off(row, value))?;
+                refuse_unenforced(enforced::NAMESPACE, row, value)?;
+                if !row.per_cluster {
+                    check(row.check, value)?;
+                }
+            }
+            None if OTHERS.contains(&field.as_str()) => {}
+            None => {
+                return Err(RestError::not_implemented(format!(
+                    "{field} is not enforced, so it is not stored either; setting it"
+                )));
+            }
+        }
+    }
+    Ok(())
+}

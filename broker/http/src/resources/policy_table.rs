@@ -1,0 +1,323 @@
+//! The policies of namespaces and topics: path, stored field, type and validation rule.
+
+use super::EmptyObject;
+use super::offload_policies::check_offload;
+use crate::response::RestError;
+use crate::routing::route::SchemaFn;
+use crate::stored::Stored;
+use crate::stored::{StoredSchema, infer};
+use geminga_broker_core::namespace::{
+    AutoSubscriptionCreation, AutoTopicCreation, DelayedDelivery, DispatchRate, InactiveTopicPolicies,
+    OffloadPolicies, Persistence, PublishRate, Retention, SubscribeRate,
+};
+use geminga_broker_core::namespace::{Policies, SchemaCompatibility, TopicType, lenient};
+use schemars::Schema;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Value, json};
+
+/// The validation rule for a new value.
+#[derive(Clone, Copy)]
+pub(super) enum Check {
+    Any,
+    /// A number of at least 0. Holds the name that Pulsar's error message uses.
+    NotNegative(&'static str),
+    /// A number of at least -1, which means off. Pulsar accepts any negative number.
+    OffOrMore(&'static str),
+    /// Offload thresholds and deletion lag.
+    Offload,
+    Ttl,
+    Retention,
+    Persistence,
+    AutoTopicCreation,
+}
+
+/// One policy.
+pub(super) struct Row {
+    /// The last segment of the policy's path.
+    pub(super) path: &'static str,
+    /// The JSON field of the stored record.
+    pub(super) field: &'static str,
+    pub(super) check: Check,
+    /// The schema of the value.
+    pub(super) schema: SchemaFn,
+    /// The value is stored per cluster.
+    pub(super) per_cluster: bool,
+    /// Set by PUT instead of POST.
+    pub(super) put: bool,
+    pub(super) deletable: bool,
+}
+
+const fn row<T: JsonSchema>(path: &'static str, field: &'static str, check: Check) -> Row {
+    let schema = SchemaGenerator::subschema_for::<T>;
+    Row { path, field, check, schema, per_cluster: false, put: false, deletable: true }
+}
+
+const fn rate<T: JsonSchema>(path: &'static str, field: &'static str) -> Row {
+    Row { per_cluster: true, ..row::<T>(path, field, Check::Any) }
+}
+
+const fn fixed<T: JsonSchema>(path: &'static str, field: &'static str, put: bool) -> Row {
+    Row { put, deletable: false, ..row::<T>(path, field, Check::Any) }
+}
+
+pub(super) const NAMESPACE: &[Row] = &[
+    row::<i32>("messageTTL", "message_ttl_in_seconds", Check::Ttl),
+    row::<Stored<Retention>>("retention", "retention_policies", Check::Retention),
+    row::<Stored<Persistence>>("persistence", "persistence", Check::Persistence),
+    row::<bool>("deduplication", "deduplicationEnabled", Check::Any),
+    fixed::<i32>("deduplicationSnapshotInterval", "deduplicationSnapshotIntervalSeconds", false),
+    row::<Stored<AutoTopicCreation>>(
+        "autoTopicCreation",
+        "autoTopicCreationOverride",
+        Check::AutoTopicCreation,
+    ),
+    row::<Stored<AutoSubscriptionCreation>>(
+        "autoSubscriptionCreation",
+        "autoSubscriptionCreationOverride",
+        Check::Any,
+    ),
+    rate::<Stored<PublishRate>>("publishRate", "publishMaxMessageRate"),
+    rate::<Stored<DispatchRate>>("dispatchRate", "topicDispatchRate"),
+    rate::<Stored<DispatchRate>>("subscriptionDispatchRate", "subscriptionDispatchRate"),
+    rate::<Stored<DispatchRate>>("replicatorDispatchRate", "replicatorDispatchRate"),
+    rate::<Stored<SubscribeRate>>("subscribeRate", "clusterSubscribeRate"),
+    row::<Stored<DelayedDelivery>>("delayedDelivery", "delayed_delivery_policies", Check::Any),
+    row::<Stored<InactiveTopicPolicies>>("inactiveTopicPolicies", "inactive_topic_policies", Check::Any),
+    row::<i32>("maxProducersPerTopic", "max_producers_per_topic", Check::NotNegative("maxProducersPerTopic")),
+    row::<i32>("maxConsumersPerTopic", "max_consumers_per_topic", Check::NotNegative("maxConsumersPerTopic")),
+    row::<i32>(
+        "maxSubscriptionsPerTopic",
+        "max_subscriptions_per_topic",
+        Check::NotNegative("maxSubscriptionsPerTopic"),
+    ),
+    row::<i32>(
+        "maxConsumersPerSubscription",
+        "max_consumers_per_subscription",
+        Check::NotNegative("maxConsumersPerSubscription"),
+    ),
+    row::<i32>(
+        "maxUnackedMessagesPerConsumer",
+        "max_unacked_messages_per_consumer",
+        Check::NotNegative("maxUnackedMessagesPerConsumer"),
+    ),
+    row::<i32>(
+        "maxUnackedMessagesPerSubscription",
+        "max_unacked_messages_per_subscription",
+        Check::NotNegative("maxUnackedMessagesPerSubscription"),
+    ),
+    row::<i32>(
+        "maxTopicsPerNamespace",
+        "max_topics_per_namespace",
+        Check::NotNegative("maxTopicsPerNamespace"),
+    ),
+    row::<i32>(
+        "subscriptionExpirationTime",
+        "subscription_expiration_time_minutes",
+        Check::NotNegative("subscriptionExpirationTime"),
+    ),
+    Row {
+        put: true,
+        ..row::<i64>("compactionThreshold", "compaction_threshold", Check::NotNegative("compactionThreshold"))
+    },
+    Row {
+        check: Check::OffOrMore("offloadThreshold"),
+        ..fixed::<i64>("offloadThreshold", "offload_threshold", true)
+    },
+    Row {
+        check: Check::OffOrMore("offloadThresholdInSeconds"),
+        ..fixed::<i64>("offloadThresholdInSeconds", "offload_threshold_in_seconds", true)
+    },
+    fixed::<Stored<SchemaCompatibility>>(
+        "schemaCompatibilityStrategy",
+        "schema_compatibility_strategy",
+        true,
+    ),
+    fixed::<bool>("schemaValidationEnforced", "schema_validation_enforced", false),
+    fixed::<bool>("isAllowAutoUpdateSchema", "is_allow_auto_update_schema", false),
+    row::<Vec<String>>("subscriptionTypesEnabled", "subscription_types_enabled", Check::Any),
+    fixed::<String>("subscriptionAuthMode", "subscription_auth_mode", false),
+    fixed::<bool>("encryptionRequired", "encryption_required", false),
+    row::<String>("antiAffinity", "namespaceAntiAffinityGroup", Check::Any),
+    row::<String>("resourcegroup", "resource_group_name", Check::Any),
+    row::<bool>(
+        "dispatcherPauseOnAckStatePersistent",
+        "dispatcherPauseOnAckStatePersistentEnabled",
+        Check::Any,
+    ),
+    fixed::<Vec<String>>("allowedClusters", "allowed_clusters", false),
+    row::<Stored<OffloadPolicies>>("offloadPolicies", "offload_policies", Check::Offload),
+    row::<EmptyObject>("entryFilters", "entryFilters", Check::Any),
+    Row {
+        put: true,
+        ..row::<i64>(
+            "offloadDeletionLagMs",
+            "offload_deletion_lag_ms",
+            Check::NotNegative("offloadDeletionLagMs"),
+        )
+    },
+    row::<Vec<String>>(
+        "allowedTopicPropertyKeysForMetrics",
+        "allowed_topic_property_keys_for_metrics",
+        Check::Any,
+    ),
+];
+
+pub(super) const TOPIC: &[Row] = &[
+    row::<i32>("messageTTL", "message_ttl_seconds", Check::Ttl),
+    row::<Stored<Retention>>("retention", "retention", Check::Retention),
+    row::<Stored<Persistence>>("persistence", "persistence", Check::Persistence),
+    row::<bool>("deduplicationEnabled", "deduplication", Check::Any),
+    row::<Stored<DelayedDelivery>>("delayedDelivery", "delayed_delivery", Check::Any),
+    row::<Stored<InactiveTopicPolicies>>("inactiveTopicPolicies", "inactive", Check::Any),
+    row::<i32>("maxProducers", "max_producers", Check::NotNegative("maxProducers")),
+    row::<i32>("maxConsumers", "max_consumers", Check::NotNegative("maxConsumers")),
+    row::<i32>("maxMessageSize", "max_message_size", Check::NotNegative("maxMessageSize")),
+    row::<i32>(
+        "maxConsumersPerSubscription",
+        "max_consumers_per_subscription",
+        Check::NotNegative("maxConsumersPerSubscription"),
+    ),
+    row::<i32>(
+        "maxSubscriptionsPerTopic",
+        "max_subscriptions",
+        Check::NotNegative("maxSubscriptionsPerTopic"),
+    ),
+    row::<i32>(
+        "maxUnackedMessagesOnConsumer",
+        "max_unacked_on_consumer",
+        Check::NotNegative("maxUnackedNum"),
+    ),
+    row::<i32>(
+        "maxUnackedMessagesOnSubscription",
+        "max_unacked_on_subscription",
+        Check::NotNegative("maxUnackedNum"),
+    ),
+    row::<Stored<PublishRate>>("publishRate", "publish_rate", Check::Any),
+    row::<Stored<DispatchRate>>("dispatchRate", "dispatch_rate", Check::Any),
+    row::<Stored<DispatchRate>>("subscriptionDispatchRate", "subscription_dispatch_rate", Check::Any),
+    row::<Stored<SubscribeRate>>("subscribeRate", "subscribe_rate", Check::Any),
+    row::<i64>("compactionThreshold", "compaction_threshold", Check::NotNegative("compactionThreshold")),
+    row::<Vec<String>>("subscriptionTypesEnabled", "subscription_types", Check::Any),
+    Row {
+        put: true,
+        ..row::<Stored<SchemaCompatibility>>(
+            "schemaCompatibilityStrategy",
+            "schema_compatibility",
+            Check::Any,
+        )
+    },
+    row::<bool>("schemaValidationEnforced", "schema_validation_enforced", Check::Any),
+    row::<Stored<AutoSubscriptionCreation>>(
+        "autoSubscriptionCreation",
+        "auto_subscription_creation",
+        Check::Any,
+    ),
+    // A row with an empty field is not stored: it reads as unset, and setting it is refused.
+    row::<i32>("deduplicationSnapshotInterval", "", Check::Any),
+    row::<Stored<DispatchRate>>("replicatorDispatchRate", "", Check::Any),
+    row::<Vec<String>>("replication", "", Check::Any),
+    row::<Stored<OffloadPolicies>>("offloadPolicies", "offload", Check::Offload),
+    row::<i32>("subscriptionExpirationTime", "", Check::Any),
+    row::<EmptyObject>("entryFilters", "", Check::Any),
+    row::<Vec<String>>("shadowTopics", "", Check::Any),
+    row::<bool>("dispatcherPauseOnAckStatePersistent", "", Check::Any),
+];
+
+impl StoredSchema for Policies {
+    const NAME: &'static str = "Policies";
+
+    /// The default record omits unset policies, so their schemas are taken from the table.
+    fn schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = infer::<Self>(json!({}));
+        if let Some(Value::Object(fields)) = schema.get_mut("properties") {
+            for row in NAMESPACE.iter().filter(|row| !row.per_cluster) {
+                fields.insert(row.field.to_owned(), (row.schema)(generator).into());
+            }
+        }
+        schema
+    }
+}
+
+/// Validates a new value.
+pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
+    let number = |value: &Value| {
+        lenient::integer(value).ok_or_else(|| RestError::bad(format!("{value} is not a whole number")))
+    };
+    let field = |name: &str| value.get(name).map_or(Ok(0), number);
+    match rule {
+        Check::Any => Ok(()),
+        Check::NotNegative(name) if number(value)? < 0 => {
+            Err(RestError::precondition(format!("{name} must be 0 or more")))
+        }
+        Check::Ttl if number(value)? < 0 => {
+            Err(RestError::precondition("Invalid value for message TTL, message TTL must >= 0"))
+        }
+        Check::OffOrMore(name) if number(value)? < -1 => {
+            Err(RestError::precondition(format!("{name} must be -1 (off), 0 or more")))
+        }
+        Check::NotNegative(_) | Check::OffOrMore(_) | Check::Ttl => Ok(()),
+        Check::Offload => check_offload(value),
+        Check::Retention => {
+            let (time, size) = (field("retentionTimeInMinutes")?, field("retentionSizeInMB")?);
+            if time < -1 || size < -1 {
+                let what = if time < -1 { "time" } else { "size" };
+                return Err(RestError::bad(format!("Invalid retention policy: {what} limit must be >= -1")));
+            }
+            if (time == 0) != (size == 0) {
+                return Err(RestError::bad(
+                    "Invalid retention policy: Setting a single time or size limit to 0 is invalid when one of the limits \
+                     has a non-zero value. Use the value of -1 instead of 0 to ignore a specific limit. To disable \
+                     retention both limits must be set to 0.",
+                ));
+            }
+            Ok(())
+        }
+        Check::Persistence => {
+            let (e, w, a) = (
+                field("bookkeeperEnsemble")?,
+                field("bookkeeperWriteQuorum")?,
+                field("bookkeeperAckQuorum")?,
+            );
+            if e >= w && w >= a && a > 0 {
+                return Ok(());
+            }
+            Err(RestError::bad(format!("Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a})")))
+        }
+        Check::AutoTopicCreation => check_auto_topic_creation(value),
+    }
+}
+
+fn check_auto_topic_creation(value: &Value) -> Result<(), RestError> {
+    let wrong = |detail: String| {
+        RestError::precondition(format!(
+            "Invalid configuration for autoTopicCreationOverride. the detail is {detail}"
+        ))
+    };
+    let allowed = value.get("allowAutoTopicCreation").and_then(lenient::boolean).unwrap_or(false);
+    let kind = value.get("topicType").filter(|kind| !kind.is_null());
+    let count =
+        value.get("defaultNumPartitions").and_then(|n| if n.is_null() { None } else { lenient::integer(n) });
+    let parsed = match kind {
+        None if allowed => {
+            return Err(wrong("[topicType] cannot be null when auto topic creation is enabled.".into()));
+        }
+        None => None,
+        Some(kind) => {
+            let text = kind.as_str().unwrap_or_default();
+            let parsed: Result<TopicType, _> = serde_json::from_value(kind.clone());
+            Some(parsed.map_err(|_| wrong(format!("Unknown topic type [{text}]")))?)
+        }
+    };
+    match (parsed, count) {
+        (Some(TopicType::Partitioned), None) => {
+            Err(wrong("[defaultNumPartitions] cannot be null when the type is partitioned.".into()))
+        }
+        (Some(TopicType::Partitioned), Some(n)) if n <= 0 => {
+            Err(wrong("[defaultNumPartitions] cannot be less than 1 for partition type.".into()))
+        }
+        (Some(TopicType::NonPartitioned), Some(_)) => Err(wrong(
+            "[defaultNumPartitions] is not allowed to be set when the type is non-partition.".into(),
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,118 @@
+//! User-defined properties of namespaces and topics.
+
+use super::{Properties, namespace_path, topic_path};
+use crate::extract::{KnownNamespace, KnownTopic};
+use crate::request::Request;
+use crate::response::{Answer, Json, NoContent, RestError, Text};
+use crate::routing::route::{DELETE, GET, PUT, Query, QueryKind, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_core::namespace::{Policies, TopicRecord};
+use geminga_common::names::{NamespaceName, TopicName, percent_decode};
+use std::collections::BTreeMap;
+
+const KEY: Query = Query::new("key", QueryKind::Text, "The property to remove.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{TenantAdmin, Topic};
+    use TopicOperation::{DeleteMetadata, GetMetadata, UpdateMetadata};
+    let (all, one, topic) =
+        (namespace_path("/properties"), namespace_path("/property/{key}"), topic_path("/properties"));
+    vec![
+        Route::new(GET, &all, TenantAdmin, get_all).doc("Get the properties of a namespace"),
+        Route::new(PUT, &all, TenantAdmin, set_many)
+            .optional_body::<Properties>()
+            .doc("Add properties to a namespace"),
+        Route::new(DELETE, &all, TenantAdmin, clear).doc("Remove all properties of a namespace"),
+        Route::other_methods::<NamespaceName>(&all, TenantAdmin),
+        Route::new(GET, &one, TenantAdmin, get_one).doc("Get a property of a namespace"),
+        Route::new(PUT, format!("{one}/{{value}}"), TenantAdmin, set_one)
+            .doc("Set a property of a namespace"),
+        Route::new(DELETE, &one, TenantAdmin, remove_one).doc("Remove a property and return its value"),
+        Route::other_methods::<NamespaceName>(namespace_path("/property/*"), TenantAdmin),
+        Route::new(GET, &topic, Topic(GetMetadata), of_topic).doc("Get the properties of a topic"),
+        Route::new(PUT, &topic, Topic(UpdateMetadata), set_on_topic)
+            .query(&[KEY])
+            .optional_body::<Properties>()
+            .doc("Add properties to a topic"),
+        Route::new(DELETE, &topic, Topic(DeleteMetadata), remove_from_topic)
+            .query(&[KEY])
+            .doc("Remove a property of a topic"),
+        Route::other_methods::<KnownTopic>(&topic, Topic(GetMetadata)),
+    ]
+}
+
+async fn get_all(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Properties>> {
+    Ok(Json(namespace.policies.properties.clone()))
+}
+
+async fn get_one(_: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Option<Text>> {
+    Ok(namespace.policies.properties.get(req.param("key")).cloned().map(Text))
+}
+
+async fn set_many(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    let added = req.properties()?;
+    change_namespace(rest, name, |map| map.extend(added.clone())).await
+}
+
+async fn set_one(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+    let decode =
+        |param| percent_decode(req.param(param)).ok_or_else(|| RestError::bad("not properly encoded"));
+    let (key, value) = (decode("key")?, decode("value")?);
+    change_namespace(rest, name, |map| drop(map.insert(key.clone(), value.clone()))).await
+}
+
+async fn clear(rest: &Rest, _: &Request, name: &NamespaceName) -> Answer {
+    change_namespace(rest, name, BTreeMap::clear).await
+}
+
+async fn remove_one(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Option<Text>> {
+    let key = req.param("key");
+    change_namespace(rest, &namespace.name, |map| drop(map.remove(key))).await?;
+    Ok(namespace.policies.properties.get(key).cloned().map(Text))
+}
+
+async fn change_namespace(
+    rest: &Rest,
+    name: &NamespaceName,
+    mut change: impl FnMut(&mut Properties) + Send,
+) -> Answer {
+    let change = |policies: &mut Policies| {
+        change(&mut policies.properties);
+        Ok(())
+    };
+    rest.namespaces.update_policies(name, change).await?;
+    Ok(NoContent)
+}
+
+async fn of_topic(rest: &Rest, _: &Request, KnownTopic(topic): &KnownTopic) -> Answer<Json<Properties>> {
+    Ok(Json(match rest.namespaces.partitioned(topic) {
+        Some(record) => record.properties.clone(),
+        None => rest.namespaces.topic_record(topic).map(|r| r.properties.clone()).unwrap_or_default(),
+    }))
+}
+
+async fn set_on_topic(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> Answer {
+    change_topic(rest, topic, req.properties()?, req.query(KEY)).await
+}
+
+async fn remove_from_topic(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> Answer {
+    change_topic(rest, topic, Properties::new(), req.query(KEY)).await
+}
+
+async fn change_topic(rest: &Rest, topic: &TopicName, added: Properties, removed: Option<&str>) -> Answer {
+    let change = |map: &mut Properties| {
+        map.extend(added.clone());
+        map.remove(removed.unwrap_or_default());
+    };
+    if rest.namespaces.partitioned(topic).is_some() {
+        rest.namespaces.change_partitioned_properties(topic, change).await?;
+    } else {
+        let change = |record: &mut TopicRecord| {
+            change(&mut record.properties);
+            Ok(())
+        };
+        rest.namespaces.update_topic_record(topic, change).await?;
+    }
+    Ok(NoContent)
+}

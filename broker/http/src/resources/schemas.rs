@@ -1,0 +1,246 @@
+//! Schemas of topics.
+
+use super::Properties;
+use crate::request::{Request, number};
+use crate::response::{Answer, Json, RestError};
+use crate::routing::route::{ANY, DELETE, GET, POST, Route};
+use crate::state::Rest;
+use crate::stored::Stored;
+use axum::http::StatusCode;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_core::namespace::SchemaCompatibility;
+use geminga_broker_core::schema::{
+    Refusal, SchemaData, SchemaError, SchemaType, SchemaVersion, Source, StoredSchema,
+};
+use geminga_common::names::TopicName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::{Authenticated, TenantAdmin, Topic};
+    let at = |suffix: &str| format!("/admin/v2/schemas/{{tenant}}/{{namespace}}/{{topic}}{suffix}");
+    let (read, write) = (Topic(TopicOperation::GetMetadata), Topic(TopicOperation::Produce));
+    vec![
+        Route::new(GET, at("/schema"), read, latest).doc("Get the latest schema"),
+        Route::new(GET, at("/schema/{version}"), read, by_version).doc("Get a schema by version"),
+        Route::new(GET, at("/schemas"), read, all).doc("Get all schemas"),
+        Route::new(DELETE, at("/schema"), TenantAdmin, delete).doc("Delete all schemas"),
+        Route::new(POST, at("/schema"), write, upload).body::<SchemaUpload>().doc("Upload a schema"),
+        Route::new(POST, at("/compatibility"), read, compatibility)
+            .body::<SchemaUpload>()
+            .doc("Test whether a schema is compatible"),
+        Route::new(POST, at("/version"), read, version_of)
+            .body::<SchemaUpload>()
+            .doc("Get the version of a schema, or -1"),
+        Route::unsupported::<TopicName>(GET, at("/metadata"), read, "schema storage metadata"),
+        Route::other_methods::<TopicName>(
+            at("/schema|schemas|compatibility|version|metadata/*"),
+            Authenticated,
+        ),
+        Route::refuse::<TopicName>(ANY, at("/*"), Authenticated, RestError::unknown_path()),
+    ]
+}
+
+/// A schema in a request.
+#[derive(Deserialize, JsonSchema)]
+#[serde(expecting = "struct Posted")] // part of the error body
+struct SchemaUpload {
+    /// For example `AVRO`, `JSON` or `STRING`.
+    #[serde(rename = "type")]
+    kind: String,
+    #[serde(default)]
+    schema: Option<String>,
+    #[serde(default)]
+    properties: Option<BTreeMap<String, String>>,
+}
+
+/// One version of a schema.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct SchemaInfo {
+    data: String,
+    properties: Properties,
+    /// Milliseconds since 1970.
+    timestamp: u64,
+    #[serde(rename = "type")]
+    kind: Option<&'static str>,
+    version: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct SchemaList {
+    get_schema_responses: Vec<SchemaInfo>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct VersionNumber {
+    version: i64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct UploadedSchema {
+    version: VersionNumber,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct CompatibilityResult {
+    compatibility: bool,
+    schema_compatibility_strategy: Stored<SchemaCompatibility>,
+}
+
+impl From<SchemaVersion> for VersionNumber {
+    fn from(version: SchemaVersion) -> Self {
+        Self { version: version.0 as i64 }
+    }
+}
+
+async fn latest(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<SchemaInfo>> {
+    Ok(Json(info(&rest.schemas.latest(topic).await?.ok_or(SchemaError::NotFound)?)))
+}
+
+async fn by_version(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<SchemaInfo>> {
+    let version: i64 = number(req.param("version"))?;
+    let version = SchemaVersion(u64::try_from(version).map_err(|_| SchemaError::NotFound)?);
+    Ok(Json(info(&rest.schemas.get(topic, version).await?.ok_or(SchemaError::NotFound)?)))
+}
+
+async fn all(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<SchemaList>> {
+    let all = rest.schemas.all(topic).await?;
+    Ok(Json(SchemaList { get_schema_responses: all.iter().map(info).collect() }))
+}
+
+async fn delete(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<VersionNumber>> {
+    Ok(Json(rest.schemas.delete(topic).await?.into()))
+}
+
+async fn version_of(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<VersionNumber>> {
+    let found = rest.schemas.version_of(topic, &given(rest, req)?).await?;
+    Ok(Json(found.map_or(VersionNumber { version: -1 }, Into::into)))
+}
+
+/// The topic's compatibility strategy: its own, its namespace's, or else FULL.
+fn strategy(rest: &Rest, topic: &TopicName) -> SchemaCompatibility {
+    let own = rest.namespaces.topic_record(topic).and_then(|record| record.policies.schema_compatibility);
+    let inherited = || rest.namespaces.policies(topic.namespace()).map(|p| p.schema_compatibility_strategy);
+    match own.or_else(inherited) {
+        Some(SchemaCompatibility::Undefined) | None => SchemaCompatibility::Full,
+        Some(set) => set,
+    }
+}
+
+async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<UploadedSchema>> {
+    rest.namespaces.live_policies(topic.namespace())?;
+    let schema = given(rest, req)?;
+    let version = rest.schemas.get_or_create(topic, &schema, strategy(rest, topic), Source::Admin).await?;
+    Ok(Json(UploadedSchema { version: version.into() }))
+}
+
+/// Reports an incompatible schema in the body, whereas Pulsar answers 500.
+async fn compatibility(
+    rest: &Rest,
+    req: &Request,
+    topic: &TopicName,
+) -> Answer<Json<CompatibilityResult, 202>> {
+    let (schema, strategy) = (given(rest, req)?, strategy(rest, topic));
+    let fits = match rest.schemas.check_consumer(topic, &schema, strategy).await {
+        Ok(_) | Err(SchemaError::NotFound) => true,
+        // Compatibility is unknown, so neither answer would be correct.
+        Err(SchemaError::Incompatible(refusal @ Refusal::NotJudged)) => {
+            return Err(RestError::not_implemented(format!("this check ({refusal})")));
+        }
+        Err(SchemaError::Incompatible(_)) => false,
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Json(CompatibilityResult { compatibility: fits, schema_compatibility_strategy: Stored(strategy) }))
+}
+
+fn given(rest: &Rest, req: &Request) -> Result<SchemaData, RestError> {
+    let unprocessable = |text: String| RestError::new(StatusCode::UNPROCESSABLE_ENTITY, text);
+    let posted: Option<SchemaUpload> = req.body_as()?;
+    let posted = posted.ok_or_else(|| RestError::bad("The request entity cannot be empty."))?;
+    // Pulsar stores BYTES as NONE.
+    let kind = if posted.kind == "BYTES" { "NONE" } else { posted.kind.as_str() };
+    let schema_type = SchemaType::of_name(kind)
+        .ok_or_else(|| unprocessable(format!("'{}' is no schema type", posted.kind)))?;
+    let text = posted.schema.unwrap_or_default();
+    let described = matches!(schema_type, SchemaType::JSON | SchemaType::AVRO);
+    if described && serde_json::from_str::<Value>(&text).is_err() {
+        return Err(unprocessable("Invalid schema definition data: it is not JSON".to_owned()));
+    }
+    let data = match schema_type {
+        SchemaType::KEY_VALUE => key_value_bytes(&text).ok_or_else(|| {
+            unprocessable("a KEY_VALUE schema is a JSON object with the members key and value".to_owned())
+        })?,
+        t if t.is_primitive() => Bytes::new(),
+        _ => Bytes::from(text),
+    };
+    Ok(SchemaData {
+        schema_type,
+        name: String::new(),
+        data,
+        properties: posted.properties.unwrap_or_default(),
+        timestamp_ms: rest.clock.wall_ms(),
+        user: String::new(),
+    })
+}
+
+/// The two parts of a key-value schema. They stay raw because parsing would reorder their fields, and schemas
+/// are compared by their bytes.
+#[derive(Deserialize)]
+struct KeyValue<'a> {
+    #[serde(borrow)]
+    key: &'a RawValue,
+    #[serde(borrow)]
+    value: &'a RawValue,
+}
+
+/// Stored form of a key-value schema: each part after its length, 4 bytes big-endian. A quoted part is unquoted.
+fn key_value_bytes(text: &str) -> Option<Bytes> {
+    let parts: KeyValue = serde_json::from_str(text).ok()?;
+    let mut out = BytesMut::new();
+    for raw in [parts.key, parts.value] {
+        let part = serde_json::from_str::<String>(raw.get()).unwrap_or_else(|_| raw.get().to_owned());
+        out.put_u32(u32::try_from(part.len()).ok()?);
+        out.put_slice(part.as_bytes());
+    }
+    Some(out.freeze())
+}
+
+fn key_value_text(mut data: Bytes) -> Option<String> {
+    let mut part = || -> Option<String> {
+        let size = data.try_get_u32().ok()?;
+        // −1 is the length of a part without definition.
+        let size = if size == u32::MAX { 0 } else { size as usize };
+        if size > data.len() {
+            return None;
+        }
+        let text = String::from_utf8(data.split_to(size).to_vec()).ok()?;
+        let is_json = serde_json::from_str::<&RawValue>(&text).is_ok();
+        Some(if is_json { text } else { Value::String(text).to_string() })
+    };
+    let (key, value) = (part()?, part()?);
+    Some(format!("{{\"key\":{key},\"value\":{value}}}"))
+}
+
+fn info(stored: &StoredSchema) -> SchemaInfo {
+    let schema = &stored.schema;
+    let text = match schema.schema_type {
+        SchemaType::KEY_VALUE => key_value_text(schema.data.clone()),
+        _ => None,
+    };
+    SchemaInfo {
+        data: text.unwrap_or_else(|| String::from_utf8_lossy(&schema.data).into_owned()),
+        properties: schema.properties.clone(),
+        timestamp: schema.timestamp_ms,
+        kind: schema.schema_type.name(),
+        version: stored.version.0,
+    }
+}

@@ -1,0 +1,73 @@
+//! Paths outside the admin API: metrics, liveness and the OpenAPI document.
+
+use crate::metrics;
+use crate::request::Request;
+use crate::response::{Answer, HttpResponse, Json, Reply, ResponseSpec, Text, empty_response, with_type};
+use crate::routing::openapi;
+use crate::routing::route::{GET, Route};
+use crate::state::Rest;
+use axum::http::header;
+use axum::http::{HeaderValue, StatusCode};
+use geminga_broker_core::auth::Permission;
+use schemars::SchemaGenerator;
+use serde_json::Value;
+use std::sync::OnceLock;
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::Public;
+    vec![
+        Route::new(GET, "/metrics/", Public, scrape).doc("Get Prometheus metrics"),
+        Route::other_methods::<()>("/metrics", Public),
+        Route::new(GET, "/status.html", Public, liveness).doc("Check that the process is running"),
+        Route::new(GET, "/openapi.json", Public, document).doc("Get this document"),
+        Route::other_methods::<()>("/openapi.json", Public),
+    ]
+}
+
+enum Metrics {
+    Page(String),
+    /// `/metrics` redirects to `/metrics/`, as in Pulsar.
+    Redirect,
+}
+
+impl Reply for Metrics {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(match self {
+            Self::Page(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
+            Self::Redirect => {
+                let mut response = empty_response(StatusCode::MOVED_PERMANENTLY);
+                response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/metrics/"));
+                response
+            }
+        })
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        vec![
+            ResponseSpec::ok(
+                "The Prometheus text format.",
+                "text/plain",
+                SchemaGenerator::subschema_for::<String>,
+            ),
+            ResponseSpec::empty(StatusCode::MOVED_PERMANENTLY, "The path lacks its trailing slash."),
+        ]
+    }
+}
+
+async fn scrape(rest: &Rest, req: &Request, _: &()) -> Answer<Metrics> {
+    if !req.trailing_slash {
+        return Ok(Metrics::Redirect);
+    }
+    Ok(Metrics::Page(metrics::render(rest, &rest.broker.snapshot().await)))
+}
+
+/// Unlike the health check, this contacts neither the metadata store nor the bookies.
+async fn liveness(_: &Rest, _: &Request, _: &()) -> Answer<Text> {
+    Ok(Text("OK".into()))
+}
+
+async fn document(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Value>> {
+    // The table and the version are constant for the life of the process.
+    static DOCUMENT: OnceLock<Value> = OnceLock::new();
+    Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&rest.version)).clone()))
+}

@@ -1,0 +1,359 @@
+//! Subscriptions of a topic, or of all partitions of a partitioned topic.
+
+use super::topics::{FORCE, is_partition, or_unused, partitions_of, plain_only, targets};
+use super::{Properties, topic_path};
+use crate::api::{ApiError, Target};
+use crate::extract::{Extract, LiveTopic};
+use crate::message;
+use crate::position::PositionBody;
+use crate::request::{Request, number};
+use crate::response::{Answer, Json, NoContent, Payload, RestError};
+use crate::routing::route::{ANY, DELETE, GET, POST, PUT, Query, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_broker_core::namespace::NamespaceError;
+use geminga_common::names::{SubscriptionName, TopicName};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+const REPLICATED: Query = Query::flag("replicated", "Replicated subscriptions are refused with 501.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::Topic;
+    use TopicOperation::{
+        Consume, ExpireMessages, GetSubscriptions, Lookup, PeekMessages, ResetCursor, Skip, Subscribe,
+        Unsubscribe,
+    };
+    let at = |suffix: &str| topic_path(&format!("/subscription/{{subscription}}{suffix}"));
+    let (all, expire_all_path) =
+        (topic_path("/subscriptions"), topic_path("/all_subscription/expireMessages/{seconds}"));
+    let (replicated, unknown) =
+        (at("/replicatedSubscriptionStatus"), topic_path("/subscription|all_subscription/*"));
+    vec![
+        Route::new(GET, &all, Topic(GetSubscriptions), list).doc("List subscriptions"),
+        Route::other_methods::<LiveTopic>(&all, Topic(Lookup)),
+        Route::new(POST, expire_all_path, Topic(ExpireMessages), expire_all)
+            .doc("Expire old messages on all subscriptions"),
+        Route::new(PUT, at(""), Topic(Subscribe), create)
+            .query(&[REPLICATED])
+            .optional_body::<PositionBody>()
+            .doc("Create a subscription"),
+        Route::new(DELETE, at(""), Topic(Unsubscribe), delete).query(&[FORCE]).doc("Delete a subscription"),
+        Route::other_methods::<Subscription>(at(""), Topic(Lookup)),
+        Route::new(POST, at("/skip_all"), Topic(Skip), skip_all).doc("Clear the backlog"),
+        Route::new(POST, at("/skip/{count}"), Topic(Skip), skip).doc("Skip entries"),
+        Route::new(POST, at("/expireMessages/{seconds}"), Topic(ExpireMessages), expire)
+            .doc("Expire old messages"),
+        Route::new(POST, at("/expireMessages"), Topic(ExpireMessages), expire_to)
+            .body::<PositionBody>()
+            .doc("Expire messages up to a position"),
+        Route::new(POST, at("/resetcursor/{timestamp}"), Topic(ResetCursor), reset_to_time)
+            .doc("Move the cursor to a publish time"),
+        Route::new(POST, at("/resetcursor"), Topic(ResetCursor), reset_to_position)
+            .body::<PositionBody>()
+            .doc("Move the cursor to a position"),
+        Route::new(GET, at("/position/{position}"), Topic(PeekMessages), peek)
+            .doc("Peek at an entry; creates the subscription if it is missing"),
+        Route::new(POST, at("/analyzeBacklog"), Topic(Consume), analyze).doc("Count the backlog"),
+        Route::new(GET, at("/properties"), Topic(Consume), properties).doc("Get the properties"),
+        Route::new(PUT, at("/properties"), Topic(Subscribe), set_properties)
+            .body::<Properties>()
+            .doc("Replace the properties"),
+        Route::unsupported::<Subscription>(ANY, replicated, Topic(Consume), "replicated subscriptions"),
+        Route::refuse::<Subscription>(ANY, at("/*"), Topic(Lookup), RestError::unknown_path()),
+        Route::refuse::<LiveTopic>(ANY, unknown, Topic(Lookup), RestError::unknown_path()),
+    ]
+}
+
+/// A subscription of a [`LiveTopic`]. Neither needs to exist.
+struct Subscription {
+    topic: TopicName,
+    name: SubscriptionName,
+}
+
+impl Extract for Subscription {
+    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+        let LiveTopic(topic) = LiveTopic::extract(rest, req).await?;
+        Ok(Self { topic, name: req.subscription()? })
+    }
+}
+
+/// The result of scanning a backlog. There are no entry filters, so every entry is accepted.
+#[derive(Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct BacklogReport {
+    /// Whether the scan stopped at its limit.
+    aborted: bool,
+    entries: u64,
+    filter_accepted_entries: u64,
+    filter_accepted_messages: u64,
+    filter_rejected_entries: u64,
+    filter_rejected_messages: u64,
+    filter_rescheduled_entries: u64,
+    filter_rescheduled_messages: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_message_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_message_id: Option<String>,
+    marker_messages: u64,
+    messages: u64,
+}
+
+/// Tracks whether any partition has the subscription.
+struct Found<'a> {
+    topic: &'a TopicName,
+    name: &'a SubscriptionName,
+    any: bool,
+}
+
+impl<'a> Found<'a> {
+    fn new(topic: &'a TopicName, name: &'a SubscriptionName) -> Self {
+        Self { topic, name, any: false }
+    }
+
+    fn take(
+        &mut self,
+        rest: &Rest,
+        target: &TopicName,
+        answer: Result<(), ApiError>,
+    ) -> Result<(), RestError> {
+        match answer {
+            Ok(()) => self.any = true,
+            Err(ApiError::SubscriptionNotFound { .. }) => {}
+            Err(ApiError::TopicNotFound(_)) if is_partition(rest, target) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn done(self) -> Answer {
+        if self.any { Ok(NoContent) } else { Err(missing(self.topic, self.name)) }
+    }
+}
+
+fn missing(topic: &TopicName, name: &SubscriptionName) -> RestError {
+    ApiError::SubscriptionNotFound { topic: topic.clone(), subscription: name.clone() }.into()
+}
+
+/// Reports a missing subscription, not a missing topic, for a partition that was never used.
+fn found<T>(
+    rest: &Rest,
+    topic: &TopicName,
+    name: &SubscriptionName,
+    answer: Result<T, ApiError>,
+) -> Result<T, RestError> {
+    match answer {
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => Err(missing(topic, name)),
+        other => Ok(other?),
+    }
+}
+
+async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> Answer<Json<BTreeSet<String>>> {
+    let mut names = BTreeSet::new();
+    for target in targets(rest, topic) {
+        let answer = rest.broker.subscriptions(&target).await;
+        names.extend(or_unused(rest, &target, answer, Vec::new)?);
+    }
+    Ok(Json(names))
+}
+
+/// Creates the subscription on every partition that lacks it, and the topic too if auto-creation is allowed.
+async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    let body = PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
+    if req.flag(REPLICATED) {
+        return Err(RestError::not_implemented("replicated subscriptions"));
+    }
+    let partitioned = partitions_of(rest, topic).is_some();
+    if !partitioned {
+        match rest.namespaces.check_load(topic) {
+            Err(NamespaceError::Resolve(_)) => {
+                return Err(RestError::precondition("Topic does not exist and cannot be auto-created"));
+            }
+            other => other?,
+        }
+        let rule = rest.namespaces.auto_creation(topic.namespace())?;
+        if !rule.allowed {
+            rest.namespaces.check_known(topic).await?;
+        }
+    }
+    let (mut created, mut existed) = (false, false);
+    for target in targets(rest, topic) {
+        match rest.broker.create_subscription(&target, name, body.start(), body.properties.clone()).await {
+            Ok(()) => created = true,
+            Err(ApiError::Exists(_)) => existed = true,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if existed && !created {
+        return Err(RestError::conflict("Subscription already exists for topic"));
+    }
+    Ok(NoContent)
+}
+
+async fn delete(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    let mut found = Found::new(topic, name);
+    for target in targets(rest, topic) {
+        let answer = rest.broker.delete_subscription(&target, name, req.flag(FORCE)).await;
+        found.take(rest, &target, answer)?;
+    }
+    found.done()
+}
+
+async fn skip_all(rest: &Rest, _: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    let mut found = Found::new(topic, name);
+    for target in targets(rest, topic) {
+        found.take(rest, &target, rest.broker.skip_all(&target, name).await)?;
+    }
+    found.done()
+}
+
+async fn skip(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    plain_only(rest, topic, "Skip messages on a partitioned topic is not allowed")?;
+    // As in Pulsar, a negative count skips nothing and a count beyond 32 bits answers 404.
+    let count: i32 = number(req.param("count"))?;
+    found(rest, topic, name, rest.broker.skip(topic, name, u64::try_from(count).unwrap_or(0)).await)?;
+    Ok(NoContent)
+}
+
+async fn reset_to_time(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    let since: i64 = number(req.param("timestamp"))?;
+    let since = Target::Time(u64::try_from(since).unwrap_or(0));
+    let mut found = Found::new(topic, name);
+    for target in targets(rest, topic) {
+        found.take(rest, &target, rest.broker.reset_cursor(&target, name, since.clone()).await)?;
+    }
+    found.done()
+}
+
+async fn reset_to_position(
+    rest: &Rest,
+    req: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> Answer {
+    plain_only(rest, topic, "Reset-cursor at position is not allowed for partitioned-topic")?;
+    let to = PositionBody::required(req)?.start();
+    found(rest, topic, name, rest.broker.reset_cursor(topic, name, to).await)?;
+    Ok(NoContent)
+}
+
+async fn expire_to(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    plain_only(rest, topic, "Expire message at position is not supported for partitioned-topic")?;
+    let end = PositionBody::required(req)?.expiry_end(topic)?;
+    found(rest, topic, name, rest.broker.expire_to(topic, name, end).await)?;
+    Ok(NoContent)
+}
+
+fn expiry_seconds(req: &Request) -> Answer<u64> {
+    let seconds: i64 = number(req.param("seconds"))?;
+    u64::try_from(seconds).map_err(|_| RestError::precondition("Expire time must not be negative"))
+}
+
+async fn expire(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    let seconds = expiry_seconds(req)?;
+    let mut found = Found::new(topic, name);
+    let mut idle = None;
+    for target in targets(rest, topic) {
+        match rest.broker.expire_by_age(&target, name, seconds).await {
+            Err(ApiError::NothingToDo(_)) => {
+                found.any = true;
+                idle = Some(target);
+            }
+            other => found.take(rest, &target, other)?,
+        }
+    }
+    match idle {
+        Some(target) => Err(not_issued(&target, name)),
+        None => found.done(),
+    }
+}
+
+fn not_issued(topic: &TopicName, name: &SubscriptionName) -> RestError {
+    RestError::conflict(format!(
+        "Expire message by timestamp not issued on topic {topic} for subscription {name} due to ongoing message expiration not \
+         finished or subscription almost catch  up. If it's performed on a partitioned topic operation might succeeded on \
+         other partitions, please check stats of individual partition."
+    ))
+}
+
+async fn expire_all(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> Answer {
+    let seconds = expiry_seconds(req)?;
+    let mut idle = None;
+    for target in targets(rest, topic) {
+        let names = or_unused(rest, &target, rest.broker.subscriptions(&target).await, Vec::new)?;
+        for name in names.iter().filter_map(|text| SubscriptionName::parse(text).ok()) {
+            match rest.broker.expire_by_age(&target, &name, seconds).await {
+                Err(ApiError::NothingToDo(_)) => idle = Some(not_issued(&target, &name)),
+                other => other?,
+            }
+        }
+    }
+    match idle {
+        Some(error) => Err(error),
+        None => Ok(NoContent),
+    }
+}
+
+/// Returns the n-th entry of the backlog. A missing subscription is created at the earliest message, as in Pulsar.
+async fn peek(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer<Payload> {
+    plain_only(rest, topic, "Peek messages on a partitioned topic is not allowed")?;
+    let nth = u64::try_from(number::<i64>(req.param("position"))?).ok().filter(|n| *n > 0);
+    let nth = nth.ok_or_else(|| RestError::precondition("Message positions count from 1"))?;
+    match rest.broker.peek(topic, name, nth).await {
+        Err(ApiError::SubscriptionNotFound { .. }) => {}
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
+        other => return message::show(&other?),
+    }
+    match rest.broker.create_subscription(topic, name, Target::Earliest, Default::default()).await {
+        Ok(()) | Err(ApiError::Exists(_)) => message::show(&rest.broker.peek(topic, name, nth).await?),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn analyze(
+    rest: &Rest,
+    _: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> Answer<Json<BacklogReport>> {
+    plain_only(rest, topic, "Analyze backlog on a partitioned topic is not allowed")?;
+    let scan = found(rest, topic, name, rest.broker.analyze_backlog(topic, name).await)?;
+    Ok(Json(BacklogReport {
+        aborted: scan.aborted,
+        entries: scan.entries,
+        filter_accepted_entries: scan.entries,
+        filter_accepted_messages: scan.messages,
+        first_message_id: scan.span.map(|(first, _)| first.to_string()),
+        last_message_id: scan.span.map(|(_, last)| last.to_string()),
+        marker_messages: scan.markers,
+        messages: scan.messages,
+        ..BacklogReport::default()
+    }))
+}
+
+async fn properties(
+    rest: &Rest,
+    _: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> Answer<Json<Properties>> {
+    let mut merged = Properties::new();
+    let mut found = Found::new(topic, name);
+    for target in targets(rest, topic) {
+        let answer = rest.broker.subscription_properties(&target, name).await;
+        found.take(rest, &target, answer.map(|properties| merged.extend(properties)))?;
+    }
+    found.done()?;
+    Ok(Json(merged))
+}
+
+async fn set_properties(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+    if !req.has_body() {
+        return Err(RestError::bad("The request entity cannot be empty."));
+    }
+    let new = req.properties()?;
+    let mut found = Found::new(topic, name);
+    for target in targets(rest, topic) {
+        let answer = rest.broker.set_subscription_properties(&target, name, new.clone()).await;
+        found.take(rest, &target, answer)?;
+    }
+    found.done()
+}

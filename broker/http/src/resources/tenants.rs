@@ -1,0 +1,71 @@
+//! Tenants.
+
+use crate::request::Request;
+use crate::response::{Answer, Json, NoContent, RestError, names};
+use crate::routing::route::{DELETE, GET, POST, PUT, Query, Route};
+use crate::state::Rest;
+use crate::stored::Stored;
+use geminga_broker_core::auth::Permission;
+use geminga_broker_core::namespace::{NamespaceError, Tenant};
+use geminga_common::names::TenantName;
+
+const FORCE: Query = Query::flag("force", "Forced deletion is refused with 405.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    use Permission::SuperUser;
+    let (all, one) = ("/admin/v2/tenants", "/admin/v2/tenants/{tenant}");
+    vec![
+        Route::new(GET, all, SuperUser, list).doc("List tenants"),
+        Route::other_methods::<()>(all, SuperUser),
+        Route::new(GET, one, SuperUser, get).doc("Get a tenant"),
+        Route::new(PUT, one, SuperUser, create).body::<Stored<Tenant>>().doc("Create a tenant"),
+        Route::new(POST, one, SuperUser, update).body::<Stored<Tenant>>().doc("Update a tenant"),
+        Route::new(DELETE, one, SuperUser, delete).query(&[FORCE]).doc("Delete an empty tenant"),
+        Route::other_methods::<()>(one, SuperUser),
+    ]
+}
+
+async fn list(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+    Ok(names(rest.namespaces.tenants()))
+}
+
+async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> Answer<Json<Stored<Tenant>>> {
+    let record =
+        rest.namespaces.tenant(tenant).ok_or_else(|| RestError::not_found("Tenant does not exist"))?;
+    Ok(Json(Stored(Tenant::clone(&record))))
+}
+
+async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> Answer {
+    rest.namespaces.create_tenant(tenant, &checked(rest, req)?).await?;
+    Ok(NoContent)
+}
+
+async fn update(rest: &Rest, req: &Request, tenant: &TenantName) -> Answer {
+    rest.namespaces.update_tenant(tenant, &checked(rest, req)?).await?;
+    Ok(NoContent)
+}
+
+async fn delete(rest: &Rest, req: &Request, _: &()) -> Answer {
+    if req.flag(FORCE) {
+        return Err(RestError::not_allowed("Broker doesn't allow forced deletion of tenants"));
+    }
+    match rest.namespaces.delete_tenant(&req.tenant()?).await {
+        Err(NamespaceError::TenantNotFound(_)) => Err(RestError::not_found("Tenant doesn't exist")),
+        other => Ok(other.map(|()| NoContent)?),
+    }
+}
+
+fn checked(rest: &Rest, req: &Request) -> Result<Tenant, RestError> {
+    let record: Option<Tenant> = req.body_as()?;
+    let record = record.ok_or_else(|| RestError::precondition("TenantInfo is null"))?;
+    if record.allowed_clusters.is_empty() {
+        return Err(RestError::precondition("Clusters cannot be null"));
+    }
+    if record.allowed_clusters.iter().any(|cluster| *cluster != rest.namespaces.defaults().cluster) {
+        return Err(RestError::precondition("Clusters do not exist"));
+    }
+    if record.admin_roles.iter().any(|role| role.trim().is_empty() || role.trim() != role) {
+        return Err(RestError::precondition("AdminRoles contains whitespace in the beginning or end."));
+    }
+    Ok(record)
+}

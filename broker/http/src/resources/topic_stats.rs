@@ -1,0 +1,188 @@
+//! Stats of topics and of partitioned topics.
+
+use super::partitions::stored_metadata;
+use super::topic_path;
+use super::topics::{hide_partitioned, or_unused, partitions_of};
+use crate::api::StatsOptions;
+use crate::request::Request;
+use crate::response::{Answer, Json, RestError, SortedJson};
+use crate::routing::route::{GET, Query, QueryKind, Route};
+use crate::state::Rest;
+use crate::stats::{InternalStats, TopicStats};
+use futures::{Stream, StreamExt as _};
+use geminga_broker_core::auth::{Permission, TopicOperation};
+use geminga_common::names::TopicName;
+use geminga_proto::admin::PartitionedTopicMetadata;
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+const EXCLUDE_PUBLISHERS: Query = Query::flag("excludePublishers", "Leave the list of publishers empty.");
+const EXCLUDE_CONSUMERS: Query = Query::flag("excludeConsumers", "Leave the lists of consumers empty.");
+const EARLIEST_TIME: Query =
+    Query::flag("getEarliestTimeInBacklog", "Read the oldest entry of each backlog.");
+const BACKLOG_SIZE: Query = Query::new(
+    "subscriptionBacklogSize",
+    QueryKind::Flag { default: true },
+    "Include the size of each backlog.",
+);
+const PER_PARTITION: Query =
+    Query::new("perPartition", QueryKind::Flag { default: true }, "Include the stats of each partition.");
+const OPTIONS: &[Query] = &[EXCLUDE_PUBLISHERS, EXCLUDE_CONSUMERS, BACKLOG_SIZE, EARLIEST_TIME];
+
+pub(crate) fn routes() -> Vec<Route> {
+    let (at, permission) = (topic_path, Permission::Topic(TopicOperation::GetStats));
+    vec![
+        Route::new(GET, at("/stats"), permission, stats).query(OPTIONS).doc("Get the stats of a topic"),
+        Route::new(GET, at("/internalStats"), permission, internal_stats)
+            .doc("Get the ledgers and cursors of a topic"),
+        Route::new(GET, at("/internal-info"), permission, internal_info)
+            .doc("Get the managed ledger metadata of a topic"),
+        Route::new(GET, at("/partitioned-stats"), permission, partitioned_stats)
+            .query(OPTIONS)
+            .query(&[PER_PARTITION])
+            .doc("Get the stats of a partitioned topic"),
+        Route::new(GET, at("/partitioned-internalStats"), permission, partitioned_internal_stats)
+            .doc("Get the ledgers and cursors of each partition"),
+    ]
+}
+
+/// The sum of the stats of all partitions.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct PartitionedStats {
+    #[serde(flatten)]
+    total: TopicStats,
+    metadata: Option<PartitionedTopicMetadata>,
+    partitions: BTreeMap<String, TopicStats>,
+}
+
+/// The ledgers and cursors of each partition.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct PartitionedInternalStats {
+    metadata: Option<PartitionedTopicMetadata>,
+    partitions: BTreeMap<String, InternalStats>,
+}
+
+/// The metadata of a managed ledger.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct ManagedLedgerInfo {
+    cursors: BTreeMap<String, CursorInfo>,
+    ledgers: Vec<LedgerInfo>,
+    version: u32,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct LedgerInfo {
+    entries: u64,
+    is_offloaded: bool,
+    ledger_id: u64,
+    size: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct CursorInfo {
+    cursors_ledger_id: i64,
+    mark_delete: PositionInfo,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct PositionInfo {
+    entry_id: i64,
+    ledger_id: i64,
+}
+
+fn options(req: &Request) -> StatsOptions {
+    StatsOptions {
+        exclude_publishers: req.flag(EXCLUDE_PUBLISHERS),
+        exclude_consumers: req.flag(EXCLUDE_CONSUMERS),
+        subscription_backlog_size: req.flag(BACKLOG_SIZE),
+        earliest_time_in_backlog: req.flag(EARLIEST_TIME),
+    }
+}
+
+async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<TopicStats>> {
+    hide_partitioned(rest, topic)?;
+    let stats = rest.broker.topic_stats(topic, options(req)).await;
+    or_unused(rest, topic, stats, TopicStats::unused).map(Json)
+}
+
+async fn internal_stats(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<InternalStats>> {
+    hide_partitioned(rest, topic)?;
+    or_unused(rest, topic, rest.broker.internal_stats(topic).await, InternalStats::default).map(Json)
+}
+
+async fn internal_info(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<ManagedLedgerInfo>> {
+    let Json(stats) = internal_stats(rest, req, topic).await?;
+    let ledgers = stats.ledgers.into_iter().map(|ledger| LedgerInfo {
+        entries: ledger.entries,
+        is_offloaded: ledger.offloaded,
+        ledger_id: ledger.ledger_id,
+        size: ledger.size,
+    });
+    let cursors = stats.cursors.into_iter().map(|(name, cursor)| {
+        let (ledger, entry) = cursor.mark_delete_position.split_once(':').unwrap_or(("-1", "-1"));
+        let mark_delete =
+            PositionInfo { entry_id: entry.parse().unwrap_or(-1), ledger_id: ledger.parse().unwrap_or(-1) };
+        (name, CursorInfo { cursors_ledger_id: cursor.cursor_ledger, mark_delete })
+    });
+    Ok(Json(ManagedLedgerInfo { cursors: cursors.collect(), ledgers: ledgers.collect(), version: 1 }))
+}
+
+fn count_of(rest: &Rest, topic: &TopicName) -> Result<u32, RestError> {
+    partitions_of(rest, topic)
+        .ok_or_else(|| RestError::not_found(format!("Partitioned Topic {topic} not found")))
+}
+
+/// Queries several partitions at a time, and yields the results in partition order.
+fn each_partition<F: Future>(
+    topic: &TopicName,
+    count: u32,
+    ask: impl Fn(TopicName) -> F,
+) -> impl Stream<Item = F::Output> {
+    const CONCURRENCY: usize = 32;
+    futures::stream::iter(0..count).map(move |index| ask(topic.partition(index))).buffered(CONCURRENCY)
+}
+
+async fn partitioned_stats(
+    rest: &Rest,
+    req: &Request,
+    topic: &TopicName,
+) -> Answer<SortedJson<PartitionedStats>> {
+    let count = count_of(rest, topic)?;
+    let mut total = TopicStats { oldest_backlog_message_age_seconds: 0, ..TopicStats::unused() };
+    let mut partitions = BTreeMap::new();
+    let mut answers = each_partition(topic, count, |partition| async move {
+        (rest.broker.topic_stats(&partition, options(req)).await, partition)
+    });
+    while let Some((answer, partition)) = answers.next().await {
+        let stats = or_unused(rest, &partition, answer, TopicStats::unused)?;
+        total.add(&stats);
+        if req.flag(PER_PARTITION) {
+            partitions.insert(partition.to_string(), stats);
+        }
+    }
+    Ok(SortedJson(PartitionedStats { total, metadata: stored_metadata(rest, topic), partitions }))
+}
+
+async fn partitioned_internal_stats(
+    rest: &Rest,
+    _: &Request,
+    topic: &TopicName,
+) -> Answer<SortedJson<PartitionedInternalStats>> {
+    let count = count_of(rest, topic)?;
+    let mut partitions = BTreeMap::new();
+    let mut answers = each_partition(topic, count, |partition| async move {
+        (rest.broker.internal_stats(&partition).await, partition)
+    });
+    while let Some((answer, partition)) = answers.next().await {
+        partitions
+            .insert(partition.to_string(), or_unused(rest, &partition, answer, InternalStats::default)?);
+    }
+    Ok(SortedJson(PartitionedInternalStats { metadata: stored_metadata(rest, topic), partitions }))
+}

@@ -1,0 +1,236 @@
+//! Topics: listing, creation, deletion and maintenance.
+
+use super::namespaces::all_topics;
+use super::{Properties, topic_path};
+use crate::api::{ApiError, Place};
+use crate::request::Request;
+use crate::response::{Answer, EmptyOk, Json, NoContent, RestError, message_id, names};
+use crate::routing::route::{ANY, DELETE, GET, POST, PUT, Query, Route};
+use crate::state::Rest;
+use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
+use geminga_broker_core::namespace::{DomainMode, NamespaceError, TopicRecord};
+use geminga_common::names::{BundleRange, Domain, NamespaceName, TopicName, topic_hash};
+use geminga_proto::admin::{MessageId, OperationState};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub(super) const FORCE: Query = Query::flag("force", "Disconnect clients instead of failing.");
+pub(super) const DELETE_SCHEMA: Query = Query::flag("deleteSchema", "Also delete the topic's schemas.");
+
+pub(crate) fn routes() -> Vec<Route> {
+    use NamespaceOperation::{CreateTopic, GetBundle, GetTopics};
+    use Permission::{Namespace, TenantAdmin, Topic};
+    use TopicOperation::{Compact, Delete, Terminate, Trim, Unload};
+    let at = topic_path;
+    let bundle = "/admin/v2/non-persistent/{tenant}/{namespace}/0x{range}";
+    vec![
+        Route::new(GET, super::topics_path(""), Namespace(GetTopics), list).doc("List topics and partitions"),
+        Route::new(GET, bundle, Namespace(GetBundle), list_in_bundle)
+            .doc("List the loaded non-persistent topics in a hash range"),
+        Route::new(PUT, at(""), Namespace(CreateTopic), create)
+            .optional_body::<Properties>()
+            .doc("Create a non-partitioned topic with optional properties"),
+        Route::new(DELETE, at(""), Topic(Delete), delete)
+            .query(&[FORCE, DELETE_SCHEMA])
+            .doc("Delete a non-partitioned topic"),
+        Route::other_methods::<TopicName>(at(""), Permission::Authenticated),
+        Route::new(PUT, at("/unload"), Topic(Unload), unload).doc("Unload a topic"),
+        Route::new(DELETE, at("/truncate"), TenantAdmin, truncate).doc("Delete all messages of a topic"),
+        Route::new(POST, at("/trim"), Topic(Trim), trim).doc("Delete ledgers that are no longer needed"),
+        Route::new(POST, at("/terminate"), Topic(Terminate), terminate_plain)
+            .doc("Terminate a topic and return its last message id"),
+        Route::new(GET, at("/compaction"), Topic(Compact), compaction_status)
+            .doc("Get the compaction status (always NOT_RUN)"),
+        Route::unsupported::<TopicName>(PUT, at("/compaction"), Topic(Compact), "compaction"),
+    ]
+}
+
+/// As in Pulsar, an unknown path below a topic answers 404.
+pub(crate) fn unknown_paths() -> Vec<Route> {
+    vec![Route::refuse::<TopicName>(
+        ANY,
+        topic_path("/*"),
+        Permission::Authenticated,
+        RestError::unknown_path(),
+    )]
+}
+
+/// The state of the last compaction.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+struct CompactionStatus {
+    last_error: String,
+    status: OperationState,
+}
+
+async fn list(rest: &Rest, req: &Request, namespace: &NamespaceName) -> Answer<Json<Vec<String>>> {
+    let mode =
+        if req.domain()? == Domain::Persistent { DomainMode::Persistent } else { DomainMode::NonPersistent };
+    Ok(names(all_topics(rest, namespace, mode).await?))
+}
+
+async fn list_in_bundle(rest: &Rest, req: &Request, namespace: &NamespaceName) -> Answer<Json<Vec<String>>> {
+    let text = req.param("range");
+    let range = BundleRange::parse(text)
+        .map_err(|_| RestError::precondition(format!("Invalid bundle range: {text}")))?;
+    let mut topics = rest.broker.loaded_topics(namespace);
+    topics.retain(|topic| !topic.is_persistent() && range.contains(topic_hash(topic)));
+    Ok(names(topics))
+}
+
+async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+    rest.namespaces.live_policies(topic.namespace())?;
+    let properties = req.properties()?;
+    let local = topic.local();
+    match (topic.partition_index(), rest.namespaces.partition_count(topic)) {
+        (None, Some(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
+        (Some(_), None) => {
+            return Err(RestError::precondition(format!(
+                "Can't create topic {local} with \"-partition-\" followed by numeric value if there isn't a partitioned \
+                 topic {} created.",
+                topic.base_local()
+            )));
+        }
+        (Some(index), Some(count)) if index >= count => {
+            return Err(RestError::precondition(format!(
+                "Can't create topic {local} with \"-partition-\" followed by a number smaller than number of partition of \
+                 partitioned topic {}",
+                topic.base_local()
+            )));
+        }
+        (Some(_), Some(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
+        (None, None) => {}
+    }
+    match rest.namespaces.room_for(topic.namespace(), 1).await {
+        // Pulsar answers 409 here, but 412 for a partitioned topic. Creation checks the limit again.
+        Err(error @ NamespaceError::TooManyTopics(_)) => return Err(RestError::conflict(error.to_string())),
+        other => drop(other?),
+    }
+    match rest.broker.create_topic(topic).await {
+        Err(ApiError::Exists(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
+        other => other?,
+    }
+    if !properties.is_empty() {
+        let set = |record: &mut TopicRecord| {
+            record.properties = properties.clone();
+            Ok(())
+        };
+        rest.namespaces.update_topic_record(topic, set).await?;
+    }
+    Ok(NoContent)
+}
+
+async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+    if partitions_of(rest, topic).is_some() {
+        return Err(RestError::conflict(format!(
+            "{topic} is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic."
+        )));
+    }
+    let deleted = rest.broker.delete_topic(topic, req.flag(FORCE)).await;
+    or_unused(rest, topic, deleted, || ())?;
+    if topic.partition_index().is_none() {
+        delete_metadata(rest, req, topic).await?;
+    }
+    Ok(NoContent)
+}
+
+/// Deletes a topic's policies and properties, and its schemas if the request asks for that.
+pub(super) async fn delete_metadata(rest: &Rest, req: &Request, topic: &TopicName) -> Result<(), RestError> {
+    rest.namespaces.delete_topic_record(topic).await?;
+    if req.flag(DELETE_SCHEMA) {
+        rest.schemas.delete(topic).await?;
+    }
+    Ok(())
+}
+
+async fn unload(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+    for target in targets(rest, topic) {
+        or_unused(rest, &target, rest.broker.unload_topic(&target).await, || ())?;
+    }
+    Ok(NoContent)
+}
+
+async fn truncate(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+    for target in targets(rest, topic) {
+        or_unused(rest, &target, rest.broker.truncate_topic(&target).await, || ())?;
+    }
+    Ok(NoContent)
+}
+
+async fn trim(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<EmptyOk> {
+    for target in targets(rest, topic) {
+        or_unused(rest, &target, rest.broker.trim_topic(&target).await, || ())?;
+    }
+    Ok(EmptyOk)
+}
+
+async fn compaction_status(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<CompactionStatus>> {
+    plain_only(rest, topic, "Compaction status of a partitioned topic is not allowed")?;
+    rest.namespaces.check_known(topic).await?;
+    Ok(Json(CompactionStatus { last_error: String::new(), status: OperationState::NotRun }))
+}
+
+async fn terminate_plain(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<MessageId>> {
+    plain_only(rest, topic, "Termination of a partitioned topic is not allowed")?;
+    Ok(Json(message_id(terminate(rest, topic).await?)))
+}
+
+/// Terminates a plain topic or one partition. A partition that was never used is created first, to store the flag.
+pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<Place, ApiError> {
+    match rest.broker.terminate_topic(topic).await {
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
+        other => return other,
+    }
+    match rest.broker.create_topic(topic).await {
+        Ok(()) | Err(ApiError::Exists(_)) => rest.broker.terminate_topic(topic).await,
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces "not found" with `unused()` for a partition that exists by count but was never used.
+pub(super) fn or_unused<T>(
+    rest: &Rest,
+    topic: &TopicName,
+    answer: Result<T, ApiError>,
+    unused: impl FnOnce() -> T,
+) -> Result<T, RestError> {
+    match answer {
+        Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => Ok(unused()),
+        other => Ok(other?),
+    }
+}
+
+/// Whether the topic is a partition within its parent's partition count.
+pub(super) fn is_partition(rest: &Rest, topic: &TopicName) -> bool {
+    let count = rest.namespaces.partition_count(topic);
+    topic.partition_index().zip(count).is_some_and(|(index, count)| index < count)
+}
+
+/// The partition count, if the topic is partitioned.
+pub(super) fn partitions_of(rest: &Rest, topic: &TopicName) -> Option<u32> {
+    rest.namespaces.partitioned(topic).map(|record| record.partitions)
+}
+
+/// The partitions of a partitioned topic, or else the topic itself.
+pub(super) fn targets(rest: &Rest, topic: &TopicName) -> Vec<TopicName> {
+    match partitions_of(rest, topic) {
+        Some(count) => (0..count).map(|index| topic.partition(index)).collect(),
+        None => vec![topic.clone()],
+    }
+}
+
+/// Refuses a partitioned topic with 405, as Pulsar does for these operations.
+pub(super) fn plain_only(rest: &Rest, topic: &TopicName, refusal: &str) -> Result<(), RestError> {
+    match partitions_of(rest, topic) {
+        Some(_) => Err(RestError::not_allowed(refusal)),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a partitioned topic with 404, as Pulsar does for these operations.
+pub(super) fn hide_partitioned(rest: &Rest, topic: &TopicName) -> Answer<()> {
+    match partitions_of(rest, topic) {
+        Some(_) => Err(RestError::not_found(format!("Topic {topic} not found"))),
+        None => Ok(()),
+    }
+}

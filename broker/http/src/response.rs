@@ -1,0 +1,348 @@
+//! Typed responses, and the mapping of errors to status codes.
+
+use super::api::{ApiError, Place};
+use super::routing::route::SchemaFn;
+use axum::body::Body;
+use axum::http::{HeaderValue, Response, StatusCode, header};
+use geminga_broker_core::namespace::{NamespaceError, ResolveError};
+use geminga_broker_core::schema::{Refusal, SchemaError};
+use geminga_common::error::Coded as _;
+use geminga_common::metadata::MetaError;
+use geminga_common::names::NameError;
+use geminga_proto::admin::{ErrorBody, MessageId};
+use schemars::{JsonSchema, SchemaGenerator, json_schema};
+use serde::Serialize;
+use serde_json::json;
+
+/// The result of a handler.
+pub(super) type Answer<T = NoContent> = Result<T, RestError>;
+pub(super) type HttpResponse = Response<Body>;
+
+const JSON: &str = "application/json";
+
+/// An error response.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RestError {
+    /// Status code.
+    pub status: StatusCode,
+    /// What failed, for a person to read.
+    pub reason: String,
+    /// HTTP service URL of the broker to ask instead; the path stays the same.
+    pub elsewhere: Option<String>,
+}
+
+impl RestError {
+    /// An error with the body `{"reason":…}`.
+    #[must_use]
+    pub(crate) fn new(status: StatusCode, reason: impl Into<String>) -> Self {
+        Self { status, reason: reason.into(), elsewhere: None }
+    }
+
+    pub(super) fn bad(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, reason)
+    }
+
+    pub(super) fn not_found(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, reason)
+    }
+
+    pub(super) fn not_allowed(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, reason)
+    }
+
+    pub(super) fn unknown_path() -> Self {
+        Self::not_found("Not Found")
+    }
+
+    pub(super) fn wrong_method() -> Self {
+        Self::not_allowed("Method Not Allowed")
+    }
+
+    pub(super) fn conflict(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, reason)
+    }
+
+    pub(super) fn precondition(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::PRECONDITION_FAILED, reason)
+    }
+
+    pub(super) fn not_implemented(what: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not part of this release"))
+    }
+
+    /// A metadata store error, with its error code.
+    fn metadata(error: &MetaError) -> Self {
+        let status = match error {
+            MetaError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, format!("{}: {error}", error.code()))
+    }
+
+    /// Whether the broker is at fault, so that the error should be logged.
+    pub(super) fn is_failure(&self) -> bool {
+        self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED
+    }
+
+    pub(super) fn into_response(self) -> Response<Body> {
+        with_type(self.status, JSON, json!(ErrorBody { reason: self.reason }).to_string())
+    }
+}
+
+pub(super) fn with_type(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Body>,
+) -> Response<Body> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+pub(super) fn empty_response(status: StatusCode) -> HttpResponse {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
+}
+
+/// The OpenAPI description of one successful response.
+pub(super) struct ResponseSpec {
+    pub(super) status: StatusCode,
+    pub(super) description: &'static str,
+    /// The media type and schema of the body.
+    pub(super) content: Option<(&'static str, SchemaFn)>,
+}
+
+impl ResponseSpec {
+    pub(super) fn empty(status: StatusCode, description: &'static str) -> Self {
+        Self { status, description, content: None }
+    }
+
+    pub(super) fn ok(description: &'static str, media_type: &'static str, schema: SchemaFn) -> Self {
+        Self { status: StatusCode::OK, description, content: Some((media_type, schema)) }
+    }
+}
+
+/// The successful result of a handler. The type determines both the response and its OpenAPI description.
+pub(super) trait Reply: Send + 'static {
+    fn into_response(self) -> Answer<HttpResponse>;
+
+    fn responses() -> Vec<ResponseSpec>;
+}
+
+/// A JSON body, with status 200 unless another is given.
+pub(super) struct Json<T, const STATUS: u16 = 200>(pub(super) T);
+
+impl<T, const STATUS: u16> Json<T, STATUS> {
+    fn status() -> StatusCode {
+        StatusCode::from_u16(STATUS).unwrap_or(StatusCode::OK)
+    }
+}
+
+impl<T: Serialize + JsonSchema + Send + 'static, const STATUS: u16> Reply for Json<T, STATUS> {
+    fn into_response(self) -> Answer<HttpResponse> {
+        let body = serde_json::to_vec(&self.0)
+            .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        Ok(with_type(Self::status(), JSON, body))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let spec = ResponseSpec::ok("Success.", JSON, SchemaGenerator::subschema_for::<T>);
+        vec![ResponseSpec { status: Self::status(), ..spec }]
+    }
+}
+
+/// 200 with a JSON body whose keys are sorted at every level.
+pub(super) struct SortedJson<T>(pub(super) T);
+
+impl<T: Serialize + JsonSchema + Send + 'static> Reply for SortedJson<T> {
+    fn into_response(self) -> Answer<HttpResponse> {
+        let sorted = serde_json::to_value(&self.0)
+            .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        Ok(with_type(StatusCode::OK, JSON, sorted.to_string()))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        Json::<T>::responses()
+    }
+}
+
+/// 200 with unquoted text, which Pulsar labels as JSON.
+pub(super) struct Text(pub(super) String);
+
+impl Reply for Text {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(with_type(StatusCode::OK, JSON, self.0))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let description = "Unquoted text. As in Pulsar, its Content-Type header says application/json.";
+        vec![ResponseSpec::ok(description, "text/plain", SchemaGenerator::subschema_for::<String>)]
+    }
+}
+
+/// 204.
+pub(super) struct NoContent;
+
+impl Reply for NoContent {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(empty_response(StatusCode::NO_CONTENT))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        vec![ResponseSpec::empty(StatusCode::NO_CONTENT, "Success.")]
+    }
+}
+
+/// 200 without a body.
+pub(super) struct EmptyOk;
+
+impl Reply for EmptyOk {
+    fn into_response(self) -> Answer<HttpResponse> {
+        Ok(empty_response(StatusCode::OK))
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        vec![ResponseSpec::empty(StatusCode::OK, "Success, without a body.")]
+    }
+}
+
+/// A value that may be unset. `None` is 200 without a body, as in Pulsar.
+impl<R: Reply> Reply for Option<R> {
+    fn into_response(self) -> Answer<HttpResponse> {
+        self.map_or_else(|| EmptyOk.into_response(), R::into_response)
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let description = "The value, or an empty body if it is not set.";
+        R::responses().into_iter().map(|spec| ResponseSpec { description, ..spec }).collect()
+    }
+}
+
+/// A stored message: the payload as the body, the metadata as headers.
+pub(super) struct Payload(pub(super) HttpResponse);
+
+/// A response extension that turns off compression. Clients parse a payload by its headers and length.
+#[derive(Clone)]
+pub(super) struct Verbatim;
+
+impl Reply for Payload {
+    fn into_response(mut self) -> Answer<HttpResponse> {
+        self.0.extensions_mut().insert(Verbatim);
+        Ok(self.0)
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        let description = "The payload bytes, with the metadata in X-Pulsar-* headers. As in Pulsar, the \
+            Content-Type header says application/json.";
+        let bytes: SchemaFn = |_| json_schema!({ "type": "string", "format": "binary" });
+        vec![ResponseSpec::ok(description, "application/octet-stream", bytes)]
+    }
+}
+
+/// The result type of a handler that always fails.
+pub(super) enum Refused {}
+
+impl Reply for Refused {
+    fn into_response(self) -> Answer<HttpResponse> {
+        match self {}
+    }
+
+    fn responses() -> Vec<ResponseSpec> {
+        Vec::new()
+    }
+}
+
+/// A JSON list of names.
+pub(super) fn names<T: ToString>(names: impl IntoIterator<Item = T>) -> Json<Vec<String>> {
+    Json(names.into_iter().map(|name| name.to_string()).collect())
+}
+
+pub(super) fn message_id(place: Place) -> MessageId {
+    let number = |n: Option<u64>| n.and_then(|n| i64::try_from(n).ok()).unwrap_or(-1);
+    MessageId::of_entry(number(place.ledger.map(|l| l.0)), number(place.entry.map(|e| e.0)))
+}
+
+impl From<ApiError> for RestError {
+    fn from(error: ApiError) -> Self {
+        let status = match &error {
+            ApiError::TopicNotFound(_)
+            | ApiError::SubscriptionNotFound { .. }
+            | ApiError::MessageNotFound(_) => StatusCode::NOT_FOUND,
+            ApiError::Exists(_) | ApiError::NothingToDo(_) => StatusCode::CONFLICT,
+            ApiError::Busy(_) | ApiError::Precondition(_) => StatusCode::PRECONDITION_FAILED,
+            ApiError::NotAllowed(_) => StatusCode::METHOD_NOT_ALLOWED,
+            ApiError::NotSupported(_) => StatusCode::NOT_IMPLEMENTED,
+            ApiError::Elsewhere(_) => StatusCode::TEMPORARY_REDIRECT,
+            ApiError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            ApiError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            ApiError::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let reason = error.to_string();
+        let elsewhere = match error {
+            ApiError::Elsewhere(url) => Some(url),
+            _ => None,
+        };
+        Self { elsewhere, ..Self::new(status, reason) }
+    }
+}
+
+impl From<NamespaceError> for RestError {
+    fn from(error: NamespaceError) -> Self {
+        use NamespaceError as E;
+        let status = match &error {
+            E::TenantNotFound(_) | E::NamespaceNotFound(_) | E::Resolve(ResolveError::NotFound(_)) => {
+                StatusCode::NOT_FOUND
+            }
+            E::TenantExists(_)
+            | E::TenantNotEmpty(_)
+            | E::NamespaceExists(_)
+            | E::NamespaceNotEmpty(_)
+            | E::NamespaceDeleting(_)
+            | E::TopicDeleting(_)
+            | E::TopicExists(_)
+            | E::NotPartitioned(_)
+            | E::Conflict => StatusCode::CONFLICT,
+            E::PartitionsFewer { .. } => StatusCode::UNPROCESSABLE_ENTITY,
+            E::PartitionCount(_) => StatusCode::NOT_ACCEPTABLE,
+            E::PartitionOfPartition(_) | E::TooManyTopics(_) | E::Resolve(_) => {
+                StatusCode::PRECONDITION_FAILED
+            }
+            E::Refused(_) => StatusCode::PRECONDITION_FAILED,
+            E::Decode(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            E::Metadata(error) => return Self::metadata(error),
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<SchemaError> for RestError {
+    fn from(error: SchemaError) -> Self {
+        let status = match &error {
+            SchemaError::NotFound => StatusCode::NOT_FOUND,
+            // Pulsar sends an HTML page for these two, with the same status.
+            SchemaError::Incompatible(Refusal::AutoUpdateOff | Refusal::AlwaysIncompatible)
+            | SchemaError::Incompatible(Refusal::OtherType | Refusal::NotJudged)
+            | SchemaError::Conflict => StatusCode::CONFLICT,
+            SchemaError::TooLarge(_) | SchemaError::UnknownType(_) => StatusCode::UNPROCESSABLE_ENTITY,
+            SchemaError::TooManyVersions => StatusCode::PRECONDITION_FAILED,
+            SchemaError::Decode(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            SchemaError::Metadata(error) => return Self::metadata(error),
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<NameError> for RestError {
+    fn from(error: NameError) -> Self {
+        Self::precondition(match error {
+            NameError::EmptyTenant => "Tenant name is not valid".to_owned(),
+            NameError::ForbiddenCharacter(..)
+            | NameError::PathStep(_)
+            | NameError::EmptyNamespace
+            | NameError::EntityTooLong(_) => format!("Namespace name is not valid: {error}"),
+            other => format!("Topic name is not valid: {other}"),
+        })
+    }
+}

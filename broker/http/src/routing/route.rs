@@ -1,0 +1,188 @@
+//! One row of the route table, and the builder that resource files use.
+
+use super::pattern::Pattern;
+use crate::extract::Extract;
+use crate::request::Request;
+use crate::response::{Answer, HttpResponse, Refused, Reply, ResponseSpec, RestError};
+use crate::state::Rest;
+use axum::http::Method;
+use futures::future::BoxFuture;
+use geminga_broker_core::auth::Permission;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+
+pub(crate) const GET: Option<Method> = Some(Method::GET);
+pub(crate) const PUT: Option<Method> = Some(Method::PUT);
+pub(crate) const POST: Option<Method> = Some(Method::POST);
+pub(crate) const DELETE: Option<Method> = Some(Method::DELETE);
+/// Every method that no earlier route matches.
+pub(crate) const ANY: Option<Method> = None;
+
+/// Generates the JSON schema of a body.
+pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+
+type Handler =
+    Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, Answer<HttpResponse>> + Send + Sync>;
+
+/// A method and path, the permission that they require, and their handler.
+pub(crate) struct Route {
+    /// `None` matches every method.
+    pub(crate) method: Option<Method>,
+    pub(crate) pattern: Pattern,
+    pub(crate) permission: Permission,
+    pub(crate) handler: Handler,
+    pub(crate) schema: RouteSchema,
+}
+
+/// The OpenAPI description of a route.
+#[derive(Default)]
+pub(crate) struct RouteSchema {
+    /// `None` leaves the route out of the document.
+    pub(crate) summary: Option<String>,
+    pub(crate) query: Vec<Query>,
+    pub(crate) body: Option<RequestBody>,
+    /// The successful responses. Empty for a route that always fails.
+    pub(crate) responses: Vec<ResponseSpec>,
+}
+
+/// A JSON request body.
+pub(crate) struct RequestBody {
+    pub(crate) schema: SchemaFn,
+    pub(crate) required: bool,
+}
+
+/// An optional query parameter.
+#[derive(Clone, Copy)]
+pub(crate) struct Query {
+    pub(crate) name: &'static str,
+    pub(crate) kind: QueryKind,
+    pub(crate) description: &'static str,
+}
+
+/// The type of a query parameter.
+#[derive(Clone, Copy)]
+pub(crate) enum QueryKind {
+    Flag { default: bool },
+    Integer,
+    Text,
+    OneOf(&'static [&'static str]),
+}
+
+impl Query {
+    pub(crate) const fn new(name: &'static str, kind: QueryKind, description: &'static str) -> Self {
+        Self { name, kind, description }
+    }
+
+    /// A boolean that is false by default.
+    pub(crate) const fn flag(name: &'static str, description: &'static str) -> Self {
+        Self::new(name, QueryKind::Flag { default: false }, description)
+    }
+}
+
+/// An `async fn(&Rest, &Request, &A) -> Answer<R>`. The trait names the future, which borrows the arguments.
+pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
+    type Future: Future<Output = Answer<R>> + Send + 'a;
+
+    fn run(self, rest: &'a Rest, req: &'a Request, target: &'a A) -> Self::Future;
+}
+
+impl<'a, A: 'static, R, F, Fut> HandlerFn<'a, A, R> for F
+where
+    F: Fn(&'a Rest, &'a Request, &'a A) -> Fut + Copy + Send + Sync + 'static,
+    Fut: Future<Output = Answer<R>> + Send + 'a,
+{
+    type Future = Fut;
+
+    fn run(self, rest: &'a Rest, req: &'a Request, target: &'a A) -> Fut {
+        self(rest, req, target)
+    }
+}
+
+impl Route {
+    /// A route that extracts `A` from the request and calls `handler`. `R` gives the response schema.
+    pub(crate) fn new<A: Extract, R: Reply>(
+        method: Option<Method>,
+        pattern: impl AsRef<str>,
+        permission: Permission,
+        handler: impl for<'a> HandlerFn<'a, A, R>,
+    ) -> Self {
+        let handler: Handler = Box::new(move |rest, req| {
+            Box::pin(async move {
+                let target = A::extract(rest, req).await?;
+                let reply = handler.run(rest, req, &target).await?;
+                reply.into_response()
+            })
+        });
+        let schema = RouteSchema { responses: R::responses(), ..RouteSchema::default() };
+        Self { method, pattern: Pattern::parse(pattern.as_ref()), permission, handler, schema }
+    }
+
+    /// A route that always fails: with the error of extracting `A` if there is one, otherwise with `error`.
+    pub(crate) fn refuse<A: Extract>(
+        method: Option<Method>,
+        pattern: impl AsRef<str>,
+        permission: Permission,
+        error: RestError,
+    ) -> Self {
+        let handler: Handler = Box::new(move |rest, req| {
+            let error = error.clone();
+            Box::pin(async move { A::extract(rest, req).await.and(Err(error)) })
+        });
+        let schema = RouteSchema { responses: Refused::responses(), ..RouteSchema::default() };
+        Self { method, pattern: Pattern::parse(pattern.as_ref()), permission, handler, schema }
+    }
+
+    /// Answers 405 to the remaining methods of a path, after extracting `A`.
+    pub(crate) fn other_methods<A: Extract>(pattern: impl AsRef<str>, permission: Permission) -> Self {
+        Self::refuse::<A>(ANY, pattern, permission, RestError::wrong_method())
+    }
+
+    /// Answers 501, after extracting `A`.
+    pub(crate) fn unsupported<A: Extract>(
+        method: Option<Method>,
+        pattern: impl AsRef<str>,
+        permission: Permission,
+        feature: &str,
+    ) -> Self {
+        Self::refuse::<A>(method, pattern, permission, RestError::not_implemented(feature))
+    }
+
+    /// Lists the route in the OpenAPI document.
+    pub(crate) fn doc(mut self, summary: impl Into<String>) -> Self {
+        self.schema.summary = Some(summary.into());
+        self
+    }
+
+    /// Declares query parameters that the handler reads.
+    pub(crate) fn query(mut self, parameters: &[Query]) -> Self {
+        self.schema.query.extend(parameters);
+        self
+    }
+
+    /// Declares a required request body.
+    pub(crate) fn body<T: JsonSchema>(self) -> Self {
+        self.body_schema(SchemaGenerator::subschema_for::<T>, true)
+    }
+
+    /// Declares a request body that may be left out.
+    pub(crate) fn optional_body<T: JsonSchema>(self) -> Self {
+        self.body_schema(SchemaGenerator::subschema_for::<T>, false)
+    }
+
+    pub(crate) fn body_schema(mut self, schema: SchemaFn, required: bool) -> Self {
+        self.schema.body = Some(RequestBody { schema, required });
+        self
+    }
+
+    /// Sets the response schema of a handler that serves several types.
+    pub(crate) fn response_schema(mut self, schema: SchemaFn) -> Self {
+        for content in self.schema.responses.iter_mut().filter_map(|response| response.content.as_mut()) {
+            content.1 = schema;
+        }
+        self
+    }
+
+    /// Whether the route can succeed.
+    pub(crate) fn is_served(&self) -> bool {
+        !self.schema.responses.is_empty()
+    }
+}

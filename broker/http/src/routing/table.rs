@@ -1,0 +1,60 @@
+//! The route table. The first route that matches a request serves it.
+//!
+//! The table is an ordered list and not a tree because Pulsar's paths overlap. For example,
+//! `GET …/{namespace}/partitioned` lists topics, while `PUT` on that path creates a topic named `partitioned`.
+
+use super::route::Route;
+use crate::resources::{
+    backlog_quotas, bookies, broker_stats, brokers, bundles, clusters, disabled, lookup, messages,
+    namespaces, offload, partitions, permissions, policies, properties, schemas, server, subscriptions,
+    tenants, topic_stats, topics,
+};
+use axum::http::Method;
+use std::sync::LazyLock;
+
+/// All routes, in the order in which they are tried.
+pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    let groups = [
+        server::routes(),
+        disabled::routes(),
+        lookup::routes(),
+        clusters::routes(),
+        brokers::routes(),
+        broker_stats::routes(),
+        bookies::routes(),
+        tenants::routes(),
+        namespaces::routes(),
+        permissions::routes(),
+        properties::routes(),
+        backlog_quotas::routes(),
+        policies::routes(),
+        // After the other namespace routes, because `{bundle}` matches any segment.
+        bundles::routes(),
+        namespaces::unknown_paths(),
+        schemas::routes(),
+        // Before `topics`, so that `partitioned` is not read as a topic name.
+        partitions::routes(),
+        topics::routes(),
+        topic_stats::routes(),
+        messages::routes(),
+        offload::routes(),
+        subscriptions::routes(),
+        topics::unknown_paths(),
+    ];
+    groups.into_iter().flatten().collect()
+});
+
+/// The methods that a route can serve. `HEAD` and `OPTIONS` are handled by dispatch.
+pub(crate) const METHODS: [Method; 4] = [Method::GET, Method::PUT, Method::POST, Method::DELETE];
+
+/// The first route that matches.
+pub(crate) fn find(method: &Method, path: &[String]) -> Option<&'static Route> {
+    ROUTES
+        .iter()
+        .find(|route| route.method.as_ref().is_none_or(|own| own == method) && route.pattern.matches(path))
+}
+
+/// The methods that can succeed on a path.
+pub(crate) fn served_methods(path: &[String]) -> Vec<Method> {
+    METHODS.into_iter().filter(|method| find(method, path).is_some_and(Route::is_served)).collect()
+}

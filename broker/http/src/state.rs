@@ -1,0 +1,23 @@
+//! What a handler works with.
+
+use crate::api::BrokerApi;
+use geminga_broker_core::namespace::Namespaces;
+use geminga_broker_core::schema::SchemaRegistry;
+use geminga_common::clock::Clock;
+use geminga_common::connections::PortLimiters;
+use std::sync::Arc;
+
+/// Access to the broker for one request. It exists only after the request has been authorized.
+#[derive(Clone)]
+pub(crate) struct Rest {
+    pub(crate) namespaces: Namespaces,
+    pub(crate) schemas: SchemaRegistry,
+    pub(crate) broker: Arc<dyn BrokerApi>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Shown by `/admin/v2/brokers/version` and `pulsar_version_info`.
+    pub(crate) version: Arc<str>,
+    /// Shown by `/admin/v2/brokers/internal-configuration`.
+    pub(crate) metadata_url: Arc<str>,
+    /// For the connection metrics.
+    pub(crate) limiters: PortLimiters,
+}

@@ -1,0 +1,177 @@
+//! Properties of the route table as a whole, and of the OpenAPI document that is generated from it.
+
+use super::fake::server;
+use crate::routing::openapi;
+use crate::routing::pattern::Segment;
+use crate::routing::route::Route;
+use crate::routing::table::{self, METHODS, ROUTES};
+use axum::http::Method;
+use geminga_broker_core::auth::{Permission, PolicyOperation};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// Replaces the parameters of a path template with the names of existing resources, or with `1`.
+fn fill(template: &str) -> Vec<String> {
+    let segments = template.split('/').filter(|segment| !segment.is_empty());
+    let value = |segment: &str| match segment {
+        "{cluster}" => "c1".to_owned(),
+        "{broker}" => "h:8080".to_owned(),
+        "{domain}" => "persistent".to_owned(),
+        "{tenant}" => "public".to_owned(),
+        "{namespace}" => "default".to_owned(),
+        other => other.split_once('{').map_or_else(|| other.to_owned(), |(prefix, _)| format!("{prefix}1")),
+    };
+    segments.map(value).collect()
+}
+
+fn is_reached(route: &Route, template: &str) -> bool {
+    let methods = route.method.clone().map_or_else(|| [&METHODS[..], &[Method::PATCH]].concat(), |m| vec![m]);
+    let extra_max = if route.pattern.open_ended { 3 } else { 0 };
+    (0..=extra_max).any(|extra| {
+        let path = [fill(template), vec!["1".to_owned(); extra]].concat();
+        methods
+            .iter()
+            .any(|method| table::find(method, &path).is_some_and(|found| std::ptr::eq(found, route)))
+    })
+}
+
+#[test]
+fn no_route_is_shadowed_by_an_earlier_one() {
+    for route in ROUTES.iter() {
+        for template in route.pattern.templates() {
+            assert!(is_reached(route, &template), "{:?} {template} is unreachable", route.method);
+        }
+    }
+}
+
+#[test]
+fn every_route_has_a_permission_whose_resource_is_in_its_path() {
+    for route in ROUTES.iter() {
+        let needed: &[&str] = match route.permission {
+            Permission::Public | Permission::Authenticated | Permission::SuperUser => &[],
+            Permission::TenantAdmin => &["tenant"],
+            Permission::Namespace(_) | Permission::NamespacePolicy(_) => &["tenant", "namespace"],
+            Permission::Topic(_) | Permission::TopicPolicy(_) => &["tenant", "namespace", "topic"],
+        };
+        for name in needed {
+            assert!(route.pattern.index_of(name).is_some(), "{} has no {name}", route.pattern);
+        }
+    }
+}
+
+#[test]
+fn only_the_listed_routes_skip_a_role_check_and_writes_need_write_access() {
+    let served = || ROUTES.iter().filter(|route| route.is_served());
+    let with = |permission| -> Vec<String> {
+        served().filter(|route| route.permission == permission).map(|r| r.pattern.to_string()).collect()
+    };
+    assert_eq!(
+        with(Permission::Public),
+        ["/metrics/", "/status.html", "/openapi.json", "/admin/v2/brokers/ready"]
+    );
+    assert_eq!(with(Permission::Authenticated), ["/admin/v2/clusters", "/admin/v2/brokers/version"]);
+    for route in served() {
+        assert!(route.method.is_some() && !route.pattern.open_ended, "{} is too broad", route.pattern);
+        if let Permission::NamespacePolicy(access) | Permission::TopicPolicy(access) = route.permission {
+            let reads = matches!(access, PolicyOperation::Read(_));
+            assert_eq!(reads, route.method == Some(Method::GET), "{:?} {}", route.method, route.pattern);
+        }
+    }
+}
+
+#[test]
+fn served_routes_are_documented_except_the_setters_of_unenforced_policies() {
+    for route in ROUTES.iter() {
+        let is_policy =
+            |s: &Segment| matches!(s, Segment::OneOf { name: Some(name), .. } if name == "policy");
+        if !(route.pattern.segments.iter().any(is_policy) && route.schema.body.is_some()) {
+            assert_eq!(
+                route.schema.summary.is_some(),
+                route.is_served(),
+                "{:?} {}",
+                route.method,
+                route.pattern
+            );
+        }
+    }
+}
+
+fn operations(document: &Value) -> Vec<(&String, &String, &Value)> {
+    let paths = document["paths"].as_object().unwrap().iter();
+    paths
+        .flat_map(|(path, item)| item.as_object().unwrap().iter().map(move |(m, op)| (m, path, op)))
+        .collect()
+}
+
+#[test]
+fn openapi_is_consistent() {
+    let document = openapi::document("1");
+    let mut ids = BTreeSet::new();
+    for (method, path, operation) in operations(&document) {
+        assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{method} {path}: duplicate id");
+        assert!(operation["x-permission"]["kind"].is_string(), "{method} {path}");
+        let in_template: Vec<&str> = path.split(['{', '}']).skip(1).step_by(2).collect();
+        let parameters = operation["parameters"].as_array().unwrap().iter();
+        let declared = parameters.filter(|p| p["in"] == "path").map(|p| p["name"].as_str().unwrap());
+        assert_eq!(declared.collect::<Vec<_>>(), in_template, "{method} {path}");
+    }
+    for reference in document.to_string().split(r##""$ref":"#"##).skip(1) {
+        let pointer = reference.split('"').next().unwrap();
+        assert!(document.pointer(pointer).is_some(), "{pointer} is not defined");
+    }
+    for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
+        assert!(schema.get("type").or(schema.get("oneOf")).is_some(), "{name} has no type");
+    }
+}
+
+#[test]
+fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
+    let document = openapi::document("1");
+    let (paths, schemas) = (&document["paths"], &document["components"]["schemas"]);
+    let topic =
+        |suffix: &str| &paths[format!("/admin/v2/persistent/{{tenant}}/{{namespace}}/{{topic}}/{suffix}")];
+    let set = &topic("retention")["post"];
+    assert_eq!(set["x-permission"], json!({ "kind": "topic_policy", "action": { "write": "retention" } }));
+    let body = &set["requestBody"]["content"]["application/json"]["schema"];
+    assert_eq!(body["properties"]["retentionSizeInMB"]["type"], "integer");
+    let stats = &topic("stats")["get"]["responses"]["200"]["content"]["application/json"]["schema"];
+    assert_eq!(stats["$ref"], "#/components/schemas/TopicStats");
+    assert_eq!(schemas["TopicStats"]["properties"]["msgRateIn"]["type"], "number");
+    assert!(topic("compaction")["get"].is_object() && topic("compaction")["put"].is_null());
+    assert!(topic("dispatchRate")["get"].is_object() && topic("dispatchRate")["post"].is_null());
+    assert!(topic("backlog").is_null());
+}
+
+/// Also runs every handler with its own pattern, which fails if it reads a parameter that is not there.
+#[tokio::test]
+async fn documented_operations_answer_with_a_documented_status_or_a_client_error() {
+    let s = server().await;
+    let document = openapi::document("1");
+    let mut all = operations(&document);
+    // Deletions come last, longest path first, so that the other requests find their resources.
+    all.sort_by_key(|(method, path, _)| (*method == "delete").then_some(std::cmp::Reverse(path.len())));
+    s.table(&[("PUT", "/persistent/public/default/1", "", 204, "=")]).await;
+    for (method, template, operation) in all {
+        let path = format!("/{}", fill(template).join("/"));
+        let (status, _, body) = s.ask(&method.to_uppercase(), &path, "", "").await;
+        // These need a cluster or an object store, which the fake broker lacks.
+        let needs_more = status == 501 && (path.ends_with("/repair") || path.ends_with("/offload"));
+        let documented = operation["responses"][status.to_string()].is_object();
+        assert!(documented || needs_more || (400..500).contains(&status), "{method} {path}: {status} {body}");
+    }
+    s.tasks.stop();
+}
+
+#[tokio::test]
+async fn a_topic_may_be_named_like_a_path_segment() {
+    let s = server().await;
+    let topic = "/persistent/public/default/partitioned";
+    s.table(&[
+        ("PUT", topic, "", 204, "="),
+        ("GET", topic, "", 200, "=[]"),
+        ("GET", &format!("{topic}/subscriptions"), "", 200, "=[]"),
+        ("DELETE", topic, "", 204, "="),
+    ])
+    .await;
+    s.tasks.stop();
+}

@@ -1,0 +1,67 @@
+//! Routes a command that arrives after the handshake to its handler.
+
+use crate::context::{Context, End};
+use crate::{consume, lookup, produce, respond, schemas};
+use geminga_common::ids::RequestId;
+use geminga_proto::pulsar::base_command::Type;
+use geminga_proto::pulsar::{BaseCommand, ServerError};
+
+pub(crate) fn handle(cx: &Context, kind: Type, c: BaseCommand) -> Result<(), End> {
+    match kind {
+        Type::Flow => consume::flow(cx, &*required(c.flow)?)?,
+        Type::Ack => consume::ack(cx, *required(c.ack)?),
+        Type::Producer => produce::producer(cx, *required(c.producer)?),
+        Type::CloseProducer => produce::close(cx, &*required(c.close_producer)?),
+        Type::Subscribe => consume::subscribe(cx, *required(c.subscribe)?),
+        Type::CloseConsumer => consume::close(cx, &*required(c.close_consumer)?),
+        Type::Unsubscribe => consume::unsubscribe(cx, &*required(c.unsubscribe)?),
+        Type::RedeliverUnacknowledgedMessages => {
+            consume::redeliver(cx, *required(c.redeliver_unacknowledged_messages)?);
+        }
+        Type::Seek => consume::seek(cx, *required(c.seek)?),
+        Type::GetLastMessageId => consume::last_message_id(cx, &*required(c.get_last_message_id)?),
+        Type::ConsumerStats => consume::stats(cx, &*required(c.consumer_stats)?),
+        Type::PartitionedMetadata => lookup::partitions(cx, *required(c.partition_metadata)?),
+        Type::Lookup => lookup::lookup(cx, *required(c.lookup_topic)?),
+        Type::GetTopicsOfNamespace => lookup::topics(cx, *required(c.get_topics_of_namespace)?),
+        Type::GetSchema => schemas::get(cx, *required(c.get_schema)?),
+        Type::GetOrCreateSchema => schemas::get_or_create(cx, *required(c.get_or_create_schema)?),
+        Type::AuthResponse => {} // the broker sends no challenge
+        other => unsupported(cx, other, &c),
+    }
+    Ok(())
+}
+
+/// Every command with a request id gets an answer, even if the feature is not supported.
+fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
+    let transaction = [
+        c.new_txn.as_ref().map(|m| m.request_id),
+        c.add_partition_to_txn.as_ref().map(|m| m.request_id),
+        c.add_subscription_to_txn.as_ref().map(|m| m.request_id),
+        c.end_txn.as_ref().map(|m| m.request_id),
+        c.tc_client_connect_request.as_ref().map(|m| m.request_id),
+        c.end_txn_on_partition.as_ref().map(|m| m.request_id),
+        c.end_txn_on_subscription.as_ref().map(|m| m.request_id),
+    ];
+    if let Some(watch) = &c.watch_topic_list {
+        // The feature flag says so too; clients fall back to polling.
+        let request = RequestId(watch.request_id);
+        let text = "topic watchers are not supported by this broker";
+        return respond::error(&cx.peer, request, ServerError::NotAllowedError, text);
+    }
+    match transaction.into_iter().flatten().next() {
+        Some(request) => respond::error(
+            &cx.peer,
+            RequestId(request),
+            ServerError::NotAllowedError,
+            "transactions are not enabled on this broker",
+        ),
+        // Only brokers send the remaining commands, and they have no request id.
+        None => tracing::debug!(?kind, "ignoring a command that only brokers send"),
+    }
+}
+
+/// A command must have the body that its type announces.
+fn required<T>(body: Option<T>) -> Result<T, End> {
+    body.ok_or(End::Violation("the command's body is missing"))
+}

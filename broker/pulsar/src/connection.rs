@@ -1,0 +1,301 @@
+//! One connection: a reader task that splits, decodes and routes frames, and a writer task that drains the outbox.
+//!
+//! Before CONNECT only PING is answered; any other command ends the connection, as does a second CONNECT. Frames are
+//! limited to 32 KiB before CONNECT and to the largest message plus 10 KiB after it. A client that has not connected
+//! costs at most 64 KiB, and must connect within the handshake timeout.
+//!
+//! The reader handles all frames from one read before it waits again.
+
+use crate::client_library::ClientLibrary;
+use crate::context::{Context, End};
+use crate::keepalive::{Keepalive, Verdict};
+use crate::outbox::UNREAD_MAX;
+use crate::partial_frames::{PartialFrame, PartialFrameBudget};
+use crate::peer::{Handshake, Peer};
+use crate::read_ahead::{CHUNK_MIN, ReadAhead};
+use crate::send::SendBuffer;
+use crate::{commands, respond, writer};
+use bytes::buf::Limit;
+use bytes::{BufMut, BytesMut};
+use futures::future::OptionFuture;
+use geminga_broker_core::auth::Principal;
+use geminga_broker_core::{Core, SERVER_VERSION, Session};
+use geminga_common::lane::Lane;
+use geminga_common::log_limit::LogLimiter;
+use geminga_common::tasks::OnFailure;
+use geminga_proto::decode::{DecodeError, decode_command, decode_connect, peek_type};
+use geminga_proto::encode;
+use geminga_proto::frame::{self, Frame, FrameLimits};
+use geminga_proto::pulsar::base_command::Type;
+use geminga_proto::pulsar::{self as wire};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedReadHalf;
+use tokio_util::sync::CancellationToken;
+
+/// The newest protocol version that the broker speaks.
+const PROTOCOL_VERSION: i32 = 21;
+/// The bytes by which a frame may exceed the largest message.
+const FRAME_SLACK: usize = 10 * 1024;
+/// The largest frame before CONNECT.
+const HANDSHAKE_FRAME_MAX: usize = 32 * 1024;
+/// The most bytes of PONG frames that may be queued before CONNECT.
+const HANDSHAKE_OUTBOX_MAX: usize = 8 * 1024;
+
+/// The state that all connections of a listener share.
+pub(crate) struct Shared {
+    core: Arc<Core>,
+    catch_up: Lane,
+    partial_frames: Arc<PartialFrameBudget>,
+    violation_log: LogLimiter,
+    too_slow_log: LogLimiter,
+}
+
+impl Shared {
+    pub(crate) fn new(core: Arc<Core>, catch_up: Lane) -> Self {
+        let partial_frames = PartialFrameBudget::new(core.config().publish_budget.0);
+        Self {
+            core,
+            catch_up,
+            partial_frames,
+            violation_log: LogLimiter::default(),
+            too_slow_log: LogLimiter::default(),
+        }
+    }
+
+    fn log_end(&self, address: SocketAddr, end: &End) {
+        tracing::debug!(%address, %end, "connection ended");
+        let now = self.core.clock().mono();
+        if matches!(end, End::Frame(_) | End::Command(_) | End::Violation(_))
+            && let Some(suppressed) = self.violation_log.admit(now)
+        {
+            tracing::info!(
+                %address, reason = %end, suppressed,
+                "closed a connection for invalid data. Check that the client speaks the Pulsar protocol without TLS."
+            );
+        }
+        if matches!(end, End::TooSlow)
+            && let Some(suppressed) = self.too_slow_log.admit(now)
+        {
+            tracing::warn!(%address, suppressed, "closed a connection: {end}");
+        }
+    }
+}
+
+/// Serves one client until its socket is closed. When the reader has ended, the writer gets one keep-alive interval
+/// for the queued frames; without that limit, a client that does not read would keep the socket forever.
+pub(crate) async fn serve(shared: Arc<Shared>, socket: TcpStream, address: SocketAddr) {
+    let _works_without = socket.set_nodelay(true);
+    let (read_half, write_half) = socket.into_split();
+    let core = &shared.core;
+    let peer = Peer::new(core.next_id(), format!("/{address}"));
+    let (abort, (writer_alive, writer_ended)) =
+        (CancellationToken::new(), tokio::sync::oneshot::channel::<()>());
+    let (aborted, lane, writing_to) =
+        (abort.clone().cancelled_owned(), shared.catch_up.clone(), peer.clone());
+    let _abort_on_return = abort.drop_guard();
+    core.tasks().spawn(format!("writer {address}"), OnFailure::Log, async move {
+        let _writer_alive = writer_alive;
+        tokio::select! {
+            () = writer::drain(&writing_to, write_half, &lane) => {}
+            () = aborted => writing_to.outbox.close(),
+        }
+    });
+    let mut connection = Connection {
+        cx: Context {
+            core: core.clone(),
+            session: Session::new(core.clone(), Principal::Anonymous),
+            peer: peer.clone(),
+        },
+        buffer: BytesMut::with_capacity(CHUNK_MIN),
+        read_ahead: ReadAhead::new(),
+        partial_frame: PartialFrame::new(shared.partial_frames.clone()),
+        sends: SendBuffer::default(),
+    };
+    shared.log_end(address, &connection.run(read_half).await);
+    peer.detach();
+    let _closed_either_way = tokio::time::timeout(core.config().keep_alive_interval(), writer_ended).await;
+}
+
+/// The reader's state.
+struct Connection {
+    cx: Context,
+    sends: SendBuffer,
+    buffer: BytesMut,
+    read_ahead: ReadAhead,
+    partial_frame: PartialFrame,
+}
+
+impl Connection {
+    async fn run(&mut self, mut socket: OwnedReadHalf) -> End {
+        let Context { core, peer, .. } = self.cx.clone();
+        let mut ticks = tokio::time::interval(core.config().keep_alive_interval());
+        ticks.tick().await; // the first tick is immediate
+        let mut keepalive = Keepalive::default();
+        let mut handshake_timeout = std::pin::pin!(tokio::time::sleep(core.config().handshake_timeout()));
+        loop {
+            let (length, now) = (frame::needed(&self.buffer), core.clock().mono());
+            let (pause, is_throttled) = peer.pause_left(now);
+            // Under a publish rate, one read must not bring in minutes' worth of messages.
+            let read_max = if is_throttled { CHUNK_MIN } else { usize::MAX };
+            let backlog = peer.outbox.wait_if_above(UNREAD_MAX);
+            let reading = pause.is_none() && backlog.is_none();
+            peer.set_held_back(pause.is_some());
+            let check_again = if reading {
+                let Ok(after) = self.partial_frame.check(self.buffer.len(), length, now) else {
+                    return End::TooSlow;
+                };
+                after
+            } else {
+                self.partial_frame.suspend();
+                None
+            };
+            let mut space = reserve(&mut self.read_ahead, &mut self.buffer, length, read_max);
+            tokio::select! {
+                biased;
+                () = peer.closing().cancelled() => return End::ClosedByBroker,
+                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => peer.mark_active(),
+                _ = OptionFuture::from(backlog), if !reading && pause.is_none() => {}
+                () = &mut handshake_timeout, if peer.handshake().is_none() => return End::NoConnect,
+                () = tokio::time::sleep(check_again.unwrap_or_default()), if check_again.is_some() => {}
+                read = socket.read_buf(&mut space), if reading => match read {
+                    Ok(0) => return End::ClosedByPeer,
+                    Ok(bytes) => {
+                        self.read_ahead.read(bytes);
+                        if let Err(end) = self.handle_read().await {
+                            return end;
+                        }
+                        if is_throttled {
+                            // Let the topic count these messages, so that its next pause applies to the next read.
+                            tokio::task::yield_now().await;
+                        }
+                    }
+                    Err(error) => return End::Io(error),
+                },
+                _ = ticks.tick() => match keepalive.check(peer.take_active(), peer.outbox.written(), reading) {
+                    Verdict::Alive => {}
+                    Verdict::Ping if peer.handshake().is_some() => peer.outbox.frame(encode::ping),
+                    Verdict::Ping | Verdict::Dead => return End::Silent,
+                },
+            }
+        }
+    }
+
+    async fn handle_read(&mut self) -> Result<(), End> {
+        self.cx.peer.mark_active();
+        self.cx.peer.set_held_back(true); // until the next read
+        let result = self.handle_frames().await;
+        // The sends before an invalid frame are still stored.
+        self.sends.flush(&self.cx).await;
+        result?;
+        if self.cx.peer.handshake().is_none() && self.cx.peer.outbox.queued() > HANDSHAKE_OUTBOX_MAX {
+            return Err(End::Violation("too many PINGs before CONNECT"));
+        }
+        Ok(())
+    }
+
+    async fn handle_frames(&mut self) -> Result<(), End> {
+        loop {
+            let is_connected = self.cx.peer.handshake().is_some();
+            let max_frame = if is_connected {
+                self.cx.core.config().max_message() + FRAME_SLACK
+            } else {
+                HANDSHAKE_FRAME_MAX
+            };
+            let Some(frame) = frame::next_frame(&mut self.buffer, FrameLimits { max_frame })? else {
+                return Ok(());
+            };
+            self.read_ahead.frame_taken(frame.command.len() + frame.rest.len() + 8);
+            self.partial_frame.release();
+            if is_connected && peek_type(&frame.command) == Some(Type::Send as i32) {
+                self.sends.add(&self.cx, &frame)?;
+                continue;
+            }
+            // Other commands, such as CLOSE_PRODUCER, must not overtake the sends before them.
+            self.sends.flush(&self.cx).await;
+            self.frame(frame)?;
+            let peer = &self.cx.peer;
+            if peer.has_too_many_requests() {
+                peer.closing()
+                    .run_until_cancelled(peer.requests_drained())
+                    .await
+                    .ok_or(End::ClosedByBroker)?;
+            }
+        }
+    }
+
+    fn frame(&mut self, frame: Frame) -> Result<(), End> {
+        if self.cx.peer.handshake().is_none() {
+            return self.before_connect(&frame.command);
+        }
+        let command = decode_command(frame.command)?;
+        let Ok(kind) = Type::try_from(command.r#type) else {
+            return Err(End::Violation("unknown command type"));
+        };
+        match kind {
+            Type::Ping => self.cx.peer.outbox.frame(encode::pong),
+            Type::Pong => {}
+            Type::Connect => return Err(End::Violation("second CONNECT")),
+            kind => commands::handle(&self.cx, kind, command)?,
+        }
+        Ok(())
+    }
+
+    /// Decodes only the commands that are allowed before CONNECT, so that a frame costs no more memory than its size.
+    fn before_connect(&mut self, command: &[u8]) -> Result<(), End> {
+        match peek_type(command).map(Type::try_from) {
+            Some(Ok(Type::Ping)) => self.cx.peer.outbox.frame(encode::pong),
+            Some(Ok(Type::Pong)) => {}
+            Some(Ok(Type::Connect)) => self.connect(decode_connect(command)?),
+            Some(Ok(_)) => return Err(End::Violation("command before CONNECT")),
+            Some(Err(_)) => return Err(End::Violation("unknown command type")),
+            None => return Err(End::Command(DecodeError::Missing("type"))),
+        }
+        Ok(())
+    }
+
+    fn connect(&mut self, connect: wire::CommandConnect) {
+        let protocol_version = connect.protocol_version().min(PROTOCOL_VERSION);
+        self.read_ahead.allow_large_chunks();
+        let supports_partial_producer =
+            connect.feature_flags.is_some_and(|flags| flags.supports_partial_producer());
+        let library = ClientLibrary::parse(&connect.client_version);
+        self.cx.peer.set_handshake(Handshake {
+            client_version: connect.client_version,
+            library,
+            protocol_version,
+            supports_partial_producer,
+        });
+        self.sends.announced_size_limit = self.cx.size_limit();
+        let max_message_size = self.sends.announced_size_limit as i32;
+        respond::command(&self.cx.peer, Type::Connected, |c| {
+            c.connected = Some(Box::new(wire::CommandConnected {
+                server_version: SERVER_VERSION.to_owned(),
+                protocol_version: Some(protocol_version),
+                max_message_size: Some(max_message_size),
+                feature_flags: Some(wire::FeatureFlags {
+                    supports_get_partitioned_metadata_without_auto_creation: Some(true),
+                    ..Default::default()
+                }),
+            }));
+        });
+    }
+}
+
+/// Reserves space for the next read of at most `at_once` bytes, for a frame of `needed` bytes.
+fn reserve<'a>(
+    ahead: &mut ReadAhead,
+    buffer: &'a mut BytesMut,
+    needed: usize,
+    at_once: usize,
+) -> Limit<&'a mut BytesMut> {
+    let have = buffer.len();
+    let plan = ahead.plan(have, needed, buffer.capacity(), at_once);
+    if let Some(room) = plan.room {
+        geminga_common::copies::note(have);
+        buffer.reserve(room);
+    }
+    buffer.limit(plan.limit)
+}

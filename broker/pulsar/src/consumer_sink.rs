@@ -1,0 +1,95 @@
+//! Turns the entries and events of a consumer into commands.
+
+use crate::peer::{ConsumerSlot, Peer};
+use crate::respond;
+use crate::write_scheduler::FULL_BYTES;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::topic::{ConsumerClosed, ConsumerSink, DeliveredEntry, DeliveryInfo, Wake};
+use geminga_common::ids::{ConsumerId, RequestId};
+use geminga_proto::encode::{self, MessageHeader};
+use geminga_proto::pulsar::base_command::Type;
+use geminga_proto::pulsar::{self as wire};
+use std::sync::Arc;
+
+pub(crate) struct PulsarConsumerSink {
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) id: ConsumerId,
+    /// The SUBSCRIBE command.
+    pub(crate) request: RequestId,
+    /// The topic's partition index, or -1.
+    pub(crate) partition: i32,
+}
+
+impl ConsumerSink for PulsarConsumerSink {
+    fn deliver(&self, info: DeliveryInfo, entries: &mut dyn Iterator<Item = DeliveredEntry<'_>>) {
+        let mut push = self.peer.outbox.push();
+        if info.catching_up {
+            push.mark_catching_up();
+        }
+        // Allocates only if a partly acknowledged batch is redelivered.
+        let mut ack_set = Vec::new();
+        for entry in entries {
+            ack_set.clear();
+            ack_set.extend(entry.ack_set.iter().map(|word| *word as i64));
+            let header = MessageHeader {
+                consumer_id: self.id.0,
+                ledger: entry.position.ledger.0,
+                entry: entry.position.entry.0,
+                partition: self.partition,
+                redelivery_count: entry.redelivery_count,
+                ack_set: &ack_set,
+                consumer_epoch: info.consumer_epoch,
+            };
+            push.frame_with_body(
+                |out| encode::message_header(&header, entry.payload.len(), out),
+                entry.payload,
+            );
+        }
+    }
+
+    fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool {
+        self.peer.outbox.is_writable_or_wait(bytes, wake)
+    }
+
+    fn is_full(&self, granted: bool) -> bool {
+        // Entries that are not queued must be read again, so a consumer that waited for its read gets more space.
+        self.peer.outbox.queued() >= if granted { 2 * FULL_BYTES } else { FULL_BYTES }
+    }
+
+    fn active_changed(&self, active: bool) {
+        if self.peer.handshake().is_none_or(|handshake| handshake.protocol_version < 12) {
+            return;
+        }
+        let change = wire::CommandActiveConsumerChange { consumer_id: self.id.0, is_active: Some(active) };
+        respond::command(&self.peer, Type::ActiveConsumerChange, |c| {
+            c.active_consumer_change = Some(Box::new(change))
+        });
+    }
+
+    fn end_of_topic(&self) {
+        if self.peer.library().accepts_end_of_topic() {
+            let end = wire::CommandReachedEndOfTopic { consumer_id: self.id.0 };
+            respond::command(&self.peer, Type::ReachedEndOfTopic, |c| {
+                c.reached_end_of_topic = Some(Box::new(end))
+            });
+        }
+    }
+
+    fn closed(&self, reason: ConsumerClosed) {
+        let mut slots = self.peer.slots();
+        // A client that seeks subscribes again by itself, and waits for the answer on this connection.
+        if reason != ConsumerClosed::OwnSeek && self.peer.ignores_close_commands() {
+            slots.consumers.remove(&self.id);
+            return self.peer.close();
+        }
+        if slots.is_consumer_pending(self.id, self.request) {
+            // CLOSE_CONSUMER would name a consumer that the client does not have yet, and leave its request open.
+            slots.consumers.remove(&self.id);
+            respond::refusal(&self.peer, self.request, &TopicError::NotReady);
+        } else if !matches!(slots.consumers.get(&self.id), Some(ConsumerSlot::Pending(_))) {
+            slots.consumers.remove(&self.id);
+            slots.resubscribing.insert(self.id);
+            respond::close_consumer(&self.peer, self.id);
+        }
+    }
+}

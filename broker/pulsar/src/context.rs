@@ -1,0 +1,77 @@
+//! What command handlers work with, and the reasons for which a connection ends.
+
+use crate::peer::Peer;
+use geminga_broker_core::{Core, Session, TopicError};
+use geminga_common::names::TopicName;
+use geminga_common::tasks::OnFailure;
+use geminga_proto::decode::DecodeError;
+use geminga_proto::frame::FrameError;
+use std::sync::Arc;
+
+/// One connection's access to the core and to its client. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) core: Arc<Core>,
+    pub(crate) session: Session,
+    pub(crate) peer: Arc<Peer>,
+}
+
+impl Context {
+    /// Handles a request beside the reader task, which must not wait for metadata or storage.
+    pub(crate) fn spawn<F>(&self, name: impl Into<String>, handler: impl FnOnce(Self) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.core.tasks().spawn(name.into(), OnFailure::Log, handler(self.clone()));
+    }
+
+    /// Like [`Self::spawn`], and counts the request against the connection's limit until it is answered.
+    pub(crate) fn spawn_counted<F>(&self, name: &'static str, handler: impl FnOnce(Self) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (request, work) = (self.peer.begin_request(), handler(self.clone()));
+        self.core.tasks().spawn(name, OnFailure::Log, async move {
+            work.await;
+            drop(request);
+        });
+    }
+
+    /// The largest message that clients may send now, in bytes.
+    pub(crate) fn size_limit(&self) -> usize {
+        self.core.size_limits().announced(self.core.clock().mono())
+    }
+}
+
+/// Why a connection ends.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum End {
+    #[error("closed by the client")]
+    ClosedByPeer,
+    #[error("closed by the broker")]
+    ClosedByBroker,
+    #[error("read failed: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("malformed frame: {0}")]
+    Frame(#[from] FrameError),
+    #[error("malformed command: {0}")]
+    Command(#[from] DecodeError),
+    /// A command that the connection's state does not allow.
+    #[error("protocol violation: {0}")]
+    Violation(&'static str),
+    #[error("no CONNECT in time")]
+    NoConnect,
+    #[error("no answer to PING")]
+    Silent,
+    #[error("a large message arrived at less than 64 KiB/s while the limit on partial frames was exceeded")]
+    TooSlow,
+}
+
+/// Converts the value of a protobuf enum field. An unknown value is refused instead of being read as the default.
+pub(crate) fn parse_enum<T: TryFrom<i32>>(number: i32, field: &str) -> Result<T, TopicError> {
+    T::try_from(number).map_err(|_| TopicError::NotAllowed(format!("{field} {number} is unknown")))
+}
+
+pub(crate) fn parse_topic(topic: &str) -> Result<TopicName, TopicError> {
+    TopicName::parse(topic).map_err(|error| TopicError::InvalidName(error.to_string()))
+}

@@ -1,0 +1,62 @@
+//! Pulsar's entry format: the bytes of a SEND frame from the magic number on.
+
+use base64::Engine as _;
+use bytes::Bytes;
+use geminga_bookie_client::entry::Kind;
+use geminga_broker_core::dispatch::ChunkRef;
+use geminga_broker_core::dispatch::hashing::sticky_hash;
+use geminga_broker_core::format::{EntryFormat, EntryInfo};
+use geminga_proto::metadata_view::MetadataView;
+use geminga_proto::payload::parse_payload;
+
+/// Parses entries that Pulsar clients have published.
+pub struct PulsarFormat;
+
+impl EntryFormat for PulsarFormat {
+    fn kind(&self) -> Kind {
+        Kind::Messages
+    }
+
+    fn inspect(&self, payload: &Bytes, hash_key: bool) -> Option<EntryInfo> {
+        let parts = parse_payload(payload.clone()).ok()?;
+        let view = MetadataView::parse(parts.metadata()).ok()?;
+        Some(EntryInfo {
+            batch_size: view.num_messages_in_batch.and_then(|count| u32::try_from(count).ok()).unwrap_or(0),
+            publish_ms: view.publish_time,
+            deliver_at_ms: view.deliver_at_time.and_then(|at| u64::try_from(at).ok()).filter(|at| *at > 0),
+            key_hash: if hash_key { key_hash(&view) } else { 0 },
+            chunk: chunk(&view),
+        })
+    }
+}
+
+/// Hashes the ordering key, else the partition key, else the producer name and sequence id. The metadata of a batch
+/// holds the key of its first message.
+fn key_hash(view: &MetadataView<'_>) -> u32 {
+    if let Some(key) = view.ordering_key {
+        return sticky_hash(key);
+    }
+    let Some(key) = view.partition_key else {
+        return sticky_hash(format!("{}-{}", view.producer_name, view.sequence_id).as_bytes());
+    };
+    // A key that is wrongly flagged as base64 is hashed as text.
+    let decoded =
+        view.partition_key_b64_encoded.then(|| base64::engine::general_purpose::STANDARD.decode(key).ok());
+    sticky_hash(decoded.flatten().as_deref().unwrap_or(key.as_bytes()))
+}
+
+fn chunk(view: &MetadataView<'_>) -> Option<ChunkRef> {
+    let total = view.num_chunks_from_msg.filter(|total| *total > 1)?;
+    Some(ChunkRef {
+        uuid_hash: fnv1a(view.uuid?.as_bytes()),
+        chunk_id: view.chunk_id?.max(0) as u32,
+        total: total as u32,
+    })
+}
+
+/// A collision only makes two chunked messages go to the same consumer.
+fn fnv1a(bytes: &[u8]) -> u64 {
+    bytes
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+}

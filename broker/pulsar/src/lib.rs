@@ -1,0 +1,44 @@
+//! The Pulsar binary protocol. Protobuf commands stay in this crate; the core sees only its own types.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `server` | the listener |
+//! | `connection` | the reader task of a connection: handshake, keep-alive, the read loop |
+//! | `keepalive`, `partial_frames`, `read_ahead` | pure decisions of that loop |
+//! | `commands`, `context` | routes a command to its handler |
+//! | `send`, `rejection` | SEND, and the answer to a rejected one |
+//! | `produce`, `consume`, `lookup`, `schemas` | the other handlers |
+//! | `producer_sink`, `consumer_sink` | the events of a topic as commands |
+//! | `respond`, `wire_error` | response frames and error codes |
+//! | `peer`, `client_library` | the state of a connection that topics and handlers share |
+//! | `outbox`, `write_scheduler`, `writer` | the outgoing queue, its fair use by consumers, and the writer task |
+//! | `format` | the metadata of stored entries |
+
+mod client_library;
+mod commands;
+mod connection;
+mod consume;
+mod consumer_sink;
+mod context;
+mod format;
+mod keepalive;
+mod lookup;
+mod outbox;
+mod partial_frames;
+mod peer;
+mod produce;
+mod producer_sink;
+mod read_ahead;
+mod rejection;
+mod respond;
+mod schemas;
+mod send;
+mod server;
+#[cfg(test)]
+mod tests;
+mod wire_error;
+mod write_scheduler;
+mod writer;
+
+pub use format::PulsarFormat;
+pub use server::serve;

@@ -1,0 +1,297 @@
+//! The bytes that wait to be written to one client. Any task may add frames; one writer task takes them.
+//!
+//! Small frames are encoded into one growing buffer. A payload of 4 KiB or more is queued as a slice, so that it
+//! reaches the socket without a copy. The queue has no limit of its own: consumers wait in the [`WriteScheduler`], and
+//! the connection stops reading requests while too many responses are unread.
+
+use crate::write_scheduler::{Reservation, WRITABLE_BYTES, WriteScheduler};
+use bytes::{Bytes, BytesMut};
+use geminga_broker_core::topic::{Wake, WriteGrant};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use tokio::sync::{Notify, oneshot};
+
+/// Payloads from this size on are queued as slices. Smaller ones are cheaper to copy than to write separately.
+const SLICE_MIN: usize = 4096;
+/// Above this many queued bytes, the connection is not read.
+pub(crate) const UNREAD_MAX: usize = 16 * 1024 * 1024;
+
+#[derive(Default)]
+struct Queue {
+    slices: VecDeque<Bytes>,
+    tail: BytesMut,
+    bytes: usize,
+    catching_up: bool,
+    /// The total number of bytes that the writer has taken.
+    taken: u64,
+    closed: bool,
+    /// Dropped, which wakes their receivers, when the writer takes the queue or the connection closes.
+    drain_waiters: Vec<oneshot::Sender<()>>,
+    scheduler: WriteScheduler<Wake>,
+}
+
+/// The contents of the queue, as the writer takes them.
+#[derive(Default)]
+pub(crate) struct Batch {
+    pub(crate) slices: VecDeque<Bytes>,
+    pub(crate) bytes: usize,
+    /// It contains entries of closed ledgers, so a consumer is behind.
+    pub(crate) catching_up: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Outbox {
+    queue: Mutex<Queue>,
+    filled: Notify,
+    /// A copy of `Queue::bytes` that can be read without the lock.
+    queued: AtomicUsize,
+    /// The total number of bytes that the socket has accepted.
+    pub(crate) written: Arc<AtomicU64>,
+}
+
+/// The locked queue, for adding several frames at once.
+pub(crate) struct Push<'a> {
+    queue: parking_lot::MutexGuard<'a, Queue>,
+    was_empty: bool,
+    outbox: &'a Outbox,
+}
+
+struct Grant {
+    outbox: Arc<Outbox>,
+    reservation: Reservation,
+}
+
+impl WriteGrant for Grant {
+    fn allows_read(&self) -> bool {
+        self.reservation.for_read
+    }
+
+    /// The request is considered when this grant is dropped.
+    fn request_read(&self, wake: Wake) {
+        self.outbox.queue.lock().scheduler.enqueue(Reservation { for_read: true, ..self.reservation }, wake);
+    }
+}
+
+impl Drop for Grant {
+    fn drop(&mut self) {
+        self.outbox.queue.lock().scheduler.release(self.reservation);
+        self.outbox.wake_consumers();
+    }
+}
+
+impl Outbox {
+    /// Locks the queue. Drop the result soon.
+    pub(crate) fn push(&self) -> Push<'_> {
+        let queue = self.queue.lock();
+        Push { was_empty: queue.bytes == 0, queue, outbox: self }
+    }
+
+    /// Queues one small frame.
+    pub(crate) fn frame(&self, encode: impl FnOnce(&mut BytesMut)) {
+        self.push().frame(encode);
+    }
+
+    /// Whether a consumer may queue more messages. If not, it waits for `bytes` of space and is woken with a grant.
+    pub(crate) fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool {
+        let mut queue = self.queue.lock();
+        let is_full = !queue.closed && (queue.bytes >= WRITABLE_BYTES || queue.scheduler.has_writers());
+        if is_full {
+            queue.scheduler.enqueue(Reservation { bytes, for_read: false }, wake());
+        }
+        !is_full
+    }
+
+    /// Wakes the consumers for which there is space. A callback may drop its grant at once and so re-enter; the outer
+    /// call then continues with the next consumer.
+    fn wake_consumers(self: &Arc<Self>) {
+        if !self.queue.lock().scheduler.begin_waking() {
+            return;
+        }
+        loop {
+            let next = {
+                let mut queue = self.queue.lock();
+                let (bytes, closed) = (queue.bytes, queue.closed);
+                queue.scheduler.next(bytes, closed)
+            };
+            let Some((reservation, wake)) = next else { return };
+            wake(Box::new(Grant { outbox: self.clone(), reservation }));
+        }
+    }
+
+    pub(crate) fn queued(&self) -> usize {
+        self.queued.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// The value that [`Self::written`] will have once everything queued so far is written.
+    pub(crate) fn end(&self) -> u64 {
+        let queue = self.queue.lock();
+        queue.taken + queue.bytes as u64
+    }
+
+    /// If more than `bytes` are queued, returns a future that ends when the writer takes them or the connection closes.
+    pub(crate) fn wait_if_above(&self, bytes: usize) -> Option<oneshot::Receiver<()>> {
+        let mut queue = self.queue.lock();
+        if queue.bytes <= bytes || queue.closed {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        queue.drain_waiters.push(sender);
+        Some(receiver)
+    }
+
+    /// Accepts no more frames. The writer ends after it has written those that are queued.
+    pub(crate) fn finish(self: &Arc<Self>) {
+        {
+            let mut queue = self.queue.lock();
+            queue.closed = true;
+            queue.drain_waiters.clear();
+        }
+        self.wake_consumers();
+        self.filled.notify_one();
+    }
+
+    /// Like [`Self::finish`], but discards the queued frames.
+    pub(crate) fn close(self: &Arc<Self>) {
+        {
+            let mut queue = self.queue.lock();
+            queue.closed = true;
+            queue.slices.clear();
+            queue.tail = BytesMut::new();
+            queue.bytes = 0;
+            self.queued.store(0, Ordering::Relaxed);
+        }
+        self.finish();
+    }
+
+    /// Waits for frames and moves all of them into the empty `batch`. Returns `false` once the outbox is closed and empty.
+    pub(crate) async fn take(self: &Arc<Self>, batch: &mut Batch) -> bool {
+        let has_waiting_consumers = loop {
+            {
+                let mut queue = self.queue.lock();
+                if queue.bytes > 0 {
+                    std::mem::swap(&mut queue.slices, &mut batch.slices);
+                    if !queue.tail.is_empty() {
+                        batch.slices.push_back(queue.tail.split().freeze());
+                    }
+                    batch.bytes = std::mem::take(&mut queue.bytes);
+                    batch.catching_up = std::mem::take(&mut queue.catching_up);
+                    queue.taken += batch.bytes as u64;
+                    self.queued.store(0, Ordering::Relaxed);
+                    queue.drain_waiters.clear();
+                    break !queue.scheduler.is_empty();
+                }
+                if queue.closed {
+                    return false;
+                }
+            }
+            self.filled.notified().await;
+        };
+        if has_waiting_consumers {
+            self.wake_consumers();
+        }
+        true
+    }
+}
+
+impl Push<'_> {
+    /// Queues one small frame.
+    pub(crate) fn frame(&mut self, encode: impl FnOnce(&mut BytesMut)) {
+        if self.queue.closed {
+            return;
+        }
+        let before = self.queue.tail.len();
+        encode(&mut self.queue.tail);
+        self.queue.bytes += self.queue.tail.len() - before;
+    }
+
+    /// Notes that the queue contains entries of closed ledgers.
+    pub(crate) fn mark_catching_up(&mut self) {
+        self.queue.catching_up = true;
+    }
+
+    /// Queues a frame that consists of an encoded head and a stored payload.
+    pub(crate) fn frame_with_body(&mut self, encode_head: impl FnOnce(&mut BytesMut), body: &Bytes) {
+        if self.queue.closed {
+            return;
+        }
+        self.frame(encode_head);
+        if body.len() < SLICE_MIN {
+            geminga_common::copies::note(body.len());
+            self.queue.tail.extend_from_slice(body);
+        } else {
+            let head = self.queue.tail.split().freeze();
+            self.queue.slices.push_back(head);
+            self.queue.slices.push_back(body.clone());
+        }
+        self.queue.bytes += body.len();
+    }
+}
+
+impl Drop for Push<'_> {
+    fn drop(&mut self) {
+        self.outbox.queued.store(self.queue.bytes, Ordering::Relaxed);
+        if self.was_empty && self.queue.bytes > 0 {
+            self.outbox.filled.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::write_scheduler::FULL_BYTES;
+    use futures::FutureExt as _;
+
+    #[tokio::test]
+    async fn waiting_for_space_ends_when_the_writer_takes_the_queue_or_the_connection_closes() {
+        let outbox = Arc::<Outbox>::default();
+        assert!(outbox.wait_if_above(0).is_none());
+        outbox.frame(|out| out.extend_from_slice(&[0; 100]));
+        assert!(outbox.wait_if_above(100).is_none());
+        let mut waiting = outbox.wait_if_above(99).unwrap();
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(outbox.take(&mut Batch::default()).await);
+        assert!(waiting.now_or_never().is_some());
+        outbox.frame(|out| out.extend_from_slice(&[0; 100]));
+        let mut waiting = outbox.wait_if_above(99).unwrap();
+        assert!((&mut waiting).now_or_never().is_none());
+        outbox.finish();
+        assert!(waiting.now_or_never().is_some());
+    }
+
+    #[test]
+    fn waiting_consumers_are_woken_in_order_as_space_is_released() {
+        let outbox = Arc::<Outbox>::default();
+        outbox.frame(|out| out.resize(WRITABLE_BYTES, 0));
+        let (sender, grants) = std::sync::mpsc::sync_channel(3);
+        // Their topics have ended, so they drop their grants at once. Recursion would overflow the stack.
+        for _ in 0..100_000 {
+            assert!(!outbox.is_writable_or_wait(1, &|| Box::new(drop)));
+        }
+        let wake = || -> Wake {
+            let sender = sender.clone();
+            Box::new(move |grant| drop(sender.send(grant)))
+        };
+        for _ in 0..3 {
+            assert!(!outbox.is_writable_or_wait(FULL_BYTES, &wake));
+        }
+        assert!(outbox.take(&mut Batch::default()).now_or_never().unwrap());
+        let first = grants.try_recv().unwrap();
+        assert!(grants.try_recv().is_err(), "the space is reserved for the first");
+        drop(first);
+        let _second = grants.try_recv().unwrap();
+        assert!(grants.try_recv().is_err(), "the space is reserved for the second");
+        outbox.close();
+        grants.try_recv().unwrap();
+        assert!(
+            outbox.is_writable_or_wait(1, &|| Box::new(drop)),
+            "a closed connection makes no consumer wait"
+        );
+    }
+}

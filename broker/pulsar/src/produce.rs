@@ -1,0 +1,109 @@
+//! PRODUCER and CLOSE_PRODUCER.
+
+use crate::context::{Context, parse_enum, parse_topic};
+use crate::peer::ProducerSlot;
+use crate::producer_sink::PulsarProducerSink;
+use crate::{respond, schemas};
+use geminga_broker_core::topic::{AccessMode, ProducerSpec};
+use geminga_broker_core::{Reply, TopicError};
+use geminga_common::ids::{ProducerId, RequestId};
+use geminga_common::names::SubscriptionName;
+use geminga_proto::pulsar::{self as wire, ServerError};
+
+/// PRODUCER.
+pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
+    let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    {
+        let mut slots = cx.peer.slots();
+        if let Some(text) = slots.refuse_once.remove(&id) {
+            // The only error after which the Go and C++ clients fail their pending sends and keep the producer.
+            return respond::error(
+                &cx.peer,
+                request,
+                ServerError::ProducerBlockedQuotaExceededException,
+                text,
+            );
+        }
+        match slots.producers.get(&id) {
+            Some(ProducerSlot::Pending(_) | ProducerSlot::Waiting(_)) => {
+                let text = "a producer with this id is still being created on this connection";
+                return respond::error(&cx.peer, request, ServerError::ServiceNotReady, text);
+            }
+            Some(ProducerSlot::Ready(attached)) => {
+                let mut producer = attached.producer.clone();
+                producer.topic_epoch = None;
+                return respond::producer_success(&cx.peer, request, &producer);
+            }
+            Some(ProducerSlot::ClosedByBroker(_)) | None => {
+                slots.producers.insert(id, ProducerSlot::Pending(request));
+            }
+        }
+    }
+    cx.spawn(format!("producer {id} of {}", cx.peer.address), |cx| async move {
+        let Err(error) = create(&cx, command).await else { return };
+        let mut slots = cx.peer.slots();
+        // Otherwise the client has closed it in the meantime, and this request was answered then.
+        if slots.is_producer_pending(id, request) {
+            slots.producers.remove(&id);
+            respond::refusal(&cx.peer, request, &error);
+        }
+    });
+}
+
+async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), TopicError> {
+    let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    let name = parse_topic(&command.topic)?;
+    let initial_subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
+    let sink = PulsarProducerSink::new(&cx.core, cx.peer.clone(), id, request);
+    let spec = ProducerSpec {
+        client: cx.peer.clone(),
+        sink: sink.clone(),
+        id: id.0,
+        name: command.producer_name.clone().unwrap_or_default(),
+        epoch: command.epoch(),
+        mode: match parse_enum(command.producer_access_mode.unwrap_or_default(), "access mode")? {
+            wire::ProducerAccessMode::Shared => AccessMode::Shared,
+            wire::ProducerAccessMode::Exclusive => AccessMode::Exclusive,
+            wire::ProducerAccessMode::WaitForExclusive => AccessMode::WaitForExclusive,
+            wire::ProducerAccessMode::ExclusiveWithFencing => AccessMode::ExclusiveWithFencing,
+        },
+        topic_epoch: command.topic_epoch,
+        metadata: command.metadata.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect(),
+        initial_subscription: initial_subscription
+            .map(SubscriptionName::parse)
+            .transpose()
+            .map_err(|error| TopicError::NotAllowed(error.to_string()))?,
+        encrypted: command.encrypted(),
+        supports_partial_producer: cx
+            .peer
+            .handshake()
+            .is_some_and(|handshake| handshake.supports_partial_producer),
+    };
+    let schema = command.schema.as_ref().map(|schema| schemas::from_wire(cx, schema));
+    sink.register(cx.session.producer(&name, spec, schema.as_ref()).await?);
+    Ok(())
+}
+
+/// CLOSE_PRODUCER. It is answered after the producer's last send, and succeeds for an unknown producer too.
+pub(crate) fn close(cx: &Context, command: &wire::CommandCloseProducer) {
+    let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
+    let slot = {
+        let mut slots = cx.peer.slots();
+        slots.refuse_once.remove(&id);
+        slots.producers.remove(&id)
+    };
+    match slot {
+        Some(ProducerSlot::Ready(attached) | ProducerSlot::Waiting(attached)) => {
+            let peer = cx.peer.clone();
+            attached
+                .producer
+                .close(Some(Reply::new(move |_closed_either_way| respond::success(&peer, request))));
+        }
+        Some(ProducerSlot::Pending(pending)) => {
+            let text = "the producer was closed before it was created";
+            respond::error(&cx.peer, pending, ServerError::ServiceNotReady, text);
+            respond::success(&cx.peer, request);
+        }
+        Some(ProducerSlot::ClosedByBroker(_)) | None => respond::success(&cx.peer, request),
+    }
+}

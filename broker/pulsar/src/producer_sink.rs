@@ -1,0 +1,133 @@
+//! Turns the events of a producer into commands.
+//!
+//! If the topic closes a producer whose PRODUCER command is not answered yet, the client gets an ERROR for that request
+//! and nothing else: CLOSE_PRODUCER would name a producer that it does not have, and leave the request open. A slot
+//! that the client has meanwhile reused for another producer is left alone.
+
+use crate::peer::{Attached, Peer, ProducerSlot, Slots};
+use crate::respond;
+use geminga_broker_core::session::Producer;
+use geminga_broker_core::topic::{ProducerSink, SequenceIds};
+use geminga_broker_core::{Core, TopicError};
+use geminga_common::clock::{Clock, Mono};
+use geminga_common::ids::{Position, ProducerId, RequestId};
+use geminga_proto::encode;
+use geminga_proto::pulsar::ServerError;
+use std::sync::{Arc, OnceLock};
+
+pub(crate) struct PulsarProducerSink {
+    peer: Arc<Peer>,
+    clock: Arc<dyn Clock>,
+    sink_id: u64,
+    id: ProducerId,
+    /// The PRODUCER command.
+    request: RequestId,
+    /// The topic epoch, if the producer was activated before [`Self::register`]. Used only under the slots' lock.
+    activated_early: OnceLock<Option<u64>>,
+}
+
+/// The state of this sink's producer on its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Unanswered,
+    Waiting,
+    Ready,
+    /// The client has closed it.
+    Gone,
+}
+
+impl PulsarProducerSink {
+    pub(crate) fn new(core: &Core, peer: Arc<Peer>, id: ProducerId, request: RequestId) -> Arc<Self> {
+        let (clock, sink_id) = (core.clock().clone(), core.next_id());
+        Arc::new(Self { peer, clock, sink_id, id, request, activated_early: OnceLock::new() })
+    }
+
+    fn state(&self, slots: &Slots) -> State {
+        match slots.producers.get(&self.id) {
+            Some(ProducerSlot::Pending(request)) if *request == self.request => State::Unanswered,
+            Some(ProducerSlot::Waiting(attached)) if attached.sink_id == self.sink_id => State::Waiting,
+            Some(ProducerSlot::Ready(attached)) if attached.sink_id == self.sink_id => State::Ready,
+            _ => State::Gone,
+        }
+    }
+
+    /// Puts the new producer into its slot and answers the client, unless it has been closed in the meantime.
+    pub(crate) fn register(&self, mut producer: Producer) {
+        let mut slots = self.peer.slots();
+        if self.state(&slots) != State::Unanswered {
+            drop(slots);
+            return producer.close(None);
+        }
+        if let Some(topic_epoch) = self.activated_early.get() {
+            (producer.is_waiting, producer.topic_epoch) = (false, *topic_epoch);
+        }
+        self.answer(&mut slots, producer);
+    }
+
+    fn answer(&self, slots: &mut Slots, producer: Producer) {
+        respond::producer_success(&self.peer, self.request, &producer);
+        let slot = if producer.is_waiting { ProducerSlot::Waiting } else { ProducerSlot::Ready };
+        slots.producers.insert(self.id, slot(Attached { sink_id: self.sink_id, producer }));
+    }
+}
+
+impl ProducerSink for PulsarProducerSink {
+    fn receipts(&self, first: Position, sends: &[SequenceIds]) {
+        let mut push = self.peer.outbox.push();
+        for (ids, entry) in sends.iter().zip(first.entry.0..) {
+            push.frame(|out| {
+                encode::send_receipt(self.id.0, ids.first, ids.highest, first.ledger.0, entry, out)
+            });
+        }
+    }
+
+    fn failed(&self, sends: &[SequenceIds], reason: &str) {
+        for ids in sends {
+            // For a batch, clients expect the higher of the two ids.
+            let sequence_id = ids.first.max(ids.highest.unwrap_or(0));
+            respond::send_error(&self.peer, self.id, sequence_id, ServerError::PersistenceError, reason);
+        }
+    }
+
+    fn throttle(&self, until: Mono) {
+        self.peer.pause_reading(until);
+    }
+
+    fn activated(&self, topic_epoch: Option<u64>) {
+        let mut slots = self.peer.slots();
+        match slots.producers.get(&self.id) {
+            Some(ProducerSlot::Waiting(attached)) if attached.sink_id == self.sink_id => {
+                let mut producer = attached.producer.clone();
+                (producer.is_waiting, producer.topic_epoch) = (false, topic_epoch);
+                self.answer(&mut slots, producer);
+            }
+            // If the client has closed the producer instead, its removal is already on the way to the topic.
+            _ => drop(self.activated_early.set(topic_epoch)),
+        }
+    }
+
+    fn closed(&self, reason: &TopicError) {
+        let is_fenced = *reason == TopicError::ProducerFenced;
+        let state = {
+            let mut slots = self.peer.slots();
+            let state = self.state(&slots);
+            match state {
+                State::Gone => return,
+                State::Waiting | State::Ready if !is_fenced => {
+                    slots.producers.insert(self.id, ProducerSlot::ClosedByBroker(self.clock.mono()))
+                }
+                _ => slots.producers.remove(&self.id),
+            };
+            state
+        };
+        match (state, is_fenced) {
+            (State::Unanswered, _) | (State::Waiting, true) => {
+                respond::refusal(&self.peer, self.request, reason)
+            }
+            // As on Pulsar, a fenced producer is not notified. Its next SEND ends the connection.
+            (_, true) => {}
+            (_, false) if self.peer.ignores_close_commands() => self.peer.close(),
+            (_, false) => respond::close_producer(&self.peer, self.id),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The response to a send that is rejected before it reaches storage.
+//!
+//! No SEND_ERROR code means the same to all clients, so the answer depends on the client library. The goals are the same for
+//! each: a send that can never be stored fails in the application, and a send that the client repeats is not overtaken by later
+//! ones. `docs/client-behaviour.md` has the table.
+
+use crate::client_library::ClientLibrary;
+use crate::peer::Peer;
+use crate::respond;
+use geminga_broker_core::topic::Rejection;
+use geminga_common::ids::ProducerId;
+use geminga_proto::pulsar::ServerError;
+use std::sync::Arc;
+
+/// Why a send is rejected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reason {
+    /// The checksum does not match. The client's own copy may be intact.
+    Checksum,
+    /// The frame or the metadata cannot be parsed.
+    Malformed,
+    /// The send uses a feature that is not available.
+    NotAllowed,
+    /// The message is larger than a bookie accepts.
+    TooLarge {
+        /// The limit was lowered after this connection was opened.
+        stale_limit: bool,
+    },
+}
+
+/// The answer to a rejected send.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Response {
+    /// SEND_ERROR. The producer continues with its next send.
+    Error(ServerError),
+    /// SEND_ERROR, then the producer is closed, so that it repeats this send and the later ones in order.
+    ErrorAndClose(ServerError),
+    /// The producer is closed and its next PRODUCER command is refused, which fails all its pending sends.
+    FailPending,
+    /// The connection is closed, so that the client learns the current size limit when it reconnects.
+    Disconnect,
+}
+
+fn response(reason: Reason, library: ClientLibrary) -> Response {
+    use ClientLibrary::{Cpp, Go, Java, Other};
+    match (reason, library) {
+        (Reason::Checksum, Java | Go(_)) => Response::ErrorAndClose(ServerError::ChecksumError),
+        (Reason::Checksum, Cpp(_) | Other) => Response::Error(ServerError::ChecksumError),
+        (Reason::TooLarge { stale_limit: true }, Go(_) | Cpp(_)) => Response::Disconnect,
+        // After NotAllowedError, Go ignores the producer permanently and C++ repeats the send forever.
+        (_, Go(_) | Cpp(_)) => Response::FailPending,
+        (Reason::Malformed, Other) => Response::Error(ServerError::MetadataError),
+        (_, Java | Other) => Response::Error(ServerError::NotAllowedError),
+    }
+}
+
+/// The rejection of a send. For a batch, `sequence_id` is the highest id in it.
+pub(crate) fn reject(
+    peer: Arc<Peer>,
+    id: ProducerId,
+    sequence_id: u64,
+    reason: Reason,
+    text: String,
+) -> Rejection {
+    let response = response(reason, peer.library());
+    let answer = move || match response {
+        Response::Error(code) | Response::ErrorAndClose(code) => {
+            respond::send_error(&peer, id, sequence_id, code, text);
+        }
+        Response::FailPending => drop(peer.slots().refuse_once.insert(id, text)),
+        Response::Disconnect => peer.close(),
+    };
+    Rejection { closes_producer: !matches!(response, Response::Error(_)), respond: Box::new(answer) }
+}

@@ -1,0 +1,135 @@
+//! SEND, the hot path. The command is decoded by hand, the checksum is verified, and the payload goes to the topic as
+//! a slice of the read buffer. Nothing here waits for storage; the producer's sink sends the receipt.
+
+use crate::context::{Context, End};
+use crate::peer::ProducerSlot;
+use crate::rejection::{Reason, reject};
+use bytes::Bytes;
+use geminga_bookie_client::entry::Payload;
+use geminga_broker_core::session::Producer;
+use geminga_broker_core::topic::{NewEntry, Rejection, SequenceIds};
+use geminga_common::checksum::Crc32c;
+use geminga_common::ids::ProducerId;
+use geminga_proto::decode::{self, decode_send};
+use geminga_proto::frame::Frame;
+use geminga_proto::metadata_view::MetadataView;
+use geminga_proto::payload::{MessageParts, parse_payload};
+use std::time::Duration;
+
+/// The bytes of publish budget that a send takes in addition to its payload.
+const SEND_OVERHEAD: usize = 256;
+/// The length of the magic number and the checksum, which precede the checksummed bytes.
+const CHECKSUM_BLOCK: usize = 6;
+/// How long sends of a producer that the broker has closed are dropped, before they count as a protocol violation.
+const CLOSED_GRACE: Duration = Duration::from_secs(30);
+
+/// The sends from one read of the socket, grouped by producer so that each topic gets one message.
+#[derive(Default)]
+pub(crate) struct SendBuffer {
+    groups: Vec<Group>,
+    /// The message size limit that CONNECTED announced.
+    pub(crate) announced_size_limit: usize,
+}
+
+struct Group {
+    id: ProducerId,
+    producer: Producer,
+    entries: Vec<NewEntry>,
+    /// A rejected send ends the group.
+    rejection: Option<Rejection>,
+    bytes: usize,
+}
+
+impl SendBuffer {
+    pub(crate) fn add(&mut self, cx: &Context, frame: &Frame) -> Result<(), End> {
+        let send = decode_send(&frame.command).map_err(|_| End::Violation("malformed SEND"))?;
+        let id = ProducerId(send.producer_id);
+        let checked = match cx.core.size_limits().refusal(frame.rest.len()) {
+            Some(text) => {
+                Err((Reason::TooLarge { stale_limit: cx.size_limit() < self.announced_size_limit }, text))
+            }
+            None => check(&send, &frame.rest).map_err(|(reason, text)| (reason, text.to_owned())),
+        };
+        let Some(group) = self.group_of(cx, id)? else { return Ok(()) };
+        group.bytes += SEND_OVERHEAD;
+        match checked {
+            Ok(entry) => {
+                group.bytes += frame.rest.len();
+                group.entries.push(entry);
+            }
+            Err((reason, text)) => {
+                let sequence_id = send.sequence_id.max(send.highest_sequence_id.unwrap_or(0));
+                group.rejection = Some(reject(cx.peer.clone(), id, sequence_id, reason, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The group that takes a producer's next send; `None` while its sends are dropped.
+    fn group_of(&mut self, cx: &Context, id: ProducerId) -> Result<Option<&mut Group>, End> {
+        if let Some(at) = self.groups.iter().rposition(|group| group.id == id)
+            && self.groups[at].rejection.is_none()
+        {
+            return Ok(Some(&mut self.groups[at]));
+        }
+        let producer = match cx.peer.slots().producers.get(&id) {
+            Some(ProducerSlot::Ready(attached)) => attached.producer.clone(),
+            Some(ProducerSlot::ClosedByBroker(at)) if cx.core.clock().mono() < *at + CLOSED_GRACE => {
+                return Ok(None);
+            }
+            _ => return Err(End::Violation("SEND on a producer that is not ready")),
+        };
+        self.groups.push(Group { id, producer, entries: Vec::with_capacity(1), rejection: None, bytes: 0 });
+        Ok(self.groups.last_mut())
+    }
+
+    /// Passes the sends to their topics. Waiting for the publish budget here is the back-pressure on producers.
+    pub(crate) async fn flush(&mut self, cx: &Context) {
+        for group in self.groups.drain(..) {
+            let permit = cx.core.publish_budget().take(group.bytes as u64).await;
+            group.producer.publish(group.entries, group.rejection, permit);
+        }
+    }
+}
+
+/// Validates a SEND and returns the entry to store.
+fn check(send: &decode::Send, rest: &Bytes) -> Result<NewEntry, (Reason, &'static str)> {
+    let parts = parse_payload(rest.clone())
+        .map_err(|_| (Reason::Malformed, "the message's frame cannot be read; it was not stored"))?;
+    if parts.verify_checksum().is_err() {
+        return Err((Reason::Checksum, "the message fails its checksum; it was not stored"));
+    }
+    if parts.broker_entry().is_some() {
+        return Err((Reason::NotAllowed, "a client may not set broker entry metadata"));
+    }
+    let view = MetadataView::parse(parts.metadata())
+        .map_err(|_| (Reason::Malformed, "the message's metadata cannot be read; it was not stored"))?;
+    if send.txnid_least_bits.unwrap_or(0) != 0 || send.txnid_most_bits.unwrap_or(0) != 0 {
+        return Err((Reason::NotAllowed, "transactions are not enabled on this broker"));
+    }
+    if send.has_message_id {
+        return Err((Reason::NotAllowed, "only a shadow topic takes messages with an id of their own"));
+    }
+    // Consumers count by the entry's metadata, so permits must too; the number in the command may differ. A number that
+    // the payload cannot hold would take permits from all consumers of the subscription.
+    let messages = view.num_messages_in_batch.and_then(|count| u32::try_from(count).ok()).unwrap_or(1);
+    Ok(NewEntry {
+        ids: SequenceIds { first: send.sequence_id, highest: send.highest_sequence_id },
+        messages: messages.clamp(1, view.members_max(parts.payload().len())),
+        publish_ms: view.publish_time,
+        payload: with_checksum(&parts),
+        chunk: send.is_chunk,
+    })
+}
+
+/// Derives the entry's checksum from the producer's verified one, so that the payload is not read a second time.
+fn with_checksum(parts: &MessageParts) -> Payload {
+    let entry = parts.entry();
+    match (parts.checksum(), entry.split_at_checked(CHECKSUM_BLOCK)) {
+        (Some(checksum), Some((block, rest))) => {
+            let crc = || Crc32c::new().update(block).append(checksum, rest.len() as u32).value();
+            Payload::summed(entry.clone(), crc)
+        }
+        _ => entry.clone().into(),
+    }
+}

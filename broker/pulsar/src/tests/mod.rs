@@ -1,0 +1,86 @@
+//! Tests of connections and sinks on a core in memory, over real sockets.
+#![allow(clippy::disallowed_methods)] // real sockets, so real time
+
+mod backpressure;
+mod closing;
+mod floods;
+
+use crate::PulsarFormat;
+use crate::peer::Peer;
+use crate::writer::drain;
+use bytes::BytesMut;
+use geminga_broker_core::format::EntryFormats;
+use geminga_broker_core::testing::{TestCluster, TestCore};
+use geminga_broker_core::{Config, Core, Plugins};
+use geminga_common::connections::ConnectionLimiter;
+use geminga_common::lane::Lane;
+use geminga_proto::encode::encode_command;
+use geminga_proto::frame::{FrameLimits, next_frame};
+use geminga_proto::pulsar::BaseCommand;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::task::JoinHandle;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+async fn start(cluster: &TestCluster, config: Config) -> TestCore {
+    let plugins = Plugins { formats: EntryFormats(vec![Arc::new(PulsarFormat)]), ..Plugins::default() };
+    TestCore::new(Core::start(config, cluster.deps().await, plugins).await.unwrap())
+}
+
+async fn start_default() -> TestCore {
+    start(&TestCluster::new(1), Config::default()).await
+}
+
+fn listen(server: &TestCore) -> SocketAddr {
+    // Connections inherit this small buffer, so the kernel holds little of a flood.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(64 << 10).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = socket.listen(16).unwrap();
+    let address = listener.local_addr().unwrap();
+    let limiter = ConnectionLimiter::new("pulsar", usize::MAX);
+    tokio::spawn(crate::serve(server.core.clone(), listener, limiter, Lane::here()));
+    address
+}
+
+/// The client's end of a connection.
+struct TestClient {
+    socket: TcpStream,
+    buffer: BytesMut,
+}
+
+impl TestClient {
+    /// Starts the writer of a peer that has no reader, and returns the other end of its socket.
+    async fn of(peer: &Arc<Peer>) -> (Self, JoinHandle<()>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (ours, theirs) =
+            tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
+        let (peer, socket) = (peer.clone(), ours.unwrap().into_split().1);
+        let writer = tokio::spawn(async move { drain(&peer, socket, &Lane::here()).await });
+        (Self { socket: theirs.unwrap().0, buffer: BytesMut::new() }, writer)
+    }
+
+    /// The next command, or `None` when the connection has ended.
+    async fn next(&mut self) -> Option<BaseCommand> {
+        loop {
+            if let Some(frame) = next_frame(&mut self.buffer, FrameLimits::default()).unwrap() {
+                return Some(prost::Message::decode(frame.command).unwrap());
+            }
+            let read = tokio::time::timeout(TIMEOUT, self.socket.read_buf(&mut self.buffer));
+            if read.await.expect("an answer").unwrap() == 0 {
+                return None;
+            }
+        }
+    }
+
+    async fn request(&mut self, command: &BaseCommand) -> BaseCommand {
+        let mut out = BytesMut::new();
+        encode_command(command, &mut out);
+        self.socket.write_all(&out).await.unwrap();
+        self.next().await.expect("the connection stays open")
+    }
+}

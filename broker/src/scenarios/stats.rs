@@ -1,0 +1,26 @@
+//! Stats and metrics of topics.
+
+use super::*;
+use geminga_broker_core::testing::{TestCluster, topic as named};
+use geminga_broker_http::ApiError;
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_topic_holds_up_neither_metrics_nor_stats() {
+    let admin = Backend(TestCluster::new(1).start(Config::default()).await.admin);
+    admin.create_topic(&named("working")).await.unwrap();
+    let (stuck, limit) = (named("stuck"), Duration::from_secs(60));
+    let _never_answers = admin.0.add_stuck_topic(stuck.clone());
+    let all = tokio::time::timeout(limit, admin.snapshot()).await.expect("a scrape ends");
+    assert_eq!(all.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), [named("working")]);
+    let one = tokio::time::timeout(limit, admin.topic_stats(&stuck, Default::default())).await;
+    assert!(matches!(one, Ok(Err(ApiError::Unavailable(_)))));
+}
+
+#[tokio::test]
+async fn publish_latency_is_recorded_once_per_group_of_sends() {
+    let server = TestCluster::new(1).start(Config::default()).await;
+    for _ in 0..2 {
+        server.publish(&topic(), vec!["a".into(), "b".into(), "c".into()]).await;
+    }
+    assert_eq!(Backend(server.admin).publish_latency().map(|histogram| histogram.count()), Some(2));
+}

@@ -1,0 +1,60 @@
+//! Rules for the broker's crates that the import table cannot express.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Crates that must work with any protocol.
+const NEUTRAL: &[&str] = &["broker/core/", "broker/storage/"];
+const SOCKET_MODULES: &[&str] = &["std::net", "tokio::net"];
+/// A type whose methods need more files than this should be several types.
+const IMPL_FILES_MAX: usize = 2;
+
+/// Uses of sockets in the protocol-neutral crates.
+pub(crate) fn sockets(sources: &[(String, String)]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, text) in sources.iter().filter(|(name, _)| NEUTRAL.iter().any(|dir| name.starts_with(dir))) {
+        let used = SOCKET_MODULES.iter().filter(|module| text.contains(**module));
+        found.extend(used.map(|module| format!("{name} uses {module}")));
+    }
+    found
+}
+
+/// Types of the broker's crates with inherent `impl` blocks in too many files.
+pub(crate) fn scattered_types(sources: &[(String, String)]) -> Vec<String> {
+    let mut files: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+    for (name, text) in sources.iter().filter(|(name, _)| name.starts_with("broker/")) {
+        let package = name.split("/src/").next().unwrap_or(name);
+        // Types of one name may be defined in several files; the defining file is added to the count below.
+        for implemented in text.lines().filter_map(inherent_impl).filter(|name| !defines(text, name)) {
+            files.entry((package, implemented)).or_default().insert(name);
+        }
+    }
+    let scattered = files.into_iter().filter(|(_, others)| others.len() + 1 > IMPL_FILES_MAX);
+    scattered.map(|((_, name), others)| format!("{name} is also implemented in {others:?}")).collect()
+}
+
+/// The type that a line starts an inherent `impl` block for.
+fn inherent_impl(line: &str) -> Option<&str> {
+    let rest = line.strip_prefix("impl").filter(|rest| !rest.contains(" for "))?;
+    let name = if rest.starts_with('<') { rest.split_once("> ")?.1 } else { rest.strip_prefix(' ')? };
+    name.split(['<', ' ']).next()
+}
+
+fn defines(text: &str, name: &str) -> bool {
+    let words = || text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words().zip(words().skip(1)).any(|(keyword, word)| matches!(keyword, "struct" | "enum") && word == name)
+}
+
+#[test]
+fn violations_are_found() {
+    let file = |name: &str, text: &str| (name.to_owned(), text.to_owned());
+    let mut sources = vec![
+        file("broker/core/src/a.rs", "struct Big<T>(T);\nimpl<T> Big<T> {"),
+        file("broker/core/src/b.rs", "use tokio::net::TcpStream;\nimpl<T> Big<T> {"),
+        file("broker/core/src/c.rs", "impl Clone for Big<u8> {"),
+        file("broker/pulsar/src/a.rs", "use tokio::net::TcpStream;"),
+    ];
+    assert_eq!(sockets(&sources), ["broker/core/src/b.rs uses tokio::net"]);
+    assert_eq!(scattered_types(&sources).len(), 0);
+    sources.push(file("broker/core/src/d.rs", "impl Big<u8> {"));
+    assert_eq!(scattered_types(&sources).len(), 1);
+}
