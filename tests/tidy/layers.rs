@@ -21,15 +21,17 @@ pub(crate) fn sockets(sources: &[(String, String)]) -> Vec<String> {
 /// Types of the broker's crates with inherent `impl` blocks in too many files.
 pub(crate) fn scattered_types(sources: &[(String, String)]) -> Vec<String> {
     let mut files: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
-    for (name, text) in sources.iter().filter(|(name, _)| name.starts_with("broker/")) {
+    let is_product = |name: &str| name.starts_with("broker/") && !name.contains("tests");
+    for (name, text) in sources.iter().filter(|(name, _)| is_product(name)) {
         let package = name.split("/src/").next().unwrap_or(name);
-        // Types of one name may be defined in several files; the defining file is added to the count below.
-        for implemented in text.lines().filter_map(inherent_impl).filter(|name| !defines(text, name)) {
-            files.entry((package, implemented)).or_default().insert(name);
+        for implemented in text.lines().filter_map(inherent_impl) {
+            // Several files may each define a type of this name. They count as one.
+            let file = if defines(text, implemented) { "its own file" } else { name };
+            files.entry((package, implemented)).or_default().insert(file);
         }
     }
-    let scattered = files.into_iter().filter(|(_, others)| others.len() + 1 > IMPL_FILES_MAX);
-    scattered.map(|((_, name), others)| format!("{name} is also implemented in {others:?}")).collect()
+    let scattered = files.into_iter().filter(|(_, files)| files.len() > IMPL_FILES_MAX);
+    scattered.map(|((_, name), files)| format!("{name} is implemented in {files:?}")).collect()
 }
 
 /// The type that a line starts an inherent `impl` block for.

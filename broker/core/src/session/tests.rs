@@ -75,7 +75,7 @@ async fn a_reader_resumes_where_it_sought_unless_it_stays_away() {
     seek(read(1).await, 4).await;
     assert_eq!(subscriptions_after(Duration::from_secs(60)).await, 1, "it is kept for the reader");
     let reader = read(1).await;
-    assert_eq!(subscriptions_after(Duration::from_secs(600)).await, 1, "the reader is back");
+    assert_eq!(subscriptions_after(Duration::from_secs(130)).await, 1, "the reader is back");
     reader.flow(1000);
     assert_eq!([next_position(&client).await, next_position(&client).await], positions[4..]);
     seek(reader, 5).await;
@@ -83,7 +83,7 @@ async fn a_reader_resumes_where_it_sought_unless_it_stays_away() {
     other.flow(1);
     assert_eq!(next_position(&client).await, positions[0], "another reader starts where it asks to");
     seek(other, 2).await;
-    assert_eq!(subscriptions_after(Duration::from_secs(600)).await, 0, "the reader stays away");
+    assert_eq!(subscriptions_after(Duration::from_secs(130)).await, 0, "the reader stays away");
 }
 
 /// If it were admitted, it would repeat its sends after the other producer's messages.
