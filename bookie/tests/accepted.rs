@@ -1,4 +1,5 @@
-//! What callers in this process get of a store whose loss was accepted: those that count on what it was, and those that count on what it is.
+//! Tests of `accept_loss` on a standalone store: what in-process callers see when they address the old
+//! incarnation, and when they address the new one.
 
 #![allow(clippy::unwrap_used)] // a test
 
@@ -26,7 +27,7 @@ fn config() -> Config {
     config.ballast = 0;
     config.entry_bytes_max = 8 << 10;
     config.control_reserve = 4096;
-    // Large enough that no flush is due but those that are asked for.
+    // Large enough that the store flushes only when a test asks for it.
     config.journal_file_size = 256 << 10;
     config.journal_file_size_first = 64 << 10;
     config.refuse_losses = true;
@@ -103,7 +104,8 @@ fn accept(disk: &SimDisk, known: &[Incarnation]) -> Result<Incarnation, OpenErro
     Ok(accepted.incarnation)
 }
 
-/// Entries 0 to 9 in one segment, 10 to 19 of the same ledger and all of another in a second, 20 to 29 in the journal.
+/// Writes entries 0 to 9 of `LEDGER` to one segment, entries 10 to 19 and all of `OTHER` to a second, and
+/// leaves entries 20 to 29 in the journal.
 async fn stored(disk: &SimDisk) -> BookieRef {
     let server = Server::start(disk).unwrap();
     let me = server.me();
@@ -118,7 +120,7 @@ async fn stored(disk: &SimDisk) -> BookieRef {
 }
 
 #[tokio::test]
-async fn a_hole_reads_as_lost_for_those_who_count_on_what_was_and_takes_nothing() {
+async fn old_incarnation_reads_missing_entries_as_lost_and_rejects_adds() {
     let disk = SimDisk::new();
     let was = stored(&disk).await;
     lose(&disk, &segments(&disk)[0]);
@@ -145,11 +147,11 @@ async fn a_hole_reads_as_lost_for_those_who_count_on_what_was_and_takes_nothing(
     let tail = server.rpc.fence_tail(&was, LEDGER, Term(2), EntryId(0)).await.unwrap();
     assert!(tail.lacks && tail.doubtful.is_empty(), "{tail:?}");
     assert_eq!(tail.present, [IdRange { first: EntryId(10), last: EntryId(29) }]);
-    // The lost segment held nothing of the other: what is not there of it never was.
+    // The lost segment held no entries of `OTHER`, so a missing entry of that ledger never existed.
     let tail = server.rpc.fence_tail(&was, OTHER, Term(2), EntryId(0)).await.unwrap();
     assert!(!tail.lacks, "{tail:?}");
     assert!(matches!(server.read(&was, OTHER, 3, 3).await, ReadAnswer::NotFound(_)));
-    // Whoever wrote to what was, writes nothing more; what is is a store like any other.
+    // The old incarnation rejects adds. The new one behaves like any healthy store.
     assert_eq!(server.add(&was, LEDGER, 30..31).await, Err(AddError::WrongIncarnation));
     server.add(&server.me(), LedgerId(5), 0..3).await.unwrap();
     assert!(matches!(server.read(&server.me(), LedgerId(5), 3, 3).await, ReadAnswer::NotFound(_)));
@@ -160,13 +162,13 @@ async fn a_hole_reads_as_lost_for_those_who_count_on_what_was_and_takes_nothing(
 }
 
 #[tokio::test]
-async fn a_second_loss_is_one_of_everything_before_and_the_first_is_remembered() {
+async fn second_accepted_loss_covers_all_ledgers_and_keeps_the_first() {
     let disk = SimDisk::new();
     let first = stored(&disk).await;
     lose(&disk, &segments(&disk)[0]);
     let second = accept(&disk, &[first.incarnation]).unwrap();
     lose(&disk, Path::new("/d/manifest.redb"));
-    // The manifest says how many losses are to be told, and the one record that is left tells them.
+    // Each loss is recorded in two `LOSSES` files. The remaining copy is enough.
     lose(&disk, Path::new("/d/LOSSES"));
     let third = accept(&disk, &[first.incarnation]).unwrap();
     assert!(third != second && third != first.incarnation);
@@ -177,10 +179,10 @@ async fn a_second_loss_is_one_of_everything_before_and_the_first_is_remembered()
     assert!(server.bookie.accepted_losses()[1].lines[0].contains("manifest.redb"));
     assert_eq!(server.read(&first, LEDGER, 0, 19).await, ReadAnswer::Lost { last: EntryId(9) });
     assert!(matches!(server.read(&first, LEDGER, 29, 29).await, ReadAnswer::Found(_)));
-    // After the loss of a manifest nothing is certain of any ledger.
+    // After the manifest is lost, any missing entry of any ledger may be a lost one.
     assert_eq!(server.read(&first, OTHER, 3, 3).await, ReadAnswer::Lost { last: EntryId(3) });
     server.stop().await;
-    // Nobody can say any more what was accepted: refused, not forgotten.
+    // Without both `LOSSES` files the accepted losses are unknown, so the store must refuse to open.
     for path in ["/d/LOSSES", "/d/journal/LOSSES"] {
         lose(&disk, Path::new(path));
     }
@@ -189,7 +191,7 @@ async fn a_second_loss_is_one_of_everything_before_and_the_first_is_remembered()
 }
 
 #[tokio::test]
-async fn a_look_changes_nothing_and_tells_what_is_left() {
+async fn view_loss_reports_remaining_entries_and_changes_nothing() {
     let disk = SimDisk::new();
     stored(&disk).await;
     let look =
@@ -207,10 +209,11 @@ async fn a_look_changes_nothing_and_tells_what_is_left() {
     assert!(matches!(Server::start(&disk), Err(OpenError::Lost(_))));
 }
 
-/// Flipped bits in each segment, at every few bytes: until the loss is accepted no answer is a wrong one, and afterwards one entry is lost
-/// at most, unless the bit told how long an entry is; each answer is the entry, or that it is lost.
+/// Flips one bit at a time, every few bytes of each segment. Before the loss is accepted, no read returns a
+/// wrong answer. Afterwards each read returns the entry or reports it lost. At most one entry is lost, unless
+/// the bit was in an entry's length field.
 #[tokio::test]
-async fn whatever_bit_is_flipped_all_but_one_entry_is_given_back_once_that_is_accepted() {
+async fn accepting_a_bit_flip_usually_loses_at_most_one_entry() {
     let sound = SimDisk::new();
     let was = stored(&sound).await;
     let stored: Vec<(LedgerId, u64)> =
@@ -262,17 +265,17 @@ async fn whatever_bit_is_flipped_all_but_one_entry_is_given_back_once_that_is_ac
             }
         }
     }
-    // What is no entry, an entry, and the length of one: 4 of 156 bytes.
+    // The flip hit no entry, one entry, or an entry's length field (4 of its 156 bytes).
     assert!(whole > 5 && short > 100 && more * 20 < short, "{whole} {short} {more}");
 }
 
 #[tokio::test]
-async fn of_a_segment_that_is_cut_short_what_is_there_is_kept() {
+async fn truncated_segment_keeps_its_complete_entries() {
     let sound = SimDisk::new();
     let was = stored(&sound).await;
     let path = segments(&sound)[0].clone();
     let len = sound.bytes(&path).unwrap().len() as u64;
-    // Ten entries of 156 bytes behind 16: within the sixth, and within what follows all.
+    // The file has a 16-byte header and ten entries of 156 bytes. Cut in the sixth entry and in the footer.
     for (cut, left) in [(16 + 5 * 156 + 100, 5), (len - 10, 10)] {
         let disk = sound.fork();
         disk.open(&path, OpenMode::ReadWrite).unwrap().set_len(cut).unwrap();
@@ -296,7 +299,7 @@ async fn of_a_segment_that_is_cut_short_what_is_there_is_kept() {
 }
 
 #[tokio::test]
-async fn a_damaged_entry_is_named_and_lost_alone_and_another_ledger_lacks_nothing() {
+async fn corrupt_entry_is_reported_and_is_the_only_one_lost() {
     let disk = SimDisk::new();
     let was = stored(&disk).await;
     let path = segments(&disk)[0].clone();
@@ -307,7 +310,7 @@ async fn a_damaged_entry_is_named_and_lost_alone_and_another_ledger_lacks_nothin
     let told = server.rpc.only_copy_damaged(&was, LEDGER).unwrap();
     assert!(told.contains(path.to_str().unwrap()) && told.contains("offset 0"), "{told}");
     assert_eq!(server.rpc.only_copy_damaged(&was, OTHER), None);
-    // One reader may have been unlucky: a second look decides, by the housekeeper, whom the read woke.
+    // A read error may be transient. The read wakes the maintenance thread, which checks the block again.
     server.bookie.damage().wait_for(|blocks| *blocks > 0).await.unwrap();
     let tail = server.rpc.fence_tail(&was, LEDGER, Term(2), EntryId(0)).await.unwrap();
     assert!(!tail.doubtful.is_empty() && !tail.lacks, "{tail:?}");
@@ -339,7 +342,7 @@ async fn a_damaged_entry_is_named_and_lost_alone_and_another_ledger_lacks_nothin
 }
 
 #[tokio::test]
-async fn a_store_that_was_served_damaged_can_still_be_accepted_as_it_is() {
+async fn loss_can_be_accepted_after_serving_in_data_loss_state() {
     let disk = SimDisk::new();
     let was = stored(&disk).await;
     lose(&disk, Path::new("/d/journal/IDENTITY"));
@@ -359,9 +362,10 @@ async fn a_store_that_was_served_damaged_can_still_be_accepted_as_it_is() {
     server.stop().await;
 }
 
-/// Metadata take a store with fewer starts than they know of for an older copy: one that lost its count twice must not look like that.
+/// A store whose boot count is below the one in metadata is treated as restored from a backup. A store that
+/// repeatedly lost its count must not look like that.
 #[tokio::test]
-async fn starts_are_counted_on_from_what_others_know() {
+async fn boot_count_continues_from_the_known_value() {
     let disk = SimDisk::new();
     let mut known = stored(&disk).await.incarnation;
     let mut starts = 1;

@@ -1,4 +1,4 @@
-//! The running store on a real disk, through the in-process transport.
+//! Tests of the running store with its threads, mostly on a real disk through the in-process transport.
 
 #![allow(clippy::unwrap_used)] // a test
 
@@ -73,7 +73,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn the_suite_of_every_transport_holds() {
+async fn in_process_transport_passes_the_conformance_suite() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(config(dir.path()));
     geminga_bookie_client::conformance::bookie_rpc(Arc::new(node.rpc.clone()), node.to.clone()).await;
@@ -81,7 +81,7 @@ async fn the_suite_of_every_transport_holds() {
 }
 
 #[tokio::test]
-async fn what_is_acknowledged_is_read_back_across_flush_and_restart() {
+async fn acknowledged_entries_survive_flush_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut small = config(dir.path());
     small.write_cache = 4 << 20;
@@ -105,7 +105,7 @@ async fn what_is_acknowledged_is_read_back_across_flush_and_restart() {
             let entries = node.read_all(ledger, 3000).await;
             assert!(entries.iter().zip(0..).all(|(e, id)| *e == entry(ledger, id, 1000 + id as usize % 300)));
         }
-        // A duplicate is fine, other bytes are not, wherever the first copy lies.
+        // An identical duplicate is accepted and different bytes are rejected, also after a restart.
         node.send(2, 1, vec![entry(2, 5, 1005)]).await.unwrap().unwrap();
         let other = node.send(2, 1, vec![entry(2, 5, 6)]).await.unwrap();
         assert_eq!(other, Err(AddError::Conflict(EntryId(5))));
@@ -141,7 +141,7 @@ async fn fences_seals_and_deletions_outlive_a_restart() {
 }
 
 #[tokio::test]
-async fn idling_is_silent_after_one_marker() {
+async fn idle_store_writes_one_marker_and_nothing_else() {
     let disk = SimDisk::new();
     let tasks = TaskGroup::new();
     let config = config(Path::new("/sim"));
@@ -153,7 +153,7 @@ async fn idling_is_silent_after_one_marker() {
     bookie.add(add, Box::new(move |result| tell.send(result).unwrap()));
     told.await.unwrap().unwrap();
     let after_add = disk.calls();
-    // The marker comes 10 ms after the answer; far longer, nothing else may.
+    // The idle marker is written 10 ms after the ack. Wait much longer to see any other write.
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(disk.calls(), after_add + 1, "one marker and then nothing");
     tasks.stop();
@@ -204,9 +204,9 @@ async fn shards_share_the_work_and_remember_their_layout() {
     }
 }
 
-/// The cluster says up to where ledgers are dead; the store learns of it by itself.
+/// The store reads the dead-id watermark from metadata by itself.
 #[tokio::test]
-async fn what_the_cluster_says_is_dead_takes_nothing_any_more() {
+async fn ledgers_below_the_watermark_reject_adds() {
     let dir = tempfile::tempdir().unwrap();
     let (meta, keys) = (Arc::new(MemoryStore::new(SystemClock::shared())), Keys::new("test"));
     assert_eq!(watermark::run(&*meta, &keys, LedgerId(5)).await.unwrap(), Some(LedgerId(5)));
@@ -258,7 +258,7 @@ async fn a_lost_volume_is_noticed_and_a_promotion_gives_a_new_incarnation() {
     node.stop().await;
 }
 
-/// Waits for what the figures are to show.
+/// Waits until the store's counters satisfy `done`.
 async fn shows(bookie: &Bookie, done: impl Fn(&geminga_bookie::Figures) -> bool) {
     let limit = Duration::from_secs(20);
     let shown = async {
@@ -270,7 +270,7 @@ async fn shows(bookie: &Bookie, done: impl Fn(&geminga_bookie::Figures) -> bool)
 }
 
 #[tokio::test]
-async fn a_reader_that_meets_damage_has_it_judged_and_copies_take_its_place() {
+async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     let disk = SimDisk::new();
     let mut config = config(Path::new("/sim"));
     config.block_bytes = 900;
@@ -295,7 +295,7 @@ async fn a_reader_that_meets_damage_has_it_judged_and_copies_take_its_place() {
     };
     let all = IdRange { first: EntryId(0), last: EntryId(19) };
     assert!(matches!(read(&bookie, 5).await, ReadAnswer::Unknown(_)));
-    // No scrub is due for days.
+    // The next scrub is days away, so the read must have triggered the check.
     tokio::time::timeout(Duration::from_secs(20), damage.wait_for(|damage| *damage == 1))
         .await
         .unwrap()
@@ -305,7 +305,7 @@ async fn a_reader_that_meets_damage_has_it_judged_and_copies_take_its_place() {
         held.present.iter().map(|run| (run.first.0, run.last.0)).collect::<Vec<_>>(),
         [(0, 4), (6, 19)]
     );
-    // A writer's word is not taken for what cannot be compared, a copy of a closed ledger is.
+    // A writer's add is rejected because the stored entry cannot be compared. A repair copy is accepted.
     let again = Add {
         ledger,
         term: Term(1),
@@ -339,7 +339,7 @@ async fn a_reader_that_meets_damage_has_it_judged_and_copies_take_its_place() {
 }
 
 #[tokio::test]
-async fn a_recovery_writes_over_what_cannot_be_read() {
+async fn recovery_add_replaces_an_unreadable_entry() {
     let disk = SimDisk::new();
     let config = Config { block_bytes: 900, ballast: 0, ..config(Path::new("/sim")) };
     let tasks = TaskGroup::new();
@@ -404,7 +404,7 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
     tasks.stop();
     assert!(tasks.join(Duration::from_secs(10)).await.is_empty());
     drop(bookie);
-    // It is remembered, even when the bytes look sound again.
+    // The block stays marked as corrupt, even when its checksum matches again.
     disk.flip(&segment.0, 5200, 2);
     let tasks = TaskGroup::new();
     let bookie = open(&tasks);
@@ -424,10 +424,10 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
 }
 
 #[tokio::test]
-async fn a_flush_hurries_when_an_add_waits_for_it() {
+async fn flush_is_not_throttled_while_an_add_waits() {
     let (tasks, dir) = (TaskGroup::new(), tempfile::tempdir().unwrap());
     let config = Config { write_cache: 8 << 20, ..config(dir.path()) };
-    // No time passes: a flush that is spread over some would never end.
+    // The clock never advances, so a throttled flush would never finish.
     let clock = Arc::new(ManualClock::default());
     let bookie = Bookie::open(config, RealDisk::shared(), clock, &tasks).unwrap();
     let rpc = InProcess::new([bookie.clone()]);
@@ -439,9 +439,9 @@ async fn a_flush_hurries_when_an_add_waits_for_it() {
     node.stop().await;
 }
 
-/// A stop that comes while a thread looks at something must not be slept over.
+/// A background thread must not miss a stop signal that arrives while it is awake.
 #[tokio::test]
-async fn stopping_is_heard_whenever_it_comes() {
+async fn stop_signal_is_never_missed() {
     let disk = SimDisk::new();
     for round in 0..100 {
         let tasks = TaskGroup::new();
@@ -459,7 +459,7 @@ async fn stopping_is_heard_whenever_it_comes() {
         let bookie = Bookie::open(small, Arc::new(disk.clone()), SystemClock::shared(), &tasks).unwrap();
         let rpc = InProcess::new([bookie.clone()]);
         let node = Node { to: rpc.refs().remove(0), rpc, bookie, tasks };
-        // What was written sets the flushers' deadlines: they look while the stop comes.
+        // The adds wake every shard's flush thread, so that they race with the stop signal.
         let told: Vec<_> =
             (0..16).map(|shard| node.send(shard + 16, 1, vec![entry(shard + 16, round, 100)])).collect();
         for told in told {

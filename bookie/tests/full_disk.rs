@@ -1,5 +1,7 @@
-//! A store on a disk that fills up: it refuses adds, goes on fencing, sealing, deleting and reading, and takes adds again after a deletion
-//! without a restart. On a simulated disk, and on a small real file system where one can be mounted.
+//! A store on a full disk rejects adds but still fences, seals, deletes and reads. After a deletion it
+//! accepts adds again without a restart.
+//!
+//! Runs on a simulated disk, and on a small real file system if one can be mounted.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
@@ -39,7 +41,7 @@ async fn add(bookie: &Bookie, ledger: u64, term: u64, id: u64) -> Result<(), Add
     add_of(bookie, ledger, term, id, None).await
 }
 
-/// As a broker writes down what consumers acknowledged.
+/// Adds an entry to a cursor log, as a broker does to persist acknowledgements.
 async fn acknowledge(bookie: &Bookie, id: u64) -> Result<(), AddError> {
     let attributes = LedgerAttributes {
         kind: LedgerKind::CursorLog,
@@ -73,7 +75,8 @@ async fn holds(bookie: &Bookie, ledger: u64, id: u64) -> bool {
     matches!(bookie.read(read).await, ReadAnswer::Found(found) if found[..] == [entry(ledger, id)])
 }
 
-/// Adds to two ledgers in turn until the store takes no more; how many each took.
+/// Adds to two ledgers alternately until the disk is full. Returns the number of entries in each, and whether
+/// the store reported `NoNewLedgers` first.
 async fn fill(bookie: &Bookie) -> (u64, bool) {
     let (mut id, mut seen_no_new) = (0, false);
     loop {
@@ -97,14 +100,14 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     println!("full after 2 x {count} entries: {:?}, {:?}", *bookie.room().borrow(), bookie.figures());
     assert!(seen_no_new, "placement was warned before anything was refused");
     assert!(count > 20 && *bookie.health().borrow() == Health::Serving);
-    // A recovery still finds room for its write-backs, at a term of its own.
+    // Recovery write-backs, which have a higher term, may still use the reserve.
     if *bookie.room().borrow() == Room::RecoveryOnly {
         assert_eq!(add(&bookie, 3, 2, 0).await, Ok(()), "a write-back within the reserve");
     }
     for id in 0..3 {
         assert_eq!(acknowledge(&bookie, id).await, Ok(()), "acknowledgements are written down");
     }
-    // Everything but adds goes on.
+    // Fences, seals, reads and deletions still work.
     let tail = bookie.fence_tail(LedgerId(1), Term(5), EntryId(count - 1)).await.unwrap();
     assert_eq!(tail.present[0].first, EntryId(count - 1));
     for other in 100..140 {
@@ -114,7 +117,7 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     assert!(holds(&bookie, 1, 0).await && holds(&bookie, 2, count - 1).await);
     bookie.delete(LedgerId(1)).await.unwrap();
     assert_eq!(bookie.stat(LedgerId(1)).await.map(drop), Err(ControlError::Tombstoned));
-    // Without a restart it takes adds again.
+    // The store accepts adds again without a restart.
     let mut room = bookie.room();
     tokio::time::timeout(Duration::from_secs(30), room.wait_for(|room| *room < Room::RecoveryOnly))
         .await
@@ -134,7 +137,7 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     println!("after the deletion: {:?}", bookie.figures());
     tasks.stop();
     assert!(tasks.join(Duration::from_secs(30)).await.is_empty());
-    // And after a restart all of it is there.
+    // Entries and fences survive a restart.
     drop(bookie);
     let tasks = TaskGroup::new();
     let bookie = Bookie::open(config(dir), disk, SystemClock::shared(), &tasks).unwrap();
@@ -151,14 +154,14 @@ async fn a_full_simulated_disk() {
     story(Arc::new(disk), Path::new("/sim")).await;
 }
 
-/// A file system of its own in a file, unmounted in the end.
+/// A loop-mounted file system that is unmounted on drop.
 struct Mounted {
     dir: tempfile::TempDir,
     at: PathBuf,
 }
 
 impl Mounted {
-    /// `None` where that is not allowed, with the reason on stdout.
+    /// Returns `None`, and prints the reason, if mounting is not possible.
     fn small() -> Option<Self> {
         let dir = tempfile::tempdir().ok()?;
         let (image, at) = (dir.path().join("image"), dir.path().join("mount"));
@@ -196,14 +199,14 @@ impl Drop for Mounted {
 async fn a_full_real_disk() {
     let Some(mounted) = Mounted::small() else { return };
     story(RealDisk::shared(), &mounted.at).await;
-    // Mounted read-only it does not open, and says why.
+    // On a read-only mount, opening fails with an error that names the cause.
     mounted.remount("remount,ro");
     let tasks = TaskGroup::new();
     let opened = Bookie::open(config(&mounted.at), RealDisk::shared(), SystemClock::shared(), &tasks);
     let error = opened.map(drop).unwrap_err();
     assert!(matches!(error, OpenError::Disk(_)) && error.to_string().contains("read-only"), "{error}");
     mounted.remount("remount,rw");
-    // A new store on a full disk says so, too.
+    // So does creating a new store on a full disk.
     let rest = RealDisk.open(&mounted.at.join("rest"), geminga_common::disk::OpenMode::CreateNew).unwrap();
     let free = RealDisk.space(&mounted.at).unwrap().available;
     rest.allocate(free - (64 << 10)).unwrap();

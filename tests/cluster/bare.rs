@@ -1,6 +1,8 @@
-//! A bare writer: the ledger client over gRPC against three bookie processes and etcd, no broker anywhere. Bookies are killed and
-//! paused while it writes; ledgers roll meanwhile. What was acknowledged is read back byte for byte, once and in order, by a client
-//! that knows nothing but the ledgers' metadata. `GEMINGA_BARE_ROUNDS=n` for more rounds of faults.
+//! Runs the ledger client without a broker, over gRPC against three bookie processes and etcd.
+//!
+//! Bookies are killed and paused while the client writes and rolls ledgers. A second client that has only the
+//! ledgers' metadata must then read every acknowledged entry, once and in order. `GEMINGA_BARE_ROUNDS=n` sets
+//! the number of fault rounds.
 
 use super::{Cluster, payload};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -23,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Journal files, flushes and leases so small that a short run crosses them many times.
+/// Small journal files, caches and leases, so that a short run reaches their limits many times.
 const SETTINGS: [(&str, &str); 6] = [
     ("GEMINGA_BOOKIE_LEASE_MS", "2000"),
     ("GEMINGA_BOOKIE_MAX_MESSAGE_SIZE", "192 KiB"),
@@ -32,27 +34,28 @@ const SETTINGS: [(&str, &str); 6] = [
     ("GEMINGA_BOOKIE_STORE_FLUSH_MS", "300"),
     ("GEMINGA_BOOKIE_STORE_DISK_RESERVE", "4 MiB"),
 ];
-/// Entries of one ledger.
+/// Entries per ledger.
 const ROLL: u64 = 700;
-/// Entries that may wait for their acknowledgement.
+/// Maximum number of unacknowledged entries.
 const IN_FLIGHT: u64 = 64;
-/// Longest time without an acknowledgement that is not taken for a hang: an add times out, another bookie is looked for.
+/// A longer gap between acknowledgements counts as a hang. It allows for an add timeout and
+/// an ensemble change.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// The client, as a broker wires it.
+/// A ledger client, set up as in a broker.
 struct Bare {
     client: LedgerClient,
     meta: Arc<EtcdStore>,
     tasks: TaskGroup,
 }
 
-/// A closed ledger and the number in its first entry.
+/// A closed ledger and the message number of its first entry.
 struct Part {
     ledger: ClosedLedger,
     first: u64,
 }
 
-/// What the faults' side may see of the writing.
+/// State shared between the writer and the fault injector.
 #[derive(Default)]
 struct Seen {
     acked: AtomicU64,
@@ -81,7 +84,7 @@ impl Bare {
         Ok(Self { client, meta, tasks })
     }
 
-    /// Commits; `None` when a compare was lost.
+    /// Commits a transaction. Returns `None` if a comparison failed.
     async fn commit(&self, compares: Vec<Compare>, ops: Vec<Op>) -> Result<Option<Revision>> {
         match self.meta.txn(Txn { compares, ops }).await? {
             TxnOutcome::Committed(revision) => Ok(Some(revision)),
@@ -108,7 +111,7 @@ impl Bare {
         Ok((self.client.writer(plan, revision, tell), told))
     }
 
-    /// One ledger from its creation to its close, whatever happens to its bookies.
+    /// Creates, writes and closes one ledger, and recovers it if the writer fails.
     async fn write_ledger(&self, above: Option<LedgerId>, first: u64, seen: &Seen) -> Result<ClosedLedger> {
         let (mut writer, mut events) = self.open(above).await?;
         let id = writer.ledger();
@@ -168,7 +171,7 @@ impl Bare {
         }
     }
 
-    /// Ledger after ledger until told to stop. Numbers run on where the ledger before ended.
+    /// Writes ledgers until stopped. Message numbers continue from one ledger to the next.
     async fn write(&self, seen: &Seen) -> Result<Vec<Part>> {
         let mut parts: Vec<Part> = Vec::new();
         let (mut above, mut next) = (None, 0);
@@ -185,7 +188,7 @@ impl Bare {
         Ok(parts)
     }
 
-    /// Reads every ledger and compares.
+    /// Reads every ledger and checks each entry's order and bytes.
     async fn check(&self, parts: &[Part], acked: u64) -> Result<u64> {
         let mut next = 0;
         for part in parts {
@@ -219,7 +222,7 @@ fn entry(n: u64) -> NewEntry {
     NewEntry { header, payload: payload("bare", n).into() }
 }
 
-/// Waits until so many more are acknowledged.
+/// Waits until `more` further entries are acknowledged.
 fn await_acked(seen: &Seen, more: u64) -> Result<Duration> {
     let (begun, from) = (Instant::now(), seen.acked.load(Ordering::Relaxed));
     while seen.acked.load(Ordering::Relaxed) < from + more {
@@ -233,7 +236,7 @@ fn await_acked(seen: &Seen, more: u64) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
-/// One bookie after the other: killed and started again, then paused past its lease and let go on.
+/// Each round kills and restarts one bookie, then pauses the next for longer than its lease.
 fn faults(cluster: &Cluster, seen: &Seen, rounds: u64) -> Result<()> {
     for round in 0..rounds {
         let name = format!("bookie-{}", round % 3);
@@ -254,7 +257,7 @@ fn faults(cluster: &Cluster, seen: &Seen, rounds: u64) -> Result<()> {
 }
 
 #[test]
-fn a_bare_writer_loses_nothing_to_bookies_that_die_and_sleep() -> Result<()> {
+fn ledger_client_loses_nothing_when_bookies_are_killed_or_paused() -> Result<()> {
     let started = ["etcd", "bookie-0", "bookie-1", "bookie-2"];
     let Some(cluster) = Cluster::up_only("a bare writer", &SETTINGS, &started)? else { return Ok(()) };
     let rounds = std::env::var("GEMINGA_BARE_ROUNDS").map_or(Ok(2), |rounds| rounds.parse())?;

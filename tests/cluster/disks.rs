@@ -1,4 +1,5 @@
-//! Disks of bookies are lost or replaced, and the cluster says when the next one may go.
+//! Lost and replaced bookie disks: repair restores the copies, and the repair status reports `"whole":true`
+//! (fully replicated) only when it is safe to lose the next disk.
 
 use super::{Cluster, again, keep, publish, read, run_with};
 use anyhow::{Context as _, Result, ensure};
@@ -7,7 +8,7 @@ use std::process::Command;
 
 const MESSAGES: u64 = 300;
 
-/// A cluster that keeps some messages.
+/// Starts a cluster and publishes messages that a subscription retains.
 fn with_messages(what: &str) -> Result<Option<Cluster>> {
     let Some(cluster) = Cluster::up_with(what, &[("GEMINGA_BOOKIE_STORE_FLUSH_MS", "300")])? else {
         return Ok(None);
@@ -17,7 +18,7 @@ fn with_messages(what: &str) -> Result<Option<Cluster>> {
     Ok(Some(cluster))
 }
 
-/// Every message, in order and whole, by a subscription that is made for it.
+/// Checks with a new subscription that every message is intact and in order.
 fn all_is_there(cluster: &Cluster, subscription: &str) -> Result<()> {
     let found = read(&cluster.pulsar, subscription, MESSAGES as usize).with_context(|| cluster.logs())?;
     for (message, n) in found.iter().zip(0..) {
@@ -42,7 +43,8 @@ fn first_store(cluster: &Cluster) -> PathBuf {
     cluster.dir.path().join("bookie-0/bookie")
 }
 
-/// Hurts the first bookie's store under ledgers that are open and idle. Once all is called whole, that store alone must have everything.
+/// Damages the first bookie's store while its ledgers are open and idle. After repair, wipes the other two
+/// bookies and checks that this store alone has every message.
 fn is_healed(mut cluster: Cluster, harm: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let (done, said) = run_with(&[], &["cluster", "down", "bookie-0"], cluster.dir.path())?;
     ensure!(done, "{said}");
@@ -58,7 +60,7 @@ fn is_healed(mut cluster: Cluster, harm: impl FnOnce(&Path) -> Result<()>) -> Re
 }
 
 #[test]
-fn segments_that_are_lost_under_open_ledgers_are_copied_back_before_all_is_called_whole() -> Result<()> {
+fn lost_segments_of_open_ledgers_are_repaired() -> Result<()> {
     let Some(cluster) = with_messages("segments lost under open ledgers")? else { return Ok(()) };
     let segments = first_store(&cluster).join("segments");
     again(|| {
@@ -72,13 +74,13 @@ fn segments_that_are_lost_under_open_ledgers_are_copied_back_before_all_is_calle
 }
 
 #[test]
-fn a_store_that_lost_its_manifest_under_idle_ledgers_is_healed() -> Result<()> {
+fn lost_manifest_is_repaired_while_ledgers_are_idle() -> Result<()> {
     let Some(cluster) = with_messages("a manifest lost under idle ledgers")? else { return Ok(()) };
     is_healed(cluster, |store| Ok(std::fs::remove_file(store.join("manifest.redb"))?))
 }
 
 #[test]
-fn a_snapshot_of_a_running_bookie_that_is_put_back_is_noticed_and_healed() -> Result<()> {
+fn restored_bookie_snapshot_is_detected_and_repaired() -> Result<()> {
     let Some(cluster) = Cluster::up("a snapshot of a bookie put back")? else { return Ok(()) };
     let snapshot = cluster.dir.path().join("snapshot");
     cluster.signal("bookie-0", "-STOP")?;
@@ -93,7 +95,7 @@ fn a_snapshot_of_a_running_bookie_that_is_put_back_is_noticed_and_healed() -> Re
 }
 
 #[test]
-fn every_disk_is_replaced_when_the_broker_says_that_all_is_whole() -> Result<()> {
+fn all_disks_can_be_replaced_in_turn_after_each_repair() -> Result<()> {
     let Some(mut cluster) = with_messages("disks replaced one after the other")? else { return Ok(()) };
     for n in 0..3 {
         let name = format!("bookie-{n}");
@@ -106,7 +108,7 @@ fn every_disk_is_replaced_when_the_broker_says_that_all_is_whole() -> Result<()>
 }
 
 #[test]
-fn nothing_is_called_whole_while_the_lease_of_a_bookie_outlives_it() -> Result<()> {
+fn repair_status_reports_an_unreachable_bookie_before_its_lease_expires() -> Result<()> {
     let Some(cluster) = with_messages("a bookie hung or dead under its lease")? else { return Ok(()) };
     let is_missed = || {
         let said = cluster.get("/admin/v2/bookies/repair")?;
@@ -126,7 +128,7 @@ fn nothing_is_called_whole_while_the_lease_of_a_bookie_outlives_it() -> Result<(
 }
 
 #[test]
-fn nothing_is_called_whole_without_metadata() -> Result<()> {
+fn repair_status_is_not_fully_replicated_without_etcd() -> Result<()> {
     let Some(cluster) = with_messages("whole while etcd stands still")? else { return Ok(()) };
     until_whole(&cluster)?;
     cluster.signal("etcd", "-STOP")?;
@@ -137,9 +139,9 @@ fn nothing_is_called_whole_without_metadata() -> Result<()> {
     until_whole(&cluster)
 }
 
-/// Nothing is open after an orderly end, so that nothing is to be decided by a quorum: one copy of everything is enough.
+/// A clean shutdown closes all ledgers. No recovery quorum is needed afterwards, so one copy is enough.
 #[test]
-fn after_an_orderly_end_one_bookie_of_three_has_all() -> Result<()> {
+fn one_bookie_of_three_suffices_after_a_clean_shutdown() -> Result<()> {
     let Some(mut cluster) = with_messages("two disks lost at rest")? else { return Ok(()) };
     cluster.down()?;
     for name in ["bookie-0", "bookie-1"] {
@@ -150,7 +152,7 @@ fn after_an_orderly_end_one_bookie_of_three_has_all() -> Result<()> {
 }
 
 #[test]
-fn a_bookie_that_does_not_start_is_named_and_keeps_nobody_else() -> Result<()> {
+fn bookie_that_fails_to_start_is_reported_and_the_others_run() -> Result<()> {
     let Some(mut cluster) = with_messages("a bookie that does not start")? else { return Ok(()) };
     cluster.down()?;
     let store = cluster.dir.path().join("bookie-2");
@@ -158,7 +160,7 @@ fn a_bookie_that_does_not_start_is_named_and_keeps_nobody_else() -> Result<()> {
     let (done, said) = run_with(&cluster.settings, &["cluster", "up"], cluster.dir.path())?;
     ensure!(!done && said.contains("GM-4005") && said.contains("move the whole directory away"), "{said}");
     ensure!(said.contains("runs: pulsar://") && !said.contains("ready: "), "{said}");
-    // Told again, it does not say that all is well.
+    // A second `cluster up` must also fail.
     let (done, said) = run_with(&cluster.settings, &["cluster", "up"], cluster.dir.path())?;
     ensure!(!done && said.contains("bookie-2 did not become ready"), "{said}");
     all_is_there(&cluster, "on two bookies")?;

@@ -156,7 +156,7 @@ fn create_topics(broker: &Node, prefix: &str, time: Duration) -> Result<(usize, 
 }
 
 #[test]
-fn a_frozen_etcd_member_costs_no_lease_and_delays_no_topic() -> Result<()> {
+fn frozen_etcd_member_expires_no_lease_and_blocks_no_topic() -> Result<()> {
     let Some(binary) = local::find("a frozen etcd member", None) else { return Ok(()) };
     let acceptance =
         std::env::var("GEMINGA_ETCD_FREEZE_S").ok().map(|seconds| seconds.parse()).transpose()?;

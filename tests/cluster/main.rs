@@ -1,6 +1,6 @@
-//! A real cluster of processes: etcd, three bookies, a broker. What was acknowledged is read back byte for byte and in order,
-//! whoever was killed or paused meanwhile.
-#![allow(clippy::disallowed_methods, clippy::print_stdout)] // real files, processes and clocks; figures of the run
+//! Tests of a cluster of real processes: etcd, three bookies and a broker. Acknowledged messages must be read
+//! back intact and in order while processes are killed or paused.
+#![allow(clippy::disallowed_methods, clippy::print_stdout)] // real processes; prints measurements
 
 mod bare;
 mod disks;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// For one answer. Nothing here is about speed, and a machine that builds beside the tests is slow.
+/// Timeout for one response. It is generous, because the machine may be busy compiling.
 const PATIENCE: Duration = Duration::from_secs(60);
 const TOPIC: &str = "persistent://public/default/kept";
 
@@ -44,12 +44,12 @@ fn run_with(settings: &[(String, String)], args: &[&str], dir: &Path) -> Result<
 }
 
 impl Cluster {
-    /// `None` when there is no etcd, which is said then.
+    /// Starts a cluster. Returns `None`, and prints why, if no etcd binary is found.
     fn up(what: &str) -> Result<Option<Self>> {
         Self::up_with(what, &[])
     }
 
-    /// With settings in the environment of its processes.
+    /// Like `up`, with `settings` as environment variables of the processes.
     fn up_with(what: &str, settings: &[(&str, &str)]) -> Result<Option<Self>> {
         let Some(etcd) = local::find(what, None) else { return Ok(None) };
         let dir = tempfile::tempdir()?;
@@ -59,7 +59,7 @@ impl Cluster {
         Ok(Some(cluster))
     }
 
-    /// Only these of its processes.
+    /// Like `up_with`, but starts only the named processes.
     fn up_only(what: &str, settings: &[(&str, &str)], names: &[&str]) -> Result<Option<Self>> {
         let Some(etcd) = local::find(what, None) else { return Ok(None) };
         let dir = tempfile::tempdir()?;
@@ -69,7 +69,7 @@ impl Cluster {
         Ok(Some(cluster))
     }
 
-    /// Starts those that do not run of these.
+    /// Starts the named processes that are not running.
     fn start_only(&self, names: &[&str]) -> Result<()> {
         let etcd = self.etcd.to_str().context("the path is text")?;
         let args = ["cluster", "up", "--pulsar-port", "0", "--http-port", "0", "--etcd", etcd];
@@ -78,7 +78,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts what does not run.
+    /// Starts all processes that are not running.
     fn start(&mut self) -> Result<()> {
         let etcd = self.etcd.to_str().context("the path is text")?;
         let args = ["cluster", "up", "--pulsar-port", "0", "--http-port", "0", "--etcd", etcd];
@@ -118,14 +118,14 @@ impl Cluster {
         line.split_whitespace().nth(3).map(ToOwned::to_owned).context("no process id")
     }
 
-    /// Where a process listens.
+    /// The URL at which a process listens.
     fn address(&self, name: &str) -> Result<String> {
         let (_, said) = self.status()?;
         let line = said.lines().find(|line| line.starts_with(name)).context("no such process")?;
         line.split_whitespace().nth(4).map(|at| format!("http://{at}")).context("no address")
     }
 
-    /// The broker's whole answer to a GET.
+    /// Sends a GET to the broker and returns the whole response.
     fn get(&self, path: &str) -> Result<String> {
         get(&self.http, path)
     }
@@ -166,7 +166,7 @@ fn payload(who: &str, n: u64) -> Vec<u8> {
     format!("{who} {n} {}", "x".repeat((n % 700) as usize)).into_bytes()
 }
 
-/// Tries until it works: topics are opened anew after a crash.
+/// Retries `call` for up to 60 s, for example while topics reopen after a crash.
 fn again<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
@@ -178,8 +178,8 @@ fn again<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
     }
 }
 
-/// Publishes numbers `range` as `who`, all at once; every one must be acknowledged. Nothing is sent twice: only the producer is
-/// tried again.
+/// Publishes the numbers in `range` as producer `who`, and requires a receipt for each. Only creating the
+/// producer is retried, so no message is sent twice.
 fn publish(url: &str, who: &str, range: std::ops::Range<u64>) -> Result<()> {
     let (mut client, producer) = again(|| {
         let mut client = Client::connect(url, PATIENCE)?;
@@ -196,7 +196,7 @@ fn publish(url: &str, who: &str, range: std::ops::Range<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Subscribes and reads nothing: what nobody subscribes to need not be kept.
+/// Creates a subscription, so that the topic retains its messages.
 fn keep(url: &str) -> Result<()> {
     read(url, "keeper", 0).map(drop)
 }
@@ -213,7 +213,7 @@ fn read(url: &str, subscription: &str, count: usize) -> Result<Vec<Received>> {
     })
 }
 
-/// What is being done, for the output of a test that fails: each with the time at which it began.
+/// Prints each test step with its start time, to help diagnose failures.
 struct Steps(Instant);
 
 impl Steps {
@@ -237,7 +237,7 @@ fn a_cluster_survives_the_death_of_a_bookie_and_of_its_broker() -> Result<()> {
     steps.now("publish with one bookie down");
     publish(&cluster.pulsar, "a", 500..1000)
         .with_context(|| format!("one bookie down\n{}", cluster.logs()))?;
-    // A killed process is "ending" until its last call of the disk has returned.
+    // A killed process shows as "ending" until its last disk call returns.
     again(|| {
         let (all_run, said) = cluster.status()?;
         ensure!(!all_run && said.contains("down"), "{said}");
@@ -271,7 +271,7 @@ fn a_cluster_survives_the_death_of_a_bookie_and_of_its_broker() -> Result<()> {
     Ok(())
 }
 
-/// A paused process is not started a second time, and one can be ended by name.
+/// Checks that `cluster up` rejects paused and unknown processes, and that `cluster down` stops one by name.
 fn refuses_what_is_paused_or_unknown(cluster: &Cluster) -> Result<()> {
     cluster.signal("bookie-2", "-STOP")?;
     let refused = cluster.start_only(&["bookie-2"]).map_err(|error| error.to_string());
@@ -284,7 +284,7 @@ fn refuses_what_is_paused_or_unknown(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn what_a_refused_start_advises_works() -> Result<()> {
+fn failed_cluster_up_gives_advice_that_works() -> Result<()> {
     let Some(etcd) = local::find("a port that is taken", None) else { return Ok(()) };
     let other_server = std::net::TcpListener::bind("127.0.0.1:0")?;
     let taken = other_server.local_addr()?.port().to_string();
@@ -303,7 +303,7 @@ fn what_a_refused_start_advises_works() -> Result<()> {
     Ok(())
 }
 
-/// A second broker of the cluster, with a lease of three seconds.
+/// A second broker in the cluster. Dropping it kills it.
 struct Second {
     child: Child,
     url: String,
@@ -341,7 +341,7 @@ impl Drop for Second {
     }
 }
 
-/// Reads receipts until the broker says no more; answers how many came.
+/// Reads the remaining receipts. Returns the last sequence id plus one, or 0 if there were none.
 fn drain_receipts(client: &mut Client) -> u64 {
     let mut last = 0;
     while let Ok(Some((sequence, ..))) = client.receipt() {
@@ -351,10 +351,10 @@ fn drain_receipts(client: &mut Client) -> u64 {
 }
 
 #[test]
-fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Result<()> {
+fn broker_paused_past_its_lease_acknowledges_nothing_more() -> Result<()> {
     let Some(cluster) = Cluster::up("two brokers")? else { return Ok(()) };
     let sleeper = Second::start(&cluster, "3000")?;
-    // The first lookup makes the sleeper the owner; the other broker names it.
+    // The first lookup makes this broker the owner, and the other broker redirects to it.
     let owner = again(|| Client::connect(&sleeper.url, PATIENCE)?.lookup(TOPIC))?;
     ensure!(owner == sleeper.url, "{owner} serves, not {}", sleeper.url);
     let told = Client::connect(&cluster.pulsar, PATIENCE)?.lookup(TOPIC)?;
@@ -372,7 +372,7 @@ fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Result<()> 
         ensure!(old.receipt()?.context("no receipt")?.0 == n, "receipts out of order");
     }
     sleeper.signal("-STOP")?;
-    // Written while it sleeps: they wait in its socket until it wakes.
+    // These messages wait in the socket until the broker resumes.
     for n in 200..400 {
         old.write(producer, "old", n, &payload("old", n))?;
     }
@@ -399,7 +399,7 @@ fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Result<()> 
 }
 
 #[test]
-fn rest_sends_to_the_broker_that_serves_the_topic() -> Result<()> {
+fn rest_redirects_to_the_topic_owner() -> Result<()> {
     let Some(cluster) = Cluster::up("REST over two brokers")? else { return Ok(()) };
     let other = Second::start(&cluster, "10000")?;
     publish(&other.url, "a", 0..1)?;

@@ -1,4 +1,5 @@
-//! An older copy of the cluster's metadata is put back: nothing serves until a person accepts it, and then no ledger id is given twice.
+//! Metadata rollback in a cluster: after an old etcd backup is restored, nothing serves until an operator
+//! accepts it, and ledger ids are not reused afterwards.
 
 use crate::{Cluster, again, keep, publish, read};
 use anyhow::{Context as _, Result, ensure};
@@ -23,13 +24,13 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The highest ledger of a topic's messages.
+/// The highest ledger id among the messages.
 fn highest(messages: &[Received]) -> Option<u64> {
     messages.iter().map(|message| message.position.0).max()
 }
 
 #[test]
-fn over_older_metadata_nothing_serves_until_a_person_accepts_them() -> Result<()> {
+fn cluster_serves_only_after_a_metadata_rollback_is_accepted() -> Result<()> {
     let Some(mut cluster) = Cluster::up("older metadata in a cluster")? else { return Ok(()) };
     let (now, backup) = (cluster.dir.path().join("etcd"), cluster.dir.path().join("etcd.backup"));
     keep(&cluster.pulsar)?;

@@ -1,6 +1,7 @@
-//! One of exactly three bookies goes away and comes back, or comes back empty: publishing goes on meanwhile, across rolls and new
-//! topics, and afterwards every closed ledger is on its whole write quorum again, without a restart of anything else. What "whole"
-//! means is read from metadata and asked of the bookies themselves, not of the broker.
+//! Repair in a cluster of three bookies, one of which restarts with or without its data.
+//!
+//! Publishing must continue meanwhile, across rollovers and new topics. Afterwards every closed ledger must
+//! be fully replicated, according to metadata and the bookies themselves, not the broker.
 
 use super::{Cluster, PATIENCE, again, payload};
 use anyhow::{Context as _, Result, ensure};
@@ -9,14 +10,14 @@ use geminga_tests::client::Client;
 use geminga_tests::process::binary;
 use std::time::Duration;
 
-/// Ledgers roll after a hundred entries; nobody waits long for a bookie.
+/// Small ledgers and short bookie timeouts.
 const SETTINGS: [(&str, &str); 4] = [
     ("GEMINGA_BROKER_SERVICE_LEDGER_ENTRIES", "100"),
     ("GEMINGA_BROKER_REPAIR_AFTER_MS", "5000"),
     ("GEMINGA_BROKER_BOOKIE_GRACE_MS", "1000"),
     ("GEMINGA_BOOKIE_LEASE_MS", "2000"),
 ];
-/// How long all repairs may take here.
+/// Time limit for all repairs to finish.
 const WHOLE_WITHIN: Duration = Duration::from_secs(90);
 
 fn topic(name: &str) -> String {
@@ -57,7 +58,7 @@ fn read_all(url: &str, name: &str, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// `admin remove-bookie`, as a person would call it.
+/// Runs `geminga admin remove-bookie`.
 fn remove_bookie(cluster: &Cluster, id: &str) -> Result<(bool, String)> {
     let output = std::process::Command::new(binary()?)
         .args(["admin", "remove-bookie", id])
@@ -69,7 +70,7 @@ fn remove_bookie(cluster: &Cluster, id: &str) -> Result<(bool, String)> {
 }
 
 #[test]
-fn a_bookie_that_comes_back_and_one_that_comes_back_empty_are_caught_up() -> Result<()> {
+fn restarted_and_wiped_bookies_are_repaired() -> Result<()> {
     let Some(mut cluster) = Cluster::up_with("repair in a cluster", &SETTINGS)? else { return Ok(()) };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let auditor = runtime.block_on(Auditor::new(cluster.address("etcd")?))?;
@@ -78,7 +79,7 @@ fn a_bookie_that_comes_back_and_one_that_comes_back_empty_are_caught_up() -> Res
     }
     publish(&cluster.pulsar, "a", 0..250).with_context(|| cluster.logs())?;
 
-    // Away: rolls and new topics go on, with two copies.
+    // While a bookie is down, rollovers and new topics work with two copies.
     cluster.signal("bookie-1", "-KILL")?;
     publish(&cluster.pulsar, "a", 250..620).with_context(|| cluster.logs())?;
     publish(&cluster.pulsar, "b", 0..130).with_context(|| cluster.logs())?;
@@ -88,7 +89,7 @@ fn a_bookie_that_comes_back_and_one_that_comes_back_empty_are_caught_up() -> Res
     let took = runtime.block_on(auditor.whole(WHOLE_WITHIN)).with_context(|| cluster.logs())?;
     println!("whole {} ms after the bookie came back", took.as_millis());
 
-    // Empty: another store under the name.
+    // A wiped bookie returns as a new incarnation under the same name.
     cluster.signal("bookie-2", "-KILL")?;
     std::fs::remove_dir_all(cluster.dir.path().join("bookie-2"))?;
     publish(&cluster.pulsar, "b", 130..300).with_context(|| cluster.logs())?;
@@ -100,7 +101,7 @@ fn a_bookie_that_comes_back_and_one_that_comes_back_empty_are_caught_up() -> Res
     read_all(&cluster.pulsar, "a", 700).with_context(|| cluster.logs())?;
     read_all(&cluster.pulsar, "b", 300).with_context(|| cluster.logs())?;
 
-    // Gone for good, says a person: refused while it runs, and refused to it should it start again.
+    // A running bookie cannot be removed, and a removed bookie cannot start again.
     let (done, said) = remove_bookie(&cluster, "bookie-7")?;
     ensure!(!done && said.contains("GM-1009"), "{said}");
     let (done, said) = remove_bookie(&cluster, "bookie-0")?;

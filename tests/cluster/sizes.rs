@@ -1,4 +1,4 @@
-//! Messages as large as `max_message_size` lets them be, and a bookie that is set to less than its broker.
+//! Messages of exactly `max_message_size`, and a bookie whose limit is lower than the broker's.
 
 use super::{Cluster, PATIENCE, TOPIC, again, keep, read};
 use anyhow::{Context as _, Result, ensure};
@@ -22,11 +22,11 @@ fn producer(cluster: &Cluster, name: &str) -> Result<(Client, u64)> {
 }
 
 #[test]
-fn the_largest_message_is_read_back_and_one_that_a_bookie_would_refuse_is_stored_nowhere() -> Result<()> {
+fn largest_message_round_trips_and_a_lower_bookie_limit_applies() -> Result<()> {
     let Some(mut cluster) = Cluster::up_with("large messages", &SETTINGS)? else { return Ok(()) };
     let large: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(LARGEST / 251 + 1)[..LARGEST].to_vec();
     keep(&cluster.pulsar)?;
-    // A disk that others keep busy may miss the deadline of an add: a copy that was not acknowledged may be there as well then.
+    // A busy disk may miss the add deadline, so retry. An unacknowledged attempt may also be stored.
     again(|| {
         let (mut client, id) = producer(&cluster, "large")?;
         client.write(id, "large", 0, &large)?;

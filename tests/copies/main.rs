@@ -6,7 +6,8 @@ use geminga_proto::pulsar::command_subscribe::SubType;
 use geminga_tests::server::Server;
 use geminga_tests::wire::Wire;
 
-/// Publishes `count` messages of `size` bytes, `window` at a time, and consumes them; answers copied bytes per payload byte.
+/// Publishes and consumes `count` messages of `size` bytes, `window` at a time. Returns the bytes
+/// copied per payload byte.
 fn copied(address: &str, size: usize, count: u64, window: u64) -> Result<f64> {
     let topic = format!("persistent://public/default/copies-{size}-{window}");
     let (mut producer, mut consumer) = (Wire::connect(address)?, Wire::connect(address)?);
@@ -44,7 +45,7 @@ fn a_payload_is_copied_once_between_the_sockets() -> Result<()> {
     ] {
         let copies = copied(&server.pulsar, size, count, window)?;
         println!("figure: payload of {size} bytes between two sockets: {copies:.3} copies");
-        // The frame's own bytes around the payload are counted too, and a first frame whose size nobody could know.
+        // The margin covers frame overhead, and the first frame, whose size the reader cannot predict.
         ensure!(copies < 1.05, "payloads of {size} bytes are copied {copies:.3} times");
         ensure!(copies > 0.99, "the counter does not count: {copies:.3}");
     }

@@ -1,7 +1,11 @@
-//! Audits a cluster from outside, for the fault runs: waits until every closed ledger is on its whole write quorum, then, with
-//! `--bytes`, reads every copy from every holder. Says what it saw as one line of JSON.
+//! Audits a cluster's replication for the fault tests, and prints the result as one line of JSON.
 //!
-//!     audit ETCD-URL WAIT-SECONDS [--bytes]
+//! Waits until every closed ledger is fully replicated. With `--bytes`, it then reads and
+//! compares all copies.
+//!
+//! ```text
+//! audit ETCD-URL WAIT-SECONDS [--bytes]
+//! ```
 
 use anyhow::{Context as _, Result};
 use geminga_tests::audit::Auditor;

@@ -1,4 +1,5 @@
-//! A loss that is accepted for good: without a copy of what was lost the server goes on with what is left, and says what is not there.
+//! `geminga admin accept-loss` after files are lost: the server continues with the remaining data and
+//! reports what is missing.
 
 use super::killed::{FLUSHED, Killed, UNFLUSHED};
 use super::says;
@@ -9,10 +10,10 @@ use geminga_tests::wire::{Message, Wire};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Messages of one life of the server; it lives twice before something is lost.
+/// Messages per server run. The server runs twice before files are removed.
 const MESSAGES: u64 = 1000;
 const ACKED: u64 = 100;
-/// Entries of a ledger: what the last one lost at its end may not be known to anybody.
+/// Entries per ledger. Entries lost from the end of the last ledger may go uncounted.
 const ROLL: u64 = 300;
 
 fn payload(number: u64) -> Vec<u8> {
@@ -38,10 +39,10 @@ pub(crate) fn publish(server: &Standalone, numbers: std::ops::Range<u64>) -> Res
     Ok(())
 }
 
-/// All that a subscription gets until nothing comes any more; nothing is acknowledged.
+/// Receives messages until none arrives for two seconds, without acknowledging them.
 pub(crate) fn consume(server: &Standalone, subscription: &str) -> Result<Vec<(u64, Message)>> {
     let mut wire = Wire::connect(&server.pulsar)?;
-    // As most clients do: one of which nothing is known any more must not begin at the end for that.
+    // `Latest` is most clients' default. A subscription whose cursor was lost must not skip to the end.
     let initial = if subscription == "s" { InitialPosition::Latest } else { InitialPosition::Earliest };
     wire.subscribe_from("kept", subscription, 1, SubType::Exclusive, initial)?;
     wire.flow(1, 100_000)?;
@@ -54,7 +55,7 @@ pub(crate) fn consume(server: &Standalone, subscription: &str) -> Result<Vec<(u6
 }
 
 impl Killed {
-    /// Published in two lives, over several ledgers; one subscription has acknowledged a little.
+    /// Publishes over two server runs and several ledgers. Subscription `s` acknowledges `ACKED` messages.
     fn twice(settings: &str) -> Result<Self> {
         let killed = Self::with(settings, "ledger_entries = 300\n")?;
         for life in 0..2 {
@@ -85,11 +86,12 @@ impl Killed {
         if yes { run(&[&args[..], &["--yes"]].concat()) } else { run(&args) }
     }
 
-    /// Loses files, is refused, is asked what that means, accepts it, and goes on; how many messages of the topic were lost.
+    /// Removes `parts`, checks the refused start and the dry run, accepts the loss, and checks that the
+    /// server works. Returns the number of lost messages.
     fn goes_on_without(&self, parts: &[&Path]) -> Result<u64> {
         self.reset()?;
         let first = parts.first().context("something is lost")?;
-        // Of a journal without any file nobody knows which there were.
+        // If all journal files are missing, the error can name only the directory.
         let no_journal = parts.len() > 1 && first.extension().is_some_and(|is| is == "jnl");
         let named = if no_journal { first.parent().context("a directory")? } else { first };
         for part in parts {
@@ -101,7 +103,7 @@ impl Killed {
         let (good, told, error) = self.accept(false)?;
         ensure!(good, "{error}");
         says(&told, &["lost: ", &named.display().to_string(), "nothing was changed", "--yes"])?;
-        // Looking has changed nothing: it is refused as before.
+        // The dry run changed nothing, so the start fails with the same error.
         ensure!(refused(&self.data(), &self.args())? == said, "the look changed something");
         let (good, accepted, error) = self.accept(true)?;
         ensure!(good, "{error}");
@@ -111,10 +113,10 @@ impl Killed {
         let log = self.dir.path().join("log");
         let _old = std::fs::remove_file(&log);
         let server = Standalone::start_logged(&self.data(), &self.args(), &log)?;
-        // It was there: what it had not acknowledged comes, in order, and nothing comes twice.
+        // The existing subscription gets its messages in order and without duplicates.
         let got: Vec<u64> = consume(&server, "s")?.into_iter().map(|(number, _)| number).collect();
         ensure!(got.is_sorted_by(|a, b| a < b), "not in order: {got:?}");
-        // Everything that is left comes to a subscription that begins at the earliest.
+        // A new subscription gets all remaining messages.
         let all: Vec<u64> = consume(&server, "fresh")?.into_iter().map(|(number, _)| number).collect();
         ensure!(all.is_sorted_by(|a, b| a < b), "not in order: {all:?}");
         ensure!(all.iter().filter(|n| **n >= ACKED).all(|n| got.contains(n)), "`s` has skipped something");
@@ -124,7 +126,7 @@ impl Killed {
         let after: Vec<u64> = consume(&server, "s")?.into_iter().map(|(number, _)| number).collect();
         ensure!(after.ends_with(&(5000..5100).collect::<Vec<u64>>()), "what is new does not come: {after:?}");
         server.kill()?;
-        // And again, without a word.
+        // Another restart needs no further action.
         let server = Standalone::start(&self.data(), &self.args())?;
         let again: Vec<u64> = consume(&server, "fresh")?.into_iter().map(|(number, _)| number).collect();
         ensure!(again.len() == all.len() + 100 && again.starts_with(&all), "not the same after a restart");
@@ -136,7 +138,7 @@ impl Killed {
         Ok(lost)
     }
 
-    /// What is lost is counted: before by the look, and then in log, stats and metrics.
+    /// Checks the count of lost entries in the dry run's output, the log, the stats and the metrics.
     fn tells(&self, server: &Standalone, log: &Path, lost: u64, told: &str) -> Result<()> {
         let log = std::fs::read_to_string(log)?;
         says(&log, &["GM-4019", "this store has lost something, and that was accepted"])?;
@@ -172,7 +174,8 @@ impl Killed {
     }
 }
 
-/// Entries that a closing tells to be lost behind its ledger's end; those below it are holes, which a subscription passes and counts.
+/// Parses the log line of a ledger closed after a loss, and counts the lost entries beyond its end. Lost
+/// entries before the end are counted by the subscription that skips them.
 fn behind_the_end(line: &str) -> Option<u64> {
     let (before, lost) = line.split_once(" lost=")?;
     let last = before.split_once(" last=")?.1.split(' ').next()?.parse::<i64>().unwrap_or(-1);
@@ -185,7 +188,7 @@ fn behind_the_end(line: &str) -> Option<u64> {
 }
 
 #[test]
-fn a_flushed_store_goes_on_without_its_manifest_an_identity_or_segments() -> Result<()> {
+fn loss_of_manifest_identity_or_segments_can_be_accepted() -> Result<()> {
     let killed = Killed::twice(FLUSHED)?;
     for part in ["bookie/manifest.redb", "bookie/IDENTITY", "bookie/journal/IDENTITY"] {
         let lost = killed.goes_on_without(&[Path::new(part)]).with_context(|| part.to_owned())?;
@@ -199,7 +202,7 @@ fn a_flushed_store_goes_on_without_its_manifest_an_identity_or_segments() -> Res
     let largest = segments.iter().max_by_key(|path| size(path)).context("no segment was written")?;
     let lost = killed.goes_on_without(&[largest]).with_context(|| largest.display().to_string())?;
     ensure!(lost > 0, "nothing lay in {}", largest.display());
-    // Small runs, the cursor log's among them, lie in files of their own.
+    // Small runs of entries, such as the cursor log's, are in separate segment files.
     let smallest = segments.iter().min_by_key(|path| size(path)).context("no segment was written")?;
     killed.goes_on_without(&[smallest]).with_context(|| smallest.display().to_string())?;
     let all: Vec<&Path> = segments.iter().map(PathBuf::as_path).collect();
@@ -209,7 +212,7 @@ fn a_flushed_store_goes_on_without_its_manifest_an_identity_or_segments() -> Res
 }
 
 #[test]
-fn an_unflushed_store_goes_on_without_journal_files() -> Result<()> {
+fn loss_of_journal_files_can_be_accepted() -> Result<()> {
     let killed = Killed::twice(UNFLUSHED)?;
     let files = killed.files("bookie/journal", "jnl")?;
     ensure!(files.len() >= 4, "only {} journal files", files.len());
@@ -221,7 +224,7 @@ fn an_unflushed_store_goes_on_without_journal_files() -> Result<()> {
 }
 
 #[test]
-fn a_bookie_of_a_cluster_has_nothing_to_accept() -> Result<()> {
+fn accept_loss_refuses_a_bookie_directory() -> Result<()> {
     let killed = Killed::twice(FLUSHED)?;
     let store = killed.data().join("bookie").display().to_string();
     let (good, _, error) = run(&["admin", "accept-loss", "--data-dir", &store, "--yes"])?;
@@ -229,10 +232,10 @@ fn a_bookie_of_a_cluster_has_nothing_to_accept() -> Result<()> {
     says(&error, &["GM-6014", "copies of others"])
 }
 
-/// Ledgers keep naming the store as it was before each loss: an acceptance that has lost the memory of those before learns of them from
-/// metadata, and starts are counted on from what metadata know.
+/// Ledgers still name the incarnations from before each loss. If the store loses its record of those or its
+/// boot count, `accept-loss` must recover them from metadata.
 #[test]
-fn losing_what_told_of_a_loss_or_every_identity_again_and_again_shuts_nothing() -> Result<()> {
+fn repeated_loss_of_identity_and_loss_records_can_be_accepted() -> Result<()> {
     let killed = Killed::twice(FLUSHED)?;
     let identities = ["bookie/IDENTITY", "bookie/journal/IDENTITY"];
     let memory = ["bookie/LOSSES", "bookie/journal/LOSSES"];

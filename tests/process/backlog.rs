@@ -1,4 +1,4 @@
-//! Backlogs larger than every buffer, consumers that never read, and subscriptions whose gaps are full.
+//! Backlogs larger than every buffer, consumers that never read, and subscriptions with too many ack gaps.
 
 use super::lifecycle::eventually;
 use anyhow::{Context as _, Result, ensure};
@@ -8,7 +8,7 @@ use geminga_tests::wire::Wire;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Buffers so small that ten times the largest is a short test. The outbox holds 1 MiB and is no setting.
+/// Small buffers keep the test short. The connection's 1 MiB output buffer is not configurable.
 const SMALL: &str = r#"
 [standalone.bookie]
 journal_file_size = "2 MiB"
@@ -22,7 +22,7 @@ ledger_size = "4 MiB"
 ack_state_max = "512"
 "#;
 pub(crate) const BODY: usize = 16 << 10;
-/// Ten times the read-ahead window of 8 MiB, the largest buffer there is.
+/// Ten times the largest buffer, which is the read-ahead window of 8 MiB.
 const MESSAGES: u64 = (10 * (8 << 20) / BODY) as u64;
 
 fn small(dir: &Path) -> Result<Standalone> {
@@ -44,7 +44,7 @@ fn rss(server: &Standalone) -> Result<u64> {
     Ok(line.trim().trim_end_matches(" kB").trim().parse::<u64>()? >> 10)
 }
 
-/// Publishes messages by their numbers, waiting for a receipt now and then.
+/// Publishes messages `from..to`, waiting for every 32nd receipt.
 fn fill(wire: &mut Wire, from: u64, to: u64) -> Result<()> {
     for n in from..to {
         wire.publish(1, n, &body(n))?;
@@ -79,7 +79,7 @@ fn a_backlog_of_ten_times_every_buffer_is_delivered_whole_and_in_order() -> Resu
     Ok(())
 }
 
-/// Publishes for a while as fast as receipts come; messages a second.
+/// Publishes as fast as possible for `limit`, and returns the messages per second.
 fn pace(server: &Standalone, topic: &str, limit: Duration) -> Result<f64> {
     let mut wire = Wire::connect(&server.pulsar)?;
     wire.producer(topic, 1)?;
@@ -92,7 +92,7 @@ fn pace(server: &Standalone, topic: &str, limit: Duration) -> Result<f64> {
 }
 
 #[test]
-fn a_consumer_that_never_reads_touches_nobody() -> Result<()> {
+fn consumer_that_never_reads_does_not_block_others() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = small(dir.path())?;
     let turn = Duration::from_millis(1500);
@@ -108,7 +108,7 @@ fn a_consumer_that_never_reads_touches_nobody() -> Result<()> {
         other.subscribe(&topic, "other", 1, SubType::Exclusive)?;
         other.flow(1, 1_000_000)?;
         beside.push(pace(&server, &topic, turn)?);
-        // The other subscription gets everything, in order, while the deaf one's connection is full.
+        // The other subscription receives messages in order while the stalled connection is full.
         for n in 0..64 {
             ensure!(other.message()?.payload == body(n), "message {n}");
         }
@@ -124,14 +124,14 @@ fn a_consumer_that_never_reads_touches_nobody() -> Result<()> {
     println!(
         "a publisher alone {alone:.0} msg/s, beside a consumer that never reads {beside:.0} msg/s; server at {memory} MiB"
     );
-    // Two subscriptions also cost dispatch; a publisher that waits for the deaf one would stand still.
+    // Dispatch has some cost, but a publisher blocked by the stalled consumer would be near zero.
     ensure!(beside > alone * 0.5, "{beside:.0} of {alone:.0} msg/s");
     ensure!(memory < 160, "{memory} MiB");
     Ok(())
 }
 
 #[test]
-fn full_gaps_stop_new_messages_with_a_reason_lose_no_ack_and_go_on() -> Result<()> {
+fn ack_gap_limit_pauses_dispatch_and_loses_no_ack() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = small(dir.path())?;
     let mut wire = Wire::connect(&server.pulsar)?;
@@ -143,7 +143,7 @@ fn full_gaps_stop_new_messages_with_a_reason_lose_no_ack_and_go_on() -> Result<(
     }
     wire.receipt(count - 1)?;
     wire.flow(2, 20)?;
-    // Every second message is acknowledged: a bitmap of two bytes for each, 512 are allowed.
+    // Acknowledge every second message. Each gap takes two bytes, and the limit is 512 bytes.
     let (mut left, mut acked, mut seen) = (Vec::new(), 0, 0);
     while let Some(message) = wire.message_within(Duration::from_millis(700))? {
         seen += 1;
@@ -163,7 +163,7 @@ fn full_gaps_stop_new_messages_with_a_reason_lose_no_ack_and_go_on() -> Result<(
     let why = stats["subscriptions"]["s"]["waitReason"].as_str().unwrap_or_default().to_owned();
     ensure!(why.contains("too many gaps"), "the reason is {why:?}");
     ensure!(stats["subscriptions"]["s"]["msgBacklog"] == count - acked, "an ack was lost: {stats}");
-    // What is before the gaps' end is still delivered again.
+    // Messages that were already dispatched can still be redelivered.
     wire.redeliver_all(2)?;
     ensure!(wire.message()?.id.entry_id == left[0].entry_id, "the oldest comes again");
     wire.ack(2, left)?;

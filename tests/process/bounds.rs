@@ -1,4 +1,5 @@
-//! Bounds on strangers: the time until CONNECT, and REST requests that make no sense.
+//! Limits on misbehaving clients: time and memory before CONNECT, false batch sizes, and
+//! invalid REST requests.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::BytesMut;
@@ -20,7 +21,7 @@ fn a_connection_without_connect_is_closed_in_time_whatever_it_sends() -> Result<
     let mut trickling = Wire::silent(&server.pulsar)?;
     let begun = Instant::now();
     trickling.raw(&[0, 0, 1, 0, 0, 0, 0, 252])?;
-    // Signs of life do not count before CONNECT.
+    // Traffic before CONNECT must not extend the timeout.
     let mut ended = false;
     while begun.elapsed() < Duration::from_secs(4) && !ended {
         std::thread::sleep(Duration::from_millis(100));
@@ -29,7 +30,7 @@ fn a_connection_without_connect_is_closed_in_time_whatever_it_sends() -> Result<
     ensure!(ended, "both are still open after {:?}", begun.elapsed());
     ensure!(begun.elapsed() >= Duration::from_millis(1400), "closed after {:?}", begun.elapsed());
     for mut wire in [trickling, pinging] {
-        // Answers that were under way come first, then the end.
+        // Read any pending responses until the connection closes.
         while wire.read().is_ok() {}
     }
     ensure!(begun.elapsed() < Duration::from_secs(8), "one of them was served until {:?}", begun.elapsed());
@@ -39,7 +40,7 @@ fn a_connection_without_connect_is_closed_in_time_whatever_it_sends() -> Result<
 }
 
 #[test]
-fn strangers_cost_at_most_64_kib_each_before_connect() -> Result<()> {
+fn unauthenticated_peers_cost_at_most_64_kib_each() -> Result<()> {
     const STRANGERS: u64 = 400;
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
@@ -50,7 +51,7 @@ fn strangers_cost_at_most_64_kib_each_before_connect() -> Result<()> {
     let mut strangers = Vec::new();
     for _ in 0..STRANGERS {
         let mut wire = Wire::silent(&server.pulsar)?;
-        // Answers that nobody reads, then nearly the largest frame there may be, which never ends.
+        // Leave responses unread, then send an incomplete frame of nearly the maximum size.
         wire.raw(&ping.repeat(100))?;
         let size = (32_u32 << 10) - 4;
         let mut frame = [size.to_be_bytes(), (size - 4).to_be_bytes()].concat();
@@ -63,7 +64,7 @@ fn strangers_cost_at_most_64_kib_each_before_connect() -> Result<()> {
     println!("{STRANGERS} connections without CONNECT, each with nearly a whole frame: {each:.1} KiB each");
     ensure!(each <= 64.0, "{each:.1} KiB each");
     ensure!(each >= 16.0, "{each:.1} KiB each: they are not waited for, so nothing was measured");
-    // More than that is refused: a larger frame, and PING without end.
+    // A larger frame and a flood of PINGs both close the connection.
     let mut large = Wire::silent(&server.pulsar)?;
     large.raw(&(64_u32 << 10).to_be_bytes())?;
     ensure!(large.read().is_err(), "a frame of 64 KiB was waited for");
@@ -81,7 +82,7 @@ fn rss_kib(pid: u32) -> Result<u64> {
 }
 
 #[test]
-fn a_batch_that_announces_more_than_its_bytes_hold_blocks_nobody() -> Result<()> {
+fn false_batch_size_does_not_block_the_subscription() -> Result<()> {
     const GOOD: u64 = 40;
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
@@ -109,7 +110,7 @@ fn a_batch_that_announces_more_than_its_bytes_hold_blocks_nobody() -> Result<()>
             wire.publish(1, n, b"good")?;
             wire.receipt(n)?;
         }
-        // Enough for what there is, if each is counted as what it can be: two messages at most in twelve bytes.
+        // Enough permits only if the broker caps the batch size: twelve bytes hold at most two messages.
         for (n, reader) in (0..).zip(&mut readers) {
             reader.flow(n, 100)?;
         }
@@ -131,7 +132,7 @@ fn a_batch_that_announces_more_than_its_bytes_hold_blocks_nobody() -> Result<()>
 }
 
 #[test]
-fn rest_answers_nonsense_with_a_status_and_a_reason() -> Result<()> {
+fn invalid_rest_requests_get_a_status_and_a_reason() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
     let ns = "/admin/v2/namespaces/public/default";

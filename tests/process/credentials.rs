@@ -52,7 +52,7 @@ fn home_with(file: &str, text: &str) -> Result<tempfile::TempDir> {
 }
 
 #[test]
-fn a_start_that_waits_for_credentials_of_an_object_store_says_how_to_give_them() -> Result<()> {
+fn missing_object_store_credentials_are_logged_with_advice() -> Result<()> {
     let (refused, log) = start("s3://bucket/prefix", tempfile::tempdir()?.path(), &[])?;
     ensure!(!refused, "{log}");
     says(&log, &["GM-4009", "s3://bucket/prefix", "No credentials are given", "AWS_ACCESS_KEY_ID"])

@@ -1,4 +1,4 @@
-//! A disk that called something synced and took it back: the journal ends early, and nothing in the store can tell. Metadata can.
+//! A disk that loses synced writes. The journal ends early, which only metadata can reveal.
 
 use super::accepted::publish;
 use super::damaged::numbers;
@@ -11,11 +11,11 @@ use std::path::Path;
 use std::time::Duration;
 
 const MESSAGES: u64 = 500;
-/// The first that the disk takes back, with what was written after it.
+/// The first message that the disk loses. All later ones are lost too.
 const CUT: u64 = 400;
 const PAGE: usize = 4096;
 
-/// Zeros from the begin of the batch that holds this message to the end of its journal file.
+/// Zeroes the journal file from the batch that holds `message` to its end.
 fn take_back(file: &Path, message: u64) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let text = format!("{message:08} ");
@@ -28,7 +28,7 @@ fn take_back(file: &Path, message: u64) -> Result<()> {
 }
 
 #[test]
-fn what_a_disk_took_back_is_told_and_can_be_accepted() -> Result<()> {
+fn lost_synced_writes_are_reported_and_can_be_accepted() -> Result<()> {
     let killed = Killed::with(ONE_JOURNAL, "ledger_entries = 150\n")?;
     let server = Standalone::start(&killed.data(), &killed.args())?;
     let made = server.request("PUT", "/admin/v2/persistent/public/default/kept/subscription/s")?;
@@ -39,7 +39,7 @@ fn what_a_disk_took_back_is_told_and_can_be_accepted() -> Result<()> {
     let files = killed.files("bookie/journal", "jnl")?;
     take_back(&killed.data().join(files.first().context("no journal")?), CUT)?;
 
-    // Readers get what there is, and are told what they wait for.
+    // Consumers get the remaining messages, and the wait reason explains why no more arrive.
     let server = Standalone::start(&killed.data(), &killed.args())?;
     let left = numbers(&server, "s")?;
     ensure!(left.len() as u64 <= CUT && left.iter().copied().eq(0..left.len() as u64), "{left:?}");
@@ -61,7 +61,7 @@ fn what_a_disk_took_back_is_told_and_can_be_accepted() -> Result<()> {
     says(&accepted, &["the loss is accepted", "incarnation"])?;
     says(&killed.accept(true)?.1, &["nothing is missing"])?;
 
-    // All that is left comes, and what is new behind it.
+    // The remaining messages are delivered, followed by the new ones.
     let server = Standalone::start(&killed.data(), &killed.args())?;
     publish(&server, MESSAGES..MESSAGES + 100)?;
     let got = numbers(&server, "s")?;

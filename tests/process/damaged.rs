@@ -1,5 +1,5 @@
-//! Flipped bits in the only copy there is: what cannot be read names the file, the place and the way out; once its loss is accepted all else
-//! is read back, nothing that is intact is given up, and nothing is skipped.
+//! Bit flips on a standalone server. Errors name the file, the offset and the remedy. After `accept-loss`,
+//! every intact entry is readable and no subscription skips one.
 
 use super::accepted::{consume, publish};
 use super::killed::{FLUSHED, Killed, ONE_JOURNAL};
@@ -14,14 +14,14 @@ use std::time::Duration;
 
 const MESSAGES: u64 = 600;
 const ACKED: u64 = 100;
-/// Acknowledged in so many steps, each an entry of the cursor log.
+/// Number of separate acknowledgements, each of which becomes a cursor log entry.
 const STEPS: u64 = 5;
 
-/// An entry in a segment file, as `bookie/src/format/segment.rs` has it.
+/// An entry in a segment file. The layout is in `bookie/src/format/segment.rs`.
 #[derive(Clone, Debug)]
 struct Stored {
     segment: PathBuf,
-    /// Where its payload begins.
+    /// File offset of the payload.
     at: u64,
     len: u64,
     cursors: bool,
@@ -39,7 +39,7 @@ fn word(bytes: &[u8], at: usize) -> Result<u64> {
     Ok(u64::from(u32::from_le_bytes(bytes.get(at..at + 4).context("cut short")?.try_into()?)))
 }
 
-/// All entries of all segments, in the order of their files and places.
+/// Parses all entries of all segments, ordered by file and offset.
 fn stored(data: &Path) -> Result<Vec<Stored>> {
     let mut files: Vec<PathBuf> =
         std::fs::read_dir(data.join("bookie/segments"))?.flatten().map(|file| file.path()).collect();
@@ -71,7 +71,7 @@ fn flip(path: &Path, at: u64) -> Result<()> {
     Ok(std::fs::write(path, bytes)?)
 }
 
-/// The journal file that holds a message, and where.
+/// Returns the journal file and offset of a message.
 fn journaled(data: &Path, number: u64) -> Result<(PathBuf, u64)> {
     let text = format!("{number:08} ");
     for file in std::fs::read_dir(data.join("bookie/journal"))?.flatten() {
@@ -83,7 +83,7 @@ fn journaled(data: &Path, number: u64) -> Result<(PathBuf, u64)> {
     anyhow::bail!("message {number} is in no journal file")
 }
 
-/// Acknowledges what comes, one message after the other, as the first of a subscription.
+/// Acknowledges the first `ACKED` messages of subscription `s` in `STEPS` groups.
 fn acknowledge(server: &Standalone) -> Result<()> {
     let mut wire = Wire::connect(&server.pulsar)?;
     wire.subscribe("kept", "s", 1, SubType::Exclusive)?;
@@ -101,11 +101,11 @@ pub(crate) fn numbers(server: &Standalone, subscription: &str) -> Result<Vec<u64
 }
 
 impl Killed {
-    /// 600 messages of one subscription that has acknowledged 100 of them.
+    /// Publishes 600 messages, acknowledges 100 on subscription `s`, and kills or stops the server.
     fn some(store: &str, broker: &str, kill: bool) -> Result<Self> {
         let killed = Self::with(store, broker)?;
         let server = Standalone::start(&killed.data(), &killed.args())?;
-        // The other one keeps what `s` has acknowledged.
+        // `keeper` retains the messages that `s` acknowledges.
         for name in ["s", "keeper"] {
             let path = format!("/admin/v2/persistent/public/default/kept/subscription/{name}");
             let made = server.request("PUT", &path)?;
@@ -138,7 +138,7 @@ impl Killed {
         Standalone::start_logged(&self.data(), &self.args(), &self.log())
     }
 
-    /// What whoever opens the topic is told.
+    /// Checks that opening the topic fails with GM-4020, naming `file`.
     fn shut(&self, file: &Path) -> Result<()> {
         let server = self.start()?;
         let named = file.display().to_string();
@@ -152,7 +152,7 @@ impl Killed {
         server.kill()
     }
 
-    /// What whoever reads the topic is told; it comes so far.
+    /// Checks that delivery stops at message `before`, and that the wait reason and the log name `file`.
     fn stuck(&self, file: &Path, before: u64) -> Result<()> {
         let server = self.start()?;
         let named = file.display().to_string();
@@ -174,7 +174,7 @@ impl Killed {
         server.kill()
     }
 
-    /// Accepts what is lost; how many messages that are.
+    /// Accepts the loss and returns the reported number of lost entries.
     fn accepts(&self, file: &Path) -> Result<u64> {
         let named = file.display().to_string();
         let (good, told, error) = self.accept(false)?;
@@ -197,7 +197,8 @@ impl Killed {
         count.with_context(|| format!("no count in {told}"))
     }
 
-    /// All but these are read, by a new subscription and, but for what it had acknowledged, by the old one; also after another restart.
+    /// Checks that a new subscription gets all messages except `lost`, and that `s` gets all of those that it
+    /// has not acknowledged. Repeats the check after a restart.
     fn is_whole_but_for(&self, lost: &[u64]) -> Result<()> {
         let left: Vec<u64> = (0..MESSAGES).filter(|n| !lost.contains(n)).collect();
         for round in 0..2 {
@@ -224,7 +225,7 @@ fn of(all: &[Stored], number: u64) -> Result<&Stored> {
 }
 
 #[test]
-fn an_open_message_ledger_goes_on_without_an_entry_in_its_middle_or_its_last_one() -> Result<()> {
+fn corrupt_middle_or_last_entry_of_an_open_ledger_can_be_accepted() -> Result<()> {
     let killed = Killed::some(FLUSHED, "", true)?;
     let all = stored(&killed.data())?;
     for lost in [300, MESSAGES - 1] {
@@ -244,7 +245,7 @@ fn an_open_message_ledger_goes_on_without_an_entry_in_its_middle_or_its_last_one
 }
 
 #[test]
-fn a_closed_message_ledger_goes_on_without_an_entry() -> Result<()> {
+fn corrupt_entry_of_a_closed_ledger_can_be_accepted() -> Result<()> {
     let killed = Killed::some(FLUSHED, "ledger_entries = 100\n", false)?;
     let all = stored(&killed.data())?;
     let entry = of(&all, 350)?;
@@ -255,7 +256,7 @@ fn a_closed_message_ledger_goes_on_without_an_entry() -> Result<()> {
 }
 
 #[test]
-fn an_open_cursor_log_falls_back_and_skips_nothing() -> Result<()> {
+fn corrupt_cursor_log_falls_back_without_skipping_messages() -> Result<()> {
     let killed = Killed::some(FLUSHED, "", true)?;
     let all: Vec<Stored> = stored(&killed.data())?.into_iter().filter(|entry| entry.cursors).collect();
     let (middle, last) = (all.len() / 2, all.len() - 1);
@@ -266,7 +267,7 @@ fn an_open_cursor_log_falls_back_and_skips_nothing() -> Result<()> {
         killed.shut(&entry.segment).with_context(|| format!("entry {lost} of {}", all.len()))?;
         killed.accepts(&entry.segment)?;
         if lost == last {
-            // The state before it was true once: the subscription goes on from there.
+            // The subscription resumes from its state before the lost entry.
             let server = killed.start()?;
             let got = numbers(&server, "s")?;
             let first = *got.first().context("nothing comes")?;
@@ -279,8 +280,8 @@ fn an_open_cursor_log_falls_back_and_skips_nothing() -> Result<()> {
 }
 
 #[test]
-fn a_journal_that_was_not_flushed_goes_on_without_an_entry_in_its_middle() -> Result<()> {
-    // One file: several that are full are flushed, whatever the interval says, and a slow machine fills more of them.
+fn corrupt_entry_in_an_unflushed_journal_can_be_accepted() -> Result<()> {
+    // Use one journal file. Several full files would force a flush, and a slow machine fills more of them.
     let killed = Killed::some(ONE_JOURNAL, "", true)?;
     let (file, at) = journaled(&killed.data(), 300)?;
     flip(&file, at + 700)?;
@@ -291,12 +292,12 @@ fn a_journal_that_was_not_flushed_goes_on_without_an_entry_in_its_middle() -> Re
 }
 
 #[test]
-fn damage_beside_the_entries_loses_none() -> Result<()> {
+fn corrupt_block_header_or_footer_loses_no_entry() -> Result<()> {
     let killed = Killed::some(FLUSHED, "", true)?;
     let all = stored(&killed.data())?;
     let segment = of(&all, 300)?.segment.clone();
     let len = std::fs::metadata(&segment)?.len();
-    // The checksum of the first block; the footer's end.
+    // The first block's checksum, and the end of the footer.
     for at in [5, len - 40] {
         killed.reset()?;
         flip(&segment, at)?;

@@ -1,4 +1,5 @@
-//! A disk that fills up while the server runs, on a small file system of its own. Where none can be mounted the test says so.
+//! A disk that fills up while the server runs. The tests mount a small file system, and are
+//! skipped if they cannot.
 
 use super::backlog::{BODY, body};
 use super::lifecycle::eventually;
@@ -15,7 +16,7 @@ use std::time::Duration;
 pub(crate) const LEFT_OUT: &str =
     "not possible here: a full disk needs a file system that can be mounted (root, mkfs.ext4 or tmpfs)";
 
-/// A mounted file system of 64 MiB; gone when dropped.
+/// A mounted file system of 64 MiB. Dropping it unmounts it.
 pub(crate) struct Small {
     dir: tempfile::TempDir,
 }
@@ -46,12 +47,12 @@ impl Small {
         Ok(mounted.then_some(small))
     }
 
-    /// Takes all the room there is, down to the last block.
+    /// Fills the file system to the last block.
     pub(crate) fn fill(&self) -> Result<()> {
         let mut ballast = std::fs::File::create(self.path().join("all-the-room"))?;
         let (mut size, bytes) = (1 << 20, vec![1; 1 << 20]);
         while size >= 4096 {
-            // What was not written whole is written in smaller pieces.
+            // After a failed write, continue with smaller pieces.
             if ballast.write_all(&bytes[..size]).and_then(|()| ballast.sync_data()).is_err() {
                 size /= 2;
             }
@@ -59,7 +60,7 @@ impl Small {
         Ok(())
     }
 
-    /// Gives back what [`Self::fill`] took.
+    /// Frees the space that [`Self::fill`] took.
     pub(crate) fn empty(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.path().join("all-the-room"))?)
     }
@@ -71,7 +72,7 @@ impl Small {
 
 impl Drop for Small {
     fn drop(&mut self) {
-        // Lazily: a server that is being killed may still hold it.
+        // Unmount lazily, because a dying server may still have files open.
         let _ = Command::new("umount").arg("-l").arg(self.path()).output();
     }
 }
@@ -92,7 +93,7 @@ pub(crate) fn start(small: &Small, more: &[&str]) -> Result<Standalone> {
     Standalone::start_logged(&small.path().join("data"), &more, &log(small))
 }
 
-/// Clients that come back at once, as all do, neither open the topic each time nor fill the log.
+/// Checks that clients that reconnect immediately neither reopen the topic each time nor flood the log.
 fn coming_back_fills_no_log(server: &Standalone, small: &Small) -> Result<()> {
     const ATTEMPTS: usize = 100;
     for _ in 0..ATTEMPTS {
@@ -113,7 +114,7 @@ fn coming_back_fills_no_log(server: &Standalone, small: &Small) -> Result<()> {
     );
     ensure!(lines[0].contains("WARN") && lines[0].contains("disk is full"), "{}", lines[0]);
     ensure!(server.stats("full")?["publishWaitReason"] == "disk_full", "{}", server.stats("full")?);
-    // Longer than the longest pause: nobody is let in while the store says that it is full.
+    // Try for longer than the maximum backoff. No producer may connect while the disk is full.
     for _ in 0..10 {
         let refused = Wire::connect(&server.pulsar)?.producer("full", 1);
         says(&refused.err().context("a producer is let in on a full disk")?.to_string(), &["GM-4002"])?;
@@ -123,7 +124,7 @@ fn coming_back_fills_no_log(server: &Standalone, small: &Small) -> Result<()> {
 }
 
 #[test]
-fn a_disk_that_fills_up_loses_nothing_and_goes_on_when_there_is_room() -> Result<()> {
+fn full_disk_loses_nothing_and_recovers_when_space_is_freed() -> Result<()> {
     let Some(small) = Small::mount()? else {
         println!("{LEFT_OUT}");
         return Ok(());
@@ -148,7 +149,7 @@ fn a_disk_that_fills_up_loses_nothing_and_goes_on_when_there_is_room() -> Result
     ensure!(acked > 100, "full after {acked} messages");
     ensure!(server.ended()?.is_none(), "the server ended: {:?}", server.ended()?);
     ensure!(server.request("GET", "/status.html")?.0 == 200, "not live on a full disk");
-    // A publisher that comes back is told why, with a code, and not that it may never come again.
+    // Print the error that a reconnecting producer gets.
     let again = (|| {
         let mut wire = Wire::connect(&server.pulsar)?;
         wire.producer("full", 1)?;
@@ -180,7 +181,7 @@ fn a_disk_that_fills_up_loses_nothing_and_goes_on_when_there_is_room() -> Result
 }
 
 #[test]
-fn a_disk_without_room_at_the_start_is_named() -> Result<()> {
+fn full_disk_at_start_is_reported() -> Result<()> {
     let Some(small) = Small::mount()? else {
         println!("{LEFT_OUT}");
         return Ok(());

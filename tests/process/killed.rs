@@ -1,4 +1,4 @@
-//! A data directory of a server that was killed, to lose parts of.
+//! A fixture: the data directory of a killed server, with a copy for restoring it after damage.
 
 use super::copy;
 use anyhow::{Context as _, Result};
@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 /// Everything is flushed to segments soon.
 pub(crate) const FLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '1 MiB'\nflush_ms = 100\n";
-/// Nothing is: all of it lies in journal files.
+/// Nothing is flushed, so all data is in journal files.
 pub(crate) const UNFLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '64 MiB'\nflush_ms = 600000\n";
-/// Nothing is, and all of it lies in one journal file.
+/// Nothing is flushed, and all data is in one journal file.
 pub(crate) const ONE_JOURNAL: &str =
     "journal_file_size = '8 MiB'\nwrite_cache = '64 MiB'\nflush_ms = 600000\n";
 
@@ -19,7 +19,7 @@ pub(crate) struct Killed {
 }
 
 impl Killed {
-    /// With these settings of the store and of the broker besides.
+    /// Writes a configuration with these additional store and broker settings.
     pub(crate) fn with(store: &str, broker: &str) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let file = dir.path().join("small.toml");
@@ -51,13 +51,13 @@ impl Killed {
         copy(&self.data(), &self.kept())
     }
 
-    /// The data directory as it was kept.
+    /// Restores the data directory from the copy.
     pub(crate) fn reset(&self) -> Result<()> {
         std::fs::remove_dir_all(self.data())?;
         copy(&self.kept(), &self.data())
     }
 
-    /// Paths of files in a directory of the store, below the data directory; by name.
+    /// Lists the copy's files in `dir` with this extension, sorted and relative to the data directory.
     pub(crate) fn files(&self, dir: &str, extension: &str) -> Result<Vec<PathBuf>> {
         let mut found = Vec::new();
         for file in std::fs::read_dir(self.kept().join(dir))? {

@@ -1,5 +1,4 @@
-//! Policies that act on their own: time to live, backlog quotas, publish rate; and that they cost nothing while there is nothing
-//! to do.
+//! Message TTL, backlog quotas, publish rate limits and the topic limit, and the cost of an idle TTL.
 
 use anyhow::{Context as _, Result, ensure};
 use geminga_proto::pulsar::command_subscribe::SubType;
@@ -15,7 +14,7 @@ fn ok(answer: (u16, String)) -> Result<()> {
     Ok(())
 }
 
-/// Asks until the answer is as wanted.
+/// Polls until `holds` returns true, and returns the elapsed time.
 pub(crate) fn eventually(limit: Duration, mut holds: impl FnMut() -> Result<bool>) -> Result<Duration> {
     let begun = Instant::now();
     while begun.elapsed() < limit {
@@ -51,7 +50,7 @@ fn publish(server: &Standalone, messages: u64) -> Result<()> {
 }
 
 #[test]
-fn what_outlives_its_time_expires_for_good_and_what_is_young_stays() -> Result<()> {
+fn ttl_durably_expires_only_old_messages() -> Result<()> {
     let (dir, server) = with_backlog(300)?;
     ensure!(backlog(&server)?.0 == 300);
     std::thread::sleep(Duration::from_secs(1));
@@ -61,7 +60,7 @@ fn what_outlives_its_time_expires_for_good_and_what_is_young_stays() -> Result<(
     publish(&server, 200)?;
     eventually(Duration::from_secs(5), || Ok(backlog(&server)? == (200, 300)))?;
     eventually(Duration::from_secs(8), || Ok(backlog(&server)? == (0, 500)))?;
-    // Written within a second; then a kill brings nothing back.
+    // The cursor is persisted within a second, so a kill after that must not undo the expiry.
     std::thread::sleep(Duration::from_millis(1500));
     server.kill()?;
     let server = Standalone::start(dir.path(), &[])?;
@@ -71,10 +70,10 @@ fn what_outlives_its_time_expires_for_good_and_what_is_young_stays() -> Result<(
 }
 
 #[test]
-fn a_time_to_live_that_is_far_away_writes_nothing_and_takes_no_time() -> Result<()> {
+fn distant_ttl_causes_no_writes_or_cpu_use() -> Result<()> {
     let (_dir, server) = with_backlog(100)?;
     ok(server.request("POST", &format!("{TOPIC}/messageTTL?messageTTL=3600"))?)?;
-    std::thread::sleep(Duration::from_secs(3)); // the policy and the publishes are written
+    std::thread::sleep(Duration::from_secs(3)); // let the policy and messages reach the disk
     let io = || -> Result<u64> {
         let text = std::fs::read_to_string(format!("/proc/{}/io", server.pid()))?;
         let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
@@ -98,7 +97,7 @@ fn set_quota(server: &Standalone, kind: &str, quota: &str) -> Result<()> {
 }
 
 #[test]
-fn a_full_backlog_keeps_producers_out_until_it_is_consumed() -> Result<()> {
+fn size_quota_rejects_producers_until_the_backlog_is_cleared() -> Result<()> {
     let (_dir, server) = with_backlog(50)?; // 50 KiB
     let mut wire = Wire::connect(&server.pulsar)?;
     wire.producer("kept", 1)?;
@@ -111,7 +110,7 @@ fn a_full_backlog_keeps_producers_out_until_it_is_consumed() -> Result<()> {
         let reason = || Ok(server.stats("kept")?["publishWaitReason"] == "backlog_quota_size");
         if policy == "producer_exception" {
             std::thread::sleep(Duration::from_millis(300));
-            // Filled up by a producer that was let in: it is sent away.
+            // A connected producer that exceeds the quota is closed.
             let refused =
                 (1..200).find_map(|n| wire.publish(1, n, &[7; 1024]).and_then(|()| wire.receipt(n)).err());
             ensure!(
@@ -154,7 +153,7 @@ fn an_evicting_quota_drops_the_oldest_backlog_only() -> Result<()> {
 }
 
 #[test]
-fn an_old_backlog_keeps_producers_out() -> Result<()> {
+fn age_quota_rejects_producers() -> Result<()> {
     let (_dir, server) = with_backlog(10)?;
     set_quota(&server, "message_age", r#"{"limitSize":-1,"limitTime":2,"policy":"producer_exception"}"#)?;
     Wire::connect(&server.pulsar)?.producer("kept", 1)?;
@@ -168,7 +167,7 @@ fn an_old_backlog_keeps_producers_out() -> Result<()> {
 }
 
 #[test]
-fn a_publish_rate_holds() -> Result<()> {
+fn publish_rate_is_enforced() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
     let rate = r#"{"publishThrottlingRateInMsg":200,"publishThrottlingRateInByte":-1}"#;
@@ -179,7 +178,7 @@ fn a_publish_rate_holds() -> Result<()> {
         numbers.clone().try_for_each(|n| wire.publish(1, n, &n.to_be_bytes()))?;
         wire.receipt(numbers.end - 1)
     };
-    // The first reads of a connection are ahead of its first pause: the second's worth that is saved up goes with them.
+    // Use up the initial burst: one second's allowance, plus the data read before the first pause.
     send(0..400)?;
     let begun = Instant::now();
     send(400..1500)?;
@@ -192,7 +191,7 @@ fn a_publish_rate_holds() -> Result<()> {
 }
 
 #[test]
-fn first_use_counts_against_the_bound_on_topics() -> Result<()> {
+fn auto_created_topics_count_against_the_namespace_limit() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
     ok(server.request_with("POST", &format!("{NAMESPACE}/maxTopicsPerNamespace"), "1")?)?;

@@ -1,5 +1,5 @@
-//! Files of a data directory that are lost while the server is stopped: the start is refused, names what is missing and changes nothing, so
-//! that the file, put back, makes everything whole again.
+//! Files lost while the server is stopped. The start is refused, names the missing file and changes nothing,
+//! so restoring the file recovers all data.
 
 use super::killed::{FLUSHED, Killed, UNFLUSHED};
 use super::{copy, says};
@@ -23,7 +23,7 @@ impl Killed {
         Ok(killed)
     }
 
-    /// Loses something, is refused twice for it, and starts whole with it put back.
+    /// Damages `part`, checks that two starts are refused, restores it, and checks that no message is lost.
     fn refuses_without(&self, part: &Path, how: How) -> Result<()> {
         self.reset()?;
         let (path, kept) = (self.data().join(part), self.kept().join(part));
@@ -78,8 +78,7 @@ impl How {
 }
 
 #[test]
-fn a_store_without_a_segment_its_manifest_or_a_directory_is_refused_and_whole_once_it_is_back() -> Result<()>
-{
+fn missing_segment_manifest_or_directory_is_refused_until_restored() -> Result<()> {
     let killed = Killed::new(FLUSHED)?;
     let segments = killed.files("bookie/segments", "seg")?;
     let largest = segments.iter().max_by_key(|path| {
@@ -108,11 +107,11 @@ fn a_store_without_a_segment_its_manifest_or_a_directory_is_refused_and_whole_on
 }
 
 #[test]
-fn a_store_without_one_of_its_journal_files_is_refused_whichever_it_is() -> Result<()> {
+fn any_missing_journal_file_is_refused() -> Result<()> {
     let killed = Killed::new(UNFLUSHED)?;
     let files = killed.files("bookie/journal", "jnl")?;
     ensure!(files.len() >= 5, "only {} journal files", files.len());
-    // The last one is ready and not begun; the one before it is the newest that holds something.
+    // The last file is preallocated and empty. The one before it has the newest data.
     let (first, middle, newest) = (&files[0], &files[files.len() / 2], &files[files.len() - 2]);
     for (part, how) in [
         (first, How::Gone),
@@ -128,7 +127,7 @@ fn a_store_without_one_of_its_journal_files_is_refused_whichever_it_is() -> Resu
 }
 
 #[test]
-fn what_is_left_of_a_damaged_store_is_served_when_that_is_asked_for() -> Result<()> {
+fn serve_damaged_starts_without_a_segment() -> Result<()> {
     let killed = Killed::new(FLUSHED)?;
     let segments = killed.files("bookie/segments", "seg")?;
     let part = segments.first().context("no segment was written")?;
@@ -142,13 +141,13 @@ fn what_is_left_of_a_damaged_store_is_served_when_that_is_asked_for() -> Result<
     let named = killed.data().join(part).display().to_string();
     let line = said.lines().find(|line| line.contains(" ERROR ") && line.contains(&named));
     says(line.with_context(|| format!("the loss is not told: {said}"))?, &["GM-4005", "is missing"])?;
-    // A segment that is put back counts again.
+    // A restored segment is used again.
     copy(&killed.kept().join(part), &killed.data().join(part))?;
     killed.is_whole()
 }
 
 #[test]
-fn a_store_that_lost_both_identities_and_was_served_as_it_is_can_still_be_accepted() -> Result<()> {
+fn loss_of_both_identities_can_be_accepted_after_serve_damaged() -> Result<()> {
     let killed = Killed::new(FLUSHED)?;
     for part in ["bookie/IDENTITY", "bookie/journal/IDENTITY"] {
         std::fs::remove_file(killed.data().join(part))?;

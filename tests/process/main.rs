@@ -1,4 +1,4 @@
-//! The real binary as its user meets it: start, refusals with a reason, stop, restart, kill.
+//! Tests of the real binary as a user runs it: start, refused starts, stop, restart and kill.
 #![allow(clippy::disallowed_methods)] // real files and processes
 
 mod accepted;
@@ -34,7 +34,7 @@ use std::time::Duration;
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/kept";
 
-/// Copies a file or a directory with all that is in it.
+/// Copies a file or a directory recursively.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
     ensure!(copied.success(), "copying {} failed", from.display());
@@ -100,7 +100,7 @@ fn other_addresses_than_the_loopback_need_insecure() -> Result<()> {
 }
 
 #[test]
-fn who_listens_on_all_addresses_says_which_one_others_are_told() -> Result<()> {
+fn binding_all_addresses_requires_an_advertised_host() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let all = ["--bind", "0.0.0.0", "--insecure"];
     says(&refused(dir.path(), &all)?, &["GM-6004", "0.0.0.0", "--advertised-host"])?;
@@ -108,7 +108,7 @@ fn who_listens_on_all_addresses_says_which_one_others_are_told() -> Result<()> {
     says(&refused_as("bookie", dir.path(), &["--advertised", "localhost"])?, &["GM-6004", "host:port"])?;
     let server = Standalone::start(dir.path(), &[&all[..], &["--advertised-host", "localhost"]].concat())?;
     ensure!(server.pulsar.starts_with("pulsar://localhost:"), "{}", server.pulsar);
-    // The client goes where the lookup sends it.
+    // The client connects to the address that the lookup returns.
     let sent = server.perf(&["produce", "--messages", "10", "--rate", "0"])?;
     ensure!(sent["messages"] == 10 && sent["failed"] == 0, "{sent}");
     Ok(())
@@ -116,7 +116,7 @@ fn who_listens_on_all_addresses_says_which_one_others_are_told() -> Result<()> {
 
 #[test]
 fn a_data_directory_that_cannot_be_written_is_named() -> Result<()> {
-    // Permissions do not bind root, who runs most build machines; this file system takes new files from nobody.
+    // Most build machines run as root, which ignores permissions. Not even root can create files in sysfs.
     let dir = std::path::Path::new("/sys/kernel");
     says(&refused(dir, &[])?, &["GM-6009", "/sys/kernel", "read-only"])
 }
@@ -133,7 +133,7 @@ fn an_unknown_setting_names_the_nearest_one() -> Result<()> {
 }
 
 #[test]
-fn a_bookie_names_what_it_cannot_use() -> Result<()> {
+fn bookie_reports_invalid_settings() -> Result<()> {
     let dir = tempfile::tempdir()?;
     says(
         &refused_as("bookie", dir.path(), &["--metadata", "zk:localhost:2181"])?,
@@ -149,7 +149,7 @@ fn a_bookie_names_what_it_cannot_use() -> Result<()> {
 }
 
 #[test]
-fn a_killed_store_is_looked_into_and_found_whole_until_it_is_damaged() -> Result<()> {
+fn inspect_passes_a_killed_store_and_reports_a_damaged_one() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
     server.perf(&["produce", "--messages", "200", "--rate", "0", "--no-batch"])?;

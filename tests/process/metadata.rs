@@ -1,4 +1,5 @@
-//! The metadata's disk fills up while the server runs: what it answers meanwhile, and that it goes on by itself when there is room.
+//! The metadata store's disk fills up while the server runs. Writes fail with a reason, and work again
+//! without a restart once space is freed.
 
 use super::disk::{LEFT_OUT, Small, log, start};
 use super::lifecycle::eventually;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 const TENANTS: &str = "/admin/v2/tenants";
 
-/// Makes a tenant whose record takes some room.
+/// Creates a tenant with a large record.
 fn make(server: &Standalone, n: usize) -> Result<(u16, String)> {
     let roles: Vec<String> = (0..200).map(|role| format!("role-{n}-{role}-{}", "x".repeat(40))).collect();
     let body = serde_json::json!({ "adminRoles": roles, "allowedClusters": ["standalone"] });
@@ -25,15 +26,15 @@ fn tenants(server: &Standalone) -> Result<BTreeSet<String>> {
     Ok(serde_json::from_str(&body)?)
 }
 
-/// Tenants made while there is room.
+/// Number of tenants created before the disk is filled.
 const EARLY: usize = 50;
 
-/// Makes tenants until one is refused; how many were made, and what was said.
+/// Creates tenants until one fails. Returns the number created and the error.
 fn until_full(server: &Standalone) -> Result<(usize, String)> {
     for n in EARLY..20_000 {
         let (status, body) = make(server, n)?;
         if status != 204 {
-            // Whether the one in doubt has happened was looked up, so this may be what the second attempt said.
+            // The server resolves an unknown outcome and retries, so the error may come from either attempt.
             let coded = body.contains("GM-5001") || body.contains("GM-5002");
             ensure!(status == 503 && coded && body.contains("free space"), "tenant {n}: {status} {body}");
             return Ok((n, body));
@@ -42,7 +43,7 @@ fn until_full(server: &Standalone) -> Result<(usize, String)> {
     anyhow::bail!("the disk is not full")
 }
 
-/// What works needs metadata at every step: a new topic, a subscription, its first messages and their acknowledgement.
+/// Exercises operations that need metadata: creates a topic and a subscription, publishes and acknowledges.
 fn works(server: &Standalone, topic: &str) -> Result<()> {
     const MESSAGES: u64 = 20;
     let mut reader = Wire::connect(&server.pulsar)?;
@@ -69,7 +70,7 @@ fn lines(log: &Path, word: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn metadata_on_a_full_disk_come_back_without_a_restart() -> Result<()> {
+fn metadata_store_recovers_from_a_full_disk_without_a_restart() -> Result<()> {
     let Some(small) = Small::mount()? else {
         println!("{LEFT_OUT}");
         return Ok(());
@@ -84,7 +85,7 @@ fn metadata_on_a_full_disk_come_back_without_a_restart() -> Result<()> {
     let (made, said) = until_full(&server)?;
     println!("after {made} tenants: {said}");
     let doubtful = format!("t{made}");
-    // Reading goes on, and the doubtful one is there or it is not; writing says why not and what to do.
+    // Reads still work, and the failed tenant may or may not exist. Writes fail with a cause and advice.
     let listed = tenants(&server)?;
     let acknowledged: BTreeSet<String> =
         before.iter().cloned().chain((0..made).map(|n| format!("t{n}"))).collect();
@@ -102,7 +103,7 @@ fn metadata_on_a_full_disk_come_back_without_a_restart() -> Result<()> {
     small.empty()?;
     let took = eventually(Duration::from_secs(15), || Ok(make(&server, made + 2)?.0 == 204))?;
     println!("with room again it took {took:?}");
-    // The store, on the same disk, asks for room once a second.
+    // The bookie is on the same disk and checks for free space once a second.
     let mut attempts = (0..).map(|n| format!("after-{n}"));
     eventually(Duration::from_secs(15), || {
         Ok(attempts.next().is_some_and(|topic| works(&server, &topic).is_ok()))

@@ -1,4 +1,4 @@
-//! Offloading by hand with our own command line, into a directory.
+//! Manual offloading to a directory with `geminga admin offload`.
 
 use super::says;
 use anyhow::{Context as _, Result, ensure};
@@ -17,7 +17,7 @@ fn said(output: &Output) -> (String, String) {
     (text(&output.stdout), text(&output.stderr))
 }
 
-/// A server that offloads into a directory, and forgets at once what bookies have of it.
+/// Starts a server that offloads to a directory and deletes the bookies' copies immediately.
 pub(crate) fn start(dir: &Path) -> Result<Standalone> {
     let (bucket, file) = (dir.join("bucket"), dir.join("geminga.toml"));
     let settings =
@@ -26,7 +26,7 @@ pub(crate) fn start(dir: &Path) -> Result<Standalone> {
     Standalone::start(&dir.join("data"), &["--config", file.to_str().context("the path is text")?])
 }
 
-/// Publishes 100 messages of 1 KiB so often, each time into a ledger that is closed behind them.
+/// Creates `count` closed ledgers, each with 100 messages of 1 KiB.
 fn closed_ledgers(server: &Standalone, topic: &str, count: usize) -> Result<()> {
     for _ in 0..count {
         let produce = ["produce", "--topic", topic, "--messages", "100", "--rate", "0", "--size", "1024"];
@@ -40,7 +40,7 @@ fn closed_ledgers(server: &Standalone, topic: &str, count: usize) -> Result<()> 
 }
 
 #[test]
-fn a_topic_is_offloaded_by_hand_and_how_far_that_is_is_told() -> Result<()> {
+fn manual_offload_reports_its_progress() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = start(dir.path())?;
     let (status, body) =
@@ -63,7 +63,7 @@ fn a_topic_is_offloaded_by_hand_and_how_far_that_is_is_told() -> Result<()> {
 }
 
 #[test]
-fn each_partition_goes_and_what_fails_is_said_with_an_exit_code() -> Result<()> {
+fn offload_covers_all_partitions_and_exits_nonzero_on_failure() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = start(dir.path())?;
     let path = "/admin/v2/persistent/public/default/many";
@@ -73,7 +73,7 @@ fn each_partition_goes_and_what_fails_is_said_with_an_exit_code() -> Result<()> 
     ensure!(status == 204, "{status} {body}");
     closed_ledgers(&server, "many-partition-0", 1)?;
     closed_ledgers(&server, "many-partition-1", 1)?;
-    // The bucket goes away.
+    // Make the bucket unavailable.
     let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));
     ensure!(offload(&server, "many-partition-0", &["--wait"])?.status.success());
     std::fs::rename(&bucket, &away)?;

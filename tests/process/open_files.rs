@@ -1,4 +1,4 @@
-//! The limit on open files: clients that take all they can get leave enough of it to the store.
+//! The open-file limit: client connections must leave enough file descriptors for the store.
 
 use super::lifecycle::eventually;
 use super::says;
@@ -11,11 +11,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const SETTINGS: &str = "[standalone.bookie]\njournal_file_size = '6 MiB'\n";
-/// What an open-file limit of 160 leaves to clients of the Pulsar port, and of the HTTP port.
+/// Connection limits of the Pulsar port and the HTTP port with an open-file limit of 160.
 const PULSAR: usize = 70;
 const HTTP: usize = 10;
 
-/// Connections that say nothing.
+/// Opens connections that send nothing.
 fn idle(url: &str, count: usize) -> Result<Vec<TcpStream>> {
     let address = url.split_once("//").context("a URL")?.1;
     (0..count)
@@ -27,7 +27,7 @@ fn idle(url: &str, count: usize) -> Result<Vec<TcpStream>> {
         .collect()
 }
 
-/// How many of them the server holds.
+/// Counts the connections that the server has not closed.
 fn held(sockets: &[TcpStream]) -> usize {
     let open =
         |socket: &&TcpStream| socket.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
@@ -41,7 +41,7 @@ fn journal(dir: &std::path::Path) -> Result<std::collections::BTreeSet<String>> 
 }
 
 #[test]
-fn idle_clients_leave_the_store_its_files_and_come_back_when_others_left() -> Result<()> {
+fn connection_limits_reserve_files_for_the_store() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (file, log) = (dir.path().join("geminga.toml"), dir.path().join("log"));
     std::fs::write(&file, SETTINGS)?;
@@ -62,7 +62,7 @@ fn idle_clients_leave_the_store_its_files_and_come_back_when_others_left() -> Re
     };
     publish(40).context("publishing while idle clients hold what they can get")?;
     ensure!(journal(&data)?.difference(&before).count() >= 2, "no journal file was made: {before:?}");
-    // One place is the publisher's.
+    // The publisher uses one connection.
     eventually(Duration::from_secs(5), || Ok(held(&pulsar) == PULSAR - 1))
         .with_context(|| format!("{} are held", held(&pulsar)))?;
     ensure!(Wire::connect(&server.pulsar).is_err(), "one more was let in");
@@ -109,7 +109,7 @@ fn a_soft_limit_is_raised_to_the_hard_one() -> Result<()> {
 }
 
 #[test]
-fn a_standard_output_that_takes_nothing_is_named_and_the_server_serves() -> Result<()> {
+fn unwritable_stdout_is_logged_and_the_server_keeps_running() -> Result<()> {
     let full = std::fs::File::options().write(true).open("/dev/full")?;
     for (stdout, why) in [(full.into(), "No space left"), (Stdio::piped(), "Broken pipe")] {
         let dir = tempfile::tempdir()?;

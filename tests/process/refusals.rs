@@ -1,4 +1,4 @@
-//! What a person reads when a start is refused: one line with a code, the file or setting it is about, and what to do next.
+//! Errors of refused starts: one line with a code, the file or setting concerned, and what to do.
 
 use super::{copy, says};
 use anyhow::{Context as _, Result, ensure};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Holds a refusal against the rules for all of them, and looks for what this one has to say.
+/// Checks the format common to all refusals, and that this one has `code` and `words`.
 fn refusal(said: &str, code: &str, words: &[&str]) -> Result<()> {
     let lines: Vec<&str> = said.lines().collect();
     ensure!(lines.len() == 1, "one line was wanted: {said}");
@@ -29,7 +29,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are text")
 }
 
-/// A data directory with messages in it, and nothing that runs.
+/// Creates a data directory with 50 messages and kills its server.
 fn used(dir: &Path) -> Result<()> {
     let server = Standalone::start(dir, &[])?;
     let made = server.request("PUT", "/admin/v2/persistent/public/default/kept/subscription/s")?;
@@ -40,7 +40,7 @@ fn used(dir: &Path) -> Result<()> {
     server.kill()
 }
 
-/// A data directory in which both halves were made and nothing was ever stored.
+/// Creates a data directory with metadata and a store, but no messages.
 fn fresh(dir: &Path) -> Result<()> {
     Standalone::start(dir, &[])?.kill()
 }
@@ -81,14 +81,14 @@ fn metadata_and_a_store_that_do_not_belong_together_are_refused() -> Result<()> 
     copy(&aside(&store), &store)?;
     starts_with_its_messages(&ours)?;
 
-    // The copy is one start behind now.
+    // The copy's boot count is now one too low.
     std::fs::remove_dir_all(&store)?;
     std::fs::rename(aside(&store), &store)?;
     refusal(&refused(&ours, &[])?, "GM-6008", &[text(&metadata), text(&store), "older copy"])
 }
 
 #[test]
-fn an_older_copy_of_the_metadata_is_refused_unless_it_is_all_there_is() -> Result<()> {
+fn rolled_back_metadata_is_refused_without_serve_damaged() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (metadata, older) = (dir.path().join("metadata.redb"), dir.path().join("older"));
     let publish = |arguments: &[&str]| {
@@ -103,17 +103,17 @@ fn an_older_copy_of_the_metadata_is_refused_unless_it_is_all_there_is() -> Resul
     copy(&older, &metadata)?;
     let words = [text(&metadata), "an older copy", "Put back", "--serve-damaged"];
     refusal(&refused(dir.path(), &[])?, "GM-6008", &words)?;
-    // What is published from then on lies in ledgers of its own, and the next start takes it for what it is.
+    // New messages go to new ledgers, and later starts need no flag.
     publish(&["--serve-damaged"])?;
     publish(&[])
 }
 
 #[test]
-fn metadata_without_a_byte_are_missing_metadata() -> Result<()> {
+fn empty_metadata_file_counts_as_missing() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let metadata = dir.path().join("metadata.redb");
     std::fs::write(&metadata, "")?;
-    fresh(dir.path())?; // nothing is beside it
+    fresh(dir.path())?; // succeeds, because no store exists yet
     std::fs::write(&metadata, "")?;
     let words = [text(&metadata), "missing beside a store", "Put back"];
     refusal(&refused(dir.path(), &[])?, "GM-6008", &words)?;
@@ -121,7 +121,7 @@ fn metadata_without_a_byte_are_missing_metadata() -> Result<()> {
     Ok(())
 }
 
-/// Metadata as the first start makes them before anything else.
+/// Creates an empty metadata store, as the first step of a first start does.
 fn blank_metadata(path: &Path) -> Result<()> {
     let tasks = TaskGroup::new();
     let store = RedbStore::open(RealDisk::shared(), path, SystemClock::shared(), &tasks)?;
@@ -134,14 +134,14 @@ fn blank_metadata(path: &Path) -> Result<()> {
 }
 
 #[test]
-fn a_first_start_that_was_cut_short_between_the_halves_goes_on() -> Result<()> {
+fn interrupted_first_start_resumes() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // Before the store.
+    // Interrupted before the store was created.
     let first = dir.path().join("first");
     std::fs::create_dir(&first)?;
     blank_metadata(&first.join("metadata.redb"))?;
     used(&first)?;
-    // In the middle of formatting it: identities come before FORMAT.
+    // Interrupted while formatting the store, which writes the identities before `FORMAT`.
     let second = dir.path().join("second");
     fresh(&second)?;
     std::fs::remove_file(second.join("metadata.redb"))?;
@@ -156,7 +156,7 @@ fn a_first_start_that_was_cut_short_between_the_halves_goes_on() -> Result<()> {
         }
     }
     used(&second)?;
-    // After the store and before its record.
+    // Interrupted after formatting, before the store was registered in metadata.
     let third = dir.path().join("third");
     fresh(&third)?;
     std::fs::remove_file(third.join("metadata.redb"))?;
@@ -173,7 +173,7 @@ fn with_config(dir: &Path, content: &str) -> Result<(PathBuf, String)> {
 }
 
 #[test]
-fn a_configuration_file_is_checked_whole() -> Result<()> {
+fn invalid_configuration_files_are_reported() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let table: &[(&str, &str, &[&str])] = &[
         ("[standalon]\nhttp_port = 1\n", "GM-6003", &["'standalon'", "'standalone'"]),
@@ -207,7 +207,7 @@ fn a_configuration_file_is_checked_whole() -> Result<()> {
 }
 
 #[test]
-fn flags_that_make_no_sense_are_named() -> Result<()> {
+fn invalid_flags_are_reported() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     refusal(&refused(&data, &["--bind", "nonsense"])?, "GM-6004", &["bind", "the command line"])?;
@@ -250,7 +250,8 @@ fn damaged_files_are_named() -> Result<()> {
     damage(&format, 14)?;
     let metadata = data.join("metadata.redb");
     let whole = std::fs::read(&metadata)?;
-    // The head, the bookkeeping behind it, and pages in the middle: every one is an error or without consequence, never a panic.
+    // Corrupt the header, the allocator state and data pages. Each must be reported or
+    // harmless, never a panic.
     let mut refusals = 0;
     for offset in [0, 9, 70, 4096, 4100, 8200, 12_300, whole.len() / 2, whole.len() - 100] {
         damage(&metadata, offset)?;
@@ -264,7 +265,7 @@ fn damaged_files_are_named() -> Result<()> {
         }
         std::fs::write(&metadata, &whole)?;
     }
-    // redb makes up for some of it from its second root.
+    // redb recovers from some of these with its second root.
     ensure!(refusals >= 1, "no damage was noticed");
     let mut emptied = whole.clone();
     emptied[4096..].fill(0);
@@ -276,14 +277,14 @@ fn damaged_files_are_named() -> Result<()> {
     starts_with_its_messages(&data)
 }
 
-/// An attribute against which not even root writes. False where the file system has none.
+/// Sets the immutable attribute, which blocks even root. Returns false if that is not possible.
 fn set_immutable(path: &Path, on: bool) -> bool {
     let flag = if on { "+i" } else { "-i" };
     Command::new("chattr").arg(flag).arg(path).output().is_ok_and(|done| done.status.success())
 }
 
 #[test]
-fn directories_that_take_no_writes_are_named() -> Result<()> {
+fn immutable_directories_are_reported() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     used(&data)?;
@@ -293,7 +294,7 @@ fn directories_that_take_no_writes_are_named() -> Result<()> {
             println!("not possible here: immutable directories need chattr and root");
             return Ok(());
         }
-        // The lock of the data directory itself is there already: what cannot be written shows later.
+        // The data directory's lock file already exists, so test the top level with a new subdirectory.
         let outcome = refused(&path.join(if part.is_empty() { "new" } else { "" }), &[]);
         let said = if part.is_empty() { outcome } else { refused(&data, &[]) };
         set_immutable(&path, false);
@@ -303,7 +304,7 @@ fn directories_that_take_no_writes_are_named() -> Result<()> {
 }
 
 #[test]
-fn inspecting_says_what_is_in_the_way() -> Result<()> {
+fn inspect_explains_its_failures() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let store = data.join("bookie");
@@ -323,7 +324,7 @@ fn inspecting_says_what_is_in_the_way() -> Result<()> {
 }
 
 #[test]
-fn waiting_for_etcd_is_said_at_once_and_then_seldom() -> Result<()> {
+fn waiting_for_etcd_is_logged_with_a_rate_limit() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("geminga.toml");
     // Bound but not listening: connections are refused, and no other process can take the port.
@@ -342,7 +343,7 @@ fn waiting_for_etcd_is_said_at_once_and_then_seldom() -> Result<()> {
 }
 
 #[test]
-fn a_load_of_messages_that_are_too_large_names_the_limit() -> Result<()> {
+fn perf_reports_the_limit_for_oversized_messages() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Standalone::start(dir.path(), &[])?;
     let limit = 5 << 20;
@@ -352,7 +353,7 @@ fn a_load_of_messages_that_are_too_large_names_the_limit() -> Result<()> {
         let (good, _, error) = run(&args)?;
         ensure!(!good, "it went through");
         says(&error, &["--size 5242881", "5242880 bytes", "max_message_size"])?;
-        // As large as allowed is allowed, and a batch grows no further than that.
+        // A message of exactly the limit is accepted, and batches stay within the limit.
         let size = limit.to_string();
         let sent = server.perf(&["produce", "--size", &size, "--messages", "3", "--rate", "0", batching])?;
         ensure!(sent["messages"] == 3 && sent["failed"] == 0, "{sent}");
@@ -385,7 +386,7 @@ fn a_port_that_is_taken_leaves_the_data_directory_usable() -> Result<()> {
 }
 
 #[test]
-fn who_does_not_speak_the_protocol_is_named_with_a_reason_and_not_each_time() -> Result<()> {
+fn malformed_frames_are_logged_with_a_rate_limit() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let log = dir.path().join("log");
     let server = Standalone::start_logged(&dir.path().join("data"), &["--log", "info"], &log)?;
@@ -396,7 +397,7 @@ fn who_does_not_speak_the_protocol_is_named_with_a_reason_and_not_each_time() ->
         stranger.set_read_timeout(Some(Duration::from_secs(10)))?;
         stranger.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")?;
         peers.push(stranger.local_addr()?.to_string());
-        // Closed, in order or not.
+        // Wait until the server closes or resets the connection.
         let _reset = stranger.read(&mut [0; 16]);
     }
     let said = std::fs::read_to_string(&log)?;

@@ -1,4 +1,4 @@
-//! An auditor of a cluster: what metadata says of closed ledgers, asked of the bookies themselves, entry by entry. It believes no
+//! Audits a cluster's replication by comparing metadata with the entries that bookies hold, without asking a
 //! broker. Used by the cluster tests and by `examples/audit`.
 #![allow(clippy::disallowed_methods)] // real processes and clocks
 
@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Bytes of one read.
+/// Maximum bytes per read.
 const READ_BYTES: usize = 256 << 10;
 
-/// Metadata and bookies, seen from outside.
+/// A client of the cluster's metadata and bookies.
 pub struct Auditor {
     store: Arc<EtcdStore>,
     registry: Registry,
@@ -32,24 +32,24 @@ pub struct Auditor {
     _tasks: TaskGroup,
 }
 
-/// What an audit of all bytes saw.
+/// The result of reading all copies.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Bytes {
     /// Closed ledgers.
     pub ledgers: u64,
     /// Copies of entries that were read and compared.
     pub copies: u64,
-    /// Copies that could not be read: nothing is said of them, which is no lie.
+    /// Copies that could not be read. They are unavailable, not wrong.
     pub unreadable: Vec<String>,
-    /// Copies whose checksum does not hold, or that differ from another.
+    /// Copies with a checksum mismatch, or that differ from another copy.
     pub wrong: Vec<String>,
 }
 
 impl Auditor {
-    /// Looks at the cluster `local` whose metadata is at this etcd.
+    /// Connects to the cluster named `local` in this etcd.
     ///
     /// # Errors
-    /// No etcd there.
+    /// etcd is unreachable.
     pub async fn new(etcd: String) -> Result<Self> {
         let (tasks, keys) = (TaskGroup::new(), Keys::new("local"));
         let store = Arc::new(EtcdStore::connect(Config::plain(vec![etcd]), &tasks).await?);
@@ -85,7 +85,8 @@ impl Auditor {
         Ok(all)
     }
 
-    /// What is not whole; `None` when every closed ledger is on all of its write quorum and no open one lacks a copy.
+    /// Describes one replication problem. Returns `None` if every closed ledger is fully replicated and no
+    /// ledger has a repair range.
     ///
     /// # Errors
     /// Metadata cannot be read.
@@ -117,7 +118,7 @@ impl Auditor {
         Ok(None)
     }
 
-    /// Asks every member for what its slot is to hold.
+    /// Asks each member for its slot's entries, and describes the first one missing.
     async fn copies_lack(&self, ledger: &ClosedLedger) -> Result<Option<String>> {
         for (at, fragment) in ledger.fragments.iter().enumerate() {
             let Some(ids) = ids_of(ledger, at) else { continue };
@@ -134,10 +135,10 @@ impl Auditor {
         Ok(None)
     }
 
-    /// Waits until nothing is wrong; answers how long that took.
+    /// Waits until all ledgers are fully replicated, and returns the elapsed time.
     ///
     /// # Errors
-    /// Something is still wrong after `limit`.
+    /// A problem remains after `limit`.
     pub async fn whole(&self, limit: Duration) -> Result<Duration> {
         let begun = Instant::now();
         loop {
@@ -149,7 +150,7 @@ impl Auditor {
         }
     }
 
-    /// Reads every copy of every closed ledger from its holder and compares them, byte for byte by checksum over ids and payload.
+    /// Reads every copy of every closed ledger, verifies its checksum, and compares it with the other copies.
     ///
     /// # Errors
     /// Metadata cannot be read.
@@ -169,7 +170,7 @@ impl Auditor {
         Ok(seen)
     }
 
-    /// What one member holds of a fragment.
+    /// Reads and checks one member's copies of a fragment.
     async fn copies(
         &self,
         ledger: &ClosedLedger,

@@ -1,5 +1,5 @@
-//! A Pulsar client for tests of crashes: blocking, one connection, and it remembers exactly which messages were acknowledged.
-//! Unlike an official client it repeats nothing by itself, so that what a server acknowledged twice or lost is seen.
+//! A blocking Pulsar client with one connection, for crash tests. Unlike the official clients it never
+//! retries, so lost and duplicated messages are visible.
 #![allow(clippy::disallowed_methods)]
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -38,10 +38,10 @@ fn command(of: Type, fill: impl FnOnce(&mut BaseCommand)) -> BaseCommand {
 }
 
 impl Client {
-    /// Connects to `pulsar://host:port`. Every wait for an answer is at most `patience`.
+    /// Connects to `pulsar://host:port`. `patience` is the timeout for each read.
     ///
     /// # Errors
-    /// Nobody there.
+    /// The connection or the handshake fails.
     pub fn connect(url: &str, patience: Duration) -> Result<Self> {
         let stream = TcpStream::connect(url.trim_start_matches("pulsar://"))?;
         stream.set_read_timeout(Some(patience))?;
@@ -59,7 +59,7 @@ impl Client {
         Ok(client)
     }
 
-    /// The largest message that the server told of, in bytes.
+    /// The maximum message size that the server announced, in bytes.
     #[must_use]
     pub fn message_max(&self) -> usize {
         self.message_max
@@ -76,7 +76,7 @@ impl Client {
         Ok(self.stream.write_all(&out)?)
     }
 
-    /// The next frame; `None` when nothing comes in time.
+    /// Reads the next frame. Returns `None` on timeout.
     fn frame(&mut self) -> Result<Option<Frame>> {
         loop {
             if let Some(frame) = next_frame(&mut self.input, FrameLimits::for_message_size(64 << 20))? {
@@ -144,7 +144,7 @@ impl Client {
         answer.broker_service_url.context("no URL in the answer")
     }
 
-    /// Registers a producer; answers its id.
+    /// Creates a producer and returns its id.
     ///
     /// # Errors
     /// The broker refuses or does not answer.
@@ -186,10 +186,10 @@ impl Client {
         Ok(self.stream.write_all(&out)?)
     }
 
-    /// The next receipt: sequence id, ledger, entry. `None` when none comes in time.
+    /// Returns the next receipt as (sequence id, ledger, entry), or `None` on timeout.
     ///
     /// # Errors
-    /// A refusal, the end of the producer, or of the connection.
+    /// The broker rejects a message, closes the producer or closes the connection.
     pub fn receipt(&mut self) -> Result<Option<(u64, u64, u64)>> {
         loop {
             let Some((command, _)) = self.next()? else { return Ok(None) };
@@ -204,10 +204,10 @@ impl Client {
         }
     }
 
-    /// Subscribes exclusively from the first message on and reads until `count` messages are there.
+    /// Subscribes exclusively from the earliest message and reads `count` messages.
     ///
     /// # Errors
-    /// They do not come, or a checksum is wrong.
+    /// They do not arrive within `limit`, or a checksum is wrong.
     pub fn read(
         &mut self,
         topic: &str,

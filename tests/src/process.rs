@@ -1,6 +1,6 @@
-//! The real binary as a child process: started on free ports with a data directory, killed by its own id, never left behind.
+//! Runs the real binary as a child process on free ports, and kills it on drop.
 //!
-//! Clocks and files are the real ones here: these tests are about the process as its user sees it.
+//! These helpers use real clocks and files, because the tests cover the process as a user sees it.
 #![allow(clippy::disallowed_methods)]
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 /// Longest wait for a ready line or for the end of a process that should refuse to start.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Longest wait for a binary that somebody else builds.
+/// Timeout for `GEMINGA_BIN` to appear, if another process is still building it.
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
-/// Path of the binary: `GEMINGA_BIN`, which may still be on its way, or the one of this build, brought up to date first.
+/// Returns the binary's path. Waits for `GEMINGA_BIN` to exist if it is set, and otherwise builds the binary.
 ///
 /// # Errors
-/// The build fails, or does not end.
+/// The build fails or the file does not appear.
 pub fn binary() -> Result<PathBuf> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     if let Some(path) = std::env::var_os("GEMINGA_BIN").map(PathBuf::from) {
@@ -36,7 +36,7 @@ pub fn binary() -> Result<PathBuf> {
 fn build() -> Result<PathBuf> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(["build", "--quiet", "--locked", "-p", "geminga"]).current_dir(env!("CARGO_MANIFEST_DIR"));
-    // Test programs lie in `deps` beside the binaries of the same profile.
+    // Test executables are in `deps`, below the binaries of the same profile.
     let mut dir = std::env::current_exe()?;
     dir.pop();
     dir.pop();
@@ -72,15 +72,15 @@ impl Standalone {
     /// Starts the server and waits for its ready line.
     ///
     /// # Errors
-    /// It ends, or says something else, or nothing within the limit.
+    /// The server exits, prints something else, or times out.
     pub fn start(data_dir: &Path, more: &[&str]) -> Result<Self> {
         Self::start_with(data_dir, more, Stdio::inherit())
     }
 
-    /// As [`Self::start`], with what it logs appended to a file.
+    /// Like [`Self::start`], but appends the server's log to a file.
     ///
     /// # Errors
-    /// As [`Self::start`], or the file cannot be written.
+    /// As for [`Self::start`], or the file cannot be written.
     pub fn start_logged(data_dir: &Path, more: &[&str], log: &Path) -> Result<Self> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(log)?;
         Self::start_with(data_dir, more, log.into())
@@ -90,10 +90,10 @@ impl Standalone {
         Self::spawn(command(data_dir, more)?.stderr(log), data_dir)
     }
 
-    /// As [`Self::start_logged`], in a shell that was told `ulimit` first, such as `-n 160`.
+    /// Like [`Self::start_logged`], under `ulimit` arguments such as `-n 160`.
     ///
     /// # Errors
-    /// As [`Self::start_logged`], or the shell refuses.
+    /// As for [`Self::start_logged`], or `ulimit` fails.
     pub fn start_limited(ulimit: &str, data_dir: &Path, more: &[&str], log: &Path) -> Result<Self> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(log)?;
         let bare = command(data_dir, more)?;
@@ -111,7 +111,7 @@ impl Standalone {
         let _reader = std::thread::Builder::new().name("ready-line".into()).spawn(move || {
             let mut text = String::new();
             let read = BufReader::new(stdout).read_line(&mut text);
-            // The test may have given up meanwhile.
+            // The test may have timed out already.
             let _ = line.send(read.map(|_| text));
         })?;
         let mut server =
@@ -127,20 +127,20 @@ impl Standalone {
         Ok(server)
     }
 
-    /// SIGKILL.
+    /// Kills the server with SIGKILL and waits for it.
     ///
     /// # Errors
-    /// The system refuses.
+    /// The signal or the wait fails.
     pub fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// SIGTERM; answers how it ended and how long that took.
+    /// Sends SIGTERM, and returns the exit status and the shutdown time.
     ///
     /// # Errors
-    /// It did not end in time.
+    /// The server does not exit in time.
     pub fn terminate(mut self) -> Result<(ExitStatus, Duration)> {
         let begun = Instant::now();
         let sent = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status()?;
@@ -155,26 +155,26 @@ impl Standalone {
         self.child.id()
     }
 
-    /// How it ended, if it did.
+    /// Returns the exit status, if the server has exited.
     ///
     /// # Errors
-    /// The system does not tell.
+    /// The status cannot be read.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
-    /// An HTTP request; answers status and body.
+    /// Sends an HTTP request and returns the status and body.
     ///
     /// # Errors
-    /// The connection fails or the answer is no HTTP.
+    /// The connection fails or the response is not HTTP.
     pub fn request(&self, method: &str, path: &str) -> Result<(u16, String)> {
         self.request_with(method, path, "")
     }
 
-    /// The stats of a topic of `public/default`.
+    /// Returns the stats of a topic in `public/default`.
     ///
     /// # Errors
-    /// They cannot be had.
+    /// The request fails.
     pub fn stats(&self, topic: &str) -> Result<serde_json::Value> {
         let (status, body) =
             self.request("GET", &format!("/admin/v2/persistent/public/default/{topic}/stats"))?;
@@ -182,10 +182,10 @@ impl Standalone {
         Ok(serde_json::from_str(&body)?)
     }
 
-    /// An HTTP request with a JSON body; answers status and body.
+    /// Sends an HTTP request with a JSON body and returns the status and body.
     ///
     /// # Errors
-    /// The connection fails or the answer is no HTTP.
+    /// The connection fails or the response is not HTTP.
     pub fn request_with(&self, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
         let host = self.http.trim_start_matches("http://");
         let mut stream = TcpStream::connect(host)?;
@@ -203,10 +203,10 @@ impl Standalone {
         Ok((status, body.to_owned()))
     }
 
-    /// Runs `geminga perf` against the server; answers its JSON report.
+    /// Runs `geminga perf` against the server and returns its JSON report.
     ///
     /// # Errors
-    /// It fails or its report is no JSON.
+    /// The command fails or its report is not JSON.
     pub fn perf(&self, args: &[&str]) -> Result<serde_json::Value> {
         let mut command = Command::new(binary()?);
         command.arg("perf").args(args).args(["--url", &self.pulsar, "--json"]);
@@ -238,7 +238,7 @@ fn wait(child: &mut Child) -> Result<ExitStatus> {
     bail!("the process did not end in {LIMIT:?}")
 }
 
-/// Runs a command to its end; answers whether it succeeded, its standard output and its standard error.
+/// Runs `geminga` to completion. Returns whether it succeeded, its stdout and its stderr.
 ///
 /// # Errors
 /// It cannot be started.
@@ -248,18 +248,18 @@ pub fn run(args: &[&str]) -> Result<(bool, String, String)> {
     Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
 }
 
-/// Starts a server that must refuse to run; answers what it said on standard error.
+/// Starts a standalone server that must refuse to run, and returns its stderr.
 ///
 /// # Errors
-/// It runs, or ends as if all were well, or said it was ready.
+/// It keeps running, exits successfully, or prints a ready line.
 pub fn refused(data_dir: &Path, more: &[&str]) -> Result<String> {
     must_refuse(command(data_dir, more)?)
 }
 
-/// Starts a `geminga` of any role that must refuse to run; answers what it said on standard error.
+/// Like [`refused`], for any role.
 ///
 /// # Errors
-/// It runs, or ends as if all were well, or said it was ready.
+/// It keeps running, exits successfully, or prints a ready line.
 pub fn refused_as(role: &str, data_dir: &Path, more: &[&str]) -> Result<String> {
     let mut command = Command::new(binary()?);
     command.args([role, "--log", "warn", "--data-dir"]).arg(data_dir).args(more);

@@ -1,5 +1,5 @@
-//! A whole server inside the test's process, for what cannot be seen from outside: the copy counter, say. Wired as the
-//! standalone role is, with metadata in memory.
+//! A server inside the test's process, for observing internals such as the copy counter. It is set up like a
+//! standalone server, with metadata in memory.
 
 use anyhow::{Context as _, Result};
 use geminga_bookie::{Bookie, InProcess};
@@ -27,10 +27,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a broker and a bookie that stores in `dir`.
+    /// Starts a broker, and a bookie that stores its data in `dir`.
     ///
     /// # Errors
-    /// The store does not open or a port cannot be had.
+    /// The store does not open or a port cannot be bound.
     pub async fn start(dir: &Path) -> Result<Self> {
         let (clock, tasks) = (SystemClock::shared(), TaskGroup::new());
         let config = Config::default();

@@ -1,4 +1,5 @@
-//! A blocking client of the Pulsar wire, one socket and no more: for tests that must misbehave, or decide themselves when to read.
+//! A low-level blocking Pulsar client, for tests that violate the protocol or control when
+//! the socket is read.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -17,7 +18,7 @@ use std::time::Duration;
 /// Longest wait for one frame.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// A message as it came.
+/// A received message.
 pub struct Message {
     /// Its id.
     pub id: MessageIdData,
@@ -29,7 +30,7 @@ pub struct Message {
 pub struct Wire {
     socket: TcpStream,
     buffer: BytesMut,
-    /// Messages that came while something else was waited for.
+    /// Messages that arrived while waiting for another command.
     messages: VecDeque<Message>,
     next_request: u64,
 }
@@ -41,7 +42,7 @@ fn command(kind: Type, fill: impl FnOnce(&mut BaseCommand)) -> BaseCommand {
 }
 
 impl Wire {
-    /// Connects without a word.
+    /// Opens the connection without sending CONNECT.
     ///
     /// # Errors
     /// The connection is refused.
@@ -52,10 +53,10 @@ impl Wire {
         Ok(Self { socket, buffer: BytesMut::new(), messages: VecDeque::new(), next_request: 1 })
     }
 
-    /// Connects and shakes hands.
+    /// Connects and performs the handshake.
     ///
     /// # Errors
-    /// No CONNECTED comes.
+    /// CONNECTED does not arrive.
     pub fn connect(url: &str) -> Result<Self> {
         let mut wire = Self::silent(url)?;
         wire.send(&command(Type::Connect, |c| {
@@ -87,10 +88,10 @@ impl Wire {
         self.raw(&out)
     }
 
-    /// The next frame, PINGs answered on the way.
+    /// Reads the next frame, answering any PINGs first.
     ///
     /// # Errors
-    /// Nothing comes within the limit, or the connection ends.
+    /// The read times out or the connection closes.
     pub fn read(&mut self) -> Result<(BaseCommand, Bytes)> {
         loop {
             if let Some(frame) = next_frame(&mut self.buffer, FrameLimits { max_frame: 8 << 20 })? {
@@ -108,10 +109,10 @@ impl Wire {
         }
     }
 
-    /// Reads until a frame is the one that is waited for; an error to a request ends it.
+    /// Reads until a command satisfies `wanted`.
     ///
     /// # Errors
-    /// It does not come, or an ERROR does.
+    /// An ERROR arrives first, or reading fails.
     pub fn expect(&mut self, wanted: impl Fn(&BaseCommand) -> bool) -> Result<BaseCommand> {
         loop {
             let (command, rest) = self.read()?;
@@ -156,10 +157,10 @@ impl Wire {
         self.publish_as(producer_id, sequence_id, payload, None)
     }
 
-    /// Publishes what is announced as a batch of so many messages, whatever the payload is.
+    /// Publishes a payload that claims to be a batch of `announced` messages.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub fn publish_as(
         &mut self,
         producer_id: u64,
@@ -187,10 +188,10 @@ impl Wire {
         self.raw(&out)
     }
 
-    /// Waits for the receipt of a message, or what is said instead.
+    /// Waits for the receipt of a message.
     ///
     /// # Errors
-    /// A SEND_ERROR, with its code and text; CLOSE_PRODUCER; the end of the connection.
+    /// `SEND_ERROR` or `CLOSE_PRODUCER` arrives, or the connection closes.
     pub fn receipt(&mut self, sequence_id: u64) -> Result<MessageIdData> {
         loop {
             let (command, rest) = self.read()?;
@@ -213,7 +214,7 @@ impl Wire {
         self.subscribe_from(topic, name, consumer_id, kind, InitialPosition::Earliest)
     }
 
-    /// Subscribes; a subscription that is not there yet begins as told.
+    /// Subscribes. A new subscription starts at `initial`.
     ///
     /// # Errors
     /// It is refused.
@@ -251,7 +252,7 @@ impl Wire {
         }))
     }
 
-    /// Acknowledges one by one and waits for the receipt.
+    /// Acknowledges messages individually and waits for the response.
     ///
     /// # Errors
     /// It is refused.
@@ -272,10 +273,10 @@ impl Wire {
         Ok(())
     }
 
-    /// Gives back everything that is not acknowledged.
+    /// Requests redelivery of all unacknowledged messages.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// The connection is closed.
     pub fn redeliver_all(&mut self, consumer_id: u64) -> Result<()> {
         self.send(&command(Type::RedeliverUnacknowledgedMessages, |c| {
             c.redeliver_unacknowledged_messages =

@@ -1,4 +1,4 @@
-//! Which of our packages may import which, from the manifests.
+//! Checks the dependencies between the workspace's packages against a table.
 
 use anyhow::{Context as _, Result};
 
@@ -26,7 +26,7 @@ const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
 /// Nothing may import these.
 const TOPS: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
 
-/// Arrows of one manifest that the architecture forbids.
+/// Returns the dependencies in one manifest that the table forbids.
 pub(crate) fn wrong(file: &str, manifest: &str) -> Result<Vec<String>> {
     let manifest: toml::Table = toml::from_str(manifest).with_context(|| file.to_owned())?;
     let name = manifest.get("package").and_then(|p| p.get("name")).and_then(|n| n.as_str());
@@ -53,7 +53,7 @@ pub(crate) fn wrong(file: &str, manifest: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_wrong_arrow_is_found() -> Result<()> {
+fn forbidden_dependencies_are_found() -> Result<()> {
     let broker = "[package]\nname = 'geminga-broker'\n[dependencies]\ngeminga-bookie.workspace = true";
     assert_eq!(wrong("x", broker)?.len(), 1);
     let perf = "[package]\nname = 'geminga-perf'\n[dev-dependencies]\ngeminga-broker.workspace = true";

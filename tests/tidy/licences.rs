@@ -1,11 +1,11 @@
-//! Licences and duplicate versions of the dependencies, against the lists in `deny.toml`.
+//! Checks the dependencies' licences and duplicate versions against `deny.toml`.
 //!
-//! cargo-deny reads the same file and does more (advisories, sources), but takes minutes to build; this takes a second.
+//! cargo-deny reads the same file and also checks advisories, but it takes minutes to build.
 
 use anyhow::{Context as _, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What `cargo metadata` shows that `deny.toml` does not allow.
+/// Returns the violations of `deny.toml` in the output of `cargo metadata`.
 pub(crate) fn check(metadata: &serde_json::Value, deny: &toml::Table) -> Result<Vec<String>> {
     let packages = metadata["packages"].as_array().context("metadata lists packages")?;
     let allowed = names(deny, "licenses", "allow").context("deny.toml allows licences")?;
@@ -37,14 +37,14 @@ fn names<'a>(deny: &'a toml::Table, section: &str, key: &str) -> Option<BTreeSet
     Some(list.iter().filter_map(|item| item.as_str().or_else(|| item.get("crate")?.as_str())).collect())
 }
 
-/// Whether an SPDX expression (with `/` as the old way to say OR) can be met with allowed licences. AND binds closer than OR,
-/// and brackets, where real packages use them, hold an OR.
+/// Whether the allowed licences satisfy an SPDX expression. `/` is the legacy form of OR, and AND binds
+/// tighter than OR. Nested parentheses are not supported.
 fn permits(expression: &str, allowed: &BTreeSet<&str>) -> bool {
     let expression = expression.replace(" / ", " OR ").replace('/', " OR ");
     if let Some((before, rest)) = expression.split_once('(')
         && let Some((inner, after)) = rest.split_once(')')
     {
-        // The bracket is replaced by a licence that is allowed, or by one that cannot be.
+        // Replace the parenthesized part with an allowed licence or an invalid one, according to its result.
         let word = if permits(inner, allowed) { allowed.first().copied().unwrap_or("-") } else { "-" };
         return permits(&format!("{before}{word}{after}"), allowed);
     }
@@ -52,7 +52,7 @@ fn permits(expression: &str, allowed: &BTreeSet<&str>) -> bool {
 }
 
 #[test]
-fn licences_are_judged() {
+fn licence_expressions_are_evaluated() {
     let allowed = BTreeSet::from(["MIT", "Unicode-3.0", "Apache-2.0"]);
     for good in
         ["MIT", "GPL-3.0 OR MIT", "MIT/GPL-3.0", "(MIT OR GPL-3.0) AND Unicode-3.0", "MIT AND Apache-2.0"]

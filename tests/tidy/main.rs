@@ -1,7 +1,6 @@
-//! The shape of the repository, as tests: arrows between packages, sizes, words, formatting, licences.
+//! Repository rules as tests: dependencies between packages, sizes, banned words, formatting and licences.
 //!
-//! Every check is a function over texts that is also shown a bad text here, so that a check that finds nothing can be told
-//! from a check that cannot find anything.
+//! Each checking function also has a test with bad input, to show that it can fail.
 #![allow(clippy::disallowed_methods)] // reads the real repository
 
 mod arrows;
@@ -14,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What may lie at the root besides dot-files.
+/// The entries allowed in the repository root, besides dot-files.
 const ROOT: &[&str] = &[
     "Cargo.toml",
     "Cargo.lock",
@@ -34,7 +33,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_path_buf).unwrap_or_default()
 }
 
-/// Every file that is, or by the ignore rules could be, in the repository.
+/// Lists tracked files, and untracked files that are not ignored.
 fn files() -> Result<Vec<String>> {
     let output = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
@@ -80,7 +79,7 @@ fn the_core_uses_no_sockets_and_no_type_is_scattered() -> Result<()> {
 }
 
 #[test]
-fn the_root_holds_what_was_agreed() -> Result<()> {
+fn repository_root_has_only_allowed_entries() -> Result<()> {
     let mut odd: Vec<String> = files()?
         .iter()
         .map(|name| name.split('/').next().unwrap_or_default().to_owned())
@@ -113,7 +112,7 @@ fn no_stubs_no_machine_paths() -> Result<()> {
 }
 
 #[test]
-fn every_source_file_opens_with_its_purpose() -> Result<()> {
+fn every_source_file_has_a_module_header() -> Result<()> {
     let silent: Vec<String> =
         sources()?.into_iter().filter(|(_, text)| !text.starts_with("//!")).map(|(name, _)| name).collect();
     none("no `//!` at the head", &silent)
@@ -131,7 +130,7 @@ fn every_lib_rs_is_only_a_map() -> Result<()> {
 }
 
 #[test]
-fn nothing_generated_is_kept_and_the_lock_file_is() -> Result<()> {
+fn lock_file_is_committed_and_generated_code_is_not() -> Result<()> {
     let names = files()?;
     ensure!(names.iter().any(|name| name == "Cargo.lock"), "Cargo.lock is not committed");
     let generated = |name: &&String| {

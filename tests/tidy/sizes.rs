@@ -1,7 +1,9 @@
-//! Lengths of files and functions, with a ratchet: what is too long today is listed with its length and a reason, may shrink,
-//! may not grow, and leaves the list when it is short enough.
+//! Length limits for files and functions.
 //!
-//! Functions are found by indentation, which rustfmt makes reliable: a function ends at the first line that is a closing
+//! `ratchet.txt` lists each exception with its length and a reason. An exception may shrink but not grow, and
+//! must be removed once it is within the limit.
+//!
+//! Functions are found by indentation, which rustfmt makes reliable: a function ends at the first closing
 //! brace at its own depth.
 
 use anyhow::{Context as _, Result};
@@ -41,7 +43,7 @@ fn judge(what: String, length: usize, listed: &mut BTreeMap<String, usize>, fail
     }
 }
 
-/// Lines `LENGTH WHAT REASON...`.
+/// Parses the ratchet file, whose lines are `LENGTH WHAT REASON...`.
 fn parse(ratchet: &str) -> Result<BTreeMap<String, usize>> {
     let lines = ratchet.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines

@@ -1,6 +1,6 @@
-//! Words that must not be in the repository, and what a `lib.rs` may hold.
+//! Banned words, and the rule that a `lib.rs` contains only module declarations and imports.
 
-/// Put together at build time, so that this file passes its own check.
+/// Split with `concat!`, so that this file passes its own check.
 const EVERYWHERE: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/ro", "ot/"),
@@ -36,7 +36,7 @@ pub(crate) fn banned(name: &str, text: &str) -> Vec<String> {
     found
 }
 
-/// Lines of a `lib.rs` that are more than a map.
+/// Returns the lines of a `lib.rs` other than comments, attributes, modules, imports and includes.
 pub(crate) fn not_a_map(name: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut in_use = false;

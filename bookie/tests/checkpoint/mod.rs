@@ -1,9 +1,9 @@
-//! Files in which long runs keep how far they came: replaced as a whole, so that a run which is stopped leaves the old one or the new.
+//! Checkpoint files, which let a long run resume after it is stopped.
 
 use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use std::path::Path;
 
-/// Puts text in the place of a file, whole or not at all.
+/// Replaces the file's contents atomically.
 pub(crate) fn replace(path: &Path, text: &str) {
     let new = path.with_extension("new");
     let _absent = RealDisk.remove(&new);

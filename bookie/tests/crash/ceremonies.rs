@@ -1,5 +1,5 @@
-//! What happens to a store once: formatting, the step from the first format, a start on a full disk, promotion. Power may fail in
-//! the middle of each of them too.
+//! Crash tests of rare store operations, called ceremonies here: formatting, upgrading from format 1,
+//! starting on a full disk, a large flush, promotion to a new incarnation, and accepting a loss.
 
 use crate::check::{Excuse, Expected, check, contents, open};
 use crate::crashes::go_on;
@@ -16,7 +16,7 @@ use geminga_common::ids::{EntryId, Incarnation, LedgerId};
 use geminga_common::rng::Rng;
 use std::path::Path;
 
-/// Crashes tried at one point, at most.
+/// Maximum number of crash states tried after each disk operation.
 const PER_POINT: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,15 +26,15 @@ enum Ceremony {
     StartOnFullDisk,
     /// A flush that writes its segment in several pieces.
     LargeFlush,
-    /// Without this part; see [`lose`].
+    /// Promotion after losing the files that [`lose`] selects by this number.
     Promotion(u64),
-    /// Without this part, of which there is no other copy.
+    /// Accepting the loss of the files that [`lose`] selects by this number.
     Acceptance(u64),
-    /// With a flipped bit in a segment, of which there is no other copy.
+    /// Accepting the loss caused by a flipped bit in a segment.
     AcceptanceOfDamage(u64),
 }
 
-/// Tries all ceremonies on the stores that a seed makes.
+/// Crashes each operation, except the large flush, on the store that `seed` produces.
 pub(crate) fn ceremonies(config: &geminga_bookie::Config, seed: u64, report: &mut Report) {
     let run = record(config, seed, Fault::None);
     let first = (config.shards == 1).then_some(Ceremony::FromFirstFormat);
@@ -49,7 +49,7 @@ pub(crate) fn ceremonies(config: &geminga_bookie::Config, seed: u64, report: &mu
     }
 }
 
-/// A flush of more than is written at once.
+/// Crashes a flush that is too large for a single write.
 pub(crate) fn large_flush(report: &mut Report) {
     let mut config = crate::config();
     config.write_cache = 16 << 20;
@@ -80,7 +80,7 @@ fn enumerate(ceremony: Ceremony, run: &Recorded, seed: u64, report: &mut Report)
         Ceremony::Promotion(_) => promote(run.config.clone(), on(&disk), clock()).map(drop),
         Ceremony::Acceptance(_) => accept(&disk, run).map(drop),
         Ceremony::AcceptanceOfDamage(_) => match accept(&disk, run) {
-            // Only deleted ledgers lay there.
+            // The corrupt bytes belonged only to deleted ledgers.
             Err(OpenError::NotLost) => return,
             other => other.map(drop),
         },
@@ -112,7 +112,7 @@ fn enumerate(ceremony: Ceremony, run: &Recorded, seed: u64, report: &mut Report)
     }
 }
 
-/// The disk that a ceremony begins on.
+/// Returns the disk state from which the operation starts.
 fn before(ceremony: Ceremony, run: &Recorded) -> SimDisk {
     let calm = run.end.crash(&Crash::Kept);
     match ceremony {
@@ -126,7 +126,7 @@ fn before(ceremony: Ceremony, run: &Recorded) -> SimDisk {
         Ceremony::AcceptanceOfDamage(what) => {
             let segments =
                 calm.files().into_iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"));
-            // A block at the beginning, one in the middle, and the footer.
+            // Corrupt the first block, a block in the middle, or the footer.
             if let Some((path, len)) = segments.max_by_key(|(_, len)| *len) {
                 calm.flip(&path, [70, len / 3, len / 2, len - 30][what as usize % 4], 3);
             }
@@ -135,7 +135,7 @@ fn before(ceremony: Ceremony, run: &Recorded) -> SimDisk {
     }
 }
 
-/// Opens after a crash in a ceremony: it is as if it had not begun, or had ended, or it is gone through again.
+/// Checks the store after a crash during the operation, which must be either complete or repeatable.
 fn after(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u64) -> Vec<String> {
     if let Ceremony::Acceptance(_) | Ceremony::AcceptanceOfDamage(_) = ceremony {
         return after_acceptance(ceremony, disk, run, dice);
@@ -172,13 +172,14 @@ fn incarnation(disk: &SimDisk, run: &Recorded) -> Option<Incarnation> {
 }
 
 fn accept(disk: &SimDisk, run: &Recorded) -> Result<Accepted, OpenError> {
-    // As a standalone, whose metadata know which store it was.
+    // Pass the known incarnation, as a standalone server does from its metadata.
     let known = incarnation(&run.end.crash(&Crash::Kept), run);
     accept_loss(run.config.clone(), on(disk), clock(), known.as_slice(), None)
 }
 
-/// A store with the only copy is lost or accepted, nothing between: it is refused until the acceptance has ended, and then serves as one
-/// that it never was, and knows of everything that is not there that it may have been. One that is damaged serves before as well.
+/// Checks that accepting a loss is atomic. Until it completes, a store with missing files refuses to open and
+/// a store with a corrupt segment serves under its old incarnation. Afterwards the store has a new
+/// incarnation and reports every missing acknowledged entry as possibly lost.
 fn after_acceptance(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u64) -> Vec<String> {
     let mut alone = run.config.clone();
     alone.refuse_losses = true;
@@ -221,7 +222,7 @@ fn after_acceptance(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u6
     if found.is_empty() && dice.is_multiple_of(4) { go_on(disk, run, &expected, dice) } else { found }
 }
 
-/// What a promoted store lists and yet denies to readers: repair counts it as a holder of what it lists.
+/// Finds entries that a promoted store lists but reads as "not found". Repair would count them as copies.
 fn denied(disk: &SimDisk, run: &Recorded) -> Vec<String> {
     let steps = match open(disk, &run.config) {
         Ok(steps) => steps,
@@ -240,7 +241,7 @@ fn denied(disk: &SimDisk, run: &Recorded) -> Vec<String> {
     found
 }
 
-/// The same store as the first format has it: `FORMAT` without directories, `IDENTITY` without a shard.
+/// Converts a store to format 1, whose `FORMAT` has no directory layout and whose `IDENTITY` has no shard.
 fn first_format(disk: &SimDisk) -> SimDisk {
     let sealed = |mut bytes: Vec<u8>| {
         let crc = crc32c(&bytes);

@@ -1,5 +1,5 @@
-//! What must hold after a crash: acked ⊆ recovered ⊆ issued, byte for byte; fences, seals and deletions kept; absence claimed only
-//! where it is true.
+//! Checks of a store after a crash: acknowledged ⊆ recovered ⊆ issued, byte for byte. Fences, seals and
+//! deletions must survive, and "not found" must be true.
 
 use crate::sites::on;
 use crate::workload::{Asked, What, clock, entry};
@@ -14,20 +14,20 @@ use std::sync::{Arc, Mutex};
 /// What is expected of the store after a crash at one point.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Expected {
-    /// Id → whether it was acknowledged.
+    /// Maps (ledger, entry) to whether the add was acknowledged.
     adds: BTreeMap<(u64, u64), bool>,
     fences: BTreeMap<u64, u64>,
     seals: BTreeMap<u64, (Option<u64>, bool)>,
     deletes: BTreeMap<u64, bool>,
     /// The highest watermark asked for, and the highest that was acknowledged.
     watermark: (u64, u64),
-    /// A store that was promoted may have lost its manifest, and with it what was deleted: of such a ledger the footers still tell, and
-    /// the blocks may be holes by now.
+    /// A promoted store may have lost its manifest, which records deletions. Segment footers then still list
+    /// deleted ledgers, whose blocks may have been hole-punched.
     promoted: bool,
 }
 
 impl Expected {
-    /// Deletes ledgers of a store, whatever comes of it.
+    /// Deletes ledgers 1 to 4 except `spared`, without checking the results.
     pub(crate) fn delete_all_but(&mut self, steps: &mut Steps, spared: u64) {
         for ledger in (1..=4).filter(|ledger| *ledger != spared) {
             steps.delete(LedgerId(ledger), Box::new(drop));
@@ -48,7 +48,7 @@ impl Expected {
                 What::Fence(..) => {}
                 What::Seal(ledger, last) => match out.seals.get_mut(&ledger) {
                     Some(seal) if seal.0 == last => seal.1 |= acked,
-                    // A seal at another end is refused, unless the first never arrived.
+                    // The store rejects a second seal with a different last entry, unless it lost the first.
                     Some(_) => {}
                     None => drop(out.seals.insert(ledger, (last, acked))),
                 },
@@ -64,39 +64,39 @@ impl Expected {
         out
     }
 
-    /// Of a promoted store: nothing need be there, but what is there was asked for.
+    /// Expectations for a promoted store: any entry may be missing, but each present one was issued.
     pub(crate) fn issued(story: &[Asked]) -> Self {
         let unanswered: Vec<Asked> =
             story.iter().map(|asked| Asked { acked: None, ..asked.clone() }).collect();
         Self { promoted: true, ..Self::at(&unanswered, usize::MAX) }
     }
 
-    /// Of each id that was asked for, whether it is there.
+    /// Returns, for each issued entry, whether the store has it.
     pub(crate) fn found(&self, steps: &Steps) -> Vec<((u64, u64), bool)> {
         let found = |(ledger, id)| matches!(read(steps, ledger, id), ReadAnswer::Found(_));
         self.adds.keys().map(|id| (*id, found(*id))).collect()
     }
 
-    /// What was acknowledged and is not there, and should be.
+    /// Returns the acknowledged entries that are missing and were neither deleted nor cut off by a seal.
     pub(crate) fn lost(&self, steps: &Steps) -> Vec<(u64, u64)> {
         let acked = self.adds.iter().filter(|(_, acked)| **acked).map(|(id, _)| *id);
         let kept = acked.filter(|(ledger, id)| !self.may_be_gone(*ledger, *id));
         kept.filter(|(ledger, id)| !matches!(read(steps, *ledger, *id), ReadAnswer::Found(_))).collect()
     }
 
-    /// Whether a ledger that was deleted may show again, with holes.
+    /// Whether a deleted ledger may reappear with unreadable blocks.
     fn may_have_holes(&self, ledger: u64) -> bool {
         self.promoted && self.deletes.contains_key(&ledger)
     }
 
-    /// Whether an entry may be gone for a good reason.
+    /// Whether the entry may be missing because of a seal or a deletion.
     fn may_be_gone(&self, ledger: u64, id: u64) -> bool {
         let sealed = self.seals.get(&ledger).is_some_and(|(last, _)| last.is_none_or(|last| id > last));
         sealed || self.deletes.contains_key(&ledger)
     }
 }
 
-/// How much damage was done: a crash alone excuses nothing, bad bytes excuse `Unknown`.
+/// The kind of fault injected. `Unknown` answers are allowed after corruption, but not after a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Excuse {
     Crash,
@@ -112,7 +112,7 @@ fn read(steps: &Steps, ledger: u64, id: u64) -> ReadAnswer {
     steps.read(Read { ledger: LedgerId(ledger), first, last: first, bytes_max, class: ReadClass::Tail })
 }
 
-/// Whatever is found is what was once issued: all that a new incarnation has to keep.
+/// Checks that each entry found has the issued bytes. A new incarnation guarantees nothing more.
 pub(crate) fn contents(steps: &mut Steps, story: &[Asked]) -> Vec<String> {
     let mut bad = Vec::new();
     for asked in story {
@@ -126,7 +126,7 @@ pub(crate) fn contents(steps: &mut Steps, story: &[Asked]) -> Vec<String> {
     bad
 }
 
-/// The violations of an opened store.
+/// Checks an opened store and returns the violations.
 pub(crate) fn check(steps: &mut Steps, expected: &Expected, excuse: Excuse) -> Vec<String> {
     let mut bad = Vec::new();
     if steps.health() != Health::Serving && excuse == Excuse::Crash {
@@ -138,7 +138,7 @@ pub(crate) fn check(steps: &mut Steps, expected: &Expected, excuse: Excuse) -> V
             ReadAnswer::Found(found) => found[..] == [entry(*ledger, *id)],
             ReadAnswer::NotFound(_) => !acked || expected.may_be_gone(*ledger, *id),
             ReadAnswer::Unknown(_) => excuse == Excuse::Damage || expected.may_have_holes(*ledger),
-            // A store does not say so of itself: who counts on a former incarnation is told.
+            // The store itself never returns `Lost`. Only the in-process transport does.
             ReadAnswer::Lost { .. } => false,
         };
         if !good {
@@ -202,7 +202,7 @@ fn states(steps: &mut Steps, expected: &Expected, excuse: Excuse, bad: &mut Vec<
         let stat = steps.stat(LedgerId(*ledger));
         let sealed = stat.as_ref().is_ok_and(|stat| stat.sealed == Some(last.map(EntryId)));
         let deleted = stat == Err(ControlError::Tombstoned) && expected.deletes.contains_key(ledger);
-        // Of a ledger without entries below the watermark nothing need be known.
+        // The store may forget a ledger that has no entries and is at or below the watermark.
         let forgotten =
             *ledger <= expected.watermark.0 && stat.as_ref().is_ok_and(|stat| stat.present.is_empty());
         if *acked && !sealed && !deleted && !forgotten && !excused {
@@ -223,7 +223,7 @@ fn states(steps: &mut Steps, expected: &Expected, excuse: Excuse, bad: &mut Vec<
     }
 }
 
-/// No add of any term brings it back.
+/// Checks that the ledger rejects adds even with a very high term.
 fn dead(steps: &mut Steps, ledger: u64, excused: bool, bad: &mut Vec<String>) {
     let answer = stale_add(steps, ledger, 1 << 40);
     let refused = matches!(answer, Some(Err(AddError::Tombstoned)))
@@ -233,7 +233,7 @@ fn dead(steps: &mut Steps, ledger: u64, excused: bool, bad: &mut Vec<String>) {
     }
 }
 
-/// An add of nothing at a term below the fence.
+/// Sends an empty add with the given term, and returns the result if there is one immediately.
 fn stale_add(steps: &mut Steps, ledger: u64, term: u64) -> Option<Result<(), AddError>> {
     let told = Arc::new(Mutex::new(None));
     let tell = told.clone();

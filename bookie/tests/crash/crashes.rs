@@ -1,4 +1,4 @@
-//! Every crash worth trying at every point of a recorded run, and life after it.
+//! Replays a recorded run, crashes it after each disk operation, and checks recovery and later writes.
 
 use crate::check::{Excuse, Expected, check, open};
 use crate::workload::Run;
@@ -14,7 +14,7 @@ pub(crate) fn crashes(run: &Recorded, seed: u64, target: u64, report: &mut Repor
         let expected = Expected::at(&run.story, history.position());
         let mut all = history.crashes(4, seed);
         while all.len() > PER_POINT {
-            // The plain ones stay, of the rest a sample.
+            // Always keep the first two (all unsynced writes lost, all kept) and sample the rest.
             all.swap_remove(2 + rng.below(all.len() as u64 - 2) as usize);
         }
         for crash in all {
@@ -44,7 +44,7 @@ fn kind(crash: &Crash) -> &'static str {
     }
 }
 
-/// Opens after a crash and checks; now and then crashes again during the recovery, and goes on working after it.
+/// Opens and checks a crashed store. Sometimes also crashes it during recovery or continues writing.
 fn recover(disk: &SimDisk, run: &Recorded, expected: &Expected, dice: u64) -> Vec<String> {
     let before = disk.fork();
     let again = dice.is_multiple_of(4);
@@ -57,7 +57,7 @@ fn recover(disk: &SimDisk, run: &Recorded, expected: &Expected, dice: u64) -> Ve
     };
     let mut found = check(&mut steps, expected, Excuse::Crash);
     if found.is_empty() && dice.is_multiple_of(3) {
-        // Keeping house changes nothing of what is answered.
+        // Flush, merge, scrub and garbage collection must not change any answer.
         let good = steps.flush() && steps.merge() && steps.scrub(u64::MAX) && steps.collect();
         found = check(&mut steps, expected, Excuse::Crash);
         let bad = steps.figures().bad_blocks + steps.figures().bad_footers;
@@ -93,8 +93,8 @@ fn recover(disk: &SimDisk, run: &Recorded, expected: &Expected, dice: u64) -> Ve
     }
 }
 
-/// One more add and a power cut: what recovery has answered of each id, that it is there or that it is not, stands. Batches that a
-/// recovery has given up would come back here, behind the one that took their place.
+/// Adds one entry, cuts power, and checks that every earlier entry is still present or still absent. This
+/// detects journal batches that recovery discarded reappearing behind the batch that replaced them.
 fn go_on_briefly(disk: &SimDisk, run: &Recorded, expected: &Expected) -> Vec<String> {
     let mut more = Run::new(disk.clone(), run.config.clone(), 0);
     let before = expected.found(&more.steps);
@@ -111,7 +111,7 @@ fn go_on_briefly(disk: &SimDisk, run: &Recorded, expected: &Expected) -> Vec<Str
     changed.map(|((id, was), _)| format!("entry {id:?}: present {was} after a crash, later not so")).collect()
 }
 
-/// A hundred more adds, a flush or two, a power cut; nothing old or new may be gone.
+/// Adds 100 entries with two flushes, cuts power, and checks that no old or new entry is lost.
 pub(crate) fn go_on(disk: &SimDisk, run: &Recorded, expected: &Expected, seed: u64) -> Vec<String> {
     let mut more = Run::new(disk.clone(), run.config.clone(), seed);
     for id in 0..100 {

@@ -1,4 +1,4 @@
-//! Damage to what was durable: flipped bits and lost files. It may cost answers, never right ones.
+//! Corruption of durable data: flipped bits and lost files. Reads may return `Unknown`, never a wrong answer.
 
 use crate::check::{Excuse, Expected, check, contents, open};
 use crate::crashes::go_on;
@@ -13,10 +13,10 @@ use geminga_common::ids::Incarnation;
 use geminga_common::rng::Rng;
 use std::path::PathBuf;
 
-/// Bytes at the end of a segment that are surely its footer: the trailer, one run, one block.
+/// Minimum size of a segment footer: the trailer, one run and one block.
 const FOOTER: u64 = 88;
 
-/// Damage to bytes that were durable, after the run has come to rest.
+/// Corrupts `count` copies of the run's final disk, one fault each, and checks them.
 pub(crate) fn damage(run: &Recorded, seed: u64, count: u64, report: &mut Report) {
     let expected = Expected::at(&run.story, usize::MAX);
     let calm = run.end.crash(&Crash::Kept);
@@ -33,7 +33,7 @@ pub(crate) fn damage(run: &Recorded, seed: u64, count: u64, report: &mut Report)
             format!("seed {seed} without {what}")
         } else {
             let (path, len) = &files[rng.below(files.len() as u64) as usize];
-            // A footer is small, and what is concluded from one that does not check is worth a look: half of the flips in segments.
+            // Footers are small but important, so they get half of the flips in segments.
             let back = if path.extension().is_some_and(|e| e == "seg") && n % 2 == 1 { FOOTER } else { *len };
             let (byte, bit) = (len - 1 - rng.below(back.min(*len)), rng.below(8) as u8);
             disk.flip(path, byte, bit);
@@ -57,7 +57,7 @@ pub(crate) fn damage(run: &Recorded, seed: u64, count: u64, report: &mut Report)
     }
 }
 
-/// Loses a file, or a whole journal, of the first shard.
+/// Removes the first shard's files that `what` selects, and returns a description of them.
 pub(crate) fn lose(disk: &SimDisk, what: u64) -> &'static str {
     let journal = |path: &std::path::Path| path.extension().is_some_and(|e| e == "jnl");
     let named = |path: &std::path::Path, name: &str| path.file_name().is_some_and(|file| file == name);
@@ -98,7 +98,8 @@ pub(crate) fn lose(disk: &SimDisk, what: u64) -> &'static str {
     name
 }
 
-/// On a damaged store: scrub, deletion, collection and merges must not make it worse, and a promotion must make it serve again.
+/// Checks that scrubbing, deletion and merging do not harm a corrupt store, and that promotion
+/// makes it serve again.
 fn keep_house(mut steps: Steps, disk: &SimDisk, run: &Recorded, expected: &Expected, n: u64) -> Vec<String> {
     let (health, incarnation) = (steps.health(), steps.incarnation());
     let mut expected = expected.clone();
@@ -121,7 +122,7 @@ fn keep_house(mut steps: Steps, disk: &SimDisk, run: &Recorded, expected: &Expec
     found.into_iter().map(|text| format!("after keeping house: {text}")).collect()
 }
 
-/// A new incarnation serves, and what is read of it is right.
+/// Promotes the store, and checks that it serves correct data under a new incarnation.
 pub(crate) fn promoted(disk: &SimDisk, run: &Recorded, before: Incarnation) -> Vec<String> {
     let after = match promote(run.config.clone(), on(disk), clock()) {
         Ok(after) => after,
@@ -144,8 +145,8 @@ pub(crate) fn promoted(disk: &SimDisk, run: &Recorded, before: Incarnation) -> V
     if found.is_empty() { go_on(disk, run, &Expected::issued(&run.story), 1) } else { found }
 }
 
-/// With the manifest lost and a footer that does not check, a promotion rebuilds what it can, and what it cannot tell stays on the disk:
-/// that nothing lists a file is no reason to remove it.
+/// Checks that promotion keeps a segment with a corrupt footer when the manifest is lost too. A file must not
+/// be removed just because nothing lists it.
 pub(crate) fn unlisted_files_stay(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     for seed in 1..=10 {
@@ -169,7 +170,7 @@ pub(crate) fn unlisted_files_stay(config: &Config) -> Vec<String> {
     found
 }
 
-/// A segment whose footer does not check stays, whatever is deleted around it: nobody can say what else it holds.
+/// Checks that deletions never remove a segment with a corrupt footer, because its contents are unknown.
 pub(crate) fn unparsed_segments_stay(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     for seed in 1..=10 {

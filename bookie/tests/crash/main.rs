@@ -1,7 +1,7 @@
-//! The crash enumerator: small workloads, and after each change of the disk every crash worth trying.
+//! Crash enumeration: runs small workloads and checks the possible crash states after each disk operation.
 //!
-//! `GEMINGA_CRASH_STATES=n` asks for n states instead of the default; `GEMINGA_CRASH_CHECKPOINT=file` keeps the next seed there, so
-//! that a long run goes on where it was stopped.
+//! `GEMINGA_CRASH_STATES=n` sets the number of states. `GEMINGA_CRASH_CHECKPOINT=file` stores the next seed,
+//! so that a long run can resume.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
@@ -24,19 +24,19 @@ use geminga_common::disk::sim::SimDisk;
 use std::collections::BTreeMap;
 use workload::{Asked, Run, What, config, sharded};
 
-/// Every state opens a store, and with the system's allocator a fifth of that went into small allocations.
+/// Each state opens a store, which spends a fifth of its time allocating with the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const STEPS: u64 = 45;
-/// Crashes tried at one point, at most.
+/// Maximum number of crash states tried after each disk operation.
 const PER_POINT: usize = 10;
 
-/// What an enumeration found.
+/// The result of an enumeration.
 #[derive(Default, Debug)]
 struct Report {
     states: u64,
-    /// The first violations, with where they were.
+    /// The first few violations, each with its seed and crash point.
     violations: Vec<String>,
     kinds: BTreeMap<&'static str, u64>,
 }
@@ -53,7 +53,7 @@ impl Report {
     }
 }
 
-/// A fault of the run itself.
+/// A disk fault that is injected while the workload is recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
     None,
@@ -61,7 +61,7 @@ enum Fault {
     SegmentSyncFails(u64),
     /// This many pages are free at the start.
     Full(u64),
-    /// After so many pages nothing fits any more, whatever is removed.
+    /// The disk is full after this many pages, and deleting files frees no space.
     Limited(u64),
     Lies,
 }
@@ -71,7 +71,7 @@ struct Recorded {
     end: SimDisk,
     story: Vec<Asked>,
     config: Config,
-    /// What was done in the run.
+    /// The store's counters, summed over the run.
     done: Figures,
 }
 
@@ -149,7 +149,7 @@ fn files_that_nothing_lists_stay() {
     assert_eq!(unlisted_files_stay(&config()), Vec::<String>::new());
 }
 
-/// A suite that never reaches the rare paths proves nothing about them.
+/// Guards against workloads that stop exercising the rare code paths.
 #[test]
 fn workloads_reach_every_path() {
     let (mut rolled, mut recycled, mut flushed, mut deleted) = (0, 0, 0, 0);
@@ -194,7 +194,7 @@ fn no_crash_in_a_ceremony_does_harm() {
     println!("figure: crashes in ceremonies: {} states, violations 0", report.states);
 }
 
-/// Every line of the store that changes the disk is reached by what the enumerator crashes. `--nocapture` shows the list.
+/// Checks that the scenarios reach every source line that modifies the disk. `--nocapture` lists them.
 #[test]
 fn every_call_of_the_disk_is_enumerated() {
     let all = sites::all();

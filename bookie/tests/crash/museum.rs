@@ -1,4 +1,4 @@
-//! Known defects brought back: each must be caught, because "0 violations" alone proves nothing.
+//! Injects known bugs into the store, to show that the crash tests detect each one.
 
 use crate::config;
 use crate::damage::{unlisted_files_stay, unparsed_segments_stay};
@@ -6,7 +6,8 @@ use crate::enumerate;
 use geminga_bookie::mutant::Mutant;
 use geminga_common::museum::bring_back;
 
-/// `first`: the workload to begin with. Defects that show in few of them begin where one does; `GEMINGA_CRASH_FROM` says otherwise.
+/// Asserts that the enumeration detects `mutant`, starting at workload seed `first`. A bug that few workloads
+/// expose starts at one that does. `GEMINGA_CRASH_FROM` overrides `first`.
 fn caught(mutant: Mutant, first: u64) {
     let _back = bring_back(mutant);
     let first = std::env::var("GEMINGA_CRASH_FROM").ok().and_then(|n| n.parse().ok()).unwrap_or(first);
@@ -21,19 +22,19 @@ fn caught(mutant: Mutant, first: u64) {
 }
 
 #[test]
-fn unparsed_segment_does_not_stay() {
+fn removing_an_unparsable_segment_is_caught() {
     let _back = bring_back(Mutant::UnparsedCollected);
     assert!(!unparsed_segments_stay(&config()).is_empty());
 }
 
 #[test]
-fn unlisted_segments_removed() {
+fn removing_an_unlisted_segment_is_caught() {
     let _back = bring_back(Mutant::UnlistedRemoved);
     assert!(!unlisted_files_stay(&config()).is_empty());
 }
 
 #[test]
-fn accepted_loss_is_written_down() {
+fn forgetting_an_accepted_loss_is_caught() {
     let _back = bring_back(Mutant::LossForgotten);
     let mut report = crate::Report::default();
     crate::ceremonies::ceremonies(&config(), 3, &mut report);

@@ -1,7 +1,7 @@
-//! Which lines of the store change the disk, and which of them the enumerator has seen at work.
+//! Coverage of the store's source lines that modify the disk.
 //!
-//! The list is made from the source, so that a new call cannot be forgotten; what was seen is made from the stack of each call. While
-//! a thread looks on, its stores run over a disk that notes who called.
+//! The list of lines comes from scanning the source, so a new call cannot be forgotten. Inside [`seen`],
+//! stores use a disk wrapper that records the stack trace of each call.
 
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk, DiskFile, OpenMode, Space};
@@ -12,10 +12,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A file below `bookie/src`, and a line of it.
+/// A path relative to `bookie/src`, and a line number.
 pub(crate) type Site = (String, u32);
 
-/// What a line says that changes the disk; a transaction of the manifest and the writer of segments write below others.
+/// Source fragments that mark a line as modifying the disk, directly or through the manifest or
+/// the segment writer.
 const CALLS: [&str; 14] = [
     "disk.remove(",
     "disk.rename(",
@@ -32,18 +33,18 @@ const CALLS: [&str; 14] = [
     ".commit()",
     ".create_with_backend(",
 ];
-/// Lines that only a defect of the museum reaches.
+/// Marks lines that only an injected bug reaches.
 const DEFECT: &str = "Mutant::SyncRetried";
-/// A line no scenario reaches: room that was there a moment ago is taken by somebody else before the ballast has it.
+/// A line that no scenario reaches: another process takes the free space just before the ballast file does.
 const RACE: (&str, &str) = ("store/room.rs", "file.set_len(0)?;");
-/// A call seen this often in one scenario, at this kind of file, is not looked at again.
+/// Maximum number of stack traces per scenario for each kind of call and file.
 const LOOKS: u32 = 400;
 
 #[derive(Default)]
 struct Seen {
     sites: BTreeSet<Site>,
     looks: BTreeMap<String, u32>,
-    /// Addresses of frames whose lines are known: to find a line takes much longer than to walk a stack.
+    /// Frame addresses that are already resolved. Resolving is much slower than walking the stack.
     frames: HashSet<usize>,
 }
 
@@ -51,7 +52,7 @@ thread_local! {
     static SEEN: RefCell<Option<Seen>> = const { RefCell::new(None) };
 }
 
-/// The disk as stores are given it.
+/// Returns the disk to pass to a store. It is traced inside [`seen`].
 pub(crate) fn on(disk: &SimDisk) -> Arc<dyn Disk> {
     match SEEN.with_borrow(Option::is_some) {
         true => Arc::new(Traced(disk.clone())),
@@ -66,7 +67,7 @@ pub(crate) fn seen(body: impl FnOnce()) -> BTreeSet<Site> {
     SEEN.take().expect("nobody else took it").sites
 }
 
-/// A scenario begins.
+/// Resets the stack trace limits for a new scenario.
 pub(crate) fn look_anew() {
     SEEN.with_borrow_mut(|seen| {
         if let Some(seen) = seen {
@@ -75,7 +76,7 @@ pub(crate) fn look_anew() {
     });
 }
 
-/// Notes who changes the disk.
+/// Records the source lines on the current stack.
 fn note(what: &str, path: &str) {
     SEEN.with_borrow_mut(|seen| {
         let Some(seen) = seen else { return };
@@ -93,15 +94,15 @@ fn note(what: &str, path: &str) {
     });
 }
 
-/// Where a frame stands, if that is in this package's sources.
+/// Returns the frame's source line, if it is in this crate.
 fn site(symbol: &backtrace::Symbol) -> Option<Site> {
     let path = symbol.filename()?.to_str()?;
     let (_, file) = path.rsplit_once("bookie/src/").or_else(|| path.split_once("./src/"))?;
     Some((file.to_owned(), symbol.lineno()?))
 }
 
-/// All lines that change the disk, but for tests and what only they use.
-#[allow(clippy::disallowed_methods)] // sources are no part of what is simulated
+/// Returns all source lines that modify the disk, excluding test code.
+#[allow(clippy::disallowed_methods)] // reads the real source files
 pub(crate) fn all() -> BTreeMap<Site, String> {
     fn walk(dir: &Path, out: &mut Vec<std::path::PathBuf>) {
         for item in std::fs::read_dir(dir).unwrap() {
@@ -128,7 +129,7 @@ pub(crate) fn all() -> BTreeMap<Site, String> {
     sites
 }
 
-/// Those of `all` that are not among `seen`. A chain of calls over several lines counts by any of them.
+/// Returns the lines of `all` that are not in `seen`. Any line of a multi-line call chain counts.
 pub(crate) fn missed(all: &BTreeMap<Site, String>, seen: &BTreeSet<Site>) -> Vec<String> {
     let back = |text: &str| if text.starts_with('.') { 6 } else { 0 };
     let unseen = all.iter().filter(|((file, line), text)| {

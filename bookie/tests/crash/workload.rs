@@ -1,5 +1,5 @@
-//! Small seeded workloads over a store that is driven step by step, with everything that was asked and answered written down
-//! beside the disk's history.
+//! Small seeded workloads that drive a store step by step. Each request and acknowledgement is recorded with
+//! its position in the disk's history.
 
 use crate::sites::on;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-/// What was asked, and where in the disk's history; `acked` when it was answered well.
+/// A request, with the disk history positions at which it was issued and acknowledged.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) what: What,
@@ -29,7 +29,7 @@ pub(crate) enum What {
     Fence(u64, u64),
     Seal(u64, Option<u64>),
     Delete(u64),
-    /// No ledger up to here takes an add any more.
+    /// Ledgers up to this id reject adds.
     Watermark(u64),
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn clock() -> Arc<dyn Clock> {
     Arc::new(ManualClock::at_wall_ms(0))
 }
 
-/// The one content that an id may ever have.
+/// Returns the entry for an id. The content depends only on the id.
 pub(crate) fn entry(ledger: u64, id: u64) -> Entry {
     let header = Header {
         kind: Kind::Messages,
@@ -134,7 +134,7 @@ impl Run {
             }
         });
         if !self.steps.add(add, done) {
-            // No room: what a background thread would do now.
+            // The store has no space for the add. Do the work of the background threads.
             self.steps.write_all();
             self.steps.prepare();
             self.steps.flush();
@@ -164,7 +164,7 @@ impl Run {
         ids
     }
 
-    /// What was done, in all lives of the store.
+    /// Returns the store's counters, summed over all restarts.
     pub(crate) fn done(&self) -> Figures {
         [self.done, self.steps.figures()].into_iter().sum()
     }
@@ -172,14 +172,14 @@ impl Run {
     fn reopen(&mut self) {
         self.done = self.done();
         let (disk, config) = (self.disk.clone(), self.config.clone());
-        // The old store must let go of its lock first.
+        // The old store must release its directory lock first.
         let blank = SimDisk::new();
         self.steps = Steps::open(config.clone(), Arc::new(blank), clock()).unwrap();
         self.steps = Steps::open(config, on(&disk), clock()).unwrap();
     }
 
     fn large(&mut self) {
-        // A ledger of some size next to others, so that a hole in its place is worth punching.
+        // Delete a ledger that shares a segment and is large enough to be hole-punched.
         let ids = self.fresh_ids(6, 30);
         for few in ids.chunks(5) {
             self.add(6, few);
@@ -192,7 +192,7 @@ impl Run {
         self.steps.flush();
     }
 
-    /// Small batches side by side, of which the last arrives first.
+    /// Builds three small journal batches and writes them in reverse order.
     fn overtake(&mut self, ledger: u64) {
         self.steps.write_all();
         for _ in 0..3 {
@@ -205,7 +205,7 @@ impl Run {
         }
     }
 
-    /// One random step.
+    /// Performs one random operation.
     pub(crate) fn step(&mut self, reopen: bool) {
         let ledger = 1 + self.rng.below(4);
         match self.rng.below(34) {
@@ -215,7 +215,7 @@ impl Run {
                 self.add(ledger, &ids);
             }
             9 => {
-                // Out of order, and again: a duplicate while the first copy is on its way.
+                // Add out of order, with a duplicate while the first copy is still in flight.
                 let ids = self.fresh_ids(ledger, 2);
                 self.add(ledger, &[ids[1]]);
                 self.add(ledger, &[ids[1]]);
@@ -257,7 +257,7 @@ impl Run {
             27..=28 => drop(self.steps.merge()),
             29 => drop(self.steps.scrub(2000)),
             30 if self.rng.below(3) == 0 => {
-                // Ledger 1 is over: its writer is gone and nobody recovers it.
+                // Close ledger 1 and put it below the dead-id watermark.
                 self.control(What::Seal(1, self.next.get(&1).unwrap_or(&0).checked_sub(1)));
                 self.control(What::Watermark(1));
             }
@@ -272,7 +272,7 @@ impl Run {
         }
     }
 
-    /// Everything on its way arrives, and the idle marker.
+    /// Writes all pending batches and then the idle marker.
     pub(crate) fn settle(&mut self) {
         self.steps.write_all();
         self.steps.prepare();

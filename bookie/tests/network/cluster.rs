@@ -1,5 +1,5 @@
-//! Three nodes, a metadata store and a ledger client: what a writer was told is durable is read back byte for byte, whichever
-//! node dies meanwhile.
+//! A ledger client against several bookie nodes: acknowledged entries are read back byte for byte while nodes
+//! die, restart or become slow.
 
 use crate::log::{Log, number};
 use crate::nodes::{config, metadata, parts};
@@ -38,7 +38,7 @@ async fn client(metadata: &Arc<MemoryStore>) -> Client {
     client_over(metadata, |resolve| resolve).await
 }
 
-/// A client that reaches bookies where `way` says.
+/// Creates a client whose address resolver is wrapped by `way`.
 async fn client_over(
     metadata: &Arc<MemoryStore>,
     way: impl FnOnce(grpc::Resolve) -> grpc::Resolve,
@@ -144,7 +144,7 @@ fn holders(view: &LedgerView) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_dies_another_takes_its_place_and_recovery_reads_everything_back() {
+async fn dead_bookie_is_replaced_and_recovery_finds_all_entries() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let start = |name: &'static str| Node::start(config(name, dir.path()), parts(&metadata));
     let b1 = start("b1").await.unwrap();
@@ -161,14 +161,14 @@ async fn a_node_dies_another_takes_its_place_and_recovery_reads_everything_back(
     open.append(500);
     open.until(|p, _| p.drained() && p.lafr == p.lac).await;
 
-    // One of exactly three dies in mid-stream: publishing goes on, with the slot recorded as vacant.
+    // One of three bookies dies during writes. Writing continues with its slot vacant.
     open.append(250);
     drop(b3);
     open.append(250);
     open.until(|p, view| p.drained() && holders(view).len() == 2).await;
     assert!(writing.placement.degraded().is_some(), "and it is flagged");
 
-    // Another node comes: it is taken in, and entries have three copies again.
+    // A new bookie fills the vacant slot, and new entries have three copies again.
     let b4 = start("b4").await.unwrap();
     open.append(100);
     open.until(|_, view| holders(view).contains(&"b4")).await;
@@ -177,7 +177,7 @@ async fn a_node_dies_another_takes_its_place_and_recovery_reads_everything_back(
     open.append(50);
     open.until(|p, _| p.drained()).await;
 
-    // The writer is gone without a close. A fresh client fences, recovers, closes and reads.
+    // The writer stops without closing the ledger. A new client recovers and reads it.
     let (ledger, sent) = (open.writer.ledger(), open.sent);
     writing.tasks.stop();
     let fresh = client(&metadata).await;
@@ -189,7 +189,7 @@ async fn a_node_dies_another_takes_its_place_and_recovery_reads_everything_back(
     let fenced = tokio::time::timeout(Duration::from_secs(20), open.events.recv()).await;
     assert!(fenced.is_ok(), "the old writer learns that it is over");
 
-    // And with any one of the rest away, everything is still there.
+    // All entries stay readable when another bookie stops.
     b1.stop().await;
     read_all(&fresh, &view, sent).await;
     fresh.tasks.stop();
@@ -198,7 +198,7 @@ async fn a_node_dies_another_takes_its_place_and_recovery_reads_everything_back(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_appended_at_once_may_be_larger_than_a_message() {
+async fn one_append_may_exceed_the_grpc_message_limit() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let mut nodes = Vec::new();
     for name in ["b1", "b2", "b3"] {
@@ -224,7 +224,7 @@ async fn what_is_appended_at_once_may_be_larger_than_a_message() {
     }
 }
 
-/// Publishes until `met`.
+/// Appends entries until `met` returns true.
 async fn publish_until(open: &mut Open, met: impl Fn(&LedgerView) -> bool) {
     let begun = tokio::time::Instant::now();
     while !met(&open.writer.view()) {
@@ -236,7 +236,7 @@ async fn publish_until(open: &mut Open, met: impl Fn(&LedgerView) -> bool) {
     }
 }
 
-/// The line of the verdict: which bookie, how slow against what, for how long it is avoided, and what to do.
+/// Checks the GM-3020 log line: bookie, latency, limit, quarantine duration and advice.
 fn told_who_is_slow(log: &Log) {
     let lines = log.lines(&["GM-3020"]);
     let [line] = &lines[..] else { panic!("one verdict, one line: {lines:?}") };
@@ -249,7 +249,7 @@ fn told_who_is_slow(log: &Log) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_ledger_leaves_a_slow_bookie_once_there_is_another_and_for_good() {
+async fn slow_bookie_is_replaced_once_a_spare_exists() {
     let (log, dir, metadata) = (Log::kept(), tempfile::tempdir().unwrap(), metadata());
     let start = |name: &'static str| Node::start(config(name, dir.path()), parts(&metadata));
     let nodes = [start("b1").await.unwrap(), start("b2").await.unwrap(), start("b3").await.unwrap()];
@@ -268,7 +268,7 @@ async fn an_open_ledger_leaves_a_slow_bookie_once_there_is_another_and_for_good(
     open.append(20);
     open.until(|p, _| p.drained() && p.lafr == p.lac).await;
 
-    // One of exactly three is slow: it gets its verdict, and stays.
+    // One of three bookies is slow. It is quarantined but stays, because there is no spare.
     proxy.set(Mode::Slow(Duration::from_millis(300)));
     publish_until(&mut open, |_| writing.placement.slow_verdicts() == 1).await;
     told_who_is_slow(log);
@@ -277,7 +277,7 @@ async fn an_open_ledger_leaves_a_slow_bookie_once_there_is_another_and_for_good(
     assert!(holders(&open.writer.view()).contains(&"b1"));
     assert_eq!(open.writer.view().fragments.len(), 1);
 
-    // Another comes and takes its place, for good.
+    // A new bookie replaces it, and the ensemble does not change back.
     let b4 = start("b4").await.unwrap();
     publish_until(&mut open, |view| holders(view).contains(&"b4")).await;
     let since = tokio::time::Instant::now();
@@ -315,7 +315,7 @@ async fn recover(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_restarts_is_taken_back_at_its_new_address() {
+async fn restarted_bookie_is_readmitted_at_its_new_address() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let start = |name: &'static str| Node::start(config(name, dir.path()), parts(&metadata));
     let (b1, b2, b3) = (start("b1").await.unwrap(), start("b2").await.unwrap(), start("b3").await.unwrap());

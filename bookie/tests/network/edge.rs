@@ -1,4 +1,4 @@
-//! The edge of a bookie against callers that break its rules.
+//! How the bookie's gRPC service handles invalid requests and stream limits.
 
 use crate::support::{CLUSTER, Server, client, entry, send};
 use futures::StreamExt;
@@ -32,12 +32,12 @@ fn first(hello: Hello) -> AddRequest {
 }
 
 async fn open(server: &Server, messages: Vec<AddRequest>) -> Result<Streaming<AddAnswers>, Status> {
-    // Stays open: the end is the bookie's to make.
+    // Keep the request stream open, so that only the bookie can end the call.
     let messages = futures::stream::iter(messages).chain(futures::stream::pending());
     Ok(raw(server).await.add_stream(messages).await?.into_inner())
 }
 
-/// What the stream ends with, whenever it does.
+/// Sends `messages` and returns the error status that ends the stream.
 async fn end(server: &Server, messages: Vec<AddRequest>) -> Status {
     let run = async {
         let mut answers = match open(server, messages).await {
@@ -71,7 +71,7 @@ fn batch(packed: Packed) -> AddRequest {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_by_code() {
+async fn wrong_cluster_bookie_or_protocol_is_rejected_with_its_code() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path()).await;
     let refused = |change: fn(&mut Hello)| {
@@ -98,7 +98,7 @@ async fn strangers_are_refused_by_code() {
 }
 
 #[tokio::test]
-async fn who_breaks_the_rules_loses_his_stream_and_nobody_else_does() {
+async fn protocol_violation_closes_only_the_offending_stream() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start_with(dir.path(), |c| c.add_stream_bytes = 4000).await;
     let tasks = TaskGroup::new();
@@ -111,7 +111,7 @@ async fn who_breaks_the_rules_loses_his_stream_and_nobody_else_does() {
         vec![first(hello()), first(hello())],
         vec![first(hello()), AddRequest { kind: None }],
         vec![first(hello()), batch(garbage)],
-        // Two adds, beyond the credit together.
+        // Two adds that together exceed the stream's credit.
         vec![first(hello()), batch(pack_adds(incarnation, &[add(2), add(3)]))],
     ];
     for messages in cases {
@@ -127,7 +127,7 @@ async fn who_breaks_the_rules_loses_his_stream_and_nobody_else_does() {
     server.stop().await;
 }
 
-/// However many brokers a cluster has, each may write.
+/// Every broker must be able to write, however many brokers the cluster has.
 #[tokio::test]
 async fn later_streams_get_smaller_credits_and_none_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -150,7 +150,7 @@ async fn later_streams_get_smaller_credits_and_none_is_refused() {
 }
 
 #[tokio::test]
-async fn streams_are_counted() {
+async fn streams_beyond_the_limit_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start_with(dir.path(), |c| c.streams = 1).await;
     let first_one = open(&server, vec![first(hello())]).await.unwrap();

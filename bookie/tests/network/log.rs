@@ -1,15 +1,15 @@
-//! What this process logs, as the lines that an operator would read on standard error.
+//! Captures this process's log output, formatted as an operator would see it.
 
 use parking_lot::Mutex;
 use std::io;
 use std::sync::LazyLock;
 
-/// The log of the whole process: tests that run beside each other all write to it.
+/// The log of the whole process. Concurrent tests all write to it.
 #[derive(Default)]
 pub(crate) struct Log(Mutex<Vec<u8>>);
 
 impl Log {
-    /// Begins to keep what is logged; what was logged before is not there.
+    /// Returns the log. The first call starts the capture.
     pub(crate) fn kept() -> &'static Self {
         static LOG: LazyLock<Log> = LazyLock::new(|| {
             let log = tracing_subscriber::fmt().with_writer(Log::kept).with_ansi(false);
@@ -19,7 +19,7 @@ impl Log {
         &LOG
     }
 
-    /// The lines so far that hold all of `words`.
+    /// Returns the captured lines that contain all of `words`.
     pub(crate) fn lines(&self, words: &[&str]) -> Vec<String> {
         let bytes = self.0.lock();
         let text = String::from_utf8_lossy(&bytes);
@@ -28,7 +28,7 @@ impl Log {
     }
 }
 
-/// The number of a field in a line, such as `latency_us=5000`.
+/// Parses a numeric field of a log line, such as `latency_us=5000`.
 pub(crate) fn number(line: &str, field: &str) -> Option<u64> {
     let value = line.split(' ').find_map(|word| word.strip_prefix(field)?.strip_prefix('='));
     value?.parse().ok()

@@ -1,4 +1,4 @@
-//! Bookies over gRPC on the loopback, with the real store and a real disk.
+//! Tests of bookies over gRPC on the loopback interface, with the real store and a real disk.
 
 #![allow(clippy::unwrap_used)] // a test
 

@@ -1,4 +1,4 @@
-//! Nodes: registration, liveness, identity, and who is not let in.
+//! Tests of bookie nodes: registration, leases, identity checks and refused starts.
 
 use crate::support::{CLUSTER, entry, id, send};
 use futures::FutureExt as _;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Ledger ids up to 1000 are leased in it.
+/// Creates a metadata store in which ledger ids up to 1000 are leased.
 pub(crate) fn metadata() -> Arc<MemoryStore> {
     let metadata = Arc::new(MemoryStore::new(SystemClock::shared()));
     let key = Keys::new(CLUSTER).ids();
@@ -38,7 +38,8 @@ pub(crate) fn parts(metadata: &Arc<MemoryStore>) -> Parts {
 pub(crate) fn config(name: &str, dir: &Path) -> Config {
     let mut store = geminga_bookie::Config::new(id(name), dir.join(name), CLUSTER);
     store.write_cache = 8 << 20;
-    // The nodes of all tests zero their files on one disk, within the deadline of an add.
+    // Concurrent tests zero-fill their journal files on one disk. Small files keep that
+    // within the add deadline.
     store.journal_file_size = store.journal_file_size_first;
     let mut config = Config::new(store);
     config.labels.zone = format!("zone-{name}");
@@ -59,7 +60,7 @@ pub(crate) async fn change(metadata: &MemoryStore, name: &str, change: impl FnOn
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_registers_lives_and_leaves() {
+async fn node_registers_renews_its_lease_and_deregisters() {
     let (dir, metadata, tasks) = (tempfile::tempdir().unwrap(), metadata(), TaskGroup::new());
     let registry = Registry::start(metadata.clone(), Keys::new(CLUSTER), &tasks).await.unwrap();
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
@@ -70,7 +71,7 @@ async fn a_node_registers_lives_and_leaves() {
     assert_eq!((first.boot, first.state), (1, NodeState::ReadWrite));
     assert_eq!(first.incarnation, node.bookie().incarnation());
     assert_eq!(first.labels.zone, "zone-b1");
-    // Far longer than its lease.
+    // Wait for three times the lease's TTL.
     tokio::time::sleep(Duration::from_millis(900)).await;
     metadata.tick();
     assert!(registry.view().bookies[&id("b1")].live.is_some(), "it is renewed");
@@ -85,9 +86,9 @@ async fn a_node_registers_lives_and_leaves() {
     tasks.stop();
 }
 
-/// Placement reads it there.
+/// Placement reads the disk space state from the bookie record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn how_full_the_disk_is_stands_in_the_record() {
+async fn bookie_record_reports_disk_space() {
     let (metadata, tasks) = (metadata(), TaskGroup::new());
     let registry = Registry::start(metadata.clone(), Keys::new(CLUSTER), &tasks).await.unwrap();
     let disk = SimDisk::new();
@@ -118,7 +119,7 @@ async fn how_full_the_disk_is_stands_in_the_record() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_that_went_back_in_time_proves_no_absence() {
+async fn rolled_back_volume_never_answers_not_found() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap().stop().await;
     change(&metadata, "b1", |record| record.boot = 9).await;
@@ -140,13 +141,13 @@ async fn a_volume_that_went_back_in_time_proves_no_absence() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_that_lives_and_a_store_given_up_are_refused() {
+async fn name_in_use_and_retired_store_are_refused() {
     let (dir, other, metadata) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), metadata());
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     let taken = Node::start(config("b1", other.path()), parts(&metadata)).await.err().unwrap();
     assert_eq!(taken.code(), Code::BOOKIE_NAME_TAKEN, "{taken}");
     drop(node);
-    // The dead one's lease runs out; then the name is free for another store.
+    // Once the dead node's lease expires, another store can use the name.
     let node = Node::start(config("b1", other.path()), parts(&metadata)).await.unwrap();
     assert_eq!(record(&metadata, "b1").await.incarnation, node.bookie().incarnation());
     node.stop().await;
@@ -155,11 +156,11 @@ async fn a_name_that_lives_and_a_store_given_up_are_refused() {
     assert!(matches!(retired, NodeError::Retired(_)), "{retired}");
 }
 
-/// What a served node looks like: its incarnation, its state, its store.
+/// The incarnation, state and store that a node reports when it is ready.
 type Served = (Incarnation, NodeState, Bookie);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_lost_something_starts_again_as_another_once_it_is_let_go_of() {
+async fn released_store_restarts_under_a_new_incarnation() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let kept = entry(7, 0, 100);
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
@@ -206,7 +207,7 @@ async fn a_store_that_lost_something_starts_again_as_another_once_it_is_let_go_o
     ended.unwrap();
 }
 
-/// Stores an entry of a ledger and waits until it lies in a segment.
+/// Stores an entry and waits until it is flushed to a segment.
 async fn flushed(node: &Node, ledger: u64) {
     let bookie = node.bookie().clone();
     let before = bookie.figures().segments;
@@ -218,7 +219,7 @@ async fn flushed(node: &Node, ledger: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_segment_is_damage_from_the_start_on_and_comes_back_with_its_file() {
+async fn missing_segment_is_reported_at_start_until_its_file_returns() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     flushed(&node, 7).await;
@@ -233,7 +234,7 @@ async fn a_missing_segment_is_damage_from_the_start_on_and_comes_back_with_its_f
     assert_eq!(node.state(), NodeState::ReadWrite, "the others of its ledgers are sound");
     assert_eq!(record(&metadata, "b1").await.damage, 1, "repair is told before anybody reads");
     assert_eq!(node.bookie().read(read).await, ReadAnswer::Unknown(Doubt::Damaged));
-    // What repair does.
+    // Store a copy, as repair would.
     node.bookie().store_copies(ledger, vec![entry(7, 0, 100)]).await.unwrap();
     assert_eq!(node.bookie().read(read).await, ReadAnswer::Found(vec![entry(7, 0, 100)]));
     node.stop().await;
@@ -270,14 +271,14 @@ async fn swapped_directories_are_refused_and_nothing_is_registered() {
         assert_eq!(node.state(), NodeState::ReadWrite);
         node.stop().await;
     }
-    // One that was given up under its name may serve under another.
+    // A store that was released under its old name may serve under another name.
     swap();
     change(&metadata, "b2", |record| record.state = NodeState::Lost).await;
     Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap().stop().await;
 }
 
 #[tokio::test]
-async fn a_store_that_is_started_under_another_name_and_without_its_journal_stays_sound() {
+async fn start_under_another_name_and_journal_does_not_harm_the_store() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let start = |name: &str| {
         let mut config = config(name, dir.path());

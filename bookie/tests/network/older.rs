@@ -1,4 +1,5 @@
-//! Metadata that somebody put back from an older copy: bookies notice, serve nothing, and go on once that is decided.
+//! Metadata rollback detection: after metadata is restored from an old backup, bookies stop serving until the
+//! rollback is accepted.
 
 use crate::nodes::{config, metadata, parts};
 use crate::support::{CLUSTER, entry, id, send};
@@ -26,14 +27,14 @@ async fn put_back(copy: &[Record]) -> Arc<MemoryStore> {
     metadata
 }
 
-/// Starts a node over these metadata, writes to a ledger and ends it.
+/// Starts a node, writes one entry to `ledger`, and stops the node.
 async fn writes(dir: &Path, metadata: &Arc<MemoryStore>, ledger: u64) {
     let node = Node::start(config("b1", dir), parts(metadata)).await.unwrap();
     write(&node, ledger).await;
     node.stop().await;
 }
 
-/// Starts and ends a node.
+/// Starts and stops a node.
 async fn once(dir: &Path, metadata: &Arc<MemoryStore>) {
     Node::start(config("b1", dir), parts(metadata)).await.unwrap().stop().await;
 }
@@ -43,7 +44,7 @@ async fn write(node: &Node, ledger: u64) {
     send(&rpc, &rpc.refs()[0], ledger, vec![entry(ledger, 0, 10)]).await.unwrap().unwrap();
 }
 
-/// Who waits, as soon as somebody does.
+/// Waits until at least one bookie reports a rollback, and returns the reports.
 async fn waits(metadata: &MemoryStore) -> Vec<Waiting> {
     loop {
         let all = seen::waiting(metadata, &Keys::new(CLUSTER)).await.unwrap();
@@ -55,7 +56,7 @@ async fn waits(metadata: &MemoryStore) -> Vec<Waiting> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_older_metadata_a_node_serves_only_once_they_are_accepted() {
+async fn node_serves_only_after_a_rollback_is_accepted() {
     let (dir, first) = (tempfile::tempdir().unwrap(), metadata());
     writes(dir.path(), &first, 7).await;
     let (copy, keys) = (copy_of(&first).await, Keys::new(CLUSTER));
@@ -70,7 +71,7 @@ async fn over_older_metadata_a_node_serves_only_once_they_are_accepted() {
     assert!(all[0].saw.count > all[0].known, "{all:?}");
     let registered = older.get(&keys.bookie(&id("b1"))).await.unwrap().unwrap().value;
     assert!(copy.iter().any(|stored| stored.value == registered), "it registered");
-    // Another one that has seen nothing waits with it. A start takes a tenth of this time.
+    // A new bookie waits too, although it saw no rollback. A normal start takes a tenth of this timeout.
     let mut beside = std::pin::pin!(Node::start(config("b2", dir.path()), parts(&older)));
     tokio::select! {
         () = &mut starting => panic!("it serves"),
@@ -84,7 +85,7 @@ async fn over_older_metadata_a_node_serves_only_once_they_are_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ledger_whose_id_is_still_to_be_leased_shows_older_metadata() {
+async fn unleased_ledger_id_reveals_a_rollback() {
     let (dir, metadata, keys) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER));
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7000).await;
@@ -94,18 +95,18 @@ async fn a_ledger_whose_id_is_still_to_be_leased_shows_older_metadata() {
         () = &mut starting => panic!("it serves"),
         all = waits(&metadata) => assert_eq!(all[0].saw.ledger, LedgerId(7000)),
     }
-    // As newer metadata would have it.
+    // Lease the id, as current metadata would have.
     raise_ids(&*metadata, &keys.ids(), LedgerId(7000)).await.unwrap();
     starting.await;
 }
 
-/// Time stands still but for sleeps, which end at once.
+/// Tokio's clock is paused, so sleeps return immediately.
 #[tokio::test(start_paused = true)]
-async fn metadata_that_go_back_under_a_running_node_end_it() {
+async fn rollback_stops_a_running_node() {
     let (dir, metadata, keys) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER));
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7).await;
-    // Its first count.
+    // Wait until the node has advanced its counter once.
     while seen::read(&*metadata, &keys.seen(&id("b1"))).await.unwrap().0.count == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

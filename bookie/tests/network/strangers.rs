@@ -1,4 +1,4 @@
-//! Directories in the wrong place: that of another cluster, and a copy of one that runs.
+//! Misplaced data directories: one from another cluster, and a copy of a running bookie's directory.
 
 use crate::nodes::{change, config, metadata, parts, record};
 use crate::support::{CLUSTER, entry, id};
@@ -28,7 +28,7 @@ async fn remove(metadata: &MemoryStore, key: String) {
     metadata.txn(Txn { compares: vec![], ops: vec![Op::delete(key)] }).await.unwrap();
 }
 
-/// Two directories with the same store, which has started once.
+/// Returns two directories with identical copies of a store that has started once.
 async fn twins(metadata: &Arc<MemoryStore>) -> [tempfile::TempDir; 2] {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     start(dirs[0].path(), metadata).await.unwrap().stop().await;
@@ -43,7 +43,7 @@ async fn asked_for_nothing(node: &Node) -> ReadAnswer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_store_of_another_cluster_of_the_same_name_is_refused_and_nothing_changes() {
+async fn store_of_another_cluster_with_the_same_name_is_refused() {
     let [(home, own), (dir, other)] = [(); 2].map(|()| (tempfile::tempdir().unwrap(), metadata()));
     for (dir, metadata) in [(&home, &own), (&dir, &other)] {
         let node = start(dir.path(), metadata).await.unwrap();
@@ -61,8 +61,8 @@ async fn the_store_of_another_cluster_of_the_same_name_is_refused_and_nothing_ch
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::disallowed_methods)] // what a person or a disk does to the file
-async fn the_side_that_lacks_the_clusters_id_gets_it_from_the_other() {
+#[allow(clippy::disallowed_methods)] // edits the real file directly
+async fn missing_cluster_id_is_restored_from_store_or_metadata() {
     let (dir, metadata, key) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER).cluster_id());
     let file = dir.path().join("b1/CLUSTER");
     let both = async || {
@@ -83,7 +83,7 @@ async fn the_side_that_lacks_the_clusters_id_gets_it_from_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_store_that_runs_is_refused_and_the_first_stays_sound() {
+async fn copy_of_a_running_store_is_refused_and_the_original_is_unharmed() {
     let metadata = metadata();
     let [first, copy] = twins(&metadata).await;
     let node = start(first.path(), &metadata).await.unwrap();
@@ -99,7 +99,8 @@ async fn a_copy_of_a_store_that_runs_is_refused_and_the_first_stays_sound() {
     node.stop().await;
 }
 
-/// Metadata that are away for three lives of a lease at the second look at a liveness key, and have lost that key at the fourth.
+/// A metadata store that fails the second read of a liveness key after three lease periods, and deletes the
+/// key at the fourth read.
 struct Outage {
     inner: Arc<MemoryStore>,
     looks: AtomicU32,
@@ -125,7 +126,7 @@ impl MetadataStore for Outage {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_that_outlives_its_process_because_metadata_were_away_is_no_twin() {
+async fn lease_prolonged_by_a_metadata_outage_is_not_a_duplicate_node() {
     let (dir, inner) = (tempfile::tempdir().unwrap(), metadata());
     start(dir.path(), &inner).await.unwrap().stop().await;
     let somebody = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -142,7 +143,7 @@ async fn a_lease_that_outlives_its_process_because_metadata_were_away_is_no_twin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_liveness_key_that_cannot_be_read_is_no_free_name() {
+async fn unreadable_liveness_key_blocks_the_name() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let newer = Op::put(Keys::new(CLUSTER).live_bookie(&id("b1")), "of a newer version");
     metadata.txn(Txn { compares: vec![], ops: vec![newer] }).await.unwrap();
@@ -150,7 +151,7 @@ async fn a_liveness_key_that_cannot_be_read_is_no_free_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_name_another_store_has_taken_ends() {
+async fn node_stops_when_another_store_takes_its_name() {
     let (dir, metadata) = (tempfile::tempdir().unwrap(), metadata());
     let node = start(dir.path(), &metadata).await.unwrap();
     change(&metadata, "b1", |record| record.incarnation.0 ^= 1).await;
@@ -160,12 +161,12 @@ async fn a_node_whose_name_another_store_has_taken_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_that_got_in_makes_both_stores_that_lost_data() {
-    // With as many starts as the first one, and with more.
+async fn duplicate_node_puts_both_stores_in_data_loss() {
+    // The copy's boot count is equal to the original's, or higher.
     for more_starts in [0, 1] {
         let metadata = metadata();
         let [first, copy] = twins(&metadata).await;
-        // Its key is not put again within this test, as if it were paused.
+        // With this TTL the node does not rewrite its liveness key during the test, as if it were paused.
         let mut paused = config("b1", first.path());
         paused.lease_ttl = Duration::from_secs(600);
         let node = Node::start(paused, parts(&metadata)).await.unwrap();
@@ -189,7 +190,7 @@ async fn a_copy_that_got_in_makes_both_stores_that_lost_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_record_says_data_loss_starts_again_as_one_that_knows() {
+async fn node_restarts_in_data_loss_when_its_record_says_so() {
     let (dir, metadata, shutdown) = (tempfile::tempdir().unwrap(), metadata(), CancellationToken::new());
     let (tell, mut told) = tokio::sync::mpsc::channel(4);
     let ready = |node: &Node| tell.try_send(node.state()).unwrap();

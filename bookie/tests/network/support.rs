@@ -1,4 +1,4 @@
-//! A bookie behind gRPC on the loopback, and a proxy in front of it that can cut or hold its connections.
+//! Test fixtures: a gRPC bookie on the loopback interface, and a proxy that can cut or stall connections.
 
 pub(crate) use geminga_bookie::samples::patterned as entry;
 use geminga_bookie::service::{self, Service};
@@ -86,7 +86,7 @@ pub(crate) fn send(
     let (tell, told) = oneshot::channel();
     let (ledger, term) = (LedgerId(ledger), Term(1));
     let add = Add { ledger, term, lac: None, lafr: None, attributes: None, entries };
-    // The sender panics when an add is told twice: a `FnOnce` cannot be.
+    // The callback is a `FnOnce`, so an add cannot complete twice.
     rpc.add(to, add, Box::new(move |result| drop(tell.send(result))));
     told
 }
@@ -94,9 +94,9 @@ pub(crate) fn send(
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
     Pass,
-    /// Connections stay open and nothing moves: a stopped process, or half of a network.
+    /// Connections stay open but no data passes, as with a stopped process or a network partition.
     Hold,
-    /// What comes stays this long: a slow disk, or a long way.
+    /// Delays each chunk of data by this long.
     Slow(Duration),
 }
 
@@ -147,7 +147,7 @@ impl Proxy {
         self.mode.send_replace(mode);
     }
 
-    /// Ends every connection there is.
+    /// Closes all current connections.
     pub(crate) fn cut(&self) {
         self.cuts.send_modify(|cuts| *cuts += 1);
     }

@@ -1,4 +1,5 @@
-//! The transport: the suite that holds for every transport, and connections that break, hang, or lead to the wrong place.
+//! Tests of the gRPC transport: the conformance suite, and connections that break, hang or
+//! reach the wrong bookie.
 
 use crate::support::{Mode, Proxy, Server, client, client_with, entry, send};
 use geminga_bookie_client::conformance;
@@ -14,7 +15,7 @@ fn read_of(ledger: u64, first: u64, last: u64) -> Read {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_suite_of_every_transport_holds() {
+async fn grpc_transport_passes_the_conformance_suite() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path()).await;
     let tasks = TaskGroup::new();
@@ -28,10 +29,10 @@ async fn the_suite_of_every_transport_holds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_adds_of_all_sizes_come_back_byte_for_byte() {
     let dir = tempfile::tempdir().unwrap();
-    // Little credit, so that streams stop for it over and over, and entries above all of it go alone.
+    // With little credit, streams often wait for more, and entries larger than the credit are sent alone.
     let server = Server::start_with(dir.path(), |c| c.add_stream_bytes = 20_000).await;
     let tasks = TaskGroup::new();
-    // All are called at once, and the last waits for 45 MB in 300 turns: how fast the disk takes those is not the question.
+    // All adds are queued at once, so the last waits behind 45 MB. Disk speed must not fail the test.
     let rpc = client_with(server.address, &tasks, |config| config.add_deadline = Duration::from_secs(45));
     let size = |id: u64| [0, 1, 100, 1024, 9000, 300_000][id as usize % 6] + id as usize % 7;
     let mut told = Vec::new();
@@ -62,7 +63,7 @@ async fn many_adds_of_all_sizes_come_back_byte_for_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_cut_in_mid_stream_answers_everything_once_and_comes_back() {
+async fn cut_connection_completes_every_add_once_and_reconnects() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path()).await;
     let proxy = Proxy::start(server.address).await;
@@ -73,7 +74,7 @@ async fn a_connection_cut_in_mid_stream_answers_everything_once_and_comes_back()
         let ids = round * 200..(round + 1) * 200;
         let told: Vec<_> =
             ids.map(|id| (id, send(&rpc, &server.to(), 1, vec![entry(1, id, 2000)]))).collect();
-        // Some are stored, some are on their way, some have not left.
+        // Cut while some adds are stored, some are in flight and some are still queued.
         if round % 2 == 0 {
             tokio::time::sleep(Duration::from_micros(300 * round)).await;
             proxy.cut();
@@ -85,7 +86,7 @@ async fn a_connection_cut_in_mid_stream_answers_everything_once_and_comes_back()
                 Err(other) => panic!("entry {id}: {other:?}"),
             }
         }
-        // Back within the backoff: an add is taken again.
+        // After the reconnect backoff, adds succeed again.
         let again = async {
             while send(&rpc, &server.to(), 2, vec![entry(2, round, 10)]).await.unwrap().is_err() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -105,7 +106,7 @@ async fn a_connection_cut_in_mid_stream_answers_everything_once_and_comes_back()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_hangs_is_unknown_by_the_deadline() {
+async fn hung_bookie_yields_unknown_at_the_deadline() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path()).await;
     let proxy = Proxy::start(server.address).await;
@@ -128,7 +129,7 @@ async fn a_bookie_that_hangs_is_unknown_by_the_deadline() {
     assert!(matches!(fenced, Err(ControlError::Unknown(_))));
     assert!(before.elapsed() < Duration::from_secs(3), "{:?}", before.elapsed());
     proxy.set(Mode::Pass);
-    // What was late arrived all the same, and the fence with it; the lanes go on.
+    // The delayed requests now arrive, and the same client keeps working.
     let found = async {
         while rpc.read(&to, read_of(1, 0, 0)).await != ReadAnswer::Found(vec![entry(1, 0, 10)]) {}
         while send(&rpc, &to, 2, vec![entry(2, 0, 10)]).await.unwrap().is_err() {}
@@ -140,7 +141,7 @@ async fn a_bookie_that_hangs_is_unknown_by_the_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_there_is_unknown_at_once_and_nothing_waits_beyond_the_window() {
+async fn refused_connection_yields_unknown_immediately() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -164,7 +165,7 @@ async fn nobody_there_is_unknown_at_once_and_nothing_waits_beyond_the_window() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_and_another_bookie_prove_nothing() {
+async fn wrong_cluster_or_bookie_yields_unknown() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path()).await;
     let tasks = TaskGroup::new();
@@ -184,7 +185,7 @@ async fn another_cluster_and_another_bookie_prove_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopping_answers_what_is_open() {
+async fn server_stop_completes_pending_adds() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path()).await;
     let tasks = TaskGroup::new();

@@ -1,5 +1,7 @@
-//! A broker: takes the topic by lease and epoch, opens it (recovering what was left open), appends, rolls, trims, until it is
-//! fenced or loses the record. It is deliberately stubborn: losing its lease does not stop it, only fencing and epochs do.
+//! A simulated broker. It acquires the topic by lease and epoch, recovers the open ledger, and then appends,
+//! rolls over and trims until it is fenced or another owner changes the topic record.
+//!
+//! It deliberately keeps writing after it loses its lease, so that safety rests on fencing and epochs alone.
 
 use crate::damage::Planned;
 use crate::ledger::{
@@ -30,10 +32,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LEASE: Duration = Duration::from_secs(10);
-/// Ids leased at once.
+/// Number of ledger ids leased at once.
 const BLOCK: u64 = 3;
 
-/// What a broker is while it owns the topic.
+/// A broker's state while it owns the topic.
 struct Owner {
     cx: Cx,
     epoch: u64,
@@ -50,7 +52,7 @@ struct Owner {
     ids: (u64, u64),
 }
 
-/// A broker's life.
+/// The broker's main loop.
 pub(crate) async fn run(cx: Cx) {
     let bookies = no_bookies(&cx);
     cx.spawn(watch_bookies(cx.clone(), bookies.clone()));
@@ -68,12 +70,12 @@ pub(crate) async fn run(cx: Cx) {
     }
 }
 
-/// Keeps the list of live bookies, as late as watches and polls are.
+/// Keeps the list of live bookies up to date, with the delays of watches and polling.
 pub(crate) async fn watch_bookies(cx: Cx, bookies: Bookies) {
     let keys = keys();
     loop {
         let listing = cx.sim.w.borrow_mut().damage.listing();
-        // In the registry's order.
+        // List leases before records, as the real registry does.
         let live = cx.meta(MetaOp::List(keys.live_bookies_prefix())).await;
         let all = cx.meta(MetaOp::List(keys.bookies_prefix())).await;
         if let (Ok(MetaReply::List(all)), Ok(MetaReply::List(live))) = (all, live) {
@@ -88,7 +90,7 @@ pub(crate) async fn watch_bookies(cx: Cx, bookies: Bookies) {
     }
 }
 
-/// Waits until nobody owns the topic, then raises the epoch.
+/// Acquires the topic and raises the epoch, if the topic has no owner.
 async fn take_over(cx: &Cx, alive: &Rc<Cell<bool>>) -> Option<(u64, Bytes)> {
     let Ok(MetaReply::Lease(lease)) = cx.meta(MetaOp::Lease(LEASE)).await else { return None };
     if get(cx, OWNER).await.ok()?.is_some() {
@@ -120,7 +122,7 @@ async fn take_over(cx: &Cx, alive: &Rc<Cell<bool>>) -> Option<(u64, Bytes)> {
     let epoch = if active(Mutant::EpochOfRevision) { revision.0 } else { epoch };
     let (within, alive) = (cx.clone(), alive.clone());
     cx.spawn(async move {
-        // Who gives the topic up lets the lease run out.
+        // Renew the lease until the broker gives up the topic.
         loop {
             within.sleep(3 * SECOND).await;
             if !alive.get() {
@@ -163,7 +165,7 @@ impl Owner {
         }
     }
 
-    /// Commits a change of the topic record; `None` when another wrote it.
+    /// Commits a change of the topic record. Returns `None` if another owner changed the record.
     async fn commit(&mut self, next: Topic, compares: Vec<Compare>, ops: Vec<Op>) -> Option<()> {
         let mut next = Topic { epoch: self.epoch, op_id: self.cx.random(), ..next };
         loop {
@@ -187,12 +189,13 @@ impl Owner {
                 (self.topic, self.revision) = (now, revision);
                 return Some(());
             }
-            // Not this owner's epoch: before its first commit the record still bears that of the last one (seed 1002305).
+            // Compare with the epoch that was read, not `self.epoch`. Until this owner's first commit, the
+            // record has the previous owner's epoch (seed 1002305).
             let mine = now.epoch == self.topic.epoch && now.open == self.topic.open;
             if revision == self.revision && answer.is_err() {
                 self.cx.sleep(50 * MS + self.cx.below(300 * MS)).await;
             } else if mine && revision != self.revision {
-                // The controller swapped members or finished a repair: its segments stand, ours come after.
+                // The controller repaired a ledger. Keep its versions of the segments and append ours.
                 let fresh = |s: &ClosedLedger| !self.topic.segments.iter().any(|old| old.id == s.id);
                 let added: Vec<ClosedLedger> = next.segments.iter().filter(|s| fresh(s)).cloned().collect();
                 let kept = |s: &ClosedLedger| next.segments.iter().any(|n| n.id == s.id);
@@ -205,7 +208,7 @@ impl Owner {
         }
     }
 
-    /// Reads the topic, recovers what its last owner left open, folds it in.
+    /// Reads the topic record, recovers the ledger that the previous owner left open, and commits the result.
     async fn open(&mut self) -> Option<()> {
         match get_patiently(&self.cx, TOPIC).await {
             None => self.commit(Topic::default(), Vec::new(), Vec::new()).await?,
@@ -246,7 +249,7 @@ impl Owner {
         self.cx.wake(turn / 2 + self.cx.below(turn), move || inbox.push(Event::Turn));
     }
 
-    /// One event, and what follows from it; `None` when the topic is lost.
+    /// Handles one event. Returns `None` when the broker has lost the topic.
     async fn turn(&mut self) -> Option<()> {
         let event = self.inbox.next().await;
         match event {
@@ -351,8 +354,8 @@ impl Owner {
         }
     }
 
-    /// Closes the open ledger and opens the next in one transaction. What was sent and not acknowledged goes out again only when
-    /// the close is known (I11).
+    /// Closes the open ledger and opens the next in one transaction. Unacknowledged messages are resent only
+    /// after the close is known to be committed (I11).
     async fn roll(&mut self, old: Option<Shell>) -> Option<()> {
         let keys = keys();
         let mut next = Topic { open: None, ..self.topic.clone() };
@@ -432,7 +435,7 @@ impl Owner {
         self.cx.wake(0, move || inbox.push(Event::Wait));
     }
 
-    /// The record of the next ledger, if there are bookies and an id for it.
+    /// Builds the next ledger's record, if an id and enough bookies are available.
     async fn create(&mut self, chain: &Topic) -> Option<(LedgerRecord, Planned)> {
         let id = self.allocate(chain.highest().max(self.topic.highest())).await?;
         let slots = self.quorum.all();
@@ -490,13 +493,13 @@ impl Owner {
             match self.cx.meta(MetaOp::Txn(txn)).await {
                 Ok(MetaReply::Txn(TxnOutcome::Committed(_))) => self.ids = (next, next + BLOCK),
                 Ok(_) => {}
-                // At worst a block stays unused.
+                // If the transaction did commit, one block of ids stays unused.
                 Err(_) => return None,
             }
         }
     }
 
-    /// Drops the oldest closed ledgers: out of the chain and into the tombstones in one transaction.
+    /// Replaces the oldest closed ledger with a tombstone in one transaction, if the topic has too many.
     async fn trim(&mut self) -> Option<()> {
         let keep = self.cx.sim.w.borrow().plan.keep;
         if self.topic.segments.len() <= keep {
@@ -511,7 +514,7 @@ impl Owner {
         self.commit(next, Vec::new(), ops).await
     }
 
-    /// Reads an acknowledged entry back. A negative quorum for it is an incident.
+    /// Reads a random acknowledged entry. A negative quorum for it is a violation.
     fn read_something(&self) {
         let closed = self.topic.segments.len() as u64;
         let pick = self.cx.below(closed + 1);
@@ -542,7 +545,7 @@ fn id_value(id: LedgerId) -> Bytes {
     Bytes::copy_from_slice(&id.0.to_be_bytes())
 }
 
-/// A closed ledger as a record, for readers.
+/// Converts a closed ledger to a record for readers.
 pub(crate) fn view(closed: &ClosedLedger) -> LedgerRecord {
     LedgerRecord {
         id: closed.id,

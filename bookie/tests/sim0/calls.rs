@@ -1,4 +1,4 @@
-//! Calls to bookies and metadata: what is asked, what comes back, and how long a caller waits.
+//! Request and response types for simulated calls, and their timeouts.
 
 use crate::meta::MetaReply;
 use crate::plan::{SECOND, Us};
@@ -35,18 +35,18 @@ pub(crate) enum Req {
         ids: IdRange,
     },
     Replicate(Replicate),
-    /// Of a bookie to its own store: copies it has fetched.
+    /// From a bookie to its own store: entries fetched for a repair.
     Copies {
         ledger: LedgerId,
         entries: Vec<Entry>,
     },
-    /// Of a bookie to its own store: the dead-id watermark it has read.
+    /// From a bookie to its own store: the dead-id watermark read from metadata.
     Watermark {
         to: LedgerId,
     },
 }
 
-/// What a call comes back with.
+/// The result of a call.
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
     Add(Result<(), AddError>),
@@ -61,12 +61,12 @@ pub(crate) enum Outcome {
 }
 
 impl Req {
-    /// How long a caller waits before it is told that it cannot know.
+    /// The call's timeout, after which its outcome is unknown.
     pub(crate) fn patience(&self) -> Us {
         match self {
             Self::Add(_) | Self::Copies { .. } => 5 * SECOND,
             Self::Read(_) => 3 * SECOND,
-            // The recovery has a patience of its own; the transport's deadline is far behind it.
+            // Recovery has its own, much shorter deadline.
             Self::Fence { .. } => 30 * SECOND,
             Self::Seal { .. } | Self::Delete { .. } | Self::Stat { .. } => 10 * SECOND,
             Self::Presence { .. } | Self::Watermark { .. } => 10 * SECOND,

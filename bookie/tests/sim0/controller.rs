@@ -1,5 +1,5 @@
-//! The controller: deletes what is tombstoned, raises the dead-id watermark, and now and then recovers a ledger that is not its own. It
-//! knows nothing but metadata and what bookies answer. Repair is in `repair`.
+//! The simulated controller. It deletes tombstoned ledgers, raises the dead-id watermark, runs repair, and
+//! sometimes recovers a ledger that it does not own. It uses only metadata and bookie responses.
 
 use crate::broker::watch_bookies;
 use crate::calls::{Outcome, Req};
@@ -45,7 +45,7 @@ pub(crate) async fn run(cx: Cx) {
     }
 }
 
-/// Somebody recovers ledgers without owning them.
+/// Recovers the open ledger without owning the topic, whenever a `Stray` fault asks for it.
 async fn strays(cx: &Cx, bookies: &Bookies) {
     loop {
         cx.sleep(100 * MS).await;
@@ -70,7 +70,7 @@ async fn delete_tombstoned(cx: &Cx) {
         let mut all = true;
         for bookie in bookies_of(&ledger.fragments) {
             let answer = cx.ask(&bookie, Req::Delete { ledger: ledger.id }).await;
-            // Another incarnation at that name means that the store which held the entries is gone.
+            // A different incarnation means that the store that held the entries no longer exists.
             all &= matches!(answer, Outcome::Control(Ok(()) | Err(ControlError::WrongIncarnation)));
         }
         if all {
@@ -82,11 +82,11 @@ async fn delete_tombstoned(cx: &Cx) {
     }
 }
 
-/// Raises the dead-id watermarks: creators first, and bookies once a look begun after that shows nothing alive below (storage.md 1.4).
+/// Raises `wm_create`, then reads the open ledger again and raises `wm` to below it.
 async fn raise_watermark(cx: &Cx) -> Option<()> {
     let keys = keys();
     let alive = async || {
-        // Not a listing, which may have holes: the one ledger that can be open is named by the topic.
+        // A listing may be incomplete, so read the only open ledger from the topic record.
         Topic::decode(&get(cx, TOPIC).await.ok()??.value).open.map_or(Some(u64::MAX), |open| Some(open.0))
     };
     let raise = async |key: String, to: u64| {
@@ -109,7 +109,7 @@ async fn raise_watermark(cx: &Cx) -> Option<()> {
     raise(keys.wm(), to).await.then_some(())
 }
 
-/// What a listing lacks is gone, says the defect: whatever bookies hold of it is deleted.
+/// The injected bug `GcByListing`: deletes every ledger that is missing from a metadata listing.
 async fn delete_unlisted(cx: &Cx, bookies: &Bookies) {
     let (Ok(MetaReply::List(records)), Ok(MetaReply::List(topics))) =
         (cx.meta(MetaOp::List(keys().ledgers_prefix())).await, cx.meta(MetaOp::List(TOPIC.into())).await)

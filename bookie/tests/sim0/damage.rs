@@ -1,9 +1,11 @@
-//! The budget of S1: how much may be lost for good. At most Qa−1 stores damaged or lost since everything was last on its whole write
-//! quorum and nobody could place anything on what is lost any more.
+//! The damage budget, which limits permanent data loss to what the quorum tolerates.
 //!
-//! Damaged stores that are still in place count for as long as they are: new entries may lie on them. A lost store counts for as long as
-//! its registration stands, some process lists it, or a placement on it waits for its commit: a ledger that begins over Qa stores which
-//! are gone already has an end that nobody can decide, though nothing in it was ever acknowledged (seed 2183).
+//! At most Qa − 1 stores may be corrupt or lost. The count resets once all entries are fully replicated and
+//! no process can still place a ledger on a lost store.
+//!
+//! A corrupt store counts while it runs, because it may receive new entries. A lost store counts while it is
+//! registered, listed by a process, or part of an uncommitted placement. A ledger created on Qa lost stores
+//! cannot be recovered, even though none of its entries was acknowledged (seed 2183).
 
 use crate::ledger::Bookies;
 use crate::meta::{keys, registration};
@@ -14,22 +16,22 @@ use geminga_bookie_client::rpc::{BookieRef, Read, ReadAnswer, ReadClass};
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
-/// How long a request of a process that died may still be on its way.
+/// How long a dead process's request may remain in flight.
 const LINGERS: Us = 10 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Open,
     Known,
-    /// Whoever would have learned it died.
+    /// The process died before it learned the outcome.
     Never,
 }
 
-/// A placement whose commit is not known yet.
+/// A placement whose commit has no known outcome yet.
 pub(crate) struct Planned(Rc<Cell<Outcome>>);
 
 impl Planned {
-    /// The outcome is known: the record says what became of it.
+    /// Marks the outcome as known, so that the ledger record shows whether the placement took effect.
     pub(crate) fn settled(self) {
         self.0.set(Outcome::Known);
     }
@@ -55,16 +57,16 @@ pub(crate) struct Loss {
     pub(crate) victim: usize,
     /// The damaged store.
     pub(crate) hurt: usize,
-    /// Something is then on the damaged store alone.
+    /// The loss leaves some required entry only on the damaged store.
     pub(crate) leaves_alone: bool,
 }
 
-/// What may still be lost, and who might place on what is.
+/// The used part of the budget, and the bookie lists and placements that may name a lost store.
 pub(crate) struct Damage {
     ack: u32,
     outstanding: u32,
     lists: Vec<Weak<RefCell<Vec<BookieRef>>>>,
-    /// Listings that are on their way: they may bring back what a list has let go (seed 104580).
+    /// Listings in flight. They may put a lost store back into a bookie list (seed 104580).
     listings: Vec<Weak<()>>,
     placements: Vec<Placement>,
 }
@@ -78,7 +80,7 @@ impl Damage {
         self.lists.push(Rc::downgrade(bookies));
     }
 
-    /// A list is being read, until the answer is dropped.
+    /// Registers a listing as in flight until the returned value is dropped.
     pub(crate) fn listing(&mut self) -> Rc<()> {
         let listing = Rc::new(());
         self.listings.push(Rc::downgrade(&listing));
@@ -92,12 +94,13 @@ impl Damage {
         Planned(outcome)
     }
 
-    /// Whether a placement on a store waits for its commit. After [`Damage::placeable`], which settles them.
+    /// Whether an uncommitted placement names the store. Call [`Damage::placeable`] first to
+    /// drop settled ones.
     fn planned(&self, store: &BookieRef) -> bool {
         self.placements.iter().any(|p| p.stores.contains(store))
     }
 
-    /// Whether somebody might still place on a store that is gone.
+    /// Whether any process might still place a ledger on a store that matches `gone`.
     fn placeable(&mut self, now: Us, gone: impl Fn(&BookieRef) -> bool) -> bool {
         self.lists.retain(|list| list.strong_count() > 0);
         self.listings.retain(|listing| listing.strong_count() > 0);
@@ -114,14 +117,15 @@ impl Damage {
 }
 
 impl World {
-    /// The stores that metadata names.
+    /// The stores that are registered in metadata.
     pub(crate) fn registered(&self) -> Vec<BookieRef> {
         let keys = keys();
         let all = self.meta.peek_all(&keys.bookies_prefix());
         all.iter().filter_map(|r| registration(r, &keys)).map(|(store, _)| store).collect()
     }
 
-    /// Whether somebody might still place on a store that is gone. Damaged ones still in place are not meant: they are counted.
+    /// Whether any process might still place a ledger on a lost store. Corrupt stores that still run are
+    /// excluded, because the budget counts them separately.
     pub(crate) fn lost_is_placeable(&mut self) -> bool {
         let in_place: Vec<BookieRef> =
             self.nodes.iter().filter(|n| n.damaged).map(|n| n.me.clone()).collect();
@@ -129,19 +133,21 @@ impl World {
         self.registered().iter().any(gone) || self.damage.placeable(self.now, gone)
     }
 
-    /// Whether a bookie's disk may be lost although another store is damaged: all that counts on the victim is sound elsewhere, or can still
-    /// be read from the damaged one, which must therefore not be let go of before it has been copied. More than S1's budget; what is
-    /// open must stay decidable, and nobody may be about to publish what counts on the victim.
+    /// Whether `victim` may lose its disk while another store is in `DataLoss`.
+    ///
+    /// This exceeds the budget, to test that the damaged store is not released before its entries are copied.
+    /// Each required entry of the victim must be on a healthy store or readable on the damaged one. Open
+    /// ledgers must stay recoverable, and no pending commit may depend on the victim.
     pub(crate) fn may_lose_beside(&mut self, victim: usize) -> Option<Loss> {
         let mut in_place = self.nodes.iter().enumerate().filter(|(_, n)| n.damaged);
         let (Some((at, _)), None) = (in_place.next(), in_place.next()) else { return None };
         let (hurt, victim_ref) = (self.nodes[at].me.clone(), self.nodes[victim].me.clone());
-        // Before it is registered as damaged nobody knows, and once it is let go of all may forget it.
+        // The damaged store must have detected its loss and must not be released yet.
         let in_data_loss = !self.meta.is_let_go(&hurt)
             && self.nodes[at].steps.as_ref().is_some_and(|steps| steps.health() == Health::DataLoss);
         let sound = at != victim && self.registered().contains(&victim_ref);
-        // What is about to be committed over the victim cannot be seen yet (seed 2443), and what begins over it and one that was lost
-        // before it could not be decided (seed 9016).
+        // A pending commit that names the victim is not visible yet (seed 2443). A ledger created on the
+        // victim and an earlier lost store could not be recovered (seed 9016).
         let placeable = self.damage.placeable(self.now, |b| *b == hurt)
             || self.damage.planned(&victim_ref)
             || self.lost_is_placeable();
@@ -158,12 +164,12 @@ impl World {
         bears.then_some(Loss { victim, hurt: at, leaves_alone })
     }
 
-    /// What was lost is more than S1's budget: nothing else may be, until everything is whole again.
+    /// Uses up the budget, so that nothing else is lost until all entries are fully replicated again.
     pub(crate) fn begin_second_loss(&mut self) {
         self.damage.outstanding = self.damage.ack;
     }
 
-    /// Whether a bookie may lose data for good now.
+    /// Whether a bookie may lose data permanently now. If so, charges the budget.
     pub(crate) fn may_damage(&mut self) -> bool {
         let in_place = self.nodes.iter().filter(|n| n.damaged).count() as u32;
         let ack = self.damage.ack;

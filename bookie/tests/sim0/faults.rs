@@ -1,4 +1,4 @@
-//! What strikes: every fault of the plan, as long as the damage stays within what quorums promise to survive.
+//! Injects the faults of the plan, within the damage budget.
 
 use crate::damage::Loss;
 use crate::plan::{Fault, MS, SECOND, Us};
@@ -81,9 +81,11 @@ impl World {
         }
     }
 
-    /// Another disk is lost while a store is in DataLoss, and that one cannot be asked for a while: whoever lets go of it now loses what it
-    /// alone has. The first bookie from the drawn one on strikes which leaves something on the damaged store alone; once metadata knows
-    /// that store as damaged, else the drawn one.
+    /// Wipes a second disk while a store is in `DataLoss`, and makes that store unreachable for a while. A
+    /// premature release would then lose the entries that only it has.
+    ///
+    /// Prefers the first victim from `drawn` onwards whose loss leaves an entry only on the damaged store.
+    /// Otherwise wipes `drawn`, if metadata already shows the `DataLoss` state.
     fn lose_another(&mut self, drawn: usize) {
         let all = self.nodes.len();
         let may: Vec<_> =
@@ -118,7 +120,7 @@ impl World {
     }
 
     fn pause_length(&mut self) -> Us {
-        // Mostly short; now and then past every deadline there is.
+        // Most pauses are short, but some exceed every timeout.
         let longest = if self.rng.below(3) == 0 { 40 * SECOND } else { 4 * SECOND };
         100 * MS + self.rng.below(longest)
     }
@@ -133,7 +135,8 @@ impl World {
         self.after(10 * SECOND, Ev::Node(node, run, crate::node::NodeEvent::Expire));
     }
 
-    /// As an operator does it: everybody stops, the content goes into a fresh store, everybody starts.
+    /// Restores metadata as an operator would: stops brokers and controller, copies the content to a new
+    /// store, and restarts them.
     fn restore_meta(&mut self) {
         self.inject("metadata restored");
         self.trace.note(self.now, "restore", 0, 0, || "metadata is restored: revisions begin anew".into());
@@ -193,7 +196,7 @@ impl World {
         });
     }
 
-    /// No more faults: everything comes back, except possibly one bookie that stays hung.
+    /// Ends all faults. Depending on the plan, one bookie then hangs permanently.
     pub(crate) fn heal(&mut self) {
         self.healed = true;
         self.put_newest_back();
@@ -220,8 +223,8 @@ impl World {
         }
         let sound = self.nodes.iter().all(|n| !n.damaged);
         let node = self.any_node();
-        // Nobody could tell that the store of an incarnation which never registered is gone (seed 673); and one that hangs beside
-        // one that is lost, both in one ensemble, is beyond the budget (seed 31051).
+        // If the hung bookie's incarnation never registered, nobody could learn that the previous one is lost
+        // (seed 673). A hung and a lost bookie in one ensemble exceed the budget (seed 31051).
         let known = self.registered().contains(&self.nodes[node].me) && !self.lost_is_placeable();
         if self.plan.hung_after && sound && known && self.check.undamaged() {
             self.inject("bookie hung for good");

@@ -1,5 +1,5 @@
-//! Shells around the real machines, in simulated time: commits with unknown outcomes, recovery (R0–R7), reading, sealing. They do
-//! what the client's own shells do, over the same pure machines.
+//! Drives the production state machines in simulated time, in place of the client's async code: commits with
+//! unknown outcomes, recovery (R0 to R7), reads and seals.
 
 use crate::calls::{Outcome, Req};
 use crate::damage::Planned;
@@ -19,10 +19,10 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// Bookies that are alive as far as a process knows.
+/// A process's view of the live bookies.
 pub(crate) type Bookies = Rc<RefCell<Vec<BookieRef>>>;
 
-/// An empty list; the world sees what becomes of it.
+/// Creates an empty bookie list that the damage budget tracks.
 pub(crate) fn no_bookies(cx: &Cx) -> Bookies {
     let bookies = Bookies::default();
     cx.sim.w.borrow_mut().damage.knows(&bookies);
@@ -45,7 +45,7 @@ pub(crate) fn place(
     slots.iter().zip(free).collect()
 }
 
-/// Notes a placement until its commit's outcome is known.
+/// Registers a placement with the damage budget until its commit's outcome is known.
 pub(crate) fn plan(cx: &Cx, found: &[(u32, BookieRef)]) -> Planned {
     cx.sim.w.borrow_mut().damage.plan(found.iter().map(|(_, bookie)| bookie.clone()).collect())
 }
@@ -57,7 +57,7 @@ pub(crate) async fn get(cx: &Cx, key: &str) -> Result<Option<Record>, MetaError>
     }
 }
 
-/// A linearizable read, for as long as it takes.
+/// A linearizable read that retries until it succeeds.
 pub(crate) async fn get_patiently(cx: &Cx, key: &str) -> Option<Record> {
     loop {
         if let Ok(record) = get(cx, key).await {
@@ -71,7 +71,7 @@ pub(crate) fn decode(record: &Record) -> (LedgerRecord, Revision) {
     (LedgerRecord::decode(&record.value).expect("only records are stored there"), record.mod_revision)
 }
 
-/// Puts `record` over revision `over`, for as long as it takes to learn the outcome.
+/// Writes `record` conditional on revision `over`, and retries until the outcome is known.
 pub(crate) async fn replace(cx: &Cx, record: &LedgerRecord, over: Revision) -> ChangeOutcome {
     let key = keys().ledger(record.id);
     loop {
@@ -156,15 +156,15 @@ pub(crate) async fn recover(cx: &Cx, id: LedgerId, bookies: &Bookies) -> Recover
     Recovered::Undecided
 }
 
-/// Tells bookies where a ledger ends; nobody waits for it.
+/// Sends `Seal` to the bookies without waiting for responses.
 pub(crate) fn seal(cx: &Cx, to: &BTreeSet<BookieRef>, ledger: LedgerId, last: Option<EntryId>) {
     to.iter().for_each(|bookie| cx.send(bookie, Req::Seal { ledger, last }, |_| ()));
 }
 
-/// What a recovery wants to commit.
+/// The closed record that a recovery is about to commit.
 struct Decided {
     record: Box<LedgerRecord>,
-    /// Whoever may hold something of it.
+    /// All bookies that may hold entries of the ledger.
     told: BTreeSet<BookieRef>,
     planned: Vec<Planned>,
 }
@@ -264,12 +264,12 @@ fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happe
     }
 }
 
-/// Reads one entry. `Ok(None)`: a negative quorum says that it is not there.
+/// Reads one entry. `Ok(None)` means that a negative quorum proves its absence.
 pub(crate) async fn read_one(cx: &Cx, record: &LedgerRecord, id: EntryId) -> Result<Option<Entry>, ()> {
     Ok(read_run(cx, record, id, id).await?.and_then(|run| run.into_iter().next()))
 }
 
-/// Reads a run of entries through the client's own machine, one holder after another.
+/// Reads a range of entries with the production read plan, trying one bookie at a time.
 pub(crate) async fn read_run(
     cx: &Cx,
     record: &LedgerRecord,

@@ -1,24 +1,26 @@
-//! SIM0: writers, recoverers, bookies, metadata, disks and network in one deterministic loop of events, over the real machines.
+//! SIM0: a deterministic simulation of writers, recovery, bookies, metadata, disks and the network, using the
+//! production state machines and store. See `docs/simulation.md`.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `plan` | what a seed is made of: cluster, load, swarm of faults |
-//! | `world` | the event loop, network, processes |
-//! | `calls`, `rpc` | calls to bookies; the client's own code over them |
+//! | `plan` | the cluster, load and faults drawn from a seed |
+//! | `world` | event loop, network and processes |
+//! | `calls`, `rpc` | calls to bookies; the production client code on top of them |
 //! | `node` | a bookie: the real store on a simulated disk |
-//! | `meta` | metadata, topic record |
-//! | `broker`, `writer`, `ledger`, `controller`, `repair` | the processes: owner of a topic, ledger protocol, deletion, repair |
-//! | `faults` | what strikes, within the damage that quorums promise to survive |
-//! | `slow` | verdicts over who is slow, and writers that leave who is |
-//! | `older` | older metadata, put back by mistake |
-//! | `damage` | how much may be lost for good, by the budget of S1 |
-//! | `check` | the observer: I1–I20 as far as their parts exist |
-//! | `run` | one seed: faults, healing, liveness, everything read back |
-//! | `totals` | what many seeds amounted to, kept in a file |
-//! | `trace` | hash and text of what happened |
+//! | `meta` | metadata store and topic record |
+//! | `broker`, `writer`, `ledger` | topic owner, ledger writer and recovery |
+//! | `controller`, `repair` | deletion, watermarks and repair |
+//! | `faults` | fault injection |
+//! | `slow` | slow-bookie quarantine and replacement |
+//! | `metadata_rollback` | an old metadata backup restored by mistake |
+//! | `damage` | the limit on permanent data loss |
+//! | `check` | the invariant checker |
+//! | `run` | one seed: faults, healing, liveness checks and the final read |
+//! | `totals` | statistics over many seeds, and their checkpoint file |
+//! | `trace` | event hash and replay text |
 //!
-//! `GEMINGA_SIM0=first..end` runs these seeds instead of the short form, at most `GEMINGA_SIM0_SECONDS=n` of them;
-//! `GEMINGA_SIM0_CHECKPOINT=file` keeps the next seed and the totals there, so that a long run goes on where it was stopped.
+//! `GEMINGA_SIM0=first..end` selects the seeds, and `GEMINGA_SIM0_SECONDS=n` limits the run time.
+//! `GEMINGA_SIM0_CHECKPOINT=file` stores the next seed and the totals, so that a long run can resume.
 //! `GEMINGA_SIM0_REPLAY=seed` prints one seed's trace.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
@@ -50,14 +52,14 @@ mod writer;
 use geminga_common::clock::{Clock, SystemClock};
 use totals::Totals;
 
-/// Half of the time goes into small allocations.
+/// With the system allocator, small allocations take half of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds of the short form.
+/// Number of seeds in the default run.
 const SHORT: u64 = 600;
 
-/// Seeds that broke something once; the rooms' READMEs say what. They run with the short form.
+/// Regression seeds, included in the default run. `docs/simulation.md` lists what each one exposed.
 const REGRESSIONS: [u64; 11] = [341, 380, 673, 2183, 2443, 11319, 16358, 31051, 37797, 104_580, 1_002_305];
 
 fn command(seed: u64) -> String {
@@ -66,7 +68,7 @@ fn command(seed: u64) -> String {
     )
 }
 
-/// Runs a seed; every hundredth twice, and both must be the same. What it broke is kept in the totals.
+/// Runs a seed and adds its result to `totals`. Every hundredth seed runs twice to check determinism.
 fn one(seed: u64, totals: &mut Totals) {
     let report = run::seed(seed, false);
     totals.add(&report);
@@ -86,7 +88,7 @@ fn one(seed: u64, totals: &mut Totals) {
     }
 }
 
-/// A number given in the environment.
+/// Parses an environment variable as a number.
 fn asked(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
@@ -106,7 +108,7 @@ fn no_schedule_breaks_a_promise() {
         let before = totals.broken.len();
         one(totals.next, &mut totals);
         totals.next += 1;
-        // What broke is kept at once: a run that is stopped must not look clean.
+        // Save violations immediately, so that an interrupted run does not look clean.
         if totals.next.is_multiple_of(500) || totals.broken.len() > before {
             totals.keep();
         }
@@ -122,7 +124,8 @@ fn no_schedule_breaks_a_promise() {
     }
 }
 
-/// `GEMINGA_SIM0_REPLAY=seed`: the whole story of one seed. Without it, the story of a seed is told twice, alike.
+/// Prints the trace of `GEMINGA_SIM0_REPLAY=seed`. Without that variable, checks that a
+/// trace is reproducible.
 #[test]
 fn replay() {
     let asked = std::env::var("GEMINGA_SIM0_REPLAY").ok().and_then(|seed| seed.parse().ok());

@@ -1,5 +1,5 @@
-//! Cluster metadata: the store of `geminga_common`, called through simulated time. Lost requests and answers, outages and late
-//! answers are the caller's side (`world.rs`); here is what is stored, and the observer sees every commit.
+//! Cluster metadata: an in-memory store whose commits are passed to the checker. Lost requests, outages and
+//! delays are simulated in `world.rs`.
 
 use crate::check::Checker;
 use bytes::Bytes;
@@ -18,11 +18,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The topic's record.
+/// Key of the topic record.
 pub(crate) const TOPIC: &str = "topic";
-/// Who owns the topic: leased.
+/// Key of the topic's owner. It is attached to a lease.
 pub(crate) const OWNER: &str = "owner";
-/// The epoch counter: not leased.
+/// Key of the epoch counter. It has no lease.
 pub(crate) const EPOCH: &str = "epoch";
 
 pub(crate) fn keys() -> Keys {
@@ -79,7 +79,7 @@ impl Meta {
         Self { store: MemoryStore::new(clock.clone()), clock, keys: keys() }
     }
 
-    /// Runs a call now. The store in memory answers at once.
+    /// Executes a call synchronously.
     pub(crate) fn run(&self, op: MetaOp, check: Option<&mut Checker>) -> Result<MetaReply, MetaError> {
         let now =
             |answer: Option<Result<MetaReply, MetaError>>| answer.expect("the store in memory never waits");
@@ -104,13 +104,14 @@ impl Meta {
         })
     }
 
-    /// This content in a fresh store: revisions begin anew, leases are gone and what hung on them.
+    /// Replaces the store with a new one that holds `all`. Revisions restart, and leases and the
+    /// owner key are lost.
     pub(crate) fn replace(&mut self, all: Vec<Record>) {
         self.store = MemoryStore::new(self.clock.clone());
         all.into_iter().filter(|r| r.key != OWNER).for_each(|r| self.put(r.key, Some(r.value)));
     }
 
-    /// The watermark that bookies obey.
+    /// The dead-id watermark that bookies enforce.
     pub(crate) fn watermark(&self) -> u64 {
         self.peek_all(&self.keys.wm())
             .iter()
@@ -129,7 +130,7 @@ impl Meta {
         debug_assert!(matches!(done, Some(Ok(_))), "an unconditional write");
     }
 
-    /// A bookie's count, raised.
+    /// Advances a bookie's rollback detection counter and returns the new value.
     pub(crate) fn count(&self, id: &BookieId) -> u64 {
         let key = self.keys.seen(id);
         let counted = seen_in(&self.peek_all(&key), &key).counted(self.clock.wall_ms());
@@ -137,7 +138,7 @@ impl Meta {
         counted.count
     }
 
-    /// Whether a bookie that has counted so far would find this content older.
+    /// Whether a bookie whose counter is at `count` would detect `content` as rolled back.
     pub(crate) fn is_behind(&self, content: &[Record], id: &BookieId, count: u64) -> bool {
         let mine = Sight { count, ..Sight::default() };
         seen_in(content, &self.keys.seen(id)).is_behind(NO_LEDGER, None, mine)
@@ -149,7 +150,7 @@ impl Meta {
         Some(BookieRecord::decode(&stored.value).expect("only records are stored there"))
     }
 
-    /// A bookie that starts compares itself with its record and writes it, as a node does.
+    /// Registers a starting bookie with the production decision logic.
     pub(crate) fn register(&self, me: &BookieRef, boot: u64, data_loss: bool) -> Start {
         let record = BookieRecord {
             incarnation: me.incarnation,
@@ -174,25 +175,25 @@ impl Meta {
         self.put(self.keys.live_bookie(&me.id), live.then(|| record.encode()));
     }
 
-    /// Whether nothing counts on a store any more.
+    /// Whether the store has been released.
     pub(crate) fn is_let_go(&self, me: &BookieRef) -> bool {
         self.state_of(me) == Some(NodeState::Lost)
     }
 
-    /// What metadata says of a store, if it is the one under its name.
+    /// The store's state in metadata, unless another incarnation is registered under its name.
     pub(crate) fn state_of(&self, me: &BookieRef) -> Option<NodeState> {
         self.record_of(&me.id)
             .filter(|record| record.incarnation == me.incarnation)
             .map(|record| record.state)
     }
 
-    /// What is stored under a prefix, for observers.
+    /// Lists a prefix directly, without simulated faults.
     pub(crate) fn peek_all(&self, prefix: &str) -> Vec<Record> {
         self.store.list(prefix, None, 10_000).now_or_never().and_then(Result::ok).unwrap_or_default()
     }
 }
 
-/// Ledger ids of the simulation are not leased in blocks.
+/// Disables the rollback check that compares stored ledger ids with leased ones.
 const NO_LEDGER: LedgerId = LedgerId(u64::MAX);
 
 fn seen_in(content: &[Record], key: &str) -> SeenRecord {
@@ -200,12 +201,12 @@ fn seen_in(content: &[Record], key: &str) -> SeenRecord {
     stored.map_or_else(SeenRecord::default, |s| SeenRecord::decode(&s.value).expect("only records are there"))
 }
 
-/// A watermark as stored.
+/// Decodes a stored watermark.
 pub(crate) fn watermark_of(record: &Record) -> u64 {
     u64::from_be_bytes(record.value.as_ref().try_into().expect("a counter"))
 }
 
-/// A bookie's registration as stored.
+/// Decodes a stored bookie record.
 pub(crate) fn registration(stored: &Record, keys: &Keys) -> Option<(BookieRef, NodeState)> {
     let id = keys.bookie_of_key(&stored.key)?;
     let record = BookieRecord::decode(&stored.value).ok()?;
@@ -260,7 +261,7 @@ impl Topic {
     }
 }
 
-/// A tombstone's value: the ledger's content, so that the deleter knows whom to ask.
+/// Encodes a tombstone. It holds the closed ledger, so that deletion knows which bookies to contact.
 pub(crate) fn tombstone(ledger: &ClosedLedger) -> Bytes {
     ledger.encode()
 }

@@ -1,5 +1,7 @@
-//! The museum in SIM0: every mutant is caught, and by a promise rather than by chance. `GEMINGA_MUSEUM_RUNS=10` prints the table of the
-//! room's README: median of the seeds it took, over that many base seeds. `GEMINGA_MUSEUM_CHECKPOINT=file` keeps the runs that are done.
+//! Injects known bugs into SIM0 and checks that each one violates an expected invariant.
+//!
+//! `GEMINGA_MUSEUM_RUNS=10` prints the table in `docs/simulation.md`: the median number of seeds needed, over
+//! ten base seeds. `GEMINGA_MUSEUM_CHECKPOINT=file` stores the completed runs.
 
 use crate::checkpoint::replace;
 use crate::run;
@@ -15,7 +17,7 @@ enum Back {
     Store(StoreMutant),
 }
 
-/// Number in the reliability brief, what comes back, most seeds it may take, beginnings of what it breaks.
+/// Each row has a label, the bug, the maximum number of seeds, and the allowed prefixes of the violation.
 const MUSEUM: [(&str, Back, u64, &[&str]); 31] = [
     ("1", Back::Protocol(Mutant::FenceWithoutTerm), 2000, &["I2", "I5"]),
     ("2", Back::Protocol(Mutant::RecoverFromBelow), 2000, &["I2", "I10", "I20", "S1"]),
@@ -59,10 +61,10 @@ impl Back {
     }
 }
 
-/// What one run of one mutant came to.
+/// The result of one search for one bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Run {
-    /// Seeds it took; `None`: not caught.
+    /// Number of seeds needed, or `None` if the bug was not detected.
     seeds: Option<u64>,
     broken: String,
 }
@@ -74,7 +76,7 @@ fn run(back: Back, base: u64, most: u64) -> Run {
     Run { seeds, broken: broken.unwrap_or_default().replace('\n', " ") }
 }
 
-/// Runs that are done, by mutant and number, in a file that a later start goes on from.
+/// Completed runs by bug and run number, as stored in the checkpoint file.
 #[derive(Default)]
 struct Done(BTreeMap<String, Run>);
 
@@ -98,7 +100,7 @@ impl Done {
         self.0.iter().map(|(key, run)| format!("{key}\t{}\t{}\n", seeds(run), run.broken)).collect()
     }
 
-    /// What a run came to; it is made if it is not in the file.
+    /// Returns a run's result from the checkpoint, or performs the run.
     fn run(&mut self, back: Back, number: u64, most: u64) -> Run {
         let key = format!("{back:?} {number}");
         if let Some(done) = self.0.get(&key) {
@@ -114,7 +116,7 @@ impl Done {
 }
 
 #[test]
-fn runs_survive_their_file() {
+fn checkpoint_round_trips() {
     let text = "Store(FenceLost) 0\t2\tI5: b1 took\nStore(FenceLost) 1\t-\t\n";
     assert_eq!(Done::parse(text).text(), text);
 }
@@ -125,7 +127,7 @@ fn every_mutant_is_caught() {
     let only = std::env::var("GEMINGA_MUSEUM_ONLY").ok();
     let mut done = Done::file().and_then(|file| std::fs::read_to_string(file).ok());
     let mut done = done.take().map_or_else(Done::default, |text| Done::parse(&text));
-    // The short form leaves out what may take minutes.
+    // The default run skips bugs that may take minutes to detect.
     let (runs, longest) = (asked.unwrap_or(1_u64), if asked.is_some() { u64::MAX } else { 2000 });
     let mut missed = Vec::new();
     println!("| | mutant | median of {runs} | least | most | breaks |\n|---|---|---|---|---|---|");
@@ -142,7 +144,7 @@ fn every_mutant_is_caught() {
         {
             missed.push(format!("{back:?} is not caught as it should be: {run:?}"));
         }
-        // Who was not caught took more than all the others.
+        // Sort runs that missed the bug last.
         let mut counts: Vec<u64> = all.iter().map(|run| run.seeds.unwrap_or(u64::MAX)).collect();
         counts.sort_unstable();
         let told = |seeds: u64| if seeds == u64::MAX { format!("> {most}") } else { seeds.to_string() };

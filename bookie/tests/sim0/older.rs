@@ -1,5 +1,5 @@
-//! An operator puts an older copy of the metadata back, and notices only later: everybody starts over it, then the newest one is put back and
-//! everybody starts again. In between no bookie serves anything, so that nothing is lost by it.
+//! Metadata rollback. An operator restores an old backup by mistake and restarts everything, then restores
+//! the newest copy and restarts again. No bookie may serve in between (S13).
 
 use crate::node::{Node, NodeEvent, data_dir};
 use crate::plan::{MS, SECOND, Us};
@@ -11,7 +11,7 @@ use geminga_common::metadata::Record;
 #[derive(Default)]
 pub(crate) struct Copies {
     backup: Option<Vec<Record>>,
-    /// While the backup is in place.
+    /// The newest metadata, kept while the old backup is in use.
     newest: Option<Vec<Record>>,
 }
 
@@ -24,7 +24,8 @@ impl World {
         self.copies.backup = Some(self.meta.peek_all(""));
     }
 
-    /// Only where every store has counted since: what was changed after its last count may be missed, and a blank store remembers nothing.
+    /// Restores the backup, but only if every store has advanced its counter since. A store cannot detect a
+    /// rollback of later changes, and a blank store cannot detect any.
     pub(crate) fn put_backup_back(&mut self) {
         let Some(backup) = self.copies.backup.take() else { return };
         let noticed = |world: &Self| {
@@ -48,7 +49,7 @@ impl World {
         self.start_over(newest);
     }
 
-    /// Everybody stops, with all connections; the content goes into a fresh store; everybody starts.
+    /// Stops all processes, drops all connections, loads `content` into a new store, and restarts everything.
     fn start_over(&mut self, content: Vec<Record>) {
         self.forget_calls();
         self.meta.replace(content);
@@ -69,18 +70,18 @@ impl World {
         100 * MS + self.rng.below(SECOND)
     }
 
-    /// What a node asks when it starts: whether the metadata are no older than what its store has seen.
+    /// The rollback check of a starting node: whether metadata is at least as new as the store's counter.
     pub(crate) fn are_current(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let count = remembered(&n.disk, &data_dir(), &n.id).unwrap_or(0);
         !self.meta.is_behind(&self.meta.peek_all(""), &n.id, count)
     }
 
-    /// What a node does now and then while it writes.
+    /// Advances the rollback detection counter, first in metadata and then on disk.
     pub(crate) fn count_metadata(&mut self, node: usize) {
         let n = &self.nodes[node];
         let count = self.meta.count(&n.id);
-        // A disk that does not take it only remembers less.
+        // A failed write only leaves an older counter on disk.
         if remember(&n.disk, &data_dir(), &n.id, count).is_ok() {
             self.nodes[node].counted = count;
         }

@@ -1,4 +1,4 @@
-//! What one seed is made of: the cluster, the load, and a swarm of faults. Everything is drawn up front from the seed.
+//! The plan of one seed: cluster, load and a random subset of faults, all drawn before the run starts.
 
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::rng::Rng;
@@ -9,26 +9,26 @@ pub(crate) type Us = u64;
 pub(crate) const MS: Us = 1000;
 pub(crate) const SECOND: Us = 1_000_000;
 
-/// (E, Qw, Qa), by weight of appearance.
+/// The quorums (E, Qw, Qa) to draw from. Repeats add weight.
 const QUORUMS: [(u32, u32, u32); 9] =
     [(3, 3, 2), (3, 3, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (3, 3, 3), (2, 2, 1), (2, 2, 2), (5, 3, 2)];
 
-/// A fault that strikes at one moment.
+/// A fault that is injected at one point in time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Fault {
     /// A bookie loses power, keeping any part of what was not synced.
     Crash,
     /// All bookies lose power at once.
     PowerCut,
-    /// A bookie stands still, then goes on.
+    /// A bookie pauses and later resumes.
     Pause,
     /// A bookie's disk is replaced by a blank one: new incarnation.
     Wipe,
     /// One bit of a journal or segment file flips.
     Flip,
-    /// One file of a store that is down is lost.
+    /// A store crashes and loses files.
     FileLost,
-    /// A bookie's disk is replaced by a blank one while another store is damaged, and what was on it can still be read elsewhere.
+    /// A disk is wiped while another store is damaged. Its entries are still readable elsewhere.
     SecondLoss,
     /// A sync fails.
     SyncFails,
@@ -38,23 +38,23 @@ pub(crate) enum Fault {
     SlowDisk,
     /// A broker dies and starts again.
     BrokerCrash,
-    /// A broker stands still, possibly past its lease.
+    /// A broker pauses, possibly for longer than its lease.
     BrokerPause,
-    /// Requests or answers between one process and one bookie are lost, in one direction.
+    /// Requests, responses or both are lost between a bookie and one or all processes.
     Partition,
-    /// A process does not reach metadata.
+    /// One process cannot reach the metadata store.
     MetaCut,
-    /// Nobody reaches metadata.
+    /// The metadata store is down.
     MetaDown,
-    /// Somebody who does not own the ledger recovers it.
+    /// A process recovers the open ledger without owning the topic.
     Stray,
-    /// Metadata is restored into a new store: its content stays, its revisions begin anew, and all that used it start again.
+    /// Metadata is copied to a new store, which resets revisions. Brokers and controller restart.
     MetaRestore,
-    /// A copy of the metadata is kept.
+    /// A metadata backup is taken.
     Backup,
-    /// That copy is put back, and the newest one only later.
+    /// The backup is restored, and the newest metadata is restored a few seconds later.
     OlderMeta,
-    /// Clients find a bookie slow for a while; its disk may be.
+    /// Clients quarantine a bookie as slow for a while, whether or not its disk is slow.
     SlowVerdict,
 }
 
@@ -76,7 +76,7 @@ pub(crate) const FAULTS: [Fault; 15] = [
     Fault::Stray,
 ];
 
-/// How messages fare in a window, per 1000.
+/// Message fault rates during a window, per 1000.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct NetFaults {
     pub(crate) drop: u64,
@@ -85,24 +85,24 @@ pub(crate) struct NetFaults {
     pub(crate) overtake: u64,
     /// Metadata requests that never arrive, or whose answer is lost.
     pub(crate) meta_loss: u64,
-    /// Watch events lost, late or told twice.
+    /// Watch events that are lost, delayed or duplicated.
     pub(crate) hints: u64,
-    /// Entries on the wire of which a byte changes.
+    /// Entries that are corrupted in transit.
     pub(crate) flips: u64,
-    /// Listings that lack some of what there is.
+    /// Metadata listings that omit keys.
     pub(crate) holes: u64,
 }
 
-/// A stretch of time with its faults.
+/// A time interval and its faults.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     pub(crate) start: Us,
     pub(crate) net: NetFaults,
-    /// When what strikes.
+    /// Each fault with its time.
     pub(crate) faults: Vec<(Us, Fault)>,
 }
 
-/// One seed's world.
+/// The parameters of one seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) quorum: QuorumSpec,
@@ -113,19 +113,19 @@ pub(crate) struct Plan {
     /// Closed ledgers kept; older ones are trimmed.
     pub(crate) keep: usize,
     pub(crate) payload_max: u64,
-    /// Mean time between turns of the producer.
+    /// Mean time between the producer's bursts.
     pub(crate) turn: Us,
-    /// Largest lag of a slot, bytes.
+    /// Maximum lag of a slot, in bytes.
     pub(crate) lag_bytes_max: usize,
     pub(crate) fragments_max: usize,
     pub(crate) windows: Vec<Window>,
     /// When faults end.
     pub(crate) heal: Us,
-    /// Stores that say they lost data are let go of, instead of their disks being replaced.
+    /// Stores in `DataLoss` are released and promoted, instead of getting a blank disk.
     pub(crate) let_go: bool,
-    /// How often another disk may be replaced soon after a store says so.
+    /// Number of `SecondLoss` faults scheduled when a store reports data loss.
     pub(crate) second_losses: u32,
-    /// One bookie stays hung after the healing: it must stop nobody.
+    /// One bookie stays hung after healing. It must not block progress.
     pub(crate) hung_after: bool,
 }
 
@@ -162,7 +162,8 @@ impl Plan {
         plan.with_late_faults(rng)
     }
 
-    /// What joined later is drawn last: the rest of a seed's plan stays what it was.
+    /// Draws further fault kinds. New kinds must be drawn last, so that existing seeds keep the
+    /// rest of their plans.
     fn with_late_faults(mut self, rng: &mut Rng) -> Self {
         let (flips, holes, restores) = (rng.below(3) == 0, rng.below(3) == 0, rng.below(6) == 0);
         for window in

@@ -1,7 +1,7 @@
-//! The controller's repair: what the broker's rounds do, over the client's own plan, driver, standings and releases.
+//! The controller's repair rounds, built on the production planner, driver and release logic.
 //!
-//! A look is complete or lets go of nothing. Members of earlier fragments of an open ledger are repaired as well, which the product leaves
-//! to the time after its close: a writer must bear that somebody changes its record.
+//! Only a complete scan may release a store. Unlike the real broker, this also repairs earlier fragments of
+//! an open ledger, to test that a writer tolerates concurrent changes of its record.
 
 use crate::broker::{record_of, view as view_of};
 use crate::calls::{Outcome, Req};
@@ -26,22 +26,22 @@ use geminga_common::metadata::{Compare, Op, Revision, Txn, TxnOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Nobody is given up within a run: a bookie that is away comes back, or hangs for good.
+/// Longer than any run, so that an unreachable bookie is never replaced for being absent.
 const GRACE: Duration = Duration::from_secs(3600);
-/// How long a transaction of which nothing was heard may still be on its way.
+/// How long an unanswered transaction may remain in flight.
 const LINGERS: u64 = 10 * SECOND;
 
-/// What a look has to work with.
+/// The state of one repair scan.
 struct Look<'l> {
     cx: &'l Cx,
     standings: Standings,
     placement: StaticPlacement,
     releases: Releases,
-    /// Every outcome is known.
+    /// Whether the outcome of every commit in this scan is known.
     settled: bool,
 }
 
-/// One look at every ledger: what lacks copies gets them, and stores on which nothing counts any more are let go of.
+/// Scans all ledgers, repairs the under-replicated ones, and releases stores that are no longer needed.
 pub(crate) async fn look(cx: &Cx, bookies: &Bookies, absences: &mut Absences) {
     let Some(view) = view(cx).await else { return };
     let now = cx.sim.w.borrow().clock.mono();
@@ -86,14 +86,14 @@ async fn view(cx: &Cx) -> Option<View> {
 }
 
 impl Look<'_> {
-    /// The ledger that the topic's record names as open.
+    /// Examines the ledger that the topic record names as open.
     async fn open(&mut self, id: LedgerId) {
         let Some((record, revision)) = record_of(self.cx, id).await else {
-            // It has been closed since the topic's record was read, and nobody has looked at it.
+            // The ledger was closed after the topic record was read. The scan missed it, so release nothing.
             return self.releases.clear();
         };
         if let Some(closed) = record.closed() {
-            // Its owner has not taken it in yet.
+            // The owner has not yet moved the closed ledger into the topic record.
             return self.closed(&closed, false).await;
         }
         self.releases.look_at_open(&record, |member| self.standings.of(member));
@@ -102,7 +102,7 @@ impl Look<'_> {
         }
     }
 
-    /// A closed ledger; in the chain, what was repaired of it can be published.
+    /// Examines a closed ledger, and repairs it if it is in the topic record (`in_chain`).
     async fn closed(&mut self, ledger: &ClosedLedger, in_chain: bool) {
         let calls = Calls::default();
         let standing = |member: &BookieRef| self.standings.of(member);
@@ -121,7 +121,7 @@ impl Look<'_> {
             }
             next = outcome.ledger;
         }
-        // The old one as well: it is the one that stands if the new one cannot be published.
+        // Check the old ensembles too, because they stay in effect if publishing fails.
         let mut counted = Vec::new();
         for store in self.releases.open() {
             let on = |l: &ClosedLedger| members(l).any(|member| *member == store);
@@ -147,7 +147,7 @@ impl Look<'_> {
         }
     }
 
-    /// Members of earlier fragments of an open ledger; its last fragment is its writer's affair.
+    /// Repairs an open ledger's earlier fragments. Only the writer changes the last one.
     async fn repair_open(&mut self, record: LedgerRecord, revision: Revision) {
         let last = record.last_fragment().clone();
         let is_earlier = |r: &RepairRange| r.last.is_some_and(|l| l < last.first);
@@ -182,7 +182,7 @@ impl Look<'_> {
         let _lost_to_the_writer = replace(self.cx, &next, revision).await;
     }
 
-    /// Has a bookie fetch what a slot is to hold, and believes it only when it lists all of it.
+    /// Asks `to` to fetch a slot's entries, then verifies that it lists all of them.
     async fn copy(&self, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> bool {
         let request = Replicate {
             ledger: ledger.id,
@@ -203,7 +203,7 @@ fn members(ledger: &ClosedLedger) -> impl Iterator<Item = &BookieRef> {
     ledger.fragments.iter().flat_map(|fragment| fragment.ensemble.iter().flatten())
 }
 
-/// Whether the outcome is known.
+/// Commits a repaired ledger. Returns false if the outcome is unknown.
 async fn publish(cx: &Cx, before: &ClosedLedger, done: ClosedLedger) -> bool {
     let Ok(Some(stored)) = get(cx, TOPIC).await else { return true };
     let mut topic = Topic::decode(&stored.value);

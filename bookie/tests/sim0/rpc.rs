@@ -1,5 +1,5 @@
-//! The client's own asynchronous code over simulated calls: what it asks is collected while it is polled and sent afterwards, so that it
-//! need not know of the world, whose parts are of one thread.
+//! Runs the production async client code over simulated calls. Calls are collected while a future is polled
+//! and sent afterwards, because the client needs `Send` types and the simulated world is single-threaded.
 
 use crate::calls::{Outcome, Req};
 use crate::world::Cx;
@@ -16,7 +16,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
-/// Where an answer arrives, and who waits for it.
+/// A pending response and the waker of the task that waits for it.
 #[derive(Default)]
 struct Slot {
     answer: Option<Outcome>,
@@ -56,7 +56,7 @@ impl Calls {
         }))
     }
 
-    /// Runs a future of the client, and sends what it asks.
+    /// Polls a client future to completion and sends the calls that it makes.
     pub(crate) async fn carry<T>(&self, cx: &Cx, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         poll_fn(|context| {
@@ -76,7 +76,7 @@ impl Calls {
 
 impl BookieRpc for Calls {
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
-        // Writers have shells of their own here; nobody else adds.
+        // Writers and recovery send their adds directly, so this is never called.
         let _never = (to, add);
         done(Err(AddError::Failed));
     }

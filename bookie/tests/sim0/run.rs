@@ -1,4 +1,4 @@
-//! One seed from beginning to end: faults, healing, liveness, everything read back.
+//! Runs one seed: faults, healing, liveness checks, and a final read of the whole topic.
 
 use crate::check::{Seen, message_of};
 use crate::ledger::{Bookies, Recovered, get_patiently, read_run, recover};
@@ -11,9 +11,9 @@ use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// How long after the healing appends must go on, and everything must be whole.
+/// Time limit for appends to resume after healing. Full replication gets twice as long.
 const BOUND: Us = 90 * SECOND;
-/// Acknowledgements that show that appends go on.
+/// Number of acknowledgements that count as appends having resumed.
 const ACKS: usize = 6;
 
 pub(crate) struct Report {
@@ -61,7 +61,7 @@ fn report(sim: &Rc<Sim>) -> Report {
     }
 }
 
-/// Steps until `done`; false when the bound passes or something breaks.
+/// Runs until `done`. Returns false if time reaches `bound` or an invariant is violated.
 fn until(sim: &Rc<Sim>, bound: Us, done: impl Fn(&Sim) -> bool) -> bool {
     while sim.w.borrow().now < bound {
         let next = (sim.w.borrow().now + 500 * MS).min(bound);
@@ -117,14 +117,14 @@ fn fail(sim: &Rc<Sim>, what: &str) {
     sim.w.borrow_mut().check.broken(what);
 }
 
-/// Nothing is open, nothing waits to be deleted, every entry is on all of its write quorum.
+/// Whether all ledgers are closed and fully replicated, and no deletion is pending.
 fn whole(sim: &Sim) -> bool {
     let w = sim.w.borrow();
     let pending = w.check.hung.is_none() && !w.meta.peek_all(&keys().tombstones_prefix()).is_empty();
     w.check.topic.open.is_none() && !pending && w.check.fully_replicated()
 }
 
-/// The record without the bookie that hangs: a reader learns to ask it last.
+/// Removes the hung bookie from the record, since a real reader would learn to ask it last.
 fn asked_last(cx: &Cx, mut record: LedgerRecord) -> LedgerRecord {
     let hung = cx.check(|c| c.hung.clone());
     for member in
@@ -135,7 +135,7 @@ fn asked_last(cx: &Cx, mut record: LedgerRecord) -> LedgerRecord {
     record
 }
 
-/// A fresh reader: the topic's record, then every entry of the chain.
+/// Reads the topic record and then every entry, as a new reader would.
 async fn read_everything(cx: Cx) {
     let Some(stored) = get_patiently(&cx, TOPIC).await else { return };
     let topic = Topic::decode(&stored.value);

@@ -1,9 +1,11 @@
-//! Who is said to be slow, and writers that leave who is: what the client's health and the shell of its writer do, in simulated time.
+//! Simulates slow-bookie quarantine, and writers replacing quarantined members.
 //!
-//! No latency is measured here: a fault passes the verdict, over a bookie whose disk becomes slow, or over one that answers as ever, which
-//! is the harder case, since its answers cross the change that it leaves by. All clients find the same; each looks when it next has
-//! something to do. Several verdicts may stand at a time, and new ledgers begin over slow bookies all the same, neither of which the product
-//! does: so more of them have to be left.
+//! No latency is measured. A fault declares a bookie slow (a verdict), whether or not its disk is. A bookie
+//! that stays fast is the harder case, because its acks race with the change that replaces it. All clients
+//! see the same verdicts, each at its next event.
+//!
+//! To cause more replacements than production would, any number of bookies can be quarantined at once, and
+//! new ledgers are still placed on them.
 
 use crate::damage::Planned;
 use crate::ledger::{place, plan};
@@ -15,22 +17,22 @@ use geminga_bookie_client::writer::state::{ChangeOutcome, Effect, Status};
 use geminga_common::ids::BookieId;
 use std::collections::BTreeMap;
 
-/// While a verdict stands, clients look anew this often.
+/// While a bookie is quarantined, writers check their members this often.
 const TOLD_EVERY: Us = 5 * SECOND;
 
-/// The verdicts passed so far, and until when each bookie's last one stands.
+/// The number of quarantines so far, and when each bookie's latest one ends.
 #[derive(Default)]
 pub(crate) struct Verdicts {
     passed: u64,
     until: BTreeMap<BookieId, Us>,
 }
 
-/// Moves when it is time to look who is slow.
+/// A token that changes whenever writers should check for slow members again.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Told(u64, Us);
 
 impl World {
-    /// A verdict over a bookie: from the drawn one on the first that the open ledger is on.
+    /// Quarantines the first bookie from `drawn` onwards that is in the open ledger's ensemble.
     pub(crate) fn find_slow(&mut self, drawn: usize) {
         let open = self.check.topic.open.and_then(|id| self.check.ledgers.get(&id)?.record.as_ref());
         let on = |node: &usize| {
@@ -49,7 +51,7 @@ impl World {
         self.trace.note(self.now, "slow", node as u64, 0, || format!("b{node} is found slow until {stands}"));
     }
 
-    /// Whether a verdict stands over a bookie.
+    /// Whether the bookie is quarantined.
     pub(crate) fn is_slow(&self, bookie: &BookieRef) -> bool {
         self.slow.until.get(&bookie.id).is_some_and(|until| self.now < *until)
     }
@@ -61,7 +63,7 @@ impl World {
 }
 
 impl Shell {
-    /// Has another bookie take the place of a member that is slow, one at a time. Slow is better than missing.
+    /// Replaces one slow member, if there is a replacement. Never leaves the slot vacant.
     pub(crate) fn leave_slow(&mut self) {
         let told = self.cx.sim.w.borrow().slow_told();
         if told == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
@@ -74,7 +76,7 @@ impl Shell {
             if !self.state.slot(slot).bookie.as_ref().is_some_and(slow) {
                 continue;
             }
-            // As the product's placement does: neither another slow one nor another store of a member's machine.
+            // Like real placement, exclude slow bookies and other incarnations of current members.
             let no_better = |by: &&BookieRef| slow(by) || members.iter().any(|m| m.id == by.id);
             let no_better = self.bookies.borrow().iter().filter(no_better).cloned().collect::<Vec<_>>();
             let exclude: Vec<BookieRef> = members.iter().cloned().chain(no_better).collect();
@@ -95,7 +97,7 @@ impl Shell {
         }
     }
 
-    /// What became of a change of the ensemble, if a slow member was to leave by it.
+    /// Updates the coverage counters after an ensemble change that replaces a slow member.
     pub(crate) fn left_slow(&mut self, outcome: &ChangeOutcome) {
         if !std::mem::take(&mut self.leaving_slow) {
             return;

@@ -1,4 +1,4 @@
-//! What a range of seeds amounted to: summed up, printed, and kept in a file that a later run goes on from.
+//! Statistics over a range of seeds, and the checkpoint file from which a later run resumes.
 
 use crate::check::Seen;
 use crate::checkpoint::replace;
@@ -24,7 +24,7 @@ fn file() -> Option<String> {
 }
 
 impl Totals {
-    /// At `first`, or where the checkpoint says.
+    /// Starts at `first`, or resumes from the checkpoint.
     pub(crate) fn begin(first: u64) -> Self {
         let kept = file().and_then(|file| std::fs::read_to_string(file).ok());
         let mut totals = kept.map_or_else(Self::default, |text| Self::parse(&text));
@@ -42,7 +42,7 @@ impl Totals {
                 Some(("seen", what)) => drop(totals.seen.insert(what.to_owned(), number())),
                 _ => match key {
                     "next" => totals.next = number(),
-                    // Written for the eye: the list below it is what counts.
+                    // This count is for human readers. The `broken` lines are authoritative.
                     "violations" => {}
                     "seeds" => totals.seeds = number(),
                     "canaries" => totals.canaries = number(),
@@ -68,7 +68,7 @@ impl Totals {
         out
     }
 
-    /// Replaces the checkpoint, if one is wanted.
+    /// Writes the checkpoint, if one is configured.
     pub(crate) fn keep(&self) {
         if let Some(file) = file() {
             replace(Path::new(&file), &self.text());
@@ -103,7 +103,7 @@ impl Totals {
         println!("seen {:?}", self.seen);
     }
 
-    /// "0 violations" proves something only if the rare paths were taken.
+    /// Asserts that the run reached every rare path. Otherwise zero violations would prove little.
     pub(crate) fn reached(&self) {
         for (what, n) in &self.seen {
             assert!(*n > 3, "{what}: reached {n} times only");
@@ -112,7 +112,7 @@ impl Totals {
 }
 
 #[test]
-fn totals_survive_their_file() {
+fn checkpoint_round_trips() {
     let text = "next=7\nviolations=1\nseeds=6\ncanaries=1\nevents=12\nsimulated_us=99\nfault.disk full=3\nseen.acked=4\nbroken=seed 5: I1\n";
     assert_eq!(Totals::parse(text).text(), text);
 }

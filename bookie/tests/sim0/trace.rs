@@ -1,4 +1,4 @@
-//! What happened: a running hash of every event for the canary, and text when a seed is replayed.
+//! The event trace: a running hash for the determinism check, and text when a seed is replayed.
 
 use crate::plan::Us;
 use crate::world::Ev;
@@ -12,7 +12,7 @@ pub(crate) struct Trace {
     lines: String,
 }
 
-/// Bytes of text kept of a replay: the end matters.
+/// Maximum size of the replay text in bytes. The oldest part is dropped.
 const TEXT_MAX: usize = 8 << 20;
 
 impl Trace {
@@ -43,7 +43,7 @@ impl Trace {
         let _infallible = writeln!(self.lines, "{:>11.6} {text}", now as f64 / 1e6);
     }
 
-    /// An event leaves the queue.
+    /// Hashes an event that was taken from the queue.
     pub(crate) fn event(&mut self, at: Us, seq: u64, ev: &Ev) {
         self.events += 1;
         let (kind, a) = match ev {
@@ -61,7 +61,7 @@ impl Trace {
         self.mix(kind << 56 ^ a);
     }
 
-    /// Something worth knowing.
+    /// Hashes a notable occurrence, and records its text during a replay.
     pub(crate) fn note(
         &mut self,
         now: Us,

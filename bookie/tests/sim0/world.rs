@@ -1,7 +1,8 @@
-//! One queue of events in simulated time, and the calls between processes, bookies and metadata.
+//! The event queue in simulated time, and the calls between processes, bookies and metadata.
 //!
-//! A process that is paused gets nothing until it goes on; one that died gets nothing of its former life. What it sent stays on
-//! its way. All order comes from (time, sequence number); maps are ordered: a seed repeats to the last event.
+//! A paused process receives its responses when it resumes. A restarted process receives none from before its
+//! death, but its requests stay in flight. Events are ordered by time and sequence number, and all maps are
+//! ordered, so a seed is fully deterministic.
 
 mod sim;
 
@@ -44,10 +45,10 @@ pub(crate) enum Ev {
         reply: bool,
     },
     Resume(usize, u64),
-    /// A watch tells a process that something changed.
+    /// A watch event reaches a process.
     Hint(usize),
     StartBroker(usize),
-    /// The newest metadata are put back in the place of older ones.
+    /// The newest metadata is restored after a rollback.
     Newest,
     Fault(crate::plan::Fault),
     Window(usize),
@@ -61,18 +62,18 @@ struct Call {
     deliver: Deliver,
 }
 
-/// A process: a broker, the controller, or the reader of the end.
+/// A process: a broker, the controller, the final reader, or a bookie's client side.
 #[derive(Default)]
 pub(crate) struct Proc {
     pub(crate) life: u64,
     pub(crate) paused: bool,
     pub(crate) alive: bool,
     backlog: Vec<(u64, Outcome)>,
-    /// No answer of metadata before this time.
+    /// The process cannot reach the metadata store before this time.
     pub(crate) meta_cut: Us,
 }
 
-/// One direction-pair between a process and a bookie.
+/// Both directions of the link between a process and a bookie.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
     last_arrival: Us,
@@ -80,7 +81,7 @@ pub(crate) struct Link {
     pub(crate) answers_cut: Us,
 }
 
-/// Everything but the running futures.
+/// All simulation state except the running futures.
 pub(crate) struct World {
     pub(crate) now: Us,
     seq: u64,
@@ -93,9 +94,9 @@ pub(crate) struct World {
     pub(crate) links: Vec<Vec<Link>>,
     pub(crate) meta: Meta,
     pub(crate) meta_down: Us,
-    /// Until when the controller may be about to publish what it has found.
+    /// Until this time, a commit from the controller's repair scan may be pending.
     pub(crate) looking: Us,
-    /// Replications that bookies were asked for and have not begun.
+    /// `Replicate` requests that have not started yet.
     pub(crate) pulls: Vec<Pull>,
     pub(crate) check: Checker,
     calls: BTreeMap<u64, Call>,
@@ -103,9 +104,9 @@ pub(crate) struct World {
     ready: BTreeSet<usize>,
     pub(crate) net: NetFaults,
     pub(crate) healed: bool,
-    /// Producers are silent: what is open may be closed.
+    /// Producers have stopped, so the open ledger can be closed.
     pub(crate) quiet: bool,
-    /// The reader of the end has read everything.
+    /// The final reader has read everything.
     pub(crate) finished: bool,
     pub(crate) damage: crate::damage::Damage,
     pub(crate) slow: crate::slow::Verdicts,
@@ -119,7 +120,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, plan: Plan, verbose: bool) -> Self {
         let clock = Arc::new(ManualClock::at_wall_ms(1_700_000_000_000));
-        // Brokers, the controller, the reader of the end, and a process for each store.
+        // Brokers, the controller, the final reader, and one process for each bookie.
         let procs = plan.brokers + 2 + plan.bookies;
         let nodes: Vec<Node> = (0..plan.bookies).map(|n| Node::new(n, clock.clone())).collect();
         let mut world = Self {
@@ -173,7 +174,7 @@ impl World {
         self.at(self.now + delay, ev);
     }
 
-    /// True once in `1000 / rate`.
+    /// Returns true with probability `rate / 1000`.
     pub(crate) fn chance(&mut self, rate: u64) -> bool {
         rate > 0 && self.rng.below(1000) < rate
     }
@@ -206,19 +207,19 @@ impl World {
         self.ready.insert(proc);
     }
 
-    /// Requests to metadata that are on their way never arrive.
+    /// Drops all metadata requests in flight.
     pub(crate) fn forget_meta_calls(&mut self) {
         self.queue.retain(|_, ev| !matches!(ev, Ev::MetaArrives { .. }));
     }
 
-    /// Nor do calls of bookies: all connections end.
+    /// Drops all requests in flight, to metadata and to bookies.
     pub(crate) fn forget_calls(&mut self) {
         self.forget_meta_calls();
         self.queue.retain(|_, ev| !matches!(ev, Ev::ToBookie { .. }));
         self.pulls.clear();
     }
 
-    /// A byte of an entry changes on the wire, now and then.
+    /// Flips a bit in one entry's payload, at the window's rate.
     fn flip_on_wire(&mut self, entries: &mut [Entry]) {
         if entries.is_empty() || !self.chance(self.net.flips) {
             return;
@@ -239,10 +240,10 @@ impl World {
         self.after(req.patience(), Ev::ToProc { call, outcome: unknown });
         let Some(node) = self.nodes.iter().position(|n| n.id == to.id) else { return };
         if proc == self.store_proc(node) {
-            // A bookie to its own store.
+            // A bookie's call to its own store bypasses the network.
             return self.after(1, Ev::ToBookie { node, call, proc, to: to.clone(), req });
         }
-        // What is sent over older metadata reaches nobody.
+        // Adds sent during a metadata rollback are never served, so the checker ignores them.
         if let Req::Add(add) = &req
             && !self.metadata_are_older()
         {
@@ -325,7 +326,7 @@ impl World {
         self.after(delay, Ev::ToProc { call, outcome: Outcome::Slept });
     }
 
-    /// A sleep that a watch event ends early. Events may be late, lost, or told twice.
+    /// A sleep that a watch event ends early. Events may be delayed, lost or duplicated.
     fn nap(&mut self, proc: usize, delay: Us, deliver: Deliver) {
         let life = self.procs[proc].life;
         let call = self.call(proc, life, deliver);
@@ -413,7 +414,7 @@ impl World {
         }
     }
 
-    /// Ends a process: nothing of this life reaches it any more.
+    /// Kills a process. Responses to its earlier calls are discarded.
     pub(crate) fn kill(&mut self, proc: usize) {
         let p = &mut self.procs[proc];
         p.life += 1;

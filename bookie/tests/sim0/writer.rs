@@ -1,4 +1,4 @@
-//! A writer of one open ledger: the real machine, and the shell that carries its effects out in simulated time.
+//! The writer of one open ledger: the production state machine, with its effects executed in simulated time.
 
 use crate::calls::{Outcome, Req};
 use crate::damage::Planned;
@@ -16,7 +16,7 @@ use geminga_bookie_client::writer::state::{ChangeOutcome, Effect, SlotAdd, State
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 use std::collections::VecDeque;
 
-/// What happens to a broker.
+/// An event in a broker's inbox.
 pub(crate) enum Event {
     Added {
         writer: LedgerId,
@@ -31,7 +31,7 @@ pub(crate) enum Event {
     Wait,
 }
 
-/// The real writer machine and what carries its effects out.
+/// The production writer state machine and the state needed to execute its effects.
 pub(crate) struct Shell {
     pub(crate) cx: Cx,
     pub(crate) state: State,
@@ -42,15 +42,15 @@ pub(crate) struct Shell {
     pub(crate) readmit_after: Us,
     /// The last placement, until its commit begins.
     pub(crate) planned: Option<Planned>,
-    /// What was told about slow bookies when members were last looked at.
+    /// The quarantine token at the last check for slow members.
     pub(crate) slow_told: Told,
-    /// The change under way is for a slow member alone.
+    /// The current ensemble change only replaces a slow member.
     pub(crate) leaving_slow: bool,
     /// Messages sent and not acknowledged, in order.
     pub(crate) sent: VecDeque<(EntryId, u64, Bytes)>,
 }
 
-/// Rounds of effects after one event.
+/// More rounds of effects than this after one event count as a livelock.
 const ROUNDS_MAX: usize = 200;
 
 impl Shell {
@@ -98,7 +98,8 @@ impl Shell {
         }
     }
 
-    /// A bookie says that its store is another one: while it is a member, its writer has to see to what it held.
+    /// Informs the checker that a current member has a new incarnation. The writer must record its
+    /// entries for repair.
     fn told_lost(&self, slot: u32, generation: u32) {
         let told = self.state.slot(slot);
         if *self.state.status() != Status::Open || told.generation != generation {
@@ -187,7 +188,7 @@ impl Shell {
         self.readmit_after = (self.readmit_after * 2).min(64 * SECOND);
     }
 
-    /// What the writer acknowledged just now, and the machine's own invariants.
+    /// Passes new acknowledgements to the checker and checks the state machine's internal invariants.
     fn observe(&mut self) {
         while let Some((id, ..)) = self.sent.front()
             && Some(*id) <= self.state.lac()

@@ -1,20 +1,19 @@
-//! The observer: what was appended, acknowledged, closed and read, and whether that fits together.
+//! The invariant checker. It records appends, acknowledgements, closes and reads, and checks that:
 //!
-//! | it holds that | of `reliability.md` |
-//! |---|---|
-//! | what is acknowledged is in its ledger when that is closed, whoever closes it | S1, I1 |
-//! | a ledger is closed at one place only | I2 |
-//! | what is read is what was appended under that id, byte for byte | S2 |
-//! | an id that is acknowledged or closed is never said not to exist | S1 |
-//! | acknowledgements go forward without gaps | I3 |
-//! | at the end every id is on all of its write quorum | I10, S8 |
+//! - a closed ledger contains every acknowledged entry, whoever closed it;
+//! - a ledger's end never changes;
+//! - a read returns the bytes that were appended under that id;
+//! - the LAC never moves backwards.
+//!
+//! `reader` and `final_check` add that no acknowledged entry is reported absent, and that every entry ends up
+//! on its whole write set.
 
 use bytes::Bytes;
 use geminga_bookie_client::entry::Entry;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::BTreeMap;
 
-/// How often what happened: a rare path that no seed takes is one that nobody tests.
+/// Coverage counters, which show whether the seeds reach the rare paths.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Seen {
     pub(crate) acked: u64,
@@ -33,7 +32,7 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Names and numbers, in one order.
+    /// The counters with their names, in a fixed order.
     pub(crate) fn fields(&mut self) -> [(&'static str, &mut u64); 13] {
         [
             ("acknowledged", &mut self.acked),
@@ -57,7 +56,7 @@ impl Seen {
 struct Ledger {
     appended: BTreeMap<EntryId, Bytes>,
     lac: Option<EntryId>,
-    /// Where it was closed, once it was.
+    /// The ledger's last entry, once it is closed.
     closed: Option<Option<EntryId>>,
 }
 
@@ -84,7 +83,7 @@ impl Check {
         }
     }
 
-    /// Takes a last acknowledged entry in; answers how many are new.
+    /// Records a writer's LAC and returns the number of newly acknowledged entries.
     pub(crate) fn acknowledged(&mut self, id: LedgerId, lac: EntryId) -> u64 {
         let ledger = self.ledgers.entry(id).or_default();
         let before = ledger.lac.map_or(0, |lac| lac.0 + 1);
@@ -106,7 +105,7 @@ impl Check {
         self.ledgers.get(&id)?.lac
     }
 
-    /// A ledger was closed, by its writer or by a recoverer.
+    /// Checks a close by the writer or by recovery.
     pub(crate) fn closed(&mut self, id: LedgerId, last: Option<EntryId>) {
         let ledger = self.ledgers.entry(id).or_default();
         let (lac, before) = (ledger.lac, ledger.closed.replace(last));
@@ -118,7 +117,7 @@ impl Check {
         }
     }
 
-    /// What a read gave, from `from` on.
+    /// Checks the result of a read that started at `from`.
     pub(crate) fn read(&mut self, id: LedgerId, from: EntryId, entries: &[Entry]) {
         for (next, entry) in (from.0..).zip(entries) {
             let appended = self.ledgers.get(&id).and_then(|ledger| ledger.appended.get(&entry.id));
@@ -131,7 +130,7 @@ impl Check {
         }
     }
 
-    /// Whether all that was acknowledged lies in these closed ledgers; ids of them rise.
+    /// Checks that the topic's ledger ids increase and that its ledgers contain every acknowledged entry.
     pub(crate) fn listed(&mut self, closed: &[(LedgerId, Option<EntryId>)]) {
         if closed.windows(2).any(|pair| pair[0].0 >= pair[1].0) {
             self.broken(format!("I14: ids of ledgers do not rise: {closed:?}"));

@@ -49,7 +49,7 @@ impl Client {
         Self { ledgers, rpc, meta, registry, placement }
     }
 
-    /// The topic's record, for as long as it takes.
+    /// Reads the topic record, retrying until it succeeds.
     pub(crate) async fn topic(&self) -> (Topic, Option<Revision>) {
         loop {
             match self.meta.get(KEY).await {
@@ -60,7 +60,7 @@ impl Client {
         }
     }
 
-    /// Revision of an open ledger's record, for as long as it takes.
+    /// Reads the revision of a ledger's record, retrying until it succeeds.
     pub(crate) async fn record(&self, id: LedgerId) -> Option<Revision> {
         loop {
             match self.meta.get(&keys().ledger(id)).await {

@@ -1,7 +1,7 @@
-//! What strikes. Times after which it ends are drawn here; everything ends with the healing.
+//! Fault injection. Durations are drawn here, and healing ends all temporary faults.
 //!
-//! Damage stays within what the quorums promise to survive: one bookie loses its disk, or has a bit flipped, in a seed; and only when no
-//! entry is acknowledged by a single store.
+//! To stay within what the quorum tolerates, at most one bookie per seed suffers a permanent fault,
+//! and only if Qa > 1.
 
 use crate::plan::Fault;
 use crate::sim::{Machine, Sim};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Something that ends later.
+/// The action that ends a temporary fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum End {
     Bounce(String),
@@ -32,7 +32,7 @@ pub(crate) struct Faults {
     ends: Vec<(Duration, End)>,
     next: usize,
     down: Vec<bool>,
-    /// The one bookie whose disk may lose something for good.
+    /// The bookie that was chosen for a permanent fault.
     victim: Option<usize>,
 }
 
@@ -62,7 +62,7 @@ impl Faults {
         now + Duration::from_millis(100 + self.rng.below(most))
     }
 
-    /// What is due at this time.
+    /// Starts and ends the faults that are due, and crashes bookies whose store has failed.
     pub(crate) fn step(&mut self, turmoil: &mut turmoil::Sim<'_>) {
         let now = self.sim.clock.mono();
         while let Some(at) = self.ends.iter().position(|(due, _)| *due <= now) {
@@ -183,7 +183,7 @@ impl Faults {
         }
     }
 
-    /// Power fails on one bookie; it starts again some time later.
+    /// Cuts a bookie's power and schedules its restart.
     fn crash(&mut self, turmoil: &mut turmoil::Sim<'_>, number: usize) {
         if std::mem::replace(&mut self.down[number], true) {
             return;
@@ -205,7 +205,7 @@ impl Faults {
         self.ends.push((end, End::Bounce(host)));
     }
 
-    /// One bookie only may lose something for good in a seed.
+    /// Allows one permanent fault per seed, and only if Qa > 1.
     fn may_damage(&mut self, number: usize) -> bool {
         let spare = self.sim.plan.quorum.ack() > 1;
         spare && self.victim.replace(number).is_none()
@@ -238,7 +238,7 @@ impl Faults {
         }
     }
 
-    /// Everything ends, and nothing strikes any more.
+    /// Ends all temporary faults and injects no more.
     pub(crate) fn heal(&mut self, turmoil: &mut turmoil::Sim<'_>) {
         self.next = usize::MAX;
         self.sim.healed.store(true, Ordering::Relaxed);

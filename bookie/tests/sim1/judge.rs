@@ -1,4 +1,4 @@
-//! The end of a seed: the open ledger is recovered, everything is made whole, and everything is read back.
+//! The final check of a seed: recovers the open ledger, waits for repair, and reads everything back.
 
 use crate::client::Client;
 use crate::sim::Sim;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Everything is over by then, on a healthy network.
+/// Time limit for the final check, which runs on a healthy network.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 pub(crate) async fn judge(sim: Arc<Sim>) -> turmoil::Result {
@@ -51,7 +51,7 @@ async fn verdict(sim: &Sim, client: &Client) -> Result<(), String> {
     Ok(())
 }
 
-/// Recovers what is open, and leaves the topic without an open ledger.
+/// Recovers the open ledger and commits the topic without one. Returns whether it succeeded.
 async fn close(sim: &Sim, client: &Client) -> bool {
     let (mut topic, over) = client.topic().await;
     let (Some(current), Some(over)) = (topic.current(), over) else { return topic.current().is_none() };
@@ -86,12 +86,12 @@ async fn whole(sim: &Sim, client: &Client, until: Instant) -> Result<Vec<ClosedL
     }
 }
 
-/// Whether every member has what is its own. One whose disk a bit flipped on may be in doubt of an id.
+/// Checks that every member holds its entries. Entries listed as doubtful after a bit flip count as held.
 async fn copies(client: &Client, ledger: &ClosedLedger, last: EntryId) -> Result<(), String> {
     for (at, fragment) in ledger.fragments.iter().enumerate() {
         let end =
             ledger.fragments.get(at + 1).and_then(|next| next.first.previous()).unwrap_or(last).min(last);
-        // Begun just before the end came, and never written to.
+        // The fragment was created just before the close and has no entries.
         if fragment.first > end {
             continue;
         }
@@ -115,7 +115,7 @@ async fn copies(client: &Client, ledger: &ClosedLedger, last: EntryId) -> Result
     Ok(())
 }
 
-/// Reads a whole ledger back, for as long as that takes; entries in order.
+/// Reads a whole ledger in order, retrying until the time limit.
 async fn read_back(client: &Client, view: &LedgerView, last: EntryId) -> Result<Vec<Entry>, String> {
     let mut entries = Vec::new();
     let (mut next, until) = (EntryId(0), Instant::now() + PATIENCE);

@@ -1,30 +1,27 @@
-//! SIM1: the whole bookie and client under turmoil: real codec, connections, streams and tasks, on simulated time and a simulated network.
+//! SIM1: the real bookie service and ledger client under turmoil, with simulated time and network. See
+//! `docs/simulation.md`.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `plan` | what a seed is made of: cluster, load, faults and when they strike |
-//! | `sim` | what all hosts share: disks, metadata, clock, the observer |
-//! | `net` | connections of the simulated network, for tonic |
-//! | `store` | a bookie's store without threads, behind the real service |
-//! | `node` | a bookie: starts, registers, serves |
-//! | `meta` | metadata as a client sees it: slow, cut off, with outcomes unknown |
-//! | `topic` | the record that owners contend for |
-//! | `client` | the real ledger client of a host |
+//! | `plan` | the cluster, load and faults drawn from a seed |
+//! | `sim` | state shared by all hosts: disks, metadata, clock and checker |
+//! | `net` | tonic adapters for the simulated network |
+//! | `store` | a store without threads, behind the real service |
+//! | `node` | a bookie's start, registration and service |
+//! | `meta` | a metadata store with delays, outages and unknown outcomes |
+//! | `topic` | the record that the owners compete for |
+//! | `client` | a host's real ledger client |
 //! | `owner`, `reader`, `repair` | the other hosts |
-//! | `judge` | the end: everything made whole and read back |
-//! | `check` | the observer |
-//! | `faults` | what strikes |
-//! | `museum` | known defects, each caught |
-//! | `run` | one seed: faults, healing, liveness, everything read back |
-//! | `totals` | what many seeds amounted to |
+//! | `final_check` | final recovery, replication check and read |
+//! | `check` | the invariant checker |
+//! | `faults` | fault injection |
+//! | `museum` | injected bugs that must be detected |
+//! | `run` | one seed from start to end |
+//! | `totals` | statistics over many seeds |
 //!
-//! What SIM0 leaves out is real here: gRPC, the packed tables, lanes, credits, windows, deadlines, hedged reads, reconnects, the registry,
-//! zones, the writer's and the recoverer's own shells. In SIM0's favour: its loop is faster and its faults are finer. Not real here: the
-//! store's threads (its single steps are driven by tasks on simulated time), and the kernel's TCP.
-//!
-//! A process runs one seed, with clock and randomness of the C library replaced, so that it repeats itself to the last event; the parent
-//! starts two at a time. `GEMINGA_SIM1=first..end` runs these seeds instead of the short form, `GEMINGA_SIM1_CHECKPOINT=file` keeps the
-//! next seed and the totals there. `GEMINGA_SIM1_REPLAY=seed` prints one seed's story.
+//! Each seed runs in its own process, with the C library's clock and randomness replaced to make it
+//! deterministic. `GEMINGA_SIM1=first..end` selects the seeds, `GEMINGA_SIM1_CHECKPOINT=file` stores the next
+//! seed and the totals, and `GEMINGA_SIM1_REPLAY=seed` prints one seed's trace.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
@@ -55,14 +52,14 @@ use totals::Totals;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds of the short form.
+/// Number of seeds in the default run.
 const SHORT: u64 = 60;
 
 fn asked(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Its own `main`: the harness waits by the clock, which stands still in this program. It says what the harness would.
+/// Replaces the standard test harness, which needs a running clock. The output has the same format.
 fn main() -> ExitCode {
     if let Some(seed) = asked("GEMINGA_SIM1_SEED") {
         println!("{}", run::alone(seed, false).line());
@@ -98,7 +95,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// Runs the seeds that are asked for; answers what was broken.
+/// Runs the selected seeds and returns the violations.
 fn no_schedule_breaks_a_promise() -> Vec<String> {
     let range = std::env::var("GEMINGA_SIM1").ok();
     let (first, end) = range.as_deref().map_or((0, SHORT), |text| {

@@ -1,4 +1,4 @@
-//! Metadata as a client sees it: answers take time, and while it is troubled calls fail before or after they took effect.
+//! A faulty metadata store: calls are delayed, and can fail before or after they take effect.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How metadata fares, for everybody.
+/// The current metadata faults, shared by all hosts.
 #[derive(Default, Debug)]
 pub(crate) struct Trouble {
-    /// Per 1000 calls: not answered, before or after the effect.
+    /// Calls per 1000 that get no response, whether or not they took effect.
     pub(crate) unknown: AtomicU64,
-    /// Not reached at all.
+    /// The store is unreachable.
     pub(crate) down: std::sync::atomic::AtomicBool,
 }
 
@@ -38,7 +38,7 @@ impl Flaky {
         tokio::time::sleep(Duration::from_micros(micros)).await;
     }
 
-    /// The way there.
+    /// Delays a request and decides whether it fails.
     async fn arrive(&self) -> Result<Fate, MetaError> {
         self.pause().await;
         if self.trouble.down.load(Ordering::Relaxed) {

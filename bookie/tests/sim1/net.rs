@@ -1,4 +1,4 @@
-//! Connections of the simulated network, in the shapes that tonic takes.
+//! Adapts turmoil's simulated TCP connections for tonic.
 
 use futures::{FutureExt, Stream};
 use geminga_bookie_client::grpc::connect::{Connector, Pipe};
@@ -24,7 +24,7 @@ pub(crate) fn connector() -> Connector {
     })
 }
 
-/// What a server accepts.
+/// An accepted connection.
 pub(crate) struct Accepted(TcpStream);
 
 impl Connected for Accepted {
@@ -57,7 +57,7 @@ impl AsyncWrite for Accepted {
     }
 }
 
-/// Connections to this host.
+/// Listens on this host and returns the incoming connections.
 pub(crate) async fn incoming() -> io::Result<impl Stream<Item = io::Result<Accepted>>> {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     Ok(futures::stream::unfold(listener, |listener| async {

@@ -1,4 +1,4 @@
-//! A bookie: opens what its machine has, registers, serves. It ends when its host does; a store that failed says so and stands still.
+//! A bookie host: opens its store, registers and serves. A failed store sets a flag and waits to be crashed.
 
 use crate::net;
 use crate::sim::{CLUSTER, Sim, keys};
@@ -73,7 +73,7 @@ pub(crate) async fn node(sim: Arc<Sim>, number: usize) -> turmoil::Result {
     Ok(())
 }
 
-/// The settings of a transport between hosts.
+/// Returns a gRPC client configuration for the simulated network.
 pub(crate) fn transport(sim: &Sim, client: &str) -> grpc::Config {
     let mut config = grpc::Config::new(CLUSTER, client);
     config.connector = Some(net::connector());

@@ -1,4 +1,4 @@
-//! An owner of the topic. Two contend: each takes over now and then while the other still writes, and fencing decides.
+//! A topic owner. Two owners compete: each periodically takes over while the other writes, and fences it.
 
 use crate::client::Client;
 use crate::sim::Sim;
@@ -22,13 +22,13 @@ struct Owner {
     number: usize,
     client: Client,
     rng: Rng,
-    /// Appends of this process so far: no two payloads are the same.
+    /// Number of appends by this process. It makes payloads unique.
     appended: u64,
-    /// Bookies its client found slow so far.
+    /// Number of slow-bookie quarantines already counted.
     verdicts: u64,
 }
 
-/// An open ledger of one's own, as far as one knows.
+/// The open ledger that this owner believes it holds.
 struct Session {
     topic: Topic,
     writer: Box<dyn Writer>,
@@ -49,7 +49,7 @@ pub(crate) async fn owner(sim: Arc<Sim>, number: usize) -> turmoil::Result {
         patience = 100 + owner.rng.below(400);
         if let Some(mut session) = owner.take_over().await {
             owner.write(&mut session).await;
-            // The other one's turn, mostly.
+            // Usually wait long enough for the other owner to write.
             patience = 500 + owner.rng.below(6000);
         }
     }
@@ -75,7 +75,7 @@ impl Owner {
         NewEntry { header, payload: payload.into() }
     }
 
-    /// Recovers what is open and opens a ledger of its own. `None`: not now.
+    /// Recovers the open ledger and opens a new one. Returns `None` if the attempt failed.
     async fn take_over(&mut self) -> Option<Session> {
         let (mut topic, over) = self.client.topic().await;
         let mut txn = Txn::default();
@@ -105,7 +105,7 @@ impl Owner {
         self.open(topic, over, txn).await
     }
 
-    /// Commits a new ledger together with what else `txn` holds, and opens its writer.
+    /// Adds a new ledger to `txn`, commits it, and opens the writer.
     async fn open(&mut self, mut topic: Topic, over: Option<Revision>, mut txn: Txn) -> Option<Session> {
         let above = topic.closed.last().map(|closed| closed.id);
         let id = self.client.ledgers.allocate_id(above).await.ok()?;
@@ -123,7 +123,7 @@ impl Owner {
             Ok(TxnOutcome::Committed(revision)) => revision,
             Ok(TxnOutcome::CompareFailed) => return None,
             Err(MetaError::Unknown(_)) => {
-                // It may have happened: what is there tells.
+                // The commit may have been applied. Read the record to find out.
                 self.sim.check.lock().seen.unknown += 1;
                 let (now, _) = self.client.topic().await;
                 if (now.epoch, now.current) != (topic.epoch, topic.current) {
@@ -148,7 +148,7 @@ impl Owner {
         Session { topic, writer, events }
     }
 
-    /// Writes until somebody else has it, or it cannot go on.
+    /// Writes until the owner is fenced, the writer fails or the run ends.
     async fn write(&mut self, session: &mut Session) {
         let mut sent = 0;
         loop {
@@ -184,7 +184,7 @@ impl Owner {
         }
     }
 
-    /// An event of the writer's; tells the observer when it has the ledger leave a bookie that is under a verdict.
+    /// Handles a writer event, and counts it if it replaces a quarantined member.
     fn happened(&self, session: &mut Session, event: WriterEvent) {
         let slow = self.client.rpc.health().slow(Instant::now());
         let members = |session: &Session| {
@@ -201,7 +201,7 @@ impl Owner {
         }
     }
 
-    /// Tells the observer what is acknowledged.
+    /// Reports the writer's LAC to the checker.
     fn look(&mut self, session: &mut Session) -> geminga_bookie_client::ledgers::Progress {
         let progress = session.writer.progress();
         let verdicts = self.client.rpc.health().verdicts();
@@ -236,7 +236,7 @@ impl Owner {
         }
     }
 
-    /// Closes the ledger and goes on in the next. False: it is lost.
+    /// Rolls over to a new ledger. Returns false if the owner must take over again.
     async fn roll(&mut self, session: &mut Session) -> bool {
         let over = |s: &Session| s.writer.progress().failed.is_some() || s.writer.progress().drained();
         self.events_until(session, Duration::from_secs(20), over).await;
@@ -260,7 +260,7 @@ impl Owner {
         let mut topic = session.topic.clone();
         topic.closed.push(close.closed);
         let txn = Txn { compares: close.compares, ops: close.ops };
-        // Repair may have changed the record of the topic meanwhile: it is looked at again as long as it is ours.
+        // Repair may have changed the topic record. Read it again, and continue if it is still ours.
         let (now, revision) = self.client.topic().await;
         if (now.epoch, now.current) != (session.topic.epoch, session.topic.current) {
             return false;

@@ -1,24 +1,25 @@
-//! What one seed is made of. Everything is drawn up front from the seed.
+//! The plan of one seed: cluster, load and faults, all drawn before the run starts.
 
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::rng::Rng;
 use std::time::Duration;
 
-/// (E, Qw, Qa), by weight of appearance.
+/// The quorums (E, Qw, Qa) to draw from. Repeats add weight.
 const QUORUMS: [(u32, u32, u32); 6] = [(3, 3, 2), (3, 3, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (3, 3, 3)];
 
-/// A fault that strikes at one moment.
+/// A fault that is injected at one point in time. At most one `Wipe`, `Flip` or `Garble`
+/// takes effect per seed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
     /// A bookie loses power, keeping any part of what was not synced.
     Crash,
     /// All bookies lose power at once.
     PowerCut,
-    /// A bookie's disk is replaced by a blank one: new incarnation. Once in a seed at most.
+    /// A bookie gets a blank disk, and therefore a new incarnation.
     Wipe,
-    /// One bit of a segment flips, in a seed without a wipe, at one bookie.
+    /// One bit of a segment flips.
     Flip,
-    /// A bookie's answers to reads are damaged on their way, from then on, in a seed without the two above.
+    /// From now on, one bookie's read responses are corrupted in transit.
     Garble,
     /// A sync fails: the store fail-stops.
     SyncFails,
@@ -28,17 +29,17 @@ pub(crate) enum Fault {
     SlowDisk,
     /// An owner dies and starts again.
     OwnerCrash,
-    /// Nothing passes between two hosts for a while.
+    /// Two hosts are partitioned for a while.
     Partition,
-    /// Nothing passes from one host to another for a while.
+    /// Traffic from one host to another is dropped for a while.
     OneWay,
     /// What is sent between two hosts is held, and delivered later.
     Hold,
     /// A link is slow for a while.
     SlowLink,
-    /// Metadata fails or answers nothing for a while, for everybody.
+    /// For a while, the metadata store is down or loses responses for all hosts.
     Metadata,
-    /// A bookie's disk is a hundred times slower until the healing: long enough to be found out.
+    /// A bookie's disk is a hundred times slower until healing, which is long enough for quarantine.
     SlowBookie,
 }
 
@@ -59,7 +60,7 @@ const FAULTS: [Fault; 14] = [
     Fault::Metadata,
 ];
 
-/// One seed's world.
+/// The parameters of one seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) quorum: QuorumSpec,
@@ -70,11 +71,11 @@ pub(crate) struct Plan {
     pub(crate) payload_max: u64,
     /// Mean pause between bursts of appends.
     pub(crate) turn: Duration,
-    /// Slowest message on a healthy network.
+    /// Maximum message latency on a healthy network.
     pub(crate) latency_max: Duration,
-    /// Per 1000 calls to metadata: outcomes that are not known, with faults on.
+    /// Metadata calls per 1000 with an unknown outcome, after the first metadata fault and until healing.
     pub(crate) meta_unknown: u64,
-    /// What strikes when, times rising.
+    /// Each fault with its time, sorted by time.
     pub(crate) faults: Vec<(Duration, Fault)>,
     /// When faults end.
     pub(crate) heal: Duration,
@@ -105,7 +106,7 @@ impl Plan {
             faults,
             heal,
         };
-        // What joined later is drawn last: the rest of a seed's plan stays what it was.
+        // New fault kinds must be drawn last, so that existing seeds keep the rest of their plans.
         if rng.below(3) == 0 {
             plan.faults.push((Duration::from_millis(500 + rng.below(1500)), Fault::SlowBookie));
         }

@@ -1,4 +1,4 @@
-//! A reader: closed ledgers from anywhere, and what is acknowledged of the open one.
+//! A host that reads random ranges of closed ledgers and the acknowledged tail of the open ledger.
 
 use crate::client::Client;
 use crate::sim::Sim;
@@ -43,10 +43,10 @@ async fn read(sim: &Sim, client: &Client, rng: &mut Rng, view: &LedgerView, last
             check.seen.reads += 1;
             check.read(view.id, EntryId(from), &entries);
         }
-        // A view of the open ledger may be older than the ledger is by now; what is acknowledged is there nevertheless.
+        // The view of the open ledger may be stale, but acknowledged entries must still be found.
         Err(ReadError::NoSuchEntry(id)) => check.broken(format!("{id} of {} is said not to exist", view.id)),
         Err(ReadError::Lost(ids)) => check.broken(format!("{ids:?} of {} is said to be lost", view.id)),
-        // The second is said only of an only copy in this process.
+        // Only the in-process transport returns `Damaged`, for a ledger with a single copy.
         Err(ReadError::Unavailable(_) | ReadError::Damaged(..)) => check.seen.unavailable += 1,
     }
 }

@@ -1,4 +1,4 @@
-//! Repair: closed ledgers whose members lack entries or are gone, back to their write quorum.
+//! A host that restores under-replicated closed ledgers to their write quorum.
 
 use crate::client::Client;
 use crate::sim::Sim;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A bookie is back before then.
+/// Longer than any outage, so that an unreachable bookie is never replaced for being absent.
 const GRACE: Duration = Duration::from_secs(600);
 
 pub(crate) async fn repairer(sim: Arc<Sim>) -> turmoil::Result {
@@ -58,7 +58,7 @@ async fn one(sim: &Sim, client: &Client, standings: &Standings, ledger: ClosedLe
     closed[at] = done.ledger;
     let compares = vec![Compare::ModRevision(KEY.into(), revision)];
     let topic = Topic { closed, ..topic };
-    // An outcome that is not known is looked at in the next round.
+    // If the outcome is unknown, the next round checks the ledger again.
     if client.meta.txn(Txn { compares, ops: vec![Op::put(KEY, topic.encode())] }).await.is_ok() {
         sim.check.lock().seen.repaired += 1;
     }

@@ -1,4 +1,4 @@
-//! One seed: load and faults, healing, load again, everything read back.
+//! Runs one seed: load with faults, healing, more load, and the final check.
 
 use crate::check::Seen;
 use crate::faults::Faults;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Hosts take turns of this length.
+/// The length of one simulation step.
 const TICK: Duration = Duration::from_millis(2);
-/// Load goes on for so long after the healing, and something has to come of it.
+/// How long load continues after healing. Some entries must be acknowledged in that time.
 const AFTER: Duration = Duration::from_secs(15);
-/// A seed that is not over by then hangs.
+/// A seed that runs longer than this counts as hung.
 const END: Duration = Duration::from_secs(600);
 
-/// What a seed came to.
+/// The result of one seed.
 pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) hash: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// One line, for the parent.
+    /// Formats the report as one line for the parent process.
     pub(crate) fn line(&self) -> String {
         let Self { seed, hash, events, ms, seen, broken } = self;
         let mut seen = *seen;
@@ -47,8 +47,8 @@ impl Report {
     }
 }
 
-/// Runs a seed in this process, which runs no other: what the C library gives as random, and its clocks, repeat themselves.
-#[allow(clippy::disallowed_methods)] // a thread of its own, so that no hash map has drawn its keys yet
+/// Runs a seed with deterministic C library clocks and randomness. A process may run only one seed.
+#[allow(clippy::disallowed_methods)] // a new thread, whose hash map keys are not seeded yet
 pub(crate) fn alone(seed: u64, told: bool) -> Report {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let run = move || {

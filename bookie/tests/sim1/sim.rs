@@ -1,4 +1,4 @@
-//! What all hosts share. One thread runs all of them, so no lock is ever waited for; none is held across an await.
+//! State shared by all hosts. They run on one thread, so locks never contend. Never hold one across an await.
 
 use crate::check::Check;
 use crate::meta::{Flaky, Trouble};
@@ -19,14 +19,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 pub(crate) const CLUSTER: &str = "sim1";
 
-/// A bookie's machine: what stays when its process is gone.
+/// The state of a bookie's machine, which survives process restarts.
 pub(crate) struct Machine {
     pub(crate) disk: SimDisk,
-    /// Disks it has had.
+    /// Number of disk replacements.
     pub(crate) disks: u64,
-    /// The store failed: the process is about to end.
+    /// The store has failed, and the host will be crashed.
     pub(crate) failed: bool,
-    /// What it answers to reads is damaged on the way.
+    /// Read responses are corrupted in transit.
     pub(crate) garbles: bool,
     /// Disk calls take a hundred times as long.
     pub(crate) slow: bool,
@@ -39,9 +39,9 @@ pub(crate) struct Sim {
     pub(crate) machines: Mutex<Vec<Machine>>,
     pub(crate) trouble: Arc<Trouble>,
     pub(crate) check: Mutex<Check>,
-    /// What the owner last saw of its open ledger, for readers of its tail.
+    /// The owner's latest view of its open ledger, for tail reads.
     pub(crate) open: Mutex<Option<LedgerView>>,
-    /// Owners stop appending: what there is is read back.
+    /// Tells the owners to stop appending before the final check.
     pub(crate) ending: AtomicBool,
     pub(crate) healed: AtomicBool,
     metadata: Arc<MemoryStore>,
@@ -77,13 +77,13 @@ impl Sim {
         })
     }
 
-    /// Randomness for one purpose.
+    /// Returns a new, independently seeded random number generator.
     pub(crate) fn rng(&self) -> Rng {
         let salt = self.salts.fetch_add(1, Ordering::Relaxed);
         Rng::seeded(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ salt << 32)
     }
 
-    /// Metadata, over a way of its own.
+    /// Returns a metadata client with its own fault randomness.
     pub(crate) fn meta(&self) -> Flaky {
         Flaky {
             store: self.metadata.clone(),
@@ -118,7 +118,7 @@ impl Sim {
         config
     }
 
-    /// Something happened: part of what two runs of a seed must have in common.
+    /// Adds an event to the trace, which must be identical in two runs of a seed.
     pub(crate) fn note(&self, text: impl FnOnce() -> String) {
         let text = text();
         let now = self.clock.mono();
@@ -134,7 +134,7 @@ impl Sim {
         }
     }
 
-    /// Hash of all that happened, and how much that was.
+    /// Returns the trace's hash and its number of events.
     pub(crate) fn story(&self) -> (u64, u64) {
         let story = self.story.lock();
         (story.hash, story.events)

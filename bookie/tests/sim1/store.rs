@@ -1,7 +1,7 @@
-//! A bookie's store without threads, behind the real service: its single steps are taken by tasks, on simulated time.
+//! A store without threads, behind the real service. Tasks run its steps in simulated time.
 //!
-//! A task builds batches and writes them, several outstanding and in any order, as the journal threads do; another flushes, prepares files,
-//! merges and scrubs. What found no room waits in order.
+//! One task builds journal batches and writes them in random order, as the journal threads do. Another
+//! flushes, prepares files, merges and scrubs. Adds that find no space wait in order.
 
 use crate::sim::Sim;
 use futures::FutureExt;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
-/// An add, or copies, that found no room.
+/// An add or a set of repair copies that waits for space.
 enum Waiting {
     Add(Add, AddDone),
     Copies(LedgerId, Vec<Entry>, AddDone),
@@ -72,7 +72,7 @@ impl Store {
     }
 
     fn try_admit(&self, waiting: Waiting) -> Option<Waiting> {
-        // What finds no room drops what it was given to tell without telling it.
+        // The store drops the callback uncalled when it has no space, so keep a handle for the retry.
         let once = |done: AddDone| {
             let kept = Arc::new(Mutex::new(Some(done)));
             let given = kept.clone();
@@ -98,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Adds keep their order: one that waits for room is not overtaken.
+    /// Admits an add, or queues it behind the adds that already wait for space.
     fn admit(&self, waiting: Waiting) {
         let mut queue = self.0.waiting.lock();
         let left = if queue.is_empty() { self.try_admit(waiting) } else { Some(waiting) };
@@ -132,7 +132,7 @@ impl Store {
         sleep(Duration::from_micros(micros)).await;
     }
 
-    /// Whether the store can go on.
+    /// Returns false, and flags the machine, if the store has failed.
     fn sound(&self) -> bool {
         let failed = self.with(|steps| steps.health() == Health::Failed);
         if failed {
@@ -141,7 +141,7 @@ impl Store {
         !failed
     }
 
-    /// Batches, until the store fails.
+    /// Writes journal batches until the store fails.
     pub(crate) async fn write(self) {
         while self.sound() {
             self.with(|steps| {
@@ -171,7 +171,7 @@ impl Store {
         }
     }
 
-    /// Flushes and all that follows, until the store fails.
+    /// Flushes, merges and scrubs until the store fails.
     pub(crate) async fn keep(self) {
         while self.sound() {
             let pause = Duration::from_millis(200 + self.below(2500));

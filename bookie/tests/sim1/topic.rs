@@ -1,11 +1,11 @@
-//! The record that owners contend for: which ledgers there are, in order, and the one that is open.
+//! The topic record that the owners compete for: the closed ledgers in order, and the open one.
 //!
-//! | bytes | what |
+//! | Bytes | Field |
 //! |---|---|
 //! | 8 | epoch, big endian |
-//! | 8 | the open ledger's id, big endian |
-//! | for each closed ledger 4 | length, big endian |
-//! | so many | its record, as `l/{id}` would hold it |
+//! | 8 | id of the open ledger, big endian; 0 if there is none |
+//! | 4 | for each closed ledger: length n, big endian |
+//! | n | for each closed ledger: its record, encoded as in `l/{id}` |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use geminga_bookie_client::record::{

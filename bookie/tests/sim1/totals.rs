@@ -1,11 +1,12 @@
-//! What many seeds amounted to. Each runs in a process of its own, two at a time; every hundredth runs twice, and both must be the same.
+//! Runs seeds in child processes and sums their results. Every hundredth seed runs twice to
+//! check determinism.
 
 use crate::check::Seen;
 use crate::checkpoint::replace;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-/// Processes at a time.
+/// Number of concurrent child processes.
 const ABREAST: u64 = 2;
 
 #[derive(Default)]
@@ -30,7 +31,7 @@ fn start(seed: u64, mutant: Option<&str>) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the test starts once more")
 }
 
-/// The line of a seed; what else its process said when there is none.
+/// Returns the child's report line, or the end of its stderr if it printed none.
 fn line(seed: u64, child: Child) -> Result<String, String> {
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
     let said = String::from_utf8_lossy(&output.stdout);
@@ -67,7 +68,7 @@ impl Totals {
         totals
     }
 
-    /// Seeds until a defect shows, and how; `None`: it does not.
+    /// Returns the number of seeds needed to detect a bug and the violation, or `None` if it is not detected.
     #[cfg(feature = "museum")]
     pub(crate) fn until_broken(most: u64, mutant: &str) -> Option<(u64, String)> {
         (0..most).step_by(ABREAST as usize).find_map(|first| {
@@ -118,7 +119,7 @@ impl Totals {
         all
     }
 
-    /// Goes on where a checkpoint ended.
+    /// Starts at `first`, or resumes from the checkpoint.
     fn begin(first: u64) -> Self {
         let mut totals = Self { next: first, ..Self::default() };
         let kept = Self::file().and_then(|file| std::fs::read_to_string(file).ok());
@@ -155,7 +156,7 @@ impl Totals {
         );
     }
 
-    /// What every short run must have seen.
+    /// Reports a violation if any coverage counter is zero.
     pub(crate) fn reached(&mut self) {
         let seen = self.seen.fields();
         let rare: Vec<&str> = seen.into_iter().filter(|(_, n)| **n == 0).map(|(name, _)| name).collect();

@@ -1,5 +1,5 @@
-//! Threads that read far behind the tail, and for the scrub, run when nobody else wants their core. Here one of them does not go on at all,
-//! and everything that publishers and readers near the tail wait for must.
+//! Catch-up reads and the scrub run on low-priority threads. These tests block such a thread, and check that
+//! adds, tail reads and control requests still complete.
 
 use crate::gate::{Gate, niceness};
 use crate::{PATIENCE, add, config, entry, until};
@@ -15,7 +15,7 @@ async fn read(bookie: &Bookie, ledger: u64, id: u64, class: ReadClass) -> ReadAn
     bookie.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class }).await
 }
 
-/// What others do meanwhile; the cache is too small for it, so that it needs flushes.
+/// Runs foreground requests. The adds exceed the write cache, so they need flushes.
 async fn everything_else(bookie: &Bookie) {
     for round in 0..50 {
         add(bookie, 2, round * 20..round * 20 + 20).await.unwrap();
@@ -29,7 +29,7 @@ async fn everything_else(bookie: &Bookie) {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_thread_that_reads_far_behind() {
+async fn blocked_low_priority_thread_delays_no_other_request() {
     for scrub in [false, true] {
         let ((gate, disk), tasks) = (Gate::for_threads("far-"), TaskGroup::new());
         let mut config = config();

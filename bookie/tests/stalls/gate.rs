@@ -1,4 +1,4 @@
-//! A disk that does not answer some threads, or has no room for them, until it is told otherwise.
+//! A disk that blocks selected threads, or reports a full disk to them, under a test's control.
 
 use crate::until;
 use geminga_common::disk::sim::SimDisk;
@@ -9,9 +9,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Holds threads when they read a file or write a new one.
+/// Blocks threads when they read a file or write a new one.
 pub(crate) struct Gate {
-    /// What their names begin with.
+    /// Name prefix of the affected threads.
     threads: &'static str,
     state: Mutex<State>,
     changed: Condvar,
@@ -25,7 +25,7 @@ struct State {
 }
 
 impl Gate {
-    /// An open one, and a disk behind it.
+    /// Creates an open gate and the disk that it controls.
     pub(crate) fn for_threads(threads: &'static str) -> (Arc<Self>, Arc<dyn Disk>) {
         let gate = Arc::new(Self { threads, state: Mutex::default(), changed: Condvar::new() });
         (gate.clone(), Arc::new(Gated(SimDisk::new(), gate)))
@@ -53,7 +53,7 @@ impl Gate {
         self.changed.notify_all();
     }
 
-    /// How nice the thread is that stands at it.
+    /// The nice value of the blocked thread, if there is one.
     pub(crate) fn standing(&self) -> Option<i32> {
         self.state.lock().standing
     }
@@ -64,7 +64,7 @@ impl Gate {
     }
 }
 
-/// Of the calling thread.
+/// The nice value of the calling thread.
 pub(crate) fn niceness() -> i32 {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
     stat.rsplit(')').next().unwrap().split_whitespace().nth(16).unwrap().parse().unwrap()

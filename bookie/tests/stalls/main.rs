@@ -1,4 +1,4 @@
-//! One thread of a running store stands still at the disk: what the others do meanwhile.
+//! Tests that block one thread of a running store in disk I/O and observe the other threads.
 
 #![allow(clippy::unwrap_used)] // a test
 
@@ -14,7 +14,7 @@ use geminga_common::ids::{BookieId, LedgerId, Term};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long what must happen is waited for.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A store whose write cache holds some sixty entries.

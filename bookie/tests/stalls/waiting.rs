@@ -1,4 +1,4 @@
-//! Whoever waits for a flush or for a journal file does so asleep, and is woken.
+//! Requests that wait for a flush or a journal file must not cause busy-waiting, and must be woken.
 
 use crate::gate::Gate;
 use crate::{PATIENCE, add, config, until};
@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long what must not happen is waited for. A slow machine makes less happen in it, not more.
+/// How long to watch for events that must not happen. A slow machine cannot cause a false failure.
 const A_WHILE: Duration = Duration::from_millis(500);
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// A clock that counts how often it is asked: every turn of a thread asks.
+/// A clock that counts its reads. Every loop iteration of a store thread reads it.
 struct Counting {
     clock: SystemClock,
     asked: AtomicU64,
@@ -48,7 +48,7 @@ impl Store {
         Self { bookie: Bookie::open(config, disk, clock.clone(), &tasks).unwrap(), gate, clock, tasks }
     }
 
-    /// In the midst of flushing forty entries, more than half of its cache; three came since.
+    /// Returns a store blocked in a flush of 40 entries (over half its cache), with three more entries added.
     async fn flushing(flush_interval: Duration) -> Self {
         let store = Self::start("flush-", flush_interval);
         store.gate.set(true);
@@ -60,7 +60,7 @@ impl Store {
         store
     }
 
-    /// The journal's device has no room for another file; that of the segments has.
+    /// Returns a store whose journal device is too full for another file, while the segment device has space.
     async fn without_a_file() -> Self {
         let store = Self::start("files-", NEVER);
         store.gate.set_full(true);
@@ -69,7 +69,7 @@ impl Store {
         store
     }
 
-    /// Threads that go round ask many thousands of times.
+    /// Checks that no thread busy-waits, which would read the clock many thousands of times.
     async fn sleeps(&self) -> Result<(), String> {
         self.clock.asked.store(0, Ordering::Relaxed);
         sleep(A_WHILE).await;
@@ -84,7 +84,7 @@ impl Store {
 }
 
 #[tokio::test]
-async fn an_add_waits_for_a_flush_asleep() {
+async fn add_waits_for_a_flush_without_spinning() {
     let store = Store::flushing(NEVER).await;
     let mut waiting = Box::pin(add(&store.bookie, 1, 43..80));
     assert!(timeout(A_WHILE, &mut waiting).await.is_err(), "the cache has no room for it");
@@ -96,7 +96,7 @@ async fn an_add_waits_for_a_flush_asleep() {
 }
 
 #[tokio::test]
-async fn the_little_that_came_during_a_flush_waits_for_more() {
+async fn few_entries_added_during_a_flush_do_not_trigger_another() {
     let store = Store::flushing(NEVER).await;
     store.gate.set(false);
     until("the flush ends", || store.bookie.figures().segments > 0).await;
@@ -108,7 +108,7 @@ async fn the_little_that_came_during_a_flush_waits_for_more() {
 }
 
 #[tokio::test]
-async fn a_store_that_lost_data_sleeps_over_what_it_may_not_flush() {
+async fn store_in_data_loss_does_not_spin_on_unflushed_entries() {
     let store = Store::flushing(A_WHILE).await;
     store.bookie.declare_data_loss().unwrap();
     store.gate.set(false);
@@ -119,7 +119,7 @@ async fn a_store_that_lost_data_sleeps_over_what_it_may_not_flush() {
 }
 
 #[tokio::test]
-async fn a_fence_waits_for_a_journal_file_asleep() {
+async fn fence_waits_for_a_journal_file_without_spinning() {
     let store = Store::without_a_file().await;
     let mut terms = 2..;
     let waiting = loop {
@@ -138,7 +138,7 @@ async fn a_fence_waits_for_a_journal_file_asleep() {
 }
 
 #[tokio::test]
-async fn room_for_a_journal_file_is_found_though_nobody_writes() {
+async fn idle_store_notices_free_journal_space() {
     let store = Store::without_a_file().await;
     // The idle marker is the last write.
     sleep(A_WHILE).await;

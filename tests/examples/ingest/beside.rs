@@ -1,4 +1,4 @@
-//! A reader far behind beside writes: what it does to their latency, and how fast it goes.
+//! Measures catch-up read throughput, and its effect on the latency of concurrent adds.
 
 use crate::load::{LEDGERS, Load};
 use crate::node::Node;
@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Ledgers read side by side.
+/// Number of ledgers read concurrently.
 const READERS: u64 = 4;
-/// Entries of these bytes.
+/// Entry size in bytes.
 const SIZE: usize = 4 << 10;
 
-/// A process that goes through what was written, again and again, until its input ends: this program again, as `ingest drain`. It stands for
-/// consumers on other machines, so it gets only what bookie and publisher leave of the cores.
+/// A child process (`ingest drain`) that rereads the ledgers until its stdin closes. It stands in for
+/// consumers on other machines, so it runs at the lowest CPU priority.
 struct Reader {
     child: Child,
     stdout: BufReader<ChildStdout>,
@@ -42,7 +42,7 @@ impl Reader {
         Ok(Self { child, stdout })
     }
 
-    /// Bytes a second.
+    /// Stops the reader and returns its throughput in bytes per second.
     fn end(mut self) -> Result<f64> {
         drop(self.child.stdin.take());
         let mut line = String::new();
@@ -52,7 +52,7 @@ impl Reader {
     }
 }
 
-/// What that process does.
+/// The main function of the reader process.
 pub(crate) async fn drain(args: Args) -> Result<()> {
     let words: Vec<&str> = args.of.split(' ').collect();
     let [address, incarnation, first, entries] = words[..] else { bail!("--of wants four words") };

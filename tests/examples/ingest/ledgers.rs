@@ -1,4 +1,4 @@
-//! Very many open ledgers in one store.
+//! Measures memory use, flush time and restart time of a store with many open ledgers.
 
 use crate::node::Node;
 use crate::{Args, say};
@@ -45,7 +45,7 @@ fn add(ledger: u64) -> Add {
     }
 }
 
-/// One entry of 100 bytes to each.
+/// Adds one entry of 100 bytes to each of `count` ledgers.
 async fn open_all(node: &Node, count: u64) -> Result<Duration> {
     let (tasks, address) = (TaskGroup::new(), node.address.clone());
     let config = grpc::Config::new(crate::node::CLUSTER, "ingest");
@@ -72,7 +72,7 @@ async fn open_all(node: &Node, count: u64) -> Result<Duration> {
     Ok(took)
 }
 
-/// Until nothing is in the write cache any more.
+/// Flushes and waits until the write cache is empty.
 async fn flush(node: &mut Node) -> Result<Duration> {
     let begun = Instant::now();
     node.ask("flush")?;

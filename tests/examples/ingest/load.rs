@@ -1,4 +1,4 @@
-//! Adds to one bookie: as many as it takes, or at a rate.
+//! Generates adds for one bookie, at a fixed rate or as fast as possible.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// Ledgers written to in turn.
+/// Number of ledgers, written round-robin.
 pub(crate) const LEDGERS: u64 = 64;
-/// Bytes that may wait for their acknowledgement.
+/// Maximum unacknowledged bytes.
 const IN_FLIGHT: usize = 12 << 20;
-/// And entries.
+/// Maximum unacknowledged entries.
 const IN_FLIGHT_ENTRIES: usize = 4096;
 
 pub(crate) struct Load {
@@ -30,7 +30,7 @@ pub(crate) struct Load {
     sent: u64,
 }
 
-/// What a run did.
+/// The result of a run.
 pub(crate) struct Taken {
     pub(crate) entries: u64,
     pub(crate) took: Duration,
@@ -45,19 +45,19 @@ struct Seen {
 }
 
 impl Load {
-    /// Entries with this many bytes of payload, from ledger `first` on.
+    /// Creates a load of entries with `size` payload bytes, for the ledgers starting at `first`.
     pub(crate) fn new(address: String, to: BookieRef, size: usize, first: u64) -> Self {
         let tasks = TaskGroup::new();
         let config = grpc::Config::new(crate::node::CLUSTER, "ingest");
         let rpc = Arc::new(GrpcBookies::new(config, Arc::new(move |_| Some(address.clone())), tasks.clone()));
-        // Not compressible, not that anything compresses.
+        // Use a varied payload, in case any layer compresses.
         let payload = (0..size as u64)
             .map(|at| (at.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40) as u8)
             .collect::<Vec<_>>();
         Self { rpc, to, tasks, payload: payload.into(), ledger: first, sent: 0 }
     }
 
-    /// The way to the bookie.
+    /// The gRPC client.
     pub(crate) fn rpc(&self) -> Arc<GrpcBookies> {
         self.rpc.clone()
     }
@@ -86,7 +86,8 @@ impl Load {
         (ledger, Entry::new(ledger, EntryId(id), header, self.payload.clone()))
     }
 
-    /// Sends for so long; `rate` in entries a second, or as fast as the window lets it. Latency counts from when an entry was due.
+    /// Sends adds for `secs` seconds, at `rate` entries per second or as fast as the window allows. Latency
+    /// is measured from the time at which an entry was due.
     pub(crate) async fn run(&mut self, secs: u64, rate: Option<f64>) -> Result<Taken> {
         let window = (IN_FLIGHT / self.payload.len().max(1)).clamp(4, IN_FLIGHT_ENTRIES);
         let seen = Arc::new(Seen {

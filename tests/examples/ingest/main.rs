@@ -1,16 +1,19 @@
-//! How fast one bookie, and three of them, take entries over gRPC on this machine, beside what its disk can do.
+//! Benchmarks of bookies over gRPC on one machine. Compare figures only within a run.
 //!
-//!     ingest bookie  --dir DIR [--journal DIR] [--secs N] [--rounds N] [--size BYTES,...] [--shards N]
-//!     ingest quorum  --dir DIR [--secs N] [--rounds N] [--size BYTES,...]
-//!     ingest beside  --dir DIR [--secs N] [--rounds N] [--gb N]
-//!     ingest ledgers --dir DIR [--count N]
+//! ```text
+//! ingest bookie  --dir DIR [--journal DIR] [--secs N] [--rounds N] [--size BYTES,...] [--shards N]
+//! ingest quorum  --dir DIR [--secs N] [--rounds N] [--size BYTES,...]
+//! ingest beside  --dir DIR [--secs N] [--rounds N] [--gb N]
+//! ingest ledgers --dir DIR [--count N]
+//! ```
 //!
-//! `bookie`: adds pipelined to one store in a process of its own; then synced writes of that store's own mean batch size by a plain
-//! loop, in the directory of the journal, which may be on a device of its own (`--journal`); then adds at half the rate, for their latency. `quorum`: the ledger client with 3/3/2, bookies in
-//! this process against bookies behind gRPC. `beside`: a reader far behind beside writes at a quarter of the rate. `ledgers`: that many open ledgers in one store. Figures of one run belong together; those
-//! of different runs do not.
+//! - `bookie`: pipelined adds to one bookie process, then latency at half that rate. The baseline is a loop
+//!   of synced writes of the same mean batch size in the journal's directory (`--journal`).
+//! - `quorum`: the ledger client at 3/3/2, with in-process bookies and with bookies over gRPC.
+//! - `beside`: catch-up reads while adds run at a quarter of the maximum rate.
+//! - `ledgers`: many open ledgers in one store.
 
-#![allow(clippy::disallowed_methods)] // a measurement: real time, and threads that wait for real disks, are its subject
+#![allow(clippy::disallowed_methods)] // a benchmark of real clocks, threads and disks
 
 mod beside;
 mod ledgers;
@@ -23,10 +26,10 @@ mod single;
 use anyhow::{Context as _, Result, bail};
 use std::path::PathBuf;
 
-/// What is asked for.
+/// The command-line options.
 pub(crate) struct Args {
     pub(crate) dir: PathBuf,
-    /// Where the journal goes, if not there.
+    /// The journal directory, if it differs from `dir`.
     pub(crate) journal: Option<PathBuf>,
     pub(crate) secs: u64,
     pub(crate) rounds: u64,
@@ -34,7 +37,7 @@ pub(crate) struct Args {
     pub(crate) count: u64,
     pub(crate) gb: f64,
     pub(crate) shards: u16,
-    /// What a reader process is to read.
+    /// For `drain`: the bookie's address and incarnation, the first ledger, and the number of entries.
     pub(crate) of: String,
 }
 
@@ -74,13 +77,13 @@ impl Args {
     }
 }
 
-/// A line on standard output.
+/// Prints a line to standard output.
 pub(crate) fn say(text: &str) -> Result<()> {
     use std::io::Write as _;
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
-/// The middle one.
+/// Returns the median, or NaN if there are no values.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
@@ -91,10 +94,10 @@ fn main() -> Result<()> {
     let what = words.next().context("ingest bookie | quorum | ledgers")?;
     let args = Args::parse(words)?;
     if what == "drain" {
-        // Inherited by all threads, for none is there yet.
+        // Set before any thread is spawned, so that all threads inherit it.
         rustix::process::setpriority_process(None, 19)?;
     }
-    // Allocator and threads are those of the product: one thread for every two cores.
+    // Use the server's allocator and its thread count: one for every two cores.
     geminga_allocator::set_up();
     let threads = std::thread::available_parallelism()?.get().div_ceil(2);
     let runtime = if threads == 1 {

@@ -1,4 +1,4 @@
-//! A bookie in a process of its own, without metadata: this program again, as `ingest serve`.
+//! Runs a bookie without metadata in a child process (`ingest serve`).
 
 use crate::{Args, say};
 use anyhow::{Context as _, Result, ensure};
@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 
 pub(crate) const CLUSTER: &str = "ingest";
 
-/// The settings of a store: the defaults of the product.
+/// Returns the default store configuration with the given number of shards.
 pub(crate) fn config(name: &str, dir: &Path, shards: u16) -> Result<Config> {
     let mut config =
         Config::new(BookieId::new(name).context("a name for a bookie")?, dir.to_owned(), CLUSTER);
@@ -27,7 +27,8 @@ pub(crate) fn config(name: &str, dir: &Path, shards: u16) -> Result<Config> {
     Ok(config)
 }
 
-/// The child: serves until its input ends, and answers each line of it with its figures.
+/// The child's main function. Serves until stdin closes, and answers each input line with
+/// the store's counters.
 pub(crate) async fn serve(args: &Args) -> Result<()> {
     let name = args.dir.file_name().and_then(|name| name.to_str()).context("a directory with a name")?;
     let mut config = config(name, &args.dir, args.shards)?;
@@ -65,7 +66,7 @@ pub(crate) async fn serve(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// What a store had done at one moment.
+/// A snapshot of a store's counters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Done {
     pub(crate) writes: f64,
@@ -76,14 +77,14 @@ pub(crate) struct Done {
     pub(crate) cpu: f64,
 }
 
-/// The parent's side.
+/// The parent's handle to a bookie process.
 pub(crate) struct Node {
     child: Child,
     stdin: ChildStdin,
     stdout: BufReader<ChildStdout>,
     pub(crate) address: String,
     pub(crate) store: BookieRef,
-    /// From exec to the line that says it serves.
+    /// Time from spawn to the ready line.
     pub(crate) ready: Duration,
 }
 
@@ -92,7 +93,7 @@ impl Node {
         Self::with_journal(dir, None, shards)
     }
 
-    /// The same, its journal below a directory of its own.
+    /// Like `start`, with an optional separate journal directory.
     pub(crate) fn with_journal(dir: &Path, journal: Option<&Path>, shards: u16) -> Result<Self> {
         let begun = Instant::now();
         let mut child = Command::new(std::env::current_exe()?)
@@ -117,7 +118,7 @@ impl Node {
         Ok(Self { child, stdin, stdout, address, store, ready: begun.elapsed() })
     }
 
-    /// Asks; `word` is `figures` or `flush`.
+    /// Sends the command `figures` or `flush` and returns the counters.
     pub(crate) fn ask(&mut self, word: &str) -> Result<Done> {
         writeln!(self.stdin, "{word}")?;
         let mut line = String::new();
@@ -133,7 +134,7 @@ impl Node {
         })
     }
 
-    /// Resident memory now, and at its highest, in MB.
+    /// Current and peak resident memory, in MB.
     pub(crate) fn memory(&self) -> Result<(f64, f64)> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let of = |key: &str| {
@@ -144,7 +145,7 @@ impl Node {
         Ok((kb.0 / 1000.0, kb.1 / 1000.0))
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait().map(drop).map_err(Into::into)

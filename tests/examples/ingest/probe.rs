@@ -1,5 +1,4 @@
-//! What the disk can do: synced writes of one size, one after the other or a few at a time, into a file that is there already. The same
-//! calls as the journal's.
+//! The disk baseline: fixed-size synced writes to a preallocated file, with the same calls as the journal.
 
 use anyhow::Result;
 use geminga_common::disk::{AlignedBuf, Disk as _, DiskFile, OpenMode, RealDisk};
@@ -8,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The file's size; writes go round in it.
+/// The file's size. Writes wrap around at the end.
 const FILE: u64 = 128 << 20;
 
-/// Bytes a second with `in_flight` writers of `size` bytes a write.
+/// Returns the bytes per second of `in_flight` threads that each write `size` bytes at a time.
 pub(crate) fn synced_writes(dir: &Path, size: usize, in_flight: usize, secs: u64) -> Result<f64> {
     let path = dir.join("probe");
     let _absent = RealDisk.remove(&path);
@@ -39,7 +38,8 @@ pub(crate) fn synced_writes(dir: &Path, size: usize, in_flight: usize, secs: u64
     Ok(rate)
 }
 
-/// The same while every core has a thread that only spins: a virtual disk is often run by the cores that it serves, and then gives less.
+/// Like `synced_writes`, with a spinning thread on each core. A virtual disk often shares the guest's cores,
+/// and is slower when they are busy.
 pub(crate) fn synced_writes_on_busy_cores(
     dir: &Path,
     size: usize,

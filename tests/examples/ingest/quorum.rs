@@ -1,4 +1,4 @@
-//! The ledger client with 3/3/2 over three stores: in this process, and behind gRPC in processes of their own. Metadata is in memory.
+//! Compares the ledger client at 3/3/2 over in-process bookies and over gRPC. Metadata is in memory.
 
 use crate::node::{self, CLUSTER, Node, cpu_seconds};
 use crate::{Args, median, say};
@@ -26,13 +26,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Ledgers written side by side, and entries of each that may wait.
+/// Number of concurrent ledgers. `WINDOW` is the maximum number of unacknowledged entries in each.
 const WRITERS: usize = 16;
 const WINDOW: u64 = 256;
-/// And bytes: one disk writes them six times, and what waits longer than the deadline of an add ends its ledger.
+/// Maximum unacknowledged bytes per ledger. One disk writes them six times, and an add that misses its
+/// deadline fails the ledger.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// Three stores and the client in front of them.
+/// Three bookies and their ledger client.
 struct Cluster {
     client: Arc<LedgerClient>,
     meta: Arc<MemoryStore>,
@@ -87,7 +88,7 @@ impl Cluster {
         Ok(Self { nodes, ..Self::over(Arc::new(rpc), refs, tasks)? })
     }
 
-    /// CPU seconds of everything: this process and the bookies'.
+    /// Total CPU seconds of this process and the bookie processes.
     fn cpu(&mut self) -> Result<f64> {
         let bookies = self.nodes.iter_mut().map(|node| Ok(node.ask("figures")?.cpu)).sum::<Result<f64>>()?;
         Ok(bookies + cpu_seconds(std::process::id())?)
@@ -101,7 +102,7 @@ impl Cluster {
         self.nodes.into_iter().try_for_each(Node::kill)
     }
 
-    /// Messages a second, and CPU microseconds of each.
+    /// Returns messages per second, and CPU microseconds per message.
     async fn measure(&mut self, secs: u64, size: usize) -> Result<(f64, f64)> {
         let before = self.cpu()?;
         let begun = Instant::now();
@@ -119,7 +120,7 @@ impl Cluster {
     }
 }
 
-/// One ledger; how much of it was acknowledged.
+/// Writes one ledger until `until` and returns the number of acknowledged entries.
 async fn write(
     client: Arc<LedgerClient>,
     meta: Arc<MemoryStore>,
@@ -148,7 +149,7 @@ async fn write(
     let (mut sent, mut acked) = (0, 0);
     loop {
         let sending = Instant::now() < until;
-        // What stayed in flight would be written in the time of whoever is measured next.
+        // Drain first, or the pending adds would be charged to the next measurement.
         if !sending && acked == sent {
             return Ok(acked);
         }

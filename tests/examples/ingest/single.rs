@@ -1,4 +1,4 @@
-//! One bookie beside the plain loop.
+//! Compares one bookie's add throughput with a plain loop of synced writes.
 
 use crate::load::Load;
 use crate::node::{self, Done, Node};
@@ -6,23 +6,24 @@ use crate::{Args, median, probe, say};
 use anyhow::Result;
 use std::io::Write as _;
 
-/// Files that a busy journal goes round in beside those of the write cache: the one being written, the one before it, and a spare one.
+/// Files that a busy journal cycles through, beyond those that cover the write cache: the current one, the
+/// previous one and a spare.
 const JOURNAL_FILES: u64 = 3;
 
-/// One round's figures.
+/// The results of one round.
 struct Round {
-    /// Entries a second.
+    /// Entries per second.
     rate: f64,
-    /// Bytes a second into the journal, and into segments.
+    /// Bytes per second written to the journal; `segments` is the same for segments.
     journal: f64,
     segments: f64,
-    /// Bytes of a journal write.
+    /// Mean bytes per journal write.
     batch: f64,
-    /// CPU seconds of the bookie for a GB of payload.
+    /// The bookie's CPU seconds per GB of payload.
     cpu_per_gb: f64,
-    /// Bytes a second of the plain loop, with one write at a time, with four, and with four on busy cores.
+    /// Bytes per second of the plain loop: with one writer, with four, and with four on busy cores.
     disk: [f64; 3],
-    /// Microseconds at half the rate.
+    /// p50, p99 and p99.9 latency at half the maximum rate, in microseconds.
     half: [u64; 3],
 }
 
@@ -59,7 +60,8 @@ async fn round(args: &Args, node: &mut Node, size: usize) -> Result<Round> {
     })
 }
 
-/// Adds until journal files are recycled: a new store fills each with zeros first, which takes as much of the disk as the journal does.
+/// Warms up until journal files are recycled. A new store zero-fills each file, which doubles
+/// the journal's I/O.
 async fn run_in(args: &Args, node: &mut Node, load: &mut Load) -> Result<()> {
     let config = node::config("any", &args.dir, args.shards)?;
     let files = JOURNAL_FILES * config.journal_file_size * u64::from(args.shards);
@@ -69,7 +71,7 @@ async fn run_in(args: &Args, node: &mut Node, load: &mut Load) -> Result<()> {
     Ok(())
 }
 
-/// Rounds share nothing, so that any number of them fits on a device that holds one.
+/// Runs a round on a new store and deletes it, so that disk use does not grow with the number of rounds.
 async fn round_of_new_store(args: &Args, size: usize) -> Result<Round> {
     let name = format!("b{size}");
     std::fs::create_dir_all(args.dir.join(&name))?;

@@ -1,20 +1,20 @@
-//! HTTP/1.1 as far as it has to be understood to pass it on: where heads and bodies end.
+//! Minimal HTTP/1.1 parsing for a proxy: finds where heads and bodies end.
 
 use anyhow::{Context as _, Result, bail};
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Longest head that is taken.
+/// Maximum size of a head, in bytes.
 const HEAD_MAX: usize = 64 << 10;
 
-/// A connection and what was read of it beyond what was taken.
+/// A connection with its read buffer.
 pub(crate) struct Conn {
     pub(crate) stream: TcpStream,
     buffer: BytesMut,
 }
 
-/// First line and headers, as they came.
+/// The start line and headers, unmodified.
 pub(crate) struct Head(String);
 
 /// How a body ends.
@@ -27,7 +27,7 @@ pub(crate) enum Length {
 /// How much of a body is still to come.
 pub(crate) enum Body {
     Left(u64),
-    /// Bytes up to the next line that tells a chunk's size; whether the last one was told.
+    /// Bytes until the next chunk-size line, and whether the current chunk is the last.
     Chunks(u64, bool),
 }
 
@@ -62,7 +62,7 @@ impl Head {
         headers.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
     }
 
-    /// Of a request, or of an answer to one that has a body.
+    /// Returns the body's framing. Set `answer` for a response; a response to HEAD needs separate handling.
     pub(crate) fn length(&self, answer: bool) -> Result<Length> {
         if answer && matches!(self.word(1), "204" | "304") {
             return Ok(Length::Bytes(0));
@@ -87,13 +87,13 @@ impl Conn {
         Ok(self.stream.write_all(bytes).await?)
     }
 
-    /// More into the buffer; false at the end of the stream.
+    /// Reads more into the buffer. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool> {
         self.buffer.reserve(256 << 10);
         Ok(self.stream.read_buf(&mut self.buffer).await? > 0)
     }
 
-    /// The next head; `None` when the other end has gone between two.
+    /// Reads the next head. Returns `None` if the peer closed the connection between messages.
     pub(crate) async fn head(&mut self) -> Result<Option<Head>> {
         loop {
             if let Some(at) = self.buffer.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
@@ -109,7 +109,7 @@ impl Conn {
         }
     }
 
-    /// The next piece of a body, of at most `most` bytes, as it came; `None` at its end.
+    /// Returns up to `most` raw bytes of the body, or `None` at its end.
     pub(crate) async fn body(&mut self, body: &mut Body, most: usize) -> Result<Option<Bytes>> {
         let left = match body {
             Body::Left(left) => left,
@@ -119,7 +119,7 @@ impl Conn {
                         return Ok(None);
                     }
                     let (line, size) = self.chunk_size().await?;
-                    // The chunk's size line itself, the chunk, and the line end behind it.
+                    // The size line, the chunk, and the CRLF after it.
                     (*left, *last) = ((line + size + 2) as u64, size == 0);
                 }
                 left
@@ -138,7 +138,7 @@ impl Conn {
         Ok(Some(self.buffer.split_to(take).freeze()))
     }
 
-    /// Bytes of the line that tells the next chunk's size, and that size; nothing is taken.
+    /// Peeks at the next chunk-size line. Returns the line's length and the chunk's size.
     async fn chunk_size(&mut self) -> Result<(usize, usize)> {
         loop {
             if let Some(at) = self.buffer.windows(2).position(|bytes| bytes == b"\r\n") {

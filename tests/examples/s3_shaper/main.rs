@@ -1,14 +1,15 @@
-//! Stands between Geminga and an S3 server and makes it as far away, as narrow and as moody as a real one: first-byte latency,
-//! bytes a second of each connection, a share of requests answered 503 SlowDown and a share answered slowly. Counts what passes.
+//! A proxy that makes a local S3 server behave like a remote one. It adds first-byte latency, limits each
+//! connection's bandwidth, answers some requests slowly or with `503 SlowDown`, and counts the traffic.
 //!
-//!     s3_shaper UPSTREAM-PORT        prints `ready PORT`; serves until it is killed
+//! `s3_shaper UPSTREAM-PORT` prints `ready PORT` and serves until it is killed. Control
+//! requests use that port:
 //!
-//! Steered over HTTP on the same port: `/__set?first_byte_ms=30&mb_s=80&share_503=0.2&retry_after=1&share_slow=0.1&slow_mb_s=4`
-//! (all of them, what is not named is off) starts counting anew; `/__counts` tells as JSON; `/__zero?bytes=N` sends so many
-//! bytes of its own under the same limits, which tells whether the shaper itself is the narrow place.
+//! - `/__set?first_byte_ms=30&mb_s=80&share_503=0.2&retry_after=1&share_slow=0.1&slow_mb_s=4` replaces all
+//!   settings and resets the counters. Omitted settings are off, except that `slow_mb_s` defaults to 4.
+//! - `/__counts` returns the counters as JSON.
+//! - `/__zero?bytes=N` returns N zeros under the same limits, to show whether the proxy is the bottleneck.
 //!
-//! HTTP/1.1 as S3 clients speak it: bodies of requests have a length. One connection upstream for each of a client's, so that
-//! limits of a connection hold on both.
+//! Each client connection has its own upstream connection, so per-connection limits apply to both.
 
 mod http;
 mod plan;
@@ -24,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 const SLOW_DOWN: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>";
-/// Bytes of one step of a paced body.
+/// Maximum bytes per write of a rate-limited body.
 const STEP: usize = 128 << 10;
 
 fn main() -> Result<()> {
@@ -42,7 +43,7 @@ async fn run(upstream: u16) -> Result<()> {
         let (client, shared) = (listener.accept().await?.0, shared.clone());
         client.set_nodelay(true)?;
         tasks.spawn("client", OnFailure::Log, async move {
-            // Either end may go at any time: that ends this pair of connections and nothing else.
+            // Either peer may disconnect at any time, which ends only this pair of connections.
             drop(serve(Conn::new(client), upstream, &shared).await);
         });
     }
@@ -88,7 +89,7 @@ fn slow_down(steering: &Steering) -> String {
     )
 }
 
-/// One request and its answer, each body at the pace of a connection.
+/// Forwards one request and its response, with both bodies rate-limited.
 async fn pass(
     client: &mut Conn,
     store: &mut Conn,
@@ -109,13 +110,13 @@ async fn pass(
     Ok(())
 }
 
-/// Moves a body at so many bytes a second; 0 is as fast as it goes.
+/// Copies a body at `rate` bytes per second; 0 means unlimited.
 async fn copy(from: &mut Conn, to: &mut Conn, length: Length, rate: u64) -> Result<u64> {
     let (begun, mut moved) = (Instant::now(), 0u64);
     let mut body = length.body();
     while let Some(step) = from.body(&mut body, STEP).await? {
         moved += step.len() as u64;
-        // What a connection has not carried yet has not arrived: a step is sent when its last byte is due.
+        // Send each piece at the time when its last byte would have arrived.
         if rate > 0 {
             tokio::time::sleep_until(begun + std::time::Duration::from_secs_f64(moved as f64 / rate as f64))
                 .await;

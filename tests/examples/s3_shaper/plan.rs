@@ -1,4 +1,4 @@
-//! What happens to requests, and what has happened.
+//! The proxy's settings, fault selection and counters.
 
 use anyhow::{Context as _, Result, bail};
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ pub(crate) struct Steering {
     first_byte_ms: u64,
     mb_s: f64,
     share_503: f64,
-    /// Seconds that a 503 asks to wait; 0 says nothing.
+    /// The `Retry-After` of a 503 in seconds; 0 omits the header.
     pub(crate) retry_after: u64,
     share_slow: f64,
     slow_mb_s: f64,
@@ -45,12 +45,12 @@ struct Counts {
 /// Limits and counts of all connections.
 pub(crate) struct Shared(Mutex<(Steering, Counts, SmallRng)>);
 
-/// A GET under way.
+/// Counts a GET as in flight until dropped.
 pub(crate) struct Busy<'a>(&'a Shared, Option<Instant>);
 
 impl Default for Shared {
     fn default() -> Self {
-        // The same faults in each run.
+        // A fixed seed gives the same faults in each run.
         Self(Mutex::new((Steering::default(), Counts::default(), SmallRng::seed_from_u64(1))))
     }
 }
@@ -77,7 +77,7 @@ impl Steering {
         Duration::from_millis(self.first_byte_ms)
     }
 
-    /// Bytes a second; 0 is no limit.
+    /// The rate limit in bytes per second; 0 means unlimited.
     pub(crate) fn rate(&self, fate: Fate) -> u64 {
         (if fate == Fate::Slow { self.slow_mb_s } else { self.mb_s } * 1e6) as u64
     }
@@ -94,7 +94,7 @@ impl Shared {
         *all = (steering, Counts { busy, ..Counts::default() }, SmallRng::seed_from_u64(1));
     }
 
-    /// A request has come.
+    /// Counts a new request and decides its fate.
     pub(crate) fn begin(&self, method: &str) -> (Fate, Busy<'_>) {
         let mut all = self.0.lock();
         let (steering, counts, dice) = &mut *all;
@@ -130,7 +130,7 @@ impl Shared {
         }
     }
 
-    /// Requests by kind, bytes of answers to GET, requests refused and slowed, GETs under way at most and in the mean.
+    /// Returns JSON with requests by method, GET bytes, injected faults, and peak and mean concurrent GETs.
     pub(crate) fn counts(&self) -> String {
         let counts = &self.0.lock().1;
         let span = counts.first.zip(counts.last).map_or(0.0, |(first, last)| (last - first).as_secs_f64());

@@ -1,7 +1,7 @@
-//! The allocator of every target: it counts, and it ends the process when one allocation is larger than the target allows.
+//! A counting allocator that aborts when one allocation exceeds the target's limit.
 //!
-//! Why not libFuzzer's own limit: that one is a hook of the sanitizers, which the stable toolchain does not have. Ending the
-//! process is what makes libFuzzer keep the input.
+//! libFuzzer's own limit needs sanitizer hooks, which stable Rust lacks. Aborting makes
+//! libFuzzer save the input.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -17,10 +17,10 @@ static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 static ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Runs `body` with no single allocation above `limit` bytes, and all of them together never above eight times that.
+/// Runs `body`, allowing `limit` bytes per allocation and eight times that in total.
 ///
 /// # Panics
-/// When they are.
+/// If the total is exceeded. A single allocation above `limit` aborts the process.
 pub fn bounded<T>(limit: usize, body: impl FnOnce() -> T) -> T {
     LIMIT.store(limit, Relaxed);
     let before = start_peak();
@@ -37,7 +37,7 @@ pub fn live() -> usize {
     LIVE.load(Relaxed)
 }
 
-/// Starts measuring the peak anew and answers the bytes allocated now.
+/// Resets the peak and returns the bytes allocated now.
 pub fn start_peak() -> usize {
     let now = live();
     PEAK.store(now, Relaxed);
@@ -59,7 +59,7 @@ fn took(size: usize) {
     PEAK.fetch_max(now, Relaxed);
 }
 
-// The one unsafe block of this package: it only counts and passes on what the system's allocator is documented to take.
+// SAFETY: each method only updates counters and passes its arguments unchanged to the system allocator.
 unsafe impl GlobalAlloc for Bounded {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         took(layout.size());

@@ -1,6 +1,7 @@
-//! The bookie's bytes on disk, each format by itself.
+//! Fuzzes each of the bookie's disk formats separately.
 //!
-//! Held to: no panic, allocation in proportion to the bytes, and what was read is written again to the same bytes.
+//! Checks that nothing panics, allocation is proportional to the input, and decoded values re-encode
+//! to the same bytes.
 
 use crate::alloc::bounded;
 use geminga_bookie::fuzz;

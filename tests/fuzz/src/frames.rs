@@ -1,8 +1,9 @@
-//! The frame splitter and the command decoders.
+//! Fuzzes the frame splitter and the command decoders. Checks that:
 //!
-//! Held to: the differential promises of [`geminga_proto::test_support::fuzz_frames`]; what a stream is cut into does not
-//! depend on how it arrived; a command made of legal values is decoded by hand to what the generated decoder gives, never
-//! refused; allocations stay in proportion to the bytes.
+//! - the differential checks of [`geminga_proto::test_support::fuzz_frames`] pass;
+//! - frames do not depend on how the stream was split into reads;
+//! - the hand-written decoders accept valid commands and agree with the generated decoder;
+//! - allocation is proportional to the input.
 
 use crate::alloc::bounded;
 use arbitrary::Unstructured;
@@ -14,7 +15,8 @@ use geminga_proto::pulsar::{self as wire, BaseCommand};
 use geminga_proto::test_support::fuzz_frames;
 use prost::Message as _;
 
-/// Most bytes allocated at once per byte of input: an empty member of a repeated field takes two bytes on the wire.
+/// Maximum bytes allocated per input byte. An empty element of a repeated field takes only two
+/// bytes on the wire.
 const GROWTH: usize = 256;
 
 /// Runs the target.
@@ -37,7 +39,8 @@ fn cut(buffer: &mut BytesMut, limits: FrameLimits, out: &mut Vec<Frame>) -> bool
     }
 }
 
-/// The same bytes, whole and in pieces, under the limits before and after CONNECT.
+/// Checks that the input yields the same frames whole and in pieces, under a small and the
+/// default frame limit.
 fn arrival(data: &[u8]) {
     let piece = data.first().map_or(1, |byte| usize::from(*byte) % 37 + 1);
     for max_frame in [64 << 10, FrameLimits::default().max_frame] {
@@ -53,7 +56,8 @@ fn arrival(data: &[u8]) {
     }
 }
 
-/// Wherever the generated decoder takes one of the hot commands, the hand-written one may miss a required field, no more.
+/// If the generated decoder accepts a command, the hand-written one may reject it only for a
+/// missing required field.
 fn known_commands(data: &[u8]) {
     let Ok(full) = BaseCommand::decode(data) else { return };
     let fair = |refused: Option<&DecodeError>| {
@@ -71,7 +75,7 @@ fn known_commands(data: &[u8]) {
     }
 }
 
-/// Legal commands with values taken from the input: accepted, and equal.
+/// Builds valid commands from the input and checks that they decode to the same values.
 fn legal_commands(data: &[u8]) {
     let mut u = Unstructured::new(data);
     let Ok((send, flow, ack)) = legal(&mut u) else { return };

@@ -1,19 +1,19 @@
-//! Coverage-guided fuzz targets. This file is only a map.
+//! Coverage-guided fuzz targets.
 //!
-//! | target | what bytes from outside it feeds |
+//! | Target | Input |
 //! |---|---|
-//! | [`frames`] | the frame splitter and every command decoder, the hand-written ones against the generated one |
-//! | [`messages`] | message parts, metadata, batches, and the unfolding of compressed payloads |
-//! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding, metadata keys |
-//! | [`session`] | whole connections of legal and illegal commands and raw bytes against a broker in this process |
-//! | [`formats`] | the bookie's bytes on disk: journal batches, segments, footers, rows, identity |
-//! | [`store`] | a whole store that was written well and then damaged, opened and read |
-//! | [`rpc`] | packed tables and control calls between brokers and bookies, both ways |
-//! | [`objects`] | objects of tiering: blocks, footers, and whole ones that were damaged |
-//! | [`records`] | ledger, topic, cursor and namespace records in metadata and logs |
+//! | [`frames`] | the frame splitter and all command decoders |
+//! | [`messages`] | message parts, metadata, batches and compressed payloads |
+//! | [`names`] | tenants, namespaces, topics, subscriptions, bundles, percent-encoding and metadata keys |
+//! | [`session`] | connections with valid and invalid traffic to an in-process broker |
+//! | [`formats`] | the bookie's disk formats: journal batches, segments, footers, rows and identity |
+//! | [`store`] | a corrupted store, which is opened and read |
+//! | [`rpc`] | packed tables and control messages between brokers and bookies |
+//! | [`objects`] | offloaded objects and their parts |
+//! | [`records`] | ledger, topic, cursor and namespace records |
 //!
-//! - [`alloc`]: the allocator that ends the run when bytes make a decoder allocate beyond its limit
-//! - [`seed`]: the seed corpora, made from frames and golden bytes
+//! - [`alloc`]: the allocator that enforces each target's memory limit
+//! - [`seed`]: generates the seed corpora
 
 pub mod alloc;
 pub mod formats;

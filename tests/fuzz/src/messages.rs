@@ -1,8 +1,8 @@
-//! What follows the command of SEND and MESSAGE: parts, metadata, batches, compressed payloads.
+//! Fuzzes the bytes after a SEND or MESSAGE command: metadata, batches and compressed payloads. Checks that:
 //!
-//! Held to: the metadata view agrees with the generated decoder wherever that accepts, and misses a required field at worst;
-//! a batch that was written is read back; showing an entry (which unfolds its payload) allocates no more than the claim allows
-//! and never more in proportion than the best compression there is could need.
+//! - the metadata view agrees with the generated decoder, except that it may reject a missing required field;
+//! - batches round-trip;
+//! - decompression allocates no more than the size limit and the codec's best ratio allow.
 
 use crate::alloc::bounded;
 use arbitrary::Unstructured;
@@ -17,7 +17,7 @@ use geminga_proto::pulsar::{BrokerEntryMetadata, MessageMetadata, SingleMessageM
 use geminga_proto::test_support::assert_view;
 use prost::Message as _;
 
-/// Largest payload that may come out of an entry, and the doubling of a vector that grows towards it.
+/// Allocation limit for decompression: the largest payload, doubled because a vector grows by doubling.
 const UNFOLDED: usize = 129 << 20;
 
 /// Runs the target. The first byte chooses what the rest is.
@@ -57,7 +57,7 @@ fn broker_entry(bytes: &[u8]) {
     }
 }
 
-/// Any bytes as a batch, then members taken from the bytes, written and read back.
+/// Parses the input as a batch, then builds a valid batch from it and checks the round trip.
 fn batch(bytes: &[u8]) {
     let (count, body) =
         bytes.split_first_chunk::<4>().map_or((1, bytes), |(n, rest)| (i32::from_le_bytes(*n), rest));
@@ -92,7 +92,7 @@ fn batch(bytes: &[u8]) {
     }
 }
 
-/// Parts that were found lie where they say, and what is written from them is found again.
+/// Checks that parsed parts match the input and survive re-encoding.
 fn whole(bytes: &[u8]) {
     let Ok(parts) = parse_payload(Bytes::copy_from_slice(bytes)) else { return };
     let sound = parts.verify_checksum().is_ok();
@@ -113,7 +113,7 @@ fn whole(bytes: &[u8]) {
     assert!(sound || parts.checksum().is_some(), "without a checksum nothing can mismatch");
 }
 
-/// A sound entry whose payload claims a compression and a size, both from the input.
+/// Builds a valid entry whose compression type and uncompressed size come from the input.
 fn compressed(bytes: &[u8]) {
     let Some((&[kind, size @ ..], payload)) = bytes.split_first_chunk::<5>() else { return };
     let metadata = MessageMetadata {
@@ -123,7 +123,7 @@ fn compressed(bytes: &[u8]) {
     };
     let mut out = BytesMut::new();
     encode_payload(&metadata, payload, &mut out);
-    // LZ4 gives 255 bytes for one at best, deflate 1032, zstd and snappy are checked against the claim while they unfold.
+    // The best ratio is 255 for LZ4, less for Snappy, and 1032 for deflate. Others get the absolute limit.
     let fair = match kind % 6 {
         1 | 4 => (64 << 10) + payload.len() * 300,
         2 => (128 << 10) + payload.len() * 2200,

@@ -1,7 +1,7 @@
-//! Names from the wire, from REST paths and from metadata keys.
+//! Fuzzes names from the wire, REST paths and metadata keys.
 //!
-//! Held to: a name that exists prints as a text that gives the same name; partitions lead back to their topic; percent-encoding
-//! is undone exactly; a key gives the name it was made of, and keys of different names differ.
+//! Checks that names, percent-encoding and keys round-trip, that a partition maps back to its topic, and that
+//! different names have different keys.
 
 use crate::alloc::bounded;
 use geminga_broker::http::fuzz::path_names;
@@ -69,7 +69,7 @@ fn topic_name(topic: &TopicName) {
     assert_eq!(percent_decode(&topic.local_encoded()).as_deref(), Some(topic.local()));
     let base = topic.base();
     match topic.partition_index() {
-        // The base of `x-partition-1-partition-2` is itself a name like a partition's.
+        // The base of `x-partition-1-partition-2` itself looks like a partition.
         Some(index) if base.partition_index().is_none() => assert_eq!(&base.partition(index), topic),
         Some(_) => assert!(topic.as_str().starts_with(base.as_str())),
         None => assert_eq!(&base, topic),
@@ -86,7 +86,7 @@ fn topic_name(topic: &TopicName) {
     assert!(bundle.contains(topic));
 }
 
-/// Any text as a key, bare and behind the root of the keys.
+/// Parses arbitrary text as a key, with and without the root prefix.
 fn foreign_key(text: &str) {
     let keys = Keys::new("c");
     for key in [text.to_owned(), format!("{}{text}", keys.root())] {

@@ -1,7 +1,7 @@
-//! Objects of tiering, of one ledger and of several: each part by itself, and whole objects that were written well and then damaged.
+//! Fuzzes offloaded objects with one or several ledgers: each part separately, and whole corrupted objects.
 //!
-//! Held to: no panic, allocation in proportion to the bytes; a part that was read is written again to the same bytes, or to ones
-//! that say the same; damage that no checksum hides never changes what an entry says.
+//! Checks that nothing panics, allocation is proportional to the input, and decoded parts round-trip.
+//! Corruption must never change an entry's content unless the checksums were forged.
 
 use crate::alloc::bounded;
 use arbitrary::{Arbitrary as _, Unstructured};
@@ -15,13 +15,13 @@ use geminga_offload::format::footer::{Footer, Trailer};
 use geminga_offload::format::{ENTRY_HEADER_LEN, TRAILER_LEN, check_header, header};
 use geminga_offload::writer::{Closed, ObjectWriter, Shape, Sourced};
 
-/// What is done with the bytes; the first byte of the input chooses.
+/// Number of modes. The first input byte selects one.
 pub const KINDS: u8 = 6;
-/// What zstd takes for itself.
+/// Base allocation limit, which covers zstd's own buffers.
 const ALLOCATION_MAX: usize = 2 << 20;
-/// Bytes before the attributes of a footer.
+/// Size of a footer's fixed part, before the attributes.
 const FOOTER_FIXED: usize = 64;
-/// Bytes of a row of a directory that mean something.
+/// Size of a directory row without its reserved bytes.
 const ROW: usize = 36;
 
 /// Runs the target.
@@ -37,7 +37,7 @@ pub fn run(data: &[u8]) {
     });
 }
 
-/// Bytes as they are.
+/// Passes the unmodified input to each decoder.
 fn raw(bytes: &[u8]) {
     assert!(check_header(bytes).is_err() || bytes.starts_with(&header()));
     drop(block::open(Bytes::copy_from_slice(bytes)));
@@ -45,7 +45,7 @@ fn raw(bytes: &[u8]) {
     drop(open_together(bytes));
 }
 
-/// A block whose checksum holds: compression, first id, count, length before compression, body.
+/// Builds a block with a valid checksum. Input: compression, first id, count, uncompressed length, body.
 fn forged_block(bytes: &[u8]) {
     let Some((head, body)) = bytes.split_first_chunk::<16>() else { return };
     let mut out = vec![0; BLOCK_HEADER_LEN];
@@ -75,7 +75,7 @@ fn forged_block(bytes: &[u8]) {
     }
 }
 
-/// A footer whose checksum, place and lengths hold: ledger, rows, attributes, then the rows.
+/// Builds a footer with a valid checksum, offset and lengths. Input: fixed part, attributes, rows.
 fn forged_footer(bytes: &[u8]) {
     let Some((head, body)) = bytes.split_first_chunk::<FOOTER_FIXED>() else { return };
     let mut out = head.to_vec();
@@ -106,8 +106,8 @@ fn forged_footer(bytes: &[u8]) {
     assert_eq!(Footer::open(&again[..again.len() - TRAILER_LEN], &told).as_ref(), Ok(&footer));
 }
 
-/// A directory and its trailer whose checksums hold: what is made to fit (1 where each ledger begins, 2 what the trailer says of
-/// it), where it begins, first ledger and count by the trailer, then the rows.
+/// Builds a directory and trailer with valid checksums. Input: flags, the trailer's offset, first ledger and
+/// count, then the rows. Flag 1 makes the row offsets consistent, and flag 2 keeps the correct trailer.
 fn forged_directory(bytes: &[u8]) {
     let Some((head, body)) = bytes.split_first_chunk::<21>() else { return };
     let word = |at: &[u8], nth: usize| u64::from_le_bytes(at[nth..nth + 8].try_into().expect("eight bytes"));
@@ -130,7 +130,7 @@ fn forged_directory(bytes: &[u8]) {
             at = at.wrapping_add(row.shape.size);
         }
     }
-    // Sealing adds up the last row, which reading is to refuse where that cannot be.
+    // `seal` adds the last row's offset and size, so skip inputs where that overflows.
     let Some(last) = rows.last() else { return };
     if last.offset.checked_add(last.shape.size).is_none() {
         return;
@@ -161,7 +161,7 @@ fn forged_directory(bytes: &[u8]) {
     );
 }
 
-/// Reads an object of several ledgers, as far as it can be read.
+/// Returns the readable entries of an object with several ledgers.
 fn open_together(object: &[u8]) -> Option<Vec<(LedgerId, Vec<Entry>)>> {
     let end = End::open(object).ok()??;
     if end.object_length() != object.len() as u64 {
@@ -179,7 +179,7 @@ fn open_together(object: &[u8]) -> Option<Vec<(LedgerId, Vec<Entry>)>> {
     Some(directory.rows.iter().filter_map(part).collect())
 }
 
-/// Reads an object whole, as far as it can be read.
+/// Returns the readable entries of an object with one ledger.
 fn open(object: &[u8]) -> Option<Vec<Entry>> {
     check_header(object).ok()?;
     let trailer = Trailer::open(object).ok()?;
@@ -194,7 +194,7 @@ fn open(object: &[u8]) -> Option<Vec<Entry>> {
     Some(entries)
 }
 
-/// An object of the entries that the input tells, damaged where it says.
+/// Writes an object from the input, corrupts it, and checks the entries that remain readable.
 fn damaged(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     let compression = if input.arbitrary()? { Compression::Zstd } else { Compression::None };
     let block_bytes = usize::from(u8::arbitrary(input)?) * 4;
@@ -219,7 +219,7 @@ fn damaged(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     Ok(())
 }
 
-/// The same of several ledgers.
+/// Like `damaged`, for an object with several ledgers.
 fn damaged_together(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     let (mut written, mut object, mut rows) = (Vec::new(), Vec::new(), Vec::new());
     let mut ledger = LedgerId(0);
@@ -249,7 +249,7 @@ fn damaged_together(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     Ok(())
 }
 
-/// Changes, cuts off and puts in bytes, as the input says.
+/// Changes bytes, inserts bytes or truncates, as the input directs.
 fn damage(input: &mut Unstructured<'_>, object: &mut Vec<u8>) -> arbitrary::Result<()> {
     for _ in 0..input.int_in_range(0..=3_u8)? {
         let at = input.choose_index(object.len())?;

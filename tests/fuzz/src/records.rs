@@ -1,6 +1,6 @@
-//! Records in metadata and in logs.
+//! Fuzzes the records in metadata and cursor logs.
 //!
-//! Held to: no panic, allocation in proportion to the bytes, and what was read can be written and read again to the same value.
+//! Checks that nothing panics, allocation is proportional to the input, and decoded records round-trip.
 
 use crate::alloc::bounded;
 use geminga_bookie_client::entry::{HEADER_LEN, Header};
@@ -15,8 +15,8 @@ use std::fmt::Debug;
 /// Kinds of record; the first byte of the input chooses one.
 pub const KINDS: u8 = 12;
 
-/// What a set of entries may take: a run of 2^32 ids, ten bytes in a record, takes a container per 65 536 of them in memory. The
-/// record cannot say less and a cursor can have them, so there is no limit to set; a short input keeps the sum small.
+/// Allocation limit for cursor logs. A run of 2^32 ids takes ten bytes in a record, but one container per 65
+/// 536 ids in memory. Such runs are valid and cannot be rejected, so the input is truncated instead.
 const HOLES: usize = 64 << 20;
 const HOLES_INPUT: usize = 512;
 
@@ -77,7 +77,7 @@ fn topic_record(bytes: &[u8]) {
 
 fn cursor_log(bytes: &[u8]) {
     let Ok(records) = cursor::decode(bytes) else { return };
-    // What is near the limit of an entry is cut into several records, which are not those that were read.
+    // The packer splits very large records, so they would not compare equal after a round trip.
     let holes = |record: &Record| match record {
         Record::Create(cursor) | Record::State(cursor) => cursor.image.acked.holes.len(),
         Record::Reset(_, acked) => acked.holes.len(),

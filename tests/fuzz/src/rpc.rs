@@ -1,7 +1,7 @@
-//! What broker and bookie say to each other: packed tables both ways, and the words of control calls.
+//! Fuzzes the messages between brokers and bookies: packed tables and control messages.
 //!
-//! Held to: no panic, allocation in proportion to the bytes; a table that is read whole is written again to the same bytes; a word that
-//! is understood means the same on its way back. With the checksums made to hold, since behind them nothing else would be reached.
+//! Checks that nothing panics, allocation is proportional to the input, and decoded messages round-trip. Some
+//! modes fix the checksums, so that the fuzzer reaches the code behind them.
 
 use crate::alloc::bounded;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ fn adds(packed: Packed) {
     let Ok((incarnation, adds)) = unpack_adds(packed.clone()) else { return };
     let sound: Option<Vec<_>> = adds.into_iter().map(Result::ok).collect();
     let Some(sound) = sound else { return };
-    // Attributes may have been written with fields in another order, so what is compared is what they say.
+    // The attributes' fields may be in another order, so compare decoded values, not bytes.
     let again = unpack_adds(pack_adds(incarnation, &sound)).expect("what was packed is a table");
     assert_eq!(again, (incarnation, sound.into_iter().map(Ok).collect()));
 }
@@ -52,7 +52,8 @@ fn entries(packed: Packed) {
     assert_eq!(pack_entries(ledger, &entries).into_blob(), packed.into_blob());
 }
 
-/// Two bytes of length, that much of a table, and data: head and checksums are put right.
+/// Builds a table with a valid header and checksums. Input: the table's length (two bytes),
+/// the table, the data.
 fn mended(bytes: &[u8], magic: [u8; 4], then: fn(Packed)) {
     let Some((len, rest)) = bytes.split_first_chunk::<2>() else { return };
     let (table, data) = rest.split_at(usize::from(u16::from_le_bytes(*len)).min(rest.len()));
@@ -70,7 +71,7 @@ fn mended(bytes: &[u8], magic: [u8; 4], then: fn(Packed)) {
     then(Packed { table: table.into(), data: vec![Bytes::copy_from_slice(data)] });
 }
 
-/// Checksums of the attributes, add by add, as far as the rows make sense.
+/// Fixes the attribute checksum of each add, up to the first invalid row.
 fn mend_attributes(rows: &mut [u8], mut data: &[u8]) {
     let half = |row: &[u8], at: usize| u32::from_le_bytes([row[at], row[at + 1], row[at + 2], row[at + 3]]);
     let mut entries_left = 0;
@@ -96,7 +97,7 @@ fn refusal(bytes: &[u8]) {
     assert_eq!(convert::control_error(&convert::control_refusal(&control)), control);
 }
 
-/// A word of a newer version comes back as one that is not known.
+/// An error code from a newer version round-trips as an unknown outcome.
 fn settled(text: &str) -> String {
     text.replace("unrecognized error code from the bookie", "the bookie reported an unknown outcome")
 }

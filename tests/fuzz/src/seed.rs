@@ -1,7 +1,6 @@
-//! The seed corpora, made from frames as clients write them and from the golden bytes of the formats. Small on purpose: they
-//! show the fuzzer what is legal, and it finds the rest.
+//! Generates the seed corpora from valid client frames and the formats' golden files.
 //!
-//! What a seed is called is what it holds; running this again writes the same files.
+//! The seeds are deliberately small: they only show the fuzzer valid input. The output is deterministic.
 
 use bytes::{Bytes, BytesMut};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
@@ -35,7 +34,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A whole object of tiering, hex.
+/// A complete offloaded object, in hex.
 const OBJECT: &str = include_str!("../../../broker/offload/src/format/golden.txt");
 /// One format per line, `name: hex`.
 const GOLDEN: &str = include_str!("../../../bookie/src/format/golden.txt");
@@ -126,7 +125,7 @@ fn frames() -> Seeds {
         ("send".to_owned(), sent.to_vec()),
         ("too-large".to_owned(), vec![0xff; 8]),
     ];
-    // A connection's worth, and each command without its frame.
+    // Add all frames concatenated, and each command without its frame header.
     let all = seeds.iter().flat_map(|(_, bytes)| bytes.clone()).collect();
     let bare: Seeds = seeds
         .iter()
@@ -225,7 +224,8 @@ fn records() -> Seeds {
     let closed = ledger.closed().expect("it is closed");
     let first_index = MessageIndex(3);
     let header = Header { kind: Kind::Messages, messages: 2, first_index, timestamp_ms: 4, bytes_before: 5 };
-    // Create(1: topic 1, "s", ...) with holes as ranges and a part of a batch; see the table of the format.
+    // A `Create` record (cursor 1, topic 1, name "s") with acknowledged ranges and a partly
+    // acknowledged batch.
     let create = [1, 1, 1, b's', 7, 1, 1, 1, b'k', 1, b'v', 0, 3, 4, 1, 3, 0, 4, 6, 2, 3, 1, 1, 3, 9, 4, 1];
     let create = [&create[..], &[5, 0, 0, 0, 0, 0, 0, 0]].concat();
     let log = [&[1, 1, create.len() as u8][..], &create, &[4, 1, 1, 7, 0, 9, 1, 0]].concat();
@@ -250,7 +250,7 @@ fn records() -> Seeds {
     ]
 }
 
-/// A topic record with one segment and an open ledger, field by field.
+/// Encodes by hand a topic record with one segment and an open ledger.
 fn topic(closed: &[u8]) -> Vec<u8> {
     let mut segment = vec![0x0a, closed.len() as u8];
     segment.extend(closed);
@@ -277,7 +277,7 @@ fn formats() -> Seeds {
             _ => 4,
         };
         seeds.push((name.replace(' ', "-"), kind(number, &bytes)));
-        // And without the head that the target makes itself.
+        // Also add the body alone, because the target builds the header itself.
         match name {
             "journal batch" => {
                 seeds.push(("records".into(), kind(0, &[&[8, 0, 0, 0], &bytes[40..]].concat())))
@@ -338,7 +338,7 @@ fn rpc() -> Seeds {
     ]
 }
 
-/// Scripts are read as choices: any bytes are one. The same ones each time.
+/// Seeds from the golden object, plus fixed pseudo-random bytes for the modes that read the input as choices.
 fn objects() -> Seeds {
     let digits = OBJECT.trim().as_bytes().chunks_exact(2);
     let digit =
@@ -351,7 +351,7 @@ fn objects() -> Seeds {
     let mut seeds = noise(12, 200);
     for (nth, row) in index.rows.iter().enumerate() {
         let block = &object[row.offset as usize..row.range().end as usize];
-        // Not compressed, first id, count, lengths that the target reckons, body.
+        // No compression, first id, count, zeros for the lengths that the target computes, and the body.
         let head = [&[0], &block[8..16], &block[16..18], &[0; 5]].concat();
         seeds.push((format!("block-{nth}"), kind(1, &[&head, &block[BLOCK_HEADER_LEN..]].concat())));
     }
@@ -367,7 +367,7 @@ fn objects() -> Seeds {
         },
     };
     let directory = Directory { rows: vec![part(1), part(2)] }.seal();
-    // Without what the target makes itself: magic and counts before the rows, their reserved bytes, the trailer.
+    // Omit the parts that the target builds: the header, the rows' reserved bytes and the trailer.
     let rows: Vec<u8> = directory[16..96].chunks(40).flat_map(|row| &row[..36]).copied().collect();
     seeds.push(("directory".to_owned(), kind(4, &[&[3; 21], &rows[..]].concat())));
     seeds.push(("together".to_owned(), kind(0, &[&object, &object, &directory[..]].concat())));

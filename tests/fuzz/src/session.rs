@@ -1,12 +1,13 @@
-//! Whole connections against a broker in this process: its real service code over loopback, its ledgers and metadata in memory.
+//! Fuzzes connections to an in-process broker over loopback, with ledgers and metadata in memory.
 //!
-//! An input is a list of steps: legal commands with small numbers, commands with any numbers, damaged and raw frames, sends,
-//! acknowledgements of what was delivered, silence, new connections. Every input has a broker of its own, so that it can be
-//! run again.
+//! An input is a script of valid commands, arbitrary commands, corrupt and raw frames, sends,
+//! acknowledgements and reconnects. Each input gets a new broker, so that it can be replayed. Checks that:
 //!
-//! Held to: no panic anywhere; before CONNECT a stranger makes the broker allocate no more than two of its frames; what the broker sends are
-//! frames of the protocol; a request on a connection that stays open is answered; what is delivered was sent, byte for byte;
-//! afterwards another connection publishes and consumes; the broker unloads and its tasks end.
+//! - nothing panics, and the broker sends only valid frames;
+//! - before CONNECT, a peer can make the broker allocate only a bounded amount;
+//! - every request on a connection that stays open is answered;
+//! - every delivered message was sent, byte for byte;
+//! - afterwards another client can publish and consume, and the broker shuts down cleanly.
 
 mod broker;
 mod client;
@@ -23,7 +24,8 @@ fn runtime() -> &'static Runtime {
     RUNTIME.get_or_init(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("the system grants a runtime");
-        // Rust's own `main` ignores SIGPIPE, libFuzzer's does not: a handler, once made, stays.
+        // Unlike Rust's `main`, libFuzzer's does not ignore SIGPIPE. Tokio's handler stays
+        // installed after the drop.
         let inside = runtime.enter();
         drop(tokio::signal::unix::signal(SignalKind::pipe()).expect("the system takes a handler"));
         drop(inside);

@@ -1,8 +1,8 @@
-//! A whole store: written well, damaged as the input says, opened, read, written to, and opened again.
+//! Fuzzes a whole store: corrupts a valid store, then opens, reads, writes and reopens it.
 //!
-//! Held to: no panic, no large allocation; damage that no checksum hides never changes what an entry says: each read gives the
-//! bytes that were stored or `Unknown`, never other bytes, never a proof that a stored entry is not there. Damage to the
-//! manifest, and damage whose checksums were made to hold, excuses what is said, not a panic.
+//! Checks that nothing panics or allocates too much, and that each read returns the stored bytes or
+//! `Unknown`. Wrong answers are allowed only after damage that the store may be unable to detect: manifest
+//! corruption, forged checksums, and a truncated, removed or repeatedly damaged journal.
 
 use crate::alloc::bounded;
 use arbitrary::Unstructured;
@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 
 const LEDGERS: u64 = 3;
 const ENTRIES: u64 = 12;
-/// The manifest's page cache, read at once, is the largest thing an opening allocates.
+/// Allocation limit. The largest allocation at open is the manifest's page cache.
 const ALLOCATION_MAX: usize = 8 << 20;
 
 fn config() -> Config {
@@ -101,7 +101,7 @@ fn base() -> &'static SimDisk {
     })
 }
 
-/// How far damage excuses what is said afterwards.
+/// The answers that the damage so far permits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Excuse {
     Unknown,
@@ -124,7 +124,7 @@ pub fn run(data: &[u8]) {
     bounded(ALLOCATION_MAX, || {
         let Some(mut steps) = open(&disk) else { return };
         check(&steps, excuse);
-        // It goes on working, or says that it does not.
+        // Writes may fail, but must not cause wrong answers.
         add(&mut steps, 7, 0);
         steps.prepare();
         let _either = steps.flush();
@@ -136,11 +136,11 @@ pub fn run(data: &[u8]) {
     });
 }
 
-/// What was done so far.
+/// The damage applied so far.
 struct Damage {
     excuse: Excuse,
-    /// A journal file was damaged. Twice may hit a batch and the marker behind it that vouches for it, which nothing can tell
-    /// from a torn tail.
+    /// A journal file was damaged. A second change may hit both a batch and the marker that confirms it,
+    /// which looks exactly like a torn tail.
     journal: bool,
 }
 
@@ -175,7 +175,7 @@ fn change(
     Ok(())
 }
 
-/// Changes bytes within a batch, block, footer or identity, and makes its checksum hold.
+/// Changes bytes in a batch, block, footer or identity, and fixes its checksum.
 fn sealed(u: &mut Unstructured<'_>, disk: &SimDisk, path: &Path) -> arbitrary::Result<()> {
     let mut bytes = disk.bytes(path).expect("the disk lists it");
     if bytes.len() < 200 {
@@ -195,14 +195,14 @@ fn sealed(u: &mut Unstructured<'_>, disk: &SimDisk, path: &Path) -> arbitrary::R
     if footer {
         fuzz::reseal_footer(&mut bytes);
     }
-    // A block ends where the next begins; the last one where the footer does, which its own length says.
+    // Fix the checksum of the batch, block or identity that begins at `start`.
     fuzz::reseal(&mut bytes[start..], store, segment, start as u64);
     let file = disk.open(path, OpenMode::ReadWrite).expect("the disk lists it");
     file.write_all_at(&bytes, 0).expect("the disk is sound");
     Ok(())
 }
 
-/// Where sealed things begin.
+/// Returns the offsets at which checksummed structures begin.
 fn starts(bytes: &[u8]) -> Vec<usize> {
     let mut starts = vec![0];
     starts.extend(

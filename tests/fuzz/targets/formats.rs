@@ -1,4 +1,4 @@
-//! Fuzz target `formats`; what it holds to is in `src/formats.rs`.
+//! Entry point of the `formats` fuzz target. See `src/formats.rs` for its checks.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| geminga_fuzz::formats::run(data));

@@ -1,4 +1,4 @@
-//! Fuzz target `messages`; what it holds to is in `src/messages.rs`.
+//! Entry point of the `messages` fuzz target. See `src/messages.rs` for its checks.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| geminga_fuzz::messages::run(data));

@@ -1,4 +1,4 @@
-//! Fuzz target `objects`; what it holds to is in `src/objects.rs`.
+//! Entry point of the `objects` fuzz target. See `src/objects.rs` for its checks.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| geminga_fuzz::objects::run(data));

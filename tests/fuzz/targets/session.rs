@@ -1,4 +1,4 @@
-//! Fuzz target `session`; what it holds to is in `src/session.rs`.
+//! Entry point of the `session` fuzz target. See `src/session.rs` for its checks.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| geminga_fuzz::session::run(data));

@@ -1,4 +1,4 @@
-//! Fuzz target `store`; what it holds to is in `src/store.rs`.
+//! Entry point of the `store` fuzz target. See `src/store.rs` for its checks.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| geminga_fuzz::store::run(data));

@@ -1,11 +1,12 @@
-//! An owner's commits against those of others, one by one.
+//! Tests of an owner's first commit racing with other writers of the topic record.
 
 use super::*;
 use crate::plan::Plan;
 use crate::world::Sim;
 use geminga_common::rng::Rng;
 
-/// What becomes of the first commit of an owner at epoch 2, when the record it read, of epoch 1, is written over by `other` before it.
+/// An owner at epoch 2 reads a record of epoch 1, which `other` then overwrites. Returns the epoch that the
+/// owner commits, or `None` if it gives up.
 fn first_commit_over(other: Topic) -> Option<u64> {
     let plan = Plan { windows: Vec::new(), ..Plan::new(&mut Rng::seeded(1)) };
     let sim = Sim::new(1, plan.clone(), false);
@@ -35,13 +36,13 @@ fn first_commit_over(other: Topic) -> Option<u64> {
     outcome
 }
 
-/// The record still bears the last owner's epoch: a repair's commit keeps it, and is none of an owner's (seed 1002305).
+/// A repair's commit keeps the previous owner's epoch and must not be mistaken for a takeover (seed 1002305).
 #[test]
-fn a_first_commit_that_crosses_a_repair_is_made_over_it() {
+fn first_commit_is_retried_after_a_concurrent_repair() {
     assert_eq!(first_commit_over(Topic { epoch: 1, op_id: 12, ..Topic::default() }), Some(2));
 }
 
 #[test]
-fn a_first_commit_that_crosses_a_later_owners_is_not_made() {
+fn first_commit_is_abandoned_after_a_takeover() {
     assert_eq!(first_commit_over(Topic { epoch: 3, op_id: 12, ..Topic::default() }), None);
 }

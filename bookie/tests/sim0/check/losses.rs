@@ -1,4 +1,6 @@
-//! What is lost, what that leaves, and what is let go of.
+//! Tracks lost and released stores, and the copies that remain.
+//!
+//! An entry is *required* if it was acknowledged or belongs to a closed ledger, and is not deleted.
 
 use super::{Checker, covered, fragment_of};
 use geminga_bookie_client::rpc::BookieRef;
@@ -17,7 +19,7 @@ impl Checker {
         self.lost.insert(me.clone());
     }
 
-    /// An open ledger's writer is told that a member of its ensemble is lost; `amid`: while a change of it is being committed.
+    /// Records that a writer learned of a member's data loss. `amid` means during an ensemble change.
     pub(crate) fn told_lost(&mut self, ledger: LedgerId, member: &BookieRef, amid: bool) {
         if self.ledgers.entry(ledger).or_default().told_lost.insert(member.clone()) {
             self.seen.losses_told += 1;
@@ -29,12 +31,13 @@ impl Checker {
         self.lost.insert(me.clone());
     }
 
-    /// A store that was let go of is another one now.
+    /// Records that a released store restarted under a new incarnation.
     pub(crate) fn promoted(&mut self, old: &BookieRef, new: &BookieRef) {
         self.heirs.insert(new.clone(), old.clone());
     }
 
-    /// What a store that was let go of held, it may only say not to have where the record does not count on it.
+    /// Checks a "not found" from a promoted store. It is a violation if an earlier incarnation held the entry
+    /// and the ledger's record expects it on the new one.
     pub(super) fn heir_lacks(&mut self, me: &BookieRef, ledger: LedgerId, id: EntryId) {
         let mut heir = me;
         while let Some(old) = self.heirs.get(heir) {
@@ -55,7 +58,7 @@ impl Checker {
         }
     }
 
-    /// Who is to hold each entry that counts: of closed ledgers all, of others what is acknowledged.
+    /// Returns each required entry with the members of its write set.
     fn counting(&self) -> impl Iterator<Item = (LedgerId, EntryId, Vec<&BookieRef>)> {
         self.ledgers.iter().filter(|(_, l)| !l.tombstoned).flat_map(|(id, l)| {
             let last = l.closed.as_ref().map_or(l.acked, |c| c.last);
@@ -69,7 +72,7 @@ impl Checker {
         })
     }
 
-    /// Metadata lets go of a store: what it was to hold must be held by others.
+    /// Checks, when a store is released, that other stores hold all of its required entries.
     pub(super) fn let_go(&mut self, store: &BookieRef) {
         self.seen.let_go += 1;
         let alone = |(id, entry, members): &(LedgerId, EntryId, Vec<&BookieRef>)| {
@@ -83,16 +86,16 @@ impl Checker {
         }
     }
 
-    /// Whether all that counts on `victim` is on sound stores besides, or readable on `hurt`; and the end of
-    /// what is open stays decidable.
+    /// Whether `victim` can be lost safely: each of its required entries is on another healthy store or
+    /// readable on `hurt`, and open ledgers stay recoverable.
     pub(crate) fn bears_the_loss_of(
         &self,
         victim: &BookieRef,
         hurt: &BookieRef,
         readable: impl Fn(LedgerId, EntryId) -> bool,
     ) -> bool {
-        // An end must stay decidable: fewer than Qa slots without a sound store. Whoever still lists the victim may yet put it into the
-        // last fragment (seeds 16358, 37797).
+        // Recovery needs fewer than Qa slots without a healthy store. A broker that still lists the victim
+        // may yet add it to the last fragment (seeds 16358, 37797).
         let undecidable = |l: &super::Ledger| {
             let last = l.fragments().len().saturating_sub(1);
             let unsound = |at: usize, slot: &Option<BookieRef>| match slot {
@@ -120,7 +123,7 @@ impl Checker {
             })
     }
 
-    /// Whether something that counts is on no other sound store than this one.
+    /// Whether some required entry of `store` is on no other healthy store.
     pub(crate) fn is_alone_on(&self, store: &BookieRef) -> bool {
         let others =
             |m: &&BookieRef, id, entry| **m != *store && !self.lost.contains(*m) && self.holds(m, id, entry);
@@ -133,17 +136,17 @@ impl Checker {
         self.durable.get(&(me.clone(), ledger)).is_some_and(|ids| ids.contains(&id))
     }
 
-    /// Whether everything that counts is on all of its write quorum, on sound stores.
+    /// Whether every required entry has Qw copies on healthy stores.
     pub(crate) fn fully_replicated(&self) -> bool {
         self.missing().is_none()
     }
 
-    /// Something that is not on all of its write quorum.
+    /// Describes one under-replicated entry or ledger, if there is any.
     pub(crate) fn missing(&self) -> Option<String> {
         for (id, l) in self.ledgers.iter().filter(|(_, l)| !l.tombstoned) {
             let last = l.closed.as_ref().map_or(l.acked, |c| c.last);
             let Some(quorum) = l.record.as_ref().map(|r| r.quorum) else { continue };
-            // Who lost Qa of an open ledger's bookies can never decide its end, whatever was acknowledged.
+            // An open ledger that loses Qa bookies can never be recovered, even if nothing was acknowledged.
             let tail = l.fragments().last().filter(|_| l.closed.is_none());
             if let Some(gone) = tail.and_then(|f| f.ensemble.iter().flatten().find(|m| self.lost.contains(m)))
             {
@@ -155,7 +158,7 @@ impl Checker {
                 };
                 for slot in quorum.write_order(entry) {
                     let member = fragment.ensemble[slot as usize].as_ref();
-                    // A hung bookie is not asked; what it lacks cannot be repaired.
+                    // Ignore the hung bookie, because its missing entries cannot be repaired.
                     let hung = member.is_some() && member == self.hung.as_ref();
                     let good = |m: &BookieRef| !self.lost.contains(m) && self.holds(m, *id, entry);
                     if !hung && !member.is_some_and(good) {

@@ -1,4 +1,4 @@
-//! Every commit: the chain of ledgers, ends that stay, copies that are told honestly.
+//! Checks of every metadata commit: the topic's ledger list, immutable ends, and complete repair ranges.
 
 use super::{Checker, Ledger, covered, fragment_of};
 use crate::meta::{TOPIC, Topic};
@@ -58,7 +58,7 @@ impl Checker {
                 && let Some(id) = keys.ledger_of_key(key)
             {
                 let ledger = self.ledgers.entry(id).or_default();
-                // An empty ledger goes with its tombstone.
+                // An empty ledger's record is deleted together with writing its tombstone.
                 if ledger.closed.is_none() && ledger.tombstoned {
                     self.close_empty(id);
                 } else if ledger.closed.is_none() {
@@ -160,7 +160,7 @@ impl Checker {
         }
     }
 
-    /// I10: what was published stays, but for the last fragment, which may be replaced whole or extended, and member swaps.
+    /// I10: fragments are never removed, and only the last one may change its first entry id.
     fn fragments_kept(&mut self, id: LedgerId, before: &[Fragment], after: &[Fragment]) {
         let kept = before.len() - 1;
         let firsts = |f: &[Fragment]| f.iter().take(kept).map(|f| f.first).collect::<Vec<_>>();
@@ -169,7 +169,7 @@ impl Checker {
         }
     }
 
-    /// A ledger is closed, or is written again as closed: by repair.
+    /// Checks a ledger that was closed, or whose closed record was rewritten by repair.
     fn closed(&mut self, closed: ClosedLedger) {
         let id = closed.id;
         let ledger = self.ledgers.entry(id).or_default();
@@ -199,10 +199,11 @@ impl Checker {
         self.honest(&closed);
     }
 
-    /// I15: every id is on all of its write quorum, or said to be due for repair, or its bookie was lost. Repair finds by itself who
-    /// is lost; but of what a ledger's own writer was told, its close has to speak.
+    /// I15: each slot of each entry's write set has the entry, is covered by a repair range, or
+    /// is a lost store. Repair finds lost stores itself, but a writer that learned of a loss must
+    /// record it at its close.
     fn honest(&mut self, closed: &ClosedLedger) {
-        // A recovery closes at a higher term, and does not know what was told to the writer.
+        // A recovery closes at a higher term and does not know what the writer had learned.
         let by_writer = closed.term == Term(1);
         let told = self.ledgers.get(&closed.id).filter(|_| by_writer).map(|l| l.told_lost.clone());
         let told = told.unwrap_or_default();

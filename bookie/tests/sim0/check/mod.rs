@@ -1,12 +1,13 @@
-//! The omniscient observer: it sees every send, every durable answer and every commit, and knows what was promised.
+//! The invariant checker. It sees every send, every durable response and every metadata commit.
 //!
-//! Numbers are those of the storage design. The first violation is kept; nothing is checked after it.
+//! I1 to I20 are defined in `docs/ledger-protocol.md`, and the S numbers in `docs/simulation.md`. Only the
+//! first violation is kept.
 //!
-//! | file | what it watches |
+//! | Module | Checks |
 //! |---|---|
-//! | `stores` | what bookies answer, across restarts and promotions |
+//! | `stores` | bookie responses, across restarts and promotions |
 //! | `metadata` | every commit |
-//! | `losses` | what is lost, what that leaves, and what is let go of |
+//! | `losses` | lost and released stores, and the remaining copies |
 
 mod losses;
 mod metadata;
@@ -32,7 +33,7 @@ pub(crate) struct Ledger {
     pub(crate) closed: Option<ClosedLedger>,
     pub(crate) acked: Option<EntryId>,
     contents: BTreeMap<EntryId, Content>,
-    /// Members of which its writer was told, while they were members, that their stores are lost.
+    /// Stores whose loss the writer learned of while they were in its ensemble.
     told_lost: BTreeSet<BookieRef>,
     pub(crate) tombstoned: bool,
 }
@@ -46,13 +47,14 @@ impl Ledger {
         }
     }
 
-    /// Whether a bookie may have dropped this id: it lies beyond the close, or the ledger is to be deleted.
+    /// Whether a bookie may have dropped this entry, because it is past the end or the
+    /// ledger has a tombstone.
     fn may_be_gone(&self, id: EntryId) -> bool {
         self.tombstoned || self.closed.as_ref().is_some_and(|c| Some(id) > c.last)
     }
 }
 
-/// What rare paths the runs came across.
+/// Coverage counters for rare code paths.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Seen {
     pub(crate) acked: u64,
@@ -126,15 +128,15 @@ pub(crate) struct Checker {
     durable: BTreeMap<(BookieRef, LedgerId), BTreeSet<EntryId>>,
     fences: BTreeMap<(BookieRef, LedgerId), (Term, u64)>,
     lost: BTreeSet<BookieRef>,
-    /// What a store was before it was let go of.
+    /// Maps each promoted store to its previous incarnation.
     heirs: BTreeMap<BookieRef, BookieRef>,
-    /// The watermark that a store has durably, and since which call.
+    /// Each store's durable watermark, and the sequence number of the call that set it.
     watermarks: BTreeMap<BookieRef, (LedgerId, u64)>,
-    /// The one it was told last: it may have it, though a crash kept it from saying so.
+    /// The last watermark sent to each store. It may be durable even if a crash prevented the response.
     watermarks_told: BTreeMap<BookieRef, LedgerId>,
     ack: u32,
     pub(crate) topic: Topic,
-    /// Message, where it was acknowledged, and when.
+    /// Each acknowledged message, with its ledger, entry and time.
     pub(crate) acked: Vec<(u64, LedgerId, EntryId, Us)>,
     pub(crate) stray_wanted: u32,
     pub(crate) hung: Option<BookieRef>,
@@ -187,7 +189,7 @@ impl Checker {
         }
     }
 
-    /// A writer acknowledges an entry.
+    /// Checks an entry that a writer has just acknowledged.
     pub(crate) fn acked(&mut self, record: &LedgerRecord, entry: EntryId, message: u64, now: Us) {
         let id = record.id;
         let fragment = fragment_of(&record.fragments, entry).expect("the first fragment begins at 0");
@@ -217,7 +219,8 @@ impl Checker {
         self.acked.push((message, id, entry, now));
     }
 
-    /// Everything that was read at the end, in order of the chain: (ledger, entry, message, producer).
+    /// Checks the final read of the whole topic. Items are (ledger, entry, message,
+    /// producer), in topic order.
     pub(crate) fn read_all(&mut self, read: &[(LedgerId, EntryId, u64, u64)]) {
         let mut at: BTreeMap<u64, (LedgerId, EntryId)> = BTreeMap::new();
         let mut last: BTreeMap<u64, u64> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What bookies answer: what a store once called durable stays found or in doubt, what it refused stays refused.
+//! Checks of bookie responses: a durable entry is never reported absent, and fences and watermarks hold.
 
 use super::{Checker, Content, within};
 use geminga_bookie::steps::Steps;
@@ -8,7 +8,7 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeSet;
 
 impl Checker {
-    /// An add leaves a process.
+    /// Checks an add when a process sends it.
     pub(crate) fn sent(&mut self, add: &Add) {
         if add.term != Term(1) {
             return self.known(add.ledger, &add.entries, "written back");
@@ -43,7 +43,7 @@ impl Checker {
         }
     }
 
-    /// A bookie says that an add is durable.
+    /// Checks an add that a bookie acknowledged as durable.
     pub(crate) fn stored(&mut self, me: &BookieRef, add: &Add, order: u64) {
         if let Some((term, fenced)) = self.fences.get(&(me.clone(), add.ledger))
             && *term > add.term
@@ -63,19 +63,19 @@ impl Checker {
         ids.extend(add.entries.iter().map(|e| e.id));
     }
 
-    /// A bookie has fetched copies, and they are durable.
+    /// Records repair copies that a bookie has made durable.
     pub(crate) fn copied(&mut self, me: &BookieRef, ledger: LedgerId, entries: &[Entry]) {
         self.known(ledger, entries, "copied");
         let ids = self.durable.entry((me.clone(), ledger)).or_default();
         ids.extend(entries.iter().map(|e| e.id));
     }
 
-    /// A store is told a watermark.
+    /// Records that a watermark was sent to a store.
     pub(crate) fn watermark_told(&mut self, me: &BookieRef, to: LedgerId) {
         self.watermarks_told.insert(me.clone(), to);
     }
 
-    /// A store refuses ledgers up to `to`, durably.
+    /// Records that a store durably rejects ledgers up to `to`.
     pub(crate) fn watermark(&mut self, me: &BookieRef, to: LedgerId, order: u64) {
         self.seen.watermarks_obeyed += 1;
         let known = self.watermarks.entry(me.clone()).or_insert((to, order));
@@ -84,7 +84,7 @@ impl Checker {
         }
     }
 
-    /// What a store lists it holds durably.
+    /// Records listed entries as durable, because a store may list only durable entries.
     pub(crate) fn listed(&mut self, me: &BookieRef, ledger: LedgerId, present: &[IdRange]) {
         let ids = self.durable.entry((me.clone(), ledger)).or_default();
         ids.extend(present.iter().flat_map(|run| (run.first.0..=run.last.0).map(EntryId)));
@@ -97,7 +97,7 @@ impl Checker {
         }
     }
 
-    /// A bookie answers a read.
+    /// Checks a bookie's response to a read.
     pub(crate) fn read(&mut self, me: &BookieRef, read: &Read, answer: &ReadAnswer) {
         match answer {
             ReadAnswer::Found(entries) => self.known(read.ledger, entries, "read"),
@@ -112,7 +112,7 @@ impl Checker {
         }
     }
 
-    /// A bookie answers a fence.
+    /// Checks a bookie's response to a fence.
     pub(crate) fn fenced(
         &mut self,
         me: &BookieRef,
@@ -147,7 +147,7 @@ impl Checker {
         }
     }
 
-    /// I17: a store that works refuses neither a fence nor a deletion for want of room.
+    /// I17: a serving store never rejects a fence or a deletion for lack of disk space.
     pub(crate) fn control(&mut self, what: &str, result: &Result<(), ControlError>, serving: bool) {
         if serving && matches!(result, Err(ControlError::Unknown(_) | ControlError::Failed)) {
             self.broken(format!("I17: a working store refuses to {what}: {result:?}"));
@@ -167,7 +167,7 @@ impl Checker {
         }
     }
 
-    /// A sound store has started again: all it ever said is still so (I5, I7, I8, I9).
+    /// Checks that a healthy store still has its entries and fences after a restart (I5, I7, I8, I9).
     pub(crate) fn restarted(&mut self, me: &BookieRef, steps: &Steps) {
         self.seen.restarts += 1;
         let ledgers: BTreeSet<LedgerId> =
@@ -183,7 +183,7 @@ impl Checker {
             for entry in held.into_iter().filter(|e| !within(&stat.present, *e)) {
                 self.absent(me, id, entry, "a restart forgot it");
             }
-            // The state of what is deleted, or was never held, is forgotten below the watermark, which refuses its writers instead.
+            // Below the watermark a store may forget fences, because the watermark rejects those writers.
             let covered = self.watermarks_told.get(me).is_some_and(|to| id <= *to);
             if let Some((term, _)) = self.fences.get(&(me.clone(), id))
                 && stat.term < *term

@@ -1,4 +1,4 @@
-//! A bookie's starts and ends, and what befalls its disk.
+//! A simulated bookie's lifecycle: start, registration, promotion, crashes and disk faults.
 
 use super::{NodeEvent, config, formatted};
 use crate::plan::{Fault, MS, SECOND, Us};
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 impl World {
-    /// The process is gone, and nothing that it was about to do is done.
+    /// Kills the bookie's process and discards its pending work.
     pub(crate) fn stop_store(&mut self, node: usize) {
         self.nodes[node].forget();
         let proc = self.store_proc(node);
@@ -37,7 +37,7 @@ impl World {
             n.me.incarnation = steps.incarnation();
         }
         if health == Health::Serving && n.damaged && n.me != before {
-            // What it was is lost; what it is now is sound.
+            // The store was promoted. The old incarnation is lost and the new one is healthy.
             n.damaged = false;
             self.check.promoted(&before, &n.me);
         }
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// Other disks may be lost in the time to come.
+    /// Schedules `SecondLoss` faults within the given time.
     fn second_losses(&mut self, within: Us) {
         for _ in 0..self.plan.second_losses {
             let delay = self.rng.below(within);
@@ -114,7 +114,7 @@ impl World {
         self.node_soon(node, delay, NodeEvent::LetGo);
     }
 
-    /// Nothing counts on what the store was: it becomes another one, with what it has. Now and then power fails meanwhile.
+    /// Promotes a released store to a new incarnation that keeps its data. Sometimes power fails during this.
     fn promote(&mut self, node: usize) {
         self.stop_store(node);
         let torn = self.rng.below(3) == 0;
@@ -142,7 +142,7 @@ impl World {
         self.node_soon(node, delay, NodeEvent::Start);
     }
 
-    /// The operator has a blank disk. A store that says it lost data may be let go of, if that is how this operator does it.
+    /// Replaces a damaged disk with a blank one, unless this seed releases and promotes stores in `DataLoss`.
     pub(super) fn replace_disk(&mut self, node: usize) {
         if !self.nodes[node].damaged {
             return;
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// Power fails on one bookie, now or in the middle of its next step on the disk.
+    /// Cuts a bookie's power, either now or, if `torn`, during its next disk step.
     pub(crate) fn crash(&mut self, node: usize, torn: bool) {
         let (dice, variant) = (self.rng.next_u64(), self.rng.next_u64());
         let n = &mut self.nodes[node];
@@ -177,7 +177,7 @@ impl World {
         self.node_soon(node, 10 * SECOND, NodeEvent::Expire);
     }
 
-    /// A blank disk under the old name: another incarnation.
+    /// Gives the bookie a blank disk, and therefore a new incarnation.
     pub(crate) fn new_disk(&mut self, node: usize) {
         self.stop_store(node);
         let n = &mut self.nodes[node];
@@ -196,7 +196,7 @@ impl World {
         self.node_soon(node, delay, NodeEvent::Start);
     }
 
-    /// A bit of a file flips while the store runs; the operator replaces the disk some time later.
+    /// Flips a bit in a file of a running store, and schedules a disk replacement.
     pub(crate) fn flip(&mut self, node: usize) {
         let (dice, bit) = (self.rng.next_u64(), self.rng.below(8) as u8);
         let n = &mut self.nodes[node];
@@ -219,11 +219,11 @@ impl World {
         self.after(delay, Ev::Node(node, run, NodeEvent::NewDisk));
     }
 
-    /// A store goes down and some file of it is lost.
+    /// Crashes a store and removes one of its files, its segments or its journal directory.
     pub(crate) fn lose_file(&mut self, node: usize) {
         self.crash(node, false);
         if self.plan.second_losses > 0 {
-            // It was stopped in order: nobody places on it any more when it comes back damaged.
+            // Drop the lease as a clean shutdown does, so that placement stops choosing the store.
             self.meta.live(&self.nodes[node].me, false);
         }
         let dice = self.rng.next_u64();
@@ -250,7 +250,7 @@ impl World {
     }
 }
 
-/// The disk after power failed somewhere within the store's next step.
+/// Returns the disk after a power failure during the store's next step.
 fn crash_amid(steps: &mut Steps, disk: &SimDisk, dice: u64, variant: u64) -> SimDisk {
     let before = disk.fork();
     disk.record();
@@ -263,7 +263,7 @@ fn crash_amid(steps: &mut Steps, disk: &SimDisk, dice: u64, variant: u64) -> Sim
     somewhere_in(disk, &before, dice, variant)
 }
 
-/// What power failing somewhere in what was recorded leaves.
+/// Returns the disk after a power failure at a random point of the recorded operations.
 fn somewhere_in(disk: &SimDisk, before: &SimDisk, dice: u64, variant: u64) -> SimDisk {
     let mut history = disk.history(before);
     let stop = (dice >> 16) as usize % (disk.position() + 1);

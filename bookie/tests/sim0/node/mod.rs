@@ -1,14 +1,15 @@
-//! A bookie: the real store on a simulated disk, driven step by step, and what may befall it.
+//! A simulated bookie: the real store on a simulated disk, driven step by step.
 //!
-//! What runs here is `geminga_bookie::steps`: admission, journal, flush, segments, manifest, replay, identity and promotion are the real
-//! code; only its threads are replaced by events. A crash keeps any part of what was not synced, also in the middle of a write.
+//! Admission, journal, flush, segments, manifest, replay, identity and promotion are production code
+//! (`geminga_bookie::steps`). Events replace only the store's threads. A crash keeps any subset of the
+//! unsynced data, and can tear a write.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `serve` | what it does with calls |
-//! | `turns` | what its threads do, as events |
-//! | `life` | starts, registration, crashes, promotion, what befalls its disk |
-//! | `pull` | a bookie as the destination of a repair |
+//! | `serve` | request handling |
+//! | `background` | the work of the store's threads, as events |
+//! | `lifecycle` | start, registration, crashes, promotion and disk faults |
+//! | `pull` | the bookie as the destination of a repair |
 
 mod life;
 pub(crate) mod pull;
@@ -32,11 +33,11 @@ use std::sync::{Arc, Mutex};
 pub(crate) enum NodeEvent {
     Start,
     Register,
-    /// Down for longer than its lease.
+    /// The bookie's lease expires, if it is still down or paused.
     Expire,
     /// Reads the dead-id watermark.
     Watermark,
-    /// A store that lost something looks whether it has been let go of.
+    /// A store in `DataLoss` checks whether it has been released.
     LetGo,
     Batch,
     Write,
@@ -45,7 +46,7 @@ pub(crate) enum NodeEvent {
     Idle,
     Resume,
     DiskFree,
-    /// The operator puts a blank disk in.
+    /// The operator installs a blank disk.
     NewDisk,
 }
 
@@ -65,7 +66,7 @@ enum Refusal {
     Control(ControlError),
 }
 
-/// What was listed for a call that waits until it is durable.
+/// A listing that is held back until the listed entries are durable.
 enum Listed {
     Stat(LedgerStat),
     Presence(Presence),
@@ -74,13 +75,13 @@ enum Listed {
 pub(crate) struct Node {
     pub(crate) id: BookieId,
     number: usize,
-    /// Name and incarnation of the store now in place.
+    /// Name and incarnation of the current store.
     pub(crate) me: BookieRef,
     pub(crate) disk: SimDisk,
     pub(crate) steps: Option<Steps>,
     config: Config,
     clock: Arc<ManualClock>,
-    /// Grows with every start and stop: events of an earlier run mean nothing.
+    /// Incremented at every start and stop. Events from an earlier run are ignored.
     pub(crate) run: u64,
     pub(crate) paused: bool,
     stalled: Vec<NodeEvent>,
@@ -93,13 +94,13 @@ pub(crate) struct Node {
     batch_due: bool,
     pub(crate) slow_until: Us,
     pub(crate) disks: u64,
-    /// The dead-id watermark its store was told last.
+    /// The last dead-id watermark sent to the store.
     watermark: u64,
-    /// What its disk surely remembers of the metadata.
+    /// The last rollback detection counter known to be on disk.
     pub(crate) counted: u64,
-    /// It serves: the metadata are no older than what its store has seen.
+    /// Whether the bookie passed rollback detection and serves requests.
     registered: bool,
-    /// Bytes that were durable were changed or lost: the store may be in doubt.
+    /// Durable bytes were corrupted or lost, so the store may answer `Unknown`.
     pub(crate) damaged: bool,
 }
 
@@ -124,7 +125,7 @@ fn config(number: usize, disks: u64) -> Config {
 }
 
 thread_local! {
-    /// Formatted disks by seed: formatting is the same every time and costs more than a whole small run.
+    /// Cache of formatted disks by seed. Formatting is deterministic and costs more than a small run.
     static FORMATTED: RefCell<BTreeMap<u64, (SimDisk, Incarnation)>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -174,7 +175,7 @@ impl Node {
         }
     }
 
-    /// The process is gone: everything it had in memory is.
+    /// Discards all in-memory state, as when the process dies.
     fn forget(&mut self) {
         self.run += 1;
         self.registered = false;
@@ -190,7 +191,7 @@ impl Node {
         self.watermark = 0;
     }
 
-    /// Takes what the next add waits for, or admits it. False: no room.
+    /// Submits a request to the store. Returns false if the store has no space for it yet.
     fn admit(&mut self, order: u64, req: &Req) -> bool {
         let Some(steps) = &mut self.steps else { return true };
         let outbox = self.outbox.clone();

@@ -1,4 +1,4 @@
-//! A bookie as the destination of a repair: the client's own `pull`, in a process of the bookie's.
+//! A bookie as the destination of a repair. It runs the production `pull` in its own simulated process.
 
 use crate::calls::Outcome;
 use crate::rpc::{Calls, Own};
@@ -6,7 +6,7 @@ use crate::world::{Cx, World};
 use geminga_bookie_client::repair::pull;
 use geminga_bookie_client::rpc::Replicate;
 
-/// A replication that a bookie was asked for.
+/// A `Replicate` request that a bookie received.
 pub(crate) struct Pull {
     pub(crate) node: usize,
     pub(crate) call: u64,
@@ -15,13 +15,13 @@ pub(crate) struct Pull {
 }
 
 impl World {
-    /// The process in which a bookie calls others.
+    /// The id of the process from which a bookie calls other bookies.
     pub(crate) fn store_proc(&self, node: usize) -> usize {
         self.plan.brokers + 2 + node
     }
 }
 
-/// Fetches, stores, answers.
+/// Fetches and stores the entries, then responds.
 pub(crate) async fn run(cx: Cx, pull: Pull) {
     let Pull { node, call, caller, request } = pull;
     let me = cx.sim.w.borrow().nodes[node].me.clone();

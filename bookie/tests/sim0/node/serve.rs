@@ -1,4 +1,4 @@
-//! What a bookie does with calls: admits, waits until it is durable, answers.
+//! A simulated bookie's request handling: admit the request, wait until it is durable, and respond.
 
 use super::pull::Pull;
 use super::{Flight, Listed, NodeEvent, Refusal};
@@ -13,7 +13,7 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 impl World {
     pub(crate) fn node_request(&mut self, node: usize, (call, proc): (u64, usize), to: BookieRef, req: Req) {
         if self.nodes[node].steps.is_none() || !self.nodes[node].registered {
-            // Mostly the connection is refused; a host that is gone says nothing.
+            // Usually the connection is refused. Otherwise the host is down and the call times out.
             if self.rng.below(4) > 0 {
                 self.reply(node, proc, call, req.failed(ControlError::Unknown("connection refused")));
             }
@@ -63,7 +63,7 @@ impl World {
                 }
             }
             Req::Replicate(request) => self.pulls.push(Pull { node, call, caller: proc, request }),
-            // Adds keep their order: one that waits for room is not overtaken.
+            // Adds stay in order, so queue behind any add that waits for space.
             Req::Add(_) | Req::Copies { .. } if !n.waiting.is_empty() => {
                 n.waiting.push_back((call, proc, req))
             }
@@ -88,7 +88,7 @@ impl World {
         false
     }
 
-    /// Sends the answers that are due, and has what was admitted written soon.
+    /// Sends completed responses and schedules the next journal batch.
     pub(super) fn pump(&mut self, node: usize) {
         let answers = std::mem::take(&mut *self.nodes[node].outbox.lock().expect("no holder panics"));
         for (order, result) in answers {
@@ -156,7 +156,7 @@ impl World {
                 let Some(listed) = self.nodes[node].listed.remove(&order) else { return };
                 self.listed(node, ledger, listed, control(result))
             }
-            // Nobody asked for it.
+            // Watermark updates have no caller to respond to.
             Req::Watermark { to } => {
                 if result.is_ok() {
                     self.check.watermark(&me, to, order);
@@ -168,7 +168,7 @@ impl World {
         self.reply(node, proc, call, outcome);
     }
 
-    /// The answer to a fence that is durable or refused.
+    /// Builds the response to a fence that became durable or was rejected.
     fn fenced(
         &mut self,
         node: usize,
@@ -184,7 +184,7 @@ impl World {
         Ok(tail)
     }
 
-    /// The answer to a listing, now that what was listed is durable.
+    /// Builds the response to a listing once the listed entries are durable.
     fn listed(
         &mut self,
         node: usize,

@@ -1,4 +1,4 @@
-//! What a bookie's threads do, as events: journal batches, flushes, files, looking at metadata.
+//! A bookie's background work as events: journal batches, flushes, file preparation and metadata polling.
 
 use super::{Flight, NodeEvent};
 use crate::calls::Req;
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// The store is told the dead-id watermark when it has risen.
+    /// Passes the dead-id watermark to the store if it has risen.
     fn tell_watermark(&mut self, node: usize) {
         let to = self.meta.watermark();
         let n = &mut self.nodes[node];
@@ -112,7 +112,7 @@ impl World {
         }
     }
 
-    /// What the flush and file threads do, then what waited for them.
+    /// Does the work of the flush and file threads, then admits the adds that waited for space.
     fn flush(&mut self, node: usize) {
         let Some(steps) = &mut self.nodes[node].steps else { return };
         steps.prepare();
@@ -129,7 +129,7 @@ impl World {
             if !n.admit(order, &req) {
                 n.flight.remove(&order);
                 n.waiting.push_front((call, proc, req));
-                // Journal room comes with batches written and files made; a full disk is asked again later.
+                // Journal space frees up as soon as batches are written. A full disk is retried less often.
                 let delay = if full { 500 * MS } else { 2 * MS };
                 self.node_soon(node, delay, NodeEvent::Room);
                 break;

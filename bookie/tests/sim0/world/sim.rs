@@ -1,4 +1,4 @@
-//! What runs in the world: processes as hand-polled futures, one event after the other, and what a process sees of it.
+//! The executor, which polls the processes' futures after each event, and the API that processes use.
 
 use super::{Ev, World};
 use crate::calls::{Outcome, Req};
@@ -20,13 +20,13 @@ type Task = (usize, u64, Pin<Box<dyn Future<Output = ()>>>);
 /// The world and the futures that run in it.
 pub(crate) struct Sim {
     pub(crate) w: RefCell<World>,
-    /// Lends the client's code a timer that never rings: time is the world's.
+    /// Provides a Tokio timer for the production client code. It is never driven, so it never fires.
     timer: tokio::runtime::Runtime,
     tasks: RefCell<Vec<Task>>,
     spawned: RefCell<Vec<Task>>,
 }
 
-/// Work of one event that never ends is a livelock.
+/// More polls than this for one event count as a livelock.
 const POLLS_MAX: usize = 5000;
 
 impl Sim {
@@ -36,7 +36,7 @@ impl Sim {
         Rc::new(Self { w, timer, tasks: RefCell::default(), spawned: RefCell::default() })
     }
 
-    /// Brings a process to life.
+    /// Starts or restarts a process.
     pub(crate) fn start<F: Future<Output = ()> + 'static>(
         self: &Rc<Self>,
         proc: usize,
@@ -53,7 +53,7 @@ impl Sim {
         self.poll_ready();
     }
 
-    /// One event; false when there is none left before `until` or something is broken.
+    /// Processes one event. Returns false if none is due by `until` or an invariant is violated.
     pub(crate) fn step(self: &Rc<Self>, until: Us) -> bool {
         let mut w = self.w.borrow_mut();
         if w.check.broken.is_some() {
@@ -71,7 +71,7 @@ impl Sim {
             let (alive, controller) = (w.procs[proc].alive, proc == w.plan.brokers);
             drop(w);
             match (alive, controller) {
-                // Two reasons to start it again, and the first did.
+                // Two restarts were scheduled, and the first has already happened.
                 (true, _) => {}
                 (false, true) => self.start(proc, crate::controller::run),
                 (false, false) => self.start(proc, crate::broker::run),
@@ -86,7 +86,7 @@ impl Sim {
         true
     }
 
-    /// A bookie fetches copies, in a process of its own.
+    /// Starts a `Replicate` request in the bookie's own process.
     fn begin_pull(self: &Rc<Self>, pull: Pull) {
         let w = &mut *self.w.borrow_mut();
         let proc = w.store_proc(pull.node);
@@ -96,7 +96,7 @@ impl Sim {
         self.spawned.borrow_mut().push((proc, life, Box::pin(pull::run(cx, pull))));
     }
 
-    /// Drops what still runs: futures hold the simulation, and it holds them.
+    /// Drops all futures, to break the reference cycle between them and the simulation.
     pub(crate) fn clear(&self) {
         let (tasks, spawned) = (self.tasks.take(), self.spawned.take());
         let calls = std::mem::take(&mut self.w.borrow_mut().calls);
@@ -174,7 +174,7 @@ impl<T> Future for Next<'_, T> {
     }
 }
 
-/// What a process sees of the world.
+/// A process's handle to the simulation.
 #[derive(Clone)]
 pub(crate) struct Cx {
     pub(crate) sim: Rc<Sim>,

@@ -1,4 +1,4 @@
-//! A broker over bookies and metadata in memory.
+//! A broker with in-memory bookies and metadata.
 
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
 use geminga_bookie_client::memory::MemoryBookies;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Longest a broker may take to unload and end.
+/// Timeout for the broker to unload its topics and stop.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A running broker.
@@ -36,7 +36,7 @@ fn config() -> Config {
         keep_alive_ms: 300_000,
         liveness_timeout_ms: 10,
         cursor_write_ms: 1,
-        // Small, so that a few messages cross a ledger.
+        // Small, so that a few messages cause a rollover.
         ledger_entries: 3,
         cursor_ledger_size: ByteSize(4 << 10),
         failover_delay_ms: 0,

@@ -1,4 +1,4 @@
-//! One connection as a client sees it: it writes what it is told to, reads all there is, and keeps account of both.
+//! A client connection that writes arbitrary bytes and tracks requests, responses and messages.
 
 use bytes::{Bytes, BytesMut};
 use geminga_proto::decode::peek_type;
@@ -14,33 +14,33 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-/// Longest an answer may take.
+/// Timeout for a response.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A connection.
 pub(super) struct Client {
     socket: TcpStream,
     buffer: BytesMut,
-    /// The broker closed it, or we did.
+    /// Either side closed the connection.
     pub(super) closed: bool,
-    /// Requests that wait for their answer.
+    /// Ids of unanswered requests.
     pub(super) asked: BTreeSet<u64>,
-    /// Places of delivered messages.
+    /// Ids of delivered messages.
     pub(super) delivered: Vec<MessageIdData>,
-    /// What was delivered, for the last check.
+    /// Delivered payloads, for the final check.
     pub(super) payloads: Vec<Bytes>,
-    /// What was written behind a command: the only things that may be delivered.
+    /// Payloads of the frames written. Only these may be delivered.
     pub(super) sent: Vec<Bytes>,
     answers: Vec<BaseCommand>,
     pongs: usize,
-    /// What was written and is no whole frame yet.
+    /// Written bytes that do not form a complete frame yet.
     unfinished: BytesMut,
     greeted: bool,
-    /// What was written can never become a frame: the broker must close.
+    /// The written bytes cannot form a frame, so the broker must close the connection.
     broken: bool,
 }
 
-/// Largest frame before CONNECT and after it, as the broker is set up.
+/// The broker's maximum frame size before and after CONNECT.
 const FRAME_MAX: [usize; 2] = [64 << 10, (64 << 10) + (10 << 10)];
 
 /// A command of one type.
@@ -86,10 +86,10 @@ impl Client {
         self.write_foreseen(bytes).await;
     }
 
-    /// Cuts what will be written into frames, as the broker will.
+    /// Splits the bytes about to be written into frames, as the broker will.
     pub(super) fn foresee(&mut self, bytes: &[u8]) {
         if self.broken || !self.unfinished.is_empty() {
-            // It becomes part of something else: who could say which requests are asked?
+            // The bytes continue an incomplete frame, so the expected responses are no longer known.
             self.asked.clear();
         }
         self.unfinished.extend_from_slice(bytes);
@@ -108,7 +108,7 @@ impl Client {
         }
     }
 
-    /// Writes, reading meanwhile: a broker that waits for its reader must not make this wait for ever.
+    /// Writes while also reading, so that back-pressure from the broker cannot cause a deadlock.
     pub(super) async fn write_foreseen(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() && !self.closed {
             let wrote = tokio::time::timeout(Duration::from_millis(20), self.socket.write(bytes)).await;
@@ -127,7 +127,8 @@ impl Client {
         self.write(&out).await;
     }
 
-    /// Takes in everything that has arrived, piece by piece: what piles up here would be counted as the broker's.
+    /// Reads all available data in small pieces, because a large buffer would count as the
+    /// broker's allocation.
     pub(super) fn read_what_is_there(&mut self) {
         loop {
             self.buffer.reserve(4096);
@@ -170,15 +171,15 @@ impl Client {
         }
     }
 
-    /// Waits for something to arrive, or the connection's end.
+    /// Waits for data or for the connection to close.
     async fn wait(&mut self) {
         let readable = tokio::time::timeout(PATIENCE, self.socket.readable()).await;
         assert!(readable.is_ok(), "nothing came; waiting for requests {:?}", self.asked);
         self.read_what_is_there();
     }
 
-    /// A PING and its PONG: everything sent before has been read by the broker. After bytes that cannot be a frame it must have
-    /// closed the connection; in the middle of a frame it can only wait.
+    /// Waits until the broker has read everything, using PING and PONG. After an invalid frame, waits for the
+    /// broker to close. In the middle of a frame, abandons the connection.
     pub(super) async fn settle(&mut self) {
         while self.broken && !self.closed {
             self.wait().await;
@@ -194,7 +195,7 @@ impl Client {
         }
     }
 
-    /// Every request is answered while the connection stays open.
+    /// Waits until every request is answered or the connection closes.
     pub(super) async fn settle_requests(&mut self) {
         self.settle().await;
         while !self.closed && !self.asked.is_empty() {
@@ -212,7 +213,7 @@ impl Client {
         }
     }
 
-    /// A well-behaved client still gets what it came for: a message published is a message consumed.
+    /// Checks that a well-behaved client can still publish and consume a message.
     pub(super) async fn check_service(address: SocketAddr) {
         let mut client = Self::open(address).await;
         client.send(&connect()).await;
@@ -274,7 +275,7 @@ fn request_of(c: &BaseCommand) -> Option<u64> {
     ids.into_iter().flatten().next()
 }
 
-/// What was delivered must be among what was sent.
+/// Checks that every delivered payload was sent.
 pub(super) fn check_delivered(clients: &[Client]) {
     let sent: HashSet<&Bytes> = clients.iter().flat_map(|client| &client.sent).collect();
     for payload in clients.iter().flat_map(|client| &client.payloads) {

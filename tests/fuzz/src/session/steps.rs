@@ -21,10 +21,10 @@ const TOPICS: [&str; 8] = [
 ];
 const SUBSCRIPTIONS: [&str; 4] = ["s", "t", "%2F", ""];
 const STEPS_MAX: usize = 40;
-/// What a stranger may make the broker allocate: its one frame of 64 KiB, as much again for what that decodes to, and answers.
+/// Allocation limit before CONNECT: one frame of 64 KiB, as much again for decoding it, and the responses.
 const STRANGER_MAX: usize = 192 << 10;
 
-/// A script under way.
+/// A running script.
 pub(super) struct Script<'a> {
     u: Unstructured<'a>,
     address: SocketAddr,
@@ -48,7 +48,7 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// Every connection is brought to rest, and what came is compared with what went.
+    /// Waits for all pending responses, then checks the delivered messages against the sent ones.
     pub(super) async fn finish(mut self) {
         for client in &mut self.clients {
             client.settle_requests().await;
@@ -60,7 +60,7 @@ impl<'a> Script<'a> {
         &mut self.clients[self.now]
     }
 
-    /// Bytes of somebody who has not said CONNECT, with the memory they cost; then, mostly, a CONNECT.
+    /// Sends bytes before CONNECT and checks the broker's memory use. Then sends CONNECT.
     async fn stranger(&mut self) {
         let mut client = Client::open(self.address).await;
         client.settle().await;
@@ -87,7 +87,7 @@ impl<'a> Script<'a> {
                 (0..count).for_each(|_| geminga_proto::encode::ping(&mut out));
             }
             2 => {
-                // Many empty members, for a decoder that takes them in.
+                // Many empty elements, which take far more memory decoded than encoded.
                 let ack = wire::CommandAck {
                     message_id: vec![MessageIdData::default(); self.u.int_in_range(0..=16_000)?],
                     ..Default::default()
@@ -103,7 +103,7 @@ impl<'a> Script<'a> {
                     client_version: "v".repeat(self.u.int_in_range(0..=70_000)?),
                     ..Default::default()
                 };
-                // Without its last bytes: it is waited for.
+                // Drop the last bytes, so that the broker keeps waiting for them.
                 encode_command(&command(Type::Connect, |c| c.connect = Some(Box::new(connect))), &mut out);
                 out.truncate(out.len() - usize::from(self.u.arbitrary::<u8>()?).min(out.len()));
             }
@@ -148,7 +148,7 @@ impl<'a> Script<'a> {
             17 => self.switch().await?,
             18 => self.reconnect().await,
             _ => {
-                // Two in one write: what the first starts is not done when the second comes.
+                // Two commands in one write, so that the second arrives while the first is in progress.
                 let mut out = BytesMut::new();
                 encode_command(&self.legal()?, &mut out);
                 encode_command(&self.legal()?, &mut out);
@@ -164,7 +164,7 @@ impl<'a> Script<'a> {
     async fn reconnect(&mut self) {
         let mut fresh = Client::open(self.address).await;
         fresh.send(&connect()).await;
-        // What the old one was given is still to be looked at.
+        // Keep the old connection's messages for the final check.
         fresh.payloads = std::mem::take(&mut self.client().payloads);
         fresh.delivered = std::mem::take(&mut self.client().delivered);
         fresh.sent.append(&mut self.client().sent);
@@ -219,7 +219,7 @@ impl<'a> Script<'a> {
         })
     }
 
-    /// A command that a client could send, with a request id that is watched.
+    /// Builds a valid command and tracks its request id.
     fn legal(&mut self) -> Result<BaseCommand> {
         let kinds = [
             Type::Producer,
@@ -472,7 +472,7 @@ impl<'a> Script<'a> {
         let mut out = BytesMut::new();
         let asked = self.client().asked.clone();
         encode_command(&self.legal()?, &mut out);
-        // Nobody can say whether it is still a request.
+        // The corrupted frame may no longer be a request, so expect no response.
         self.client().asked = asked;
         for _ in 0..self.u.int_in_range(1..=3)? {
             let at = self.u.choose_index(out.len())?;
@@ -481,7 +481,7 @@ impl<'a> Script<'a> {
         Ok(out.to_vec())
     }
 
-    /// A frame whose command has any type, and any body for it.
+    /// Builds a frame with an arbitrary command type and body.
     fn any_command(&mut self) -> Result<Vec<u8>> {
         let kind = self.u.int_in_range(0..=90_u64)?;
         let len = usize::from(self.u.arbitrary::<u8>()? % 40).min(self.u.len());
