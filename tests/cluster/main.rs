@@ -2,12 +2,12 @@
 //! back intact and in order while processes are killed or paused.
 #![allow(clippy::disallowed_methods, clippy::print_stdout)] // real processes; prints measurements
 
-mod bare;
 mod disks;
 mod etcd;
 mod health;
+mod ledger_client;
 mod level;
-mod older;
+mod metadata_rollback;
 mod repair;
 mod sizes;
 

@@ -46,7 +46,7 @@ impl Server {
     /// Polls a subscription's stats until they contain all fields of `expected`, and returns them.
     pub(crate) fn await_subscription(&self, topic: &str, name: &str, expected: &Value) -> Result<Value> {
         let mut stats = Value::Null;
-        let waited = crate::lifecycle::eventually(Duration::from_secs(20), || {
+        let waited = crate::policies::eventually(Duration::from_secs(20), || {
             stats = self.subscription(topic, name)?;
             Ok(has_fields(&stats, expected).is_ok())
         });

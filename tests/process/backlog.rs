@@ -1,6 +1,6 @@
 //! Backlogs larger than every buffer, consumers that never read, and subscriptions with too many ack gaps.
 
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use anyhow::{Context as _, Result, ensure};
 use geminga_proto::pulsar::command_subscribe::SubType;
 use geminga_tests::process::Standalone;

@@ -2,7 +2,7 @@
 //! skipped if they cannot.
 
 use super::backlog::{BODY, body};
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use super::says;
 use anyhow::{Context as _, Result, ensure};
 use geminga_proto::pulsar::command_subscribe::SubType;

@@ -1,28 +1,28 @@
 //! Tests of the real binary as a user runs it: start, refused starts, stop, restart and kill.
 #![allow(clippy::disallowed_methods)] // real files and processes
 
-mod accepted;
+mod accept_loss;
 mod admin_support;
 mod backlog;
-mod bounds;
+mod bit_rot;
+mod corruption;
 mod credentials;
-mod cut;
-mod damaged;
 mod disk;
 mod http;
 mod killed;
 mod level;
-mod lifecycle;
 mod log_lines;
-mod lost;
+mod lost_writes;
 mod metadata;
 mod metrics;
+mod misbehaving_clients;
+mod missing_files;
 mod offload;
 mod open_files;
 mod peek;
+mod policies;
 mod positions;
 mod refusals;
-mod rot;
 mod stats;
 mod terminated;
 

@@ -2,7 +2,7 @@
 //! without a restart once space is freed.
 
 use super::disk::{LEFT_OUT, Small, log, start};
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use anyhow::{Result, ensure};
 use geminga_proto::pulsar::command_subscribe::SubType;
 use geminga_tests::process::{Standalone, refused};

@@ -1,6 +1,6 @@
 //! The open-file limit: client connections must leave enough file descriptors for the store.
 
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use super::says;
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::Standalone;

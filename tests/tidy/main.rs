@@ -3,7 +3,7 @@
 //! Each checking function also has a test with bad input, to show that it can fail.
 #![allow(clippy::disallowed_methods)] // reads the real repository
 
-mod arrows;
+mod imports;
 mod layers;
 mod licences;
 mod sizes;
@@ -66,7 +66,7 @@ fn packages_import_only_what_the_architecture_allows() -> Result<()> {
     ensure!(manifests.len() >= 8, "only {manifests:?}");
     let mut wrong = Vec::new();
     for name in manifests {
-        wrong.extend(arrows::wrong(&name, &read(&name)?)?);
+        wrong.extend(imports::wrong(&name, &read(&name)?)?);
     }
     none("wrong arrows", &wrong)
 }

@@ -1,7 +1,7 @@
 //! Checks of a store after a crash: acknowledged ⊆ recovered ⊆ issued, byte for byte. Fences, seals and
 //! deletions must survive, and "not found" must be true.
 
-use crate::sites::on;
+use crate::call_sites::on;
 use crate::workload::{Asked, What, clock, entry};
 use geminga_bookie::steps::Steps;
 use geminga_bookie::{Config, Health, OpenError};

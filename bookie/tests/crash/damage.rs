@@ -1,8 +1,8 @@
 //! Corruption of durable data: flipped bits and lost files. Reads may return `Unknown`, never a wrong answer.
 
+use crate::call_sites::on;
 use crate::check::{Excuse, Expected, check, contents, open};
 use crate::crashes::go_on;
-use crate::sites::on;
 use crate::workload::clock;
 use crate::{Fault, Recorded, Report, record};
 use geminga_bookie::steps::Steps;

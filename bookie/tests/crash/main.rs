@@ -5,7 +5,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
-mod ceremonies;
+mod call_sites;
 mod check;
 #[path = "../checkpoint/mod.rs"]
 mod checkpoint;
@@ -13,7 +13,7 @@ mod crashes;
 mod damage;
 #[cfg(feature = "museum")]
 mod museum;
-mod sites;
+mod rare_operations;
 mod workload;
 
 use check::open;
@@ -81,7 +81,7 @@ fn record(config: &Config, seed: u64, fault: Fault) -> Recorded {
     let start = disk.fork();
     let disk = start.fork();
     disk.record();
-    sites::look_anew();
+    call_sites::look_anew();
     let mut run = Run::new(disk.clone(), config.clone(), seed);
     match fault {
         Fault::None => {}
@@ -185,9 +185,9 @@ fn workloads_reach_every_path() {
 #[test]
 fn no_crash_in_a_ceremony_does_harm() {
     let mut report = Report::default();
-    ceremonies::large_flush(&mut report);
+    rare_operations::large_flush(&mut report);
     for (config, seed) in [(config(), 3), (sharded(), 2)] {
-        ceremonies::ceremonies(&config, seed, &mut report);
+        rare_operations::ceremonies(&config, seed, &mut report);
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
     }
     assert!(report.states > 500, "only {} states", report.states);
@@ -197,12 +197,12 @@ fn no_crash_in_a_ceremony_does_harm() {
 /// Checks that the scenarios reach every source line that modifies the disk. `--nocapture` lists them.
 #[test]
 fn every_call_of_the_disk_is_enumerated() {
-    let all = sites::all();
-    let seen = sites::seen(|| {
+    let all = call_sites::all();
+    let seen = call_sites::seen(|| {
         let mut report = Report::default();
-        ceremonies::large_flush(&mut report);
+        rare_operations::large_flush(&mut report);
         for (config, seed) in [(config(), 3), (sharded(), 2)] {
-            ceremonies::ceremonies(&config, seed, &mut report);
+            rare_operations::ceremonies(&config, seed, &mut report);
         }
         for seed in 1..=60 {
             let fault = match seed % 4 {
@@ -218,7 +218,7 @@ fn every_call_of_the_disk_is_enumerated() {
         }
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
     });
-    let missed = sites::missed(&all, &seen);
+    let missed = call_sites::missed(&all, &seen);
     all.iter().for_each(|((file, line), text)| println!("{file}:{line}: {text}"));
     println!("figure: {} lines change the disk, {} were not reached", all.len(), missed.len());
     assert!(all.len() > 30 && missed.is_empty(), "not reached: {missed:#?}");

@@ -37,7 +37,7 @@ fn removing_an_unlisted_segment_is_caught() {
 fn forgetting_an_accepted_loss_is_caught() {
     let _back = bring_back(Mutant::LossForgotten);
     let mut report = crate::Report::default();
-    crate::ceremonies::ceremonies(&config(), 3, &mut report);
+    crate::rare_operations::ceremonies(&config(), 3, &mut report);
     assert!(!report.violations.is_empty(), "not caught in {} states", report.states);
     println!("figure: LossForgotten caught after {} states: {}", report.states, report.violations[0]);
 }

@@ -1,7 +1,7 @@
 //! Small seeded workloads that drive a store step by step. Each request and acknowledgement is recorded with
 //! its position in the disk's history.
 
-use crate::sites::on;
+use crate::call_sites::on;
 use bytes::Bytes;
 use geminga_bookie::steps::Steps;
 use geminga_bookie::{Config, Figures};

@@ -3,10 +3,10 @@
 #![allow(clippy::unwrap_used)] // a test
 
 mod cluster;
-mod edge;
+mod invalid_requests;
 mod log;
+mod metadata_rollback;
+mod misplaced_directories;
 mod nodes;
-mod older;
-mod strangers;
 mod support;
 mod transport;

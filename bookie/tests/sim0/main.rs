@@ -35,10 +35,10 @@ mod damage;
 mod faults;
 mod ledger;
 mod meta;
+mod metadata_rollback;
 #[cfg(feature = "museum")]
 mod museum;
 mod node;
-mod older;
 mod plan;
 mod repair;
 mod rpc;

@@ -30,7 +30,7 @@ mod check;
 mod checkpoint;
 mod client;
 mod faults;
-mod judge;
+mod final_check;
 mod meta;
 #[cfg(feature = "museum")]
 mod museum;

@@ -4,7 +4,7 @@ use crate::check::Seen;
 use crate::faults::Faults;
 use crate::plan::Plan;
 use crate::sim::Sim;
-use crate::{judge, node, owner, reader, repair};
+use crate::{final_check, node, owner, reader, repair};
 use geminga_common::clock::Clock;
 use geminga_common::rng::Rng;
 use mad_turmoil::time::SimClocksGuard;
@@ -102,7 +102,7 @@ fn seeded(seed: u64, told: bool) -> Report {
                 check.broken(format!("liveness: nothing was acknowledged for {AFTER:?} after the healing"));
             }
             let sim = sim.clone();
-            turmoil.client("judge", async move { judge::judge(sim).await });
+            turmoil.client("judge", async move { final_check::judge(sim).await });
         }
         if now > END {
             sim.check.lock().broken("liveness: the end is not reached".to_owned());

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // a test
 
-mod far;
 mod gate;
+mod low_priority;
 mod waiting;
 
 use geminga_bookie::samples::patterned;

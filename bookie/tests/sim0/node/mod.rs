@@ -11,10 +11,10 @@
 //! | `lifecycle` | start, registration, crashes, promotion and disk faults |
 //! | `pull` | the bookie as the destination of a repair |
 
-mod life;
+mod background;
+mod lifecycle;
 pub(crate) mod pull;
 mod serve;
-mod turns;
 
 use crate::calls::Req;
 use crate::plan::Us;

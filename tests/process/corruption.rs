@@ -1,9 +1,9 @@
 //! Bit flips on a standalone server. Errors name the file, the offset and the remedy. After `accept-loss`,
 //! every intact entry is readable and no subscription skips one.
 
-use super::accepted::{consume, publish};
+use super::accept_loss::{consume, publish};
 use super::killed::{FLUSHED, Killed, ONE_JOURNAL};
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use super::says;
 use anyhow::{Context as _, Result, ensure};
 use geminga_proto::pulsar::command_subscribe::{InitialPosition, SubType};

@@ -1,9 +1,9 @@
 //! A disk that loses synced writes. The journal ends early, which only metadata can reveal.
 
-use super::accepted::publish;
-use super::damaged::numbers;
+use super::accept_loss::publish;
+use super::corruption::numbers;
 use super::killed::{Killed, ONE_JOURNAL};
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use super::says;
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::Standalone;

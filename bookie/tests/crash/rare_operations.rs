@@ -1,10 +1,10 @@
 //! Crash tests of rare store operations, called ceremonies here: formatting, upgrading from format 1,
 //! starting on a full disk, a large flush, promotion to a new incarnation, and accepting a loss.
 
+use crate::call_sites::{look_anew, on};
 use crate::check::{Excuse, Expected, check, contents, open};
 use crate::crashes::go_on;
 use crate::damage::lose;
-use crate::sites::{look_anew, on};
 use crate::workload::{Run, clock};
 use crate::{Fault, Recorded, Report, record};
 use geminga_bookie::{Accepted, Health, OpenError, Whose, accept_loss, promote, whose};

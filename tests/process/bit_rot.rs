@@ -1,6 +1,6 @@
 //! Bit rot in a segment is reported in the log and in the subscription's wait reason.
 
-use super::lifecycle::eventually;
+use super::policies::eventually;
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::Standalone;
 use geminga_tests::wire::Wire;
