@@ -1,6 +1,8 @@
-//! Brokers and bookies on an etcd that an operator runs: with a limited user, without auto-compaction, with three members.
+//! Brokers and bookies on an etcd that an operator runs: with a limited user, without auto-compaction, with
+//! three members.
 //!
-//! `GEMINGA_ETCD_FREEZE_S=30` makes the test of frozen members an acceptance run, which also limits each topic creation to 3 s.
+//! `GEMINGA_ETCD_FREEZE_S=30` makes the test of frozen members an acceptance run, which also limits each
+//! topic creation to 3 s.
 
 use super::{PATIENCE, again};
 use anyhow::{Context as _, Result, ensure};

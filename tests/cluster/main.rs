@@ -2,10 +2,10 @@
 //! back intact and in order while processes are killed or paused.
 #![allow(clippy::disallowed_methods, clippy::print_stdout)] // real processes; prints measurements
 
+mod bare;
 mod disks;
 mod etcd;
 mod health;
-mod ledger_client;
 mod level;
 mod metadata_rollback;
 mod repair;

@@ -1,4 +1,5 @@
-//! A payload of 4 KiB or more is copied once between the producer's socket and the consumer's: into the journal's buffer.
+//! A payload of 4 KiB or more is copied once between the producer's socket and the consumer's: into the
+//! journal's buffer.
 
 use anyhow::{Result, ensure};
 use geminga_common::copies;

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Starts a standalone with an empty environment and `home` as its home directory. Returns whether it refused to start, and
-/// its output up to the first error code.
+/// Starts a standalone with an empty environment and `home` as its home directory. Returns whether it refused
+/// to start, and its output up to the first error code.
 fn start(url: &str, home: &Path, variables: &[(&str, &str)]) -> Result<(bool, String)> {
-    // The store, the metadata services and the proxy for anything else are one port of this test that refuses connections.
+    // The store, the metadata services and the proxy for anything else are one port of this test that refuses
+    // connections.
     let closed = tokio::net::TcpSocket::new_v4()?;
     closed.bind("127.0.0.1:0".parse()?)?;
     let host = closed.local_addr()?.to_string();

@@ -1,4 +1,5 @@
-//! Peek, examine and get-message-by-id: the response headers byte for byte, and the subscription that a peek creates.
+//! Peek, examine and get-message-by-id: the response headers byte for byte, and the subscription that a peek
+//! creates.
 
 use crate::admin_support::{Server, TOPICS};
 use anyhow::{Context as _, Result, ensure};

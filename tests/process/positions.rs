@@ -1,4 +1,5 @@
-//! Positions in calls that drop messages. Expected values are those of Apache Pulsar 4.2.4 unless a comment says otherwise.
+//! Positions in calls that drop messages. Expected values are those of Apache Pulsar 4.2.4 unless a comment
+//! says otherwise.
 
 use crate::admin_support::{Server, TOPICS};
 use anyhow::{Context as _, Result, ensure};

@@ -11,7 +11,7 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// What is expected of the store after a crash at one point.
+/// The expected state of the store after a crash at one point.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Expected {
     /// Maps (ledger, entry) to whether the add was acknowledged.

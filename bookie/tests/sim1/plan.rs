@@ -33,7 +33,7 @@ pub(crate) enum Fault {
     Partition,
     /// Traffic from one host to another is dropped for a while.
     OneWay,
-    /// What is sent between two hosts is held, and delivered later.
+    /// Traffic between two hosts is held and delivered later.
     Hold,
     /// A link is slow for a while.
     SlowLink,

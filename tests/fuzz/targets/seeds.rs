@@ -1,4 +1,5 @@
-//! Writes the seed corpora; see `geminga_fuzz::seed`. Linked like a target, because instrumented code needs the fuzzer's runtime.
+//! Writes the seed corpora; see `geminga_fuzz::seed`. Linked like a target, because instrumented code needs
+//! the fuzzer's runtime.
 #![no_main]
 
 use std::path::Path;
