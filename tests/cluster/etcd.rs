@@ -1,6 +1,8 @@
-//! Brokers and bookies on an etcd that an operator runs: with a limited user, without auto-compaction, with three members.
+//! Brokers and bookies on an etcd that an operator runs: with a limited user, without auto-compaction, with
+//! three members.
 //!
-//! `GEMINGA_ETCD_FREEZE_S=30` makes the test of frozen members an acceptance run, which also limits each topic creation to 3 s.
+//! `GEMINGA_ETCD_FREEZE_S=30` makes the test of frozen members an acceptance run, which also limits each
+//! topic creation to 3 s.
 
 use super::{PATIENCE, again};
 use anyhow::{Context as _, Result, ensure};
@@ -156,7 +158,7 @@ fn create_topics(broker: &Node, prefix: &str, time: Duration) -> Result<(usize, 
 }
 
 #[test]
-fn a_frozen_etcd_member_costs_no_lease_and_delays_no_topic() -> Result<()> {
+fn frozen_etcd_member_expires_no_lease_and_blocks_no_topic() -> Result<()> {
     let Some(binary) = local::find("a frozen etcd member", None) else { return Ok(()) };
     let acceptance =
         std::env::var("GEMINGA_ETCD_FREEZE_S").ok().map(|seconds| seconds.parse()).transpose()?;

@@ -1,11 +1,11 @@
-//! The crash enumerator: small workloads, and after each change of the disk every crash worth trying.
+//! Crash enumeration: runs small workloads and checks the possible crash states after each disk operation.
 //!
-//! `GEMINGA_CRASH_STATES=n` asks for n states instead of the default; `GEMINGA_CRASH_CHECKPOINT=file` keeps the next seed there, so
-//! that a long run goes on where it was stopped.
+//! `GEMINGA_CRASH_STATES=n` sets the number of states. `GEMINGA_CRASH_CHECKPOINT=file` stores the next seed,
+//! so that a long run can resume.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
-mod ceremonies;
+mod call_sites;
 mod check;
 #[path = "../checkpoint/mod.rs"]
 mod checkpoint;
@@ -13,7 +13,7 @@ mod crashes;
 mod damage;
 #[cfg(feature = "museum")]
 mod museum;
-mod sites;
+mod rare_operations;
 mod workload;
 
 use check::open;
@@ -24,19 +24,19 @@ use geminga_common::disk::sim::SimDisk;
 use std::collections::BTreeMap;
 use workload::{Asked, Run, What, config, sharded};
 
-/// Every state opens a store, and with the system's allocator a fifth of that went into small allocations.
+/// Each state opens a store, which spends a fifth of its time allocating with the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const STEPS: u64 = 45;
-/// Crashes tried at one point, at most.
+/// Maximum number of crash states tried after each disk operation.
 const PER_POINT: usize = 10;
 
-/// What an enumeration found.
+/// The result of an enumeration.
 #[derive(Default, Debug)]
 struct Report {
     states: u64,
-    /// The first violations, with where they were.
+    /// The first few violations, each with its seed and crash point.
     violations: Vec<String>,
     kinds: BTreeMap<&'static str, u64>,
 }
@@ -53,7 +53,7 @@ impl Report {
     }
 }
 
-/// A fault of the run itself.
+/// A disk fault that is injected while the workload is recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
     None,
@@ -61,7 +61,7 @@ enum Fault {
     SegmentSyncFails(u64),
     /// This many pages are free at the start.
     Full(u64),
-    /// After so many pages nothing fits any more, whatever is removed.
+    /// The disk is full after this many pages, and deleting files frees no space.
     Limited(u64),
     Lies,
 }
@@ -71,7 +71,7 @@ struct Recorded {
     end: SimDisk,
     story: Vec<Asked>,
     config: Config,
-    /// What was done in the run.
+    /// The store's counters, summed over the run.
     done: Figures,
 }
 
@@ -81,7 +81,7 @@ fn record(config: &Config, seed: u64, fault: Fault) -> Recorded {
     let start = disk.fork();
     let disk = start.fork();
     disk.record();
-    sites::look_anew();
+    call_sites::look_anew();
     let mut run = Run::new(disk.clone(), config.clone(), seed);
     match fault {
         Fault::None => {}
@@ -149,7 +149,7 @@ fn files_that_nothing_lists_stay() {
     assert_eq!(unlisted_files_stay(&config()), Vec::<String>::new());
 }
 
-/// A suite that never reaches the rare paths proves nothing about them.
+/// Guards against workloads that stop exercising the rare code paths.
 #[test]
 fn workloads_reach_every_path() {
     let (mut rolled, mut recycled, mut flushed, mut deleted) = (0, 0, 0, 0);
@@ -185,24 +185,24 @@ fn workloads_reach_every_path() {
 #[test]
 fn no_crash_in_a_ceremony_does_harm() {
     let mut report = Report::default();
-    ceremonies::large_flush(&mut report);
+    rare_operations::large_flush(&mut report);
     for (config, seed) in [(config(), 3), (sharded(), 2)] {
-        ceremonies::ceremonies(&config, seed, &mut report);
+        rare_operations::ceremonies(&config, seed, &mut report);
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
     }
     assert!(report.states > 500, "only {} states", report.states);
     println!("figure: crashes in ceremonies: {} states, violations 0", report.states);
 }
 
-/// Every line of the store that changes the disk is reached by what the enumerator crashes. `--nocapture` shows the list.
+/// Checks that the scenarios reach every source line that modifies the disk. `--nocapture` lists them.
 #[test]
 fn every_call_of_the_disk_is_enumerated() {
-    let all = sites::all();
-    let seen = sites::seen(|| {
+    let all = call_sites::all();
+    let seen = call_sites::seen(|| {
         let mut report = Report::default();
-        ceremonies::large_flush(&mut report);
+        rare_operations::large_flush(&mut report);
         for (config, seed) in [(config(), 3), (sharded(), 2)] {
-            ceremonies::ceremonies(&config, seed, &mut report);
+            rare_operations::ceremonies(&config, seed, &mut report);
         }
         for seed in 1..=60 {
             let fault = match seed % 4 {
@@ -218,7 +218,7 @@ fn every_call_of_the_disk_is_enumerated() {
         }
         assert!(report.violations.is_empty(), "{:#?}", report.violations);
     });
-    let missed = sites::missed(&all, &seen);
+    let missed = call_sites::missed(&all, &seen);
     all.iter().for_each(|((file, line), text)| println!("{file}:{line}: {text}"));
     println!("figure: {} lines change the disk, {} were not reached", all.len(), missed.len());
     assert!(all.len() > 30 && missed.is_empty(), "not reached: {missed:#?}");

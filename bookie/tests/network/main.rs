@@ -1,12 +1,12 @@
-//! Bookies over gRPC on the loopback, with the real store and a real disk.
+//! Tests of bookies over gRPC on the loopback interface, with the real store and a real disk.
 
 #![allow(clippy::unwrap_used)] // a test
 
 mod cluster;
-mod edge;
+mod invalid_requests;
 mod log;
+mod metadata_rollback;
+mod misplaced_directories;
 mod nodes;
-mod older;
-mod strangers;
 mod support;
 mod transport;
