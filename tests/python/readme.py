@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Runs the README's quick start as it is printed, in its order, against a server of its own.  readme.py BINARY
+"""Runs the code samples of README.md and docs/getting-started.md as printed, against a server of its own.  readme.py BINARY
 
 A block is run if the line before it is an HTML comment `<!-- run: NAME -->`. Python, Java and Go blocks are whole programs, the
-Rust one too. Addresses are the README's own, so the server takes the default ports. A language whose tools are not there is
+Rust one too. Addresses are the samples' own, so the server takes the default ports. A language whose tools are not there is
 named and counted as left out: with CI set that fails.
 """
 import os
@@ -15,6 +15,7 @@ import tempfile
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BLOCK = re.compile(r"<!-- run: (\w+) -->\n```\w+\n(.*?)```", re.S)
 NEEDS = {"python": [], "java": ["java", "mvn"], "go": ["go"], "rust": ["cargo", "protoc"]}
+PAGES = {"README.md": ["python"], "docs/getting-started.md": list(NEEDS)}
 CARGO = """[package]
 name = "quickstart"
 version = "0.0.0"
@@ -67,10 +68,13 @@ def rust(code, where):
 
 
 def main():
-    blocks = BLOCK.findall(open(f"{ROOT}/README.md").read())
-    names = [name for name, _ in blocks]
-    if names != list(NEEDS):
-        sys.exit(f"README runs {names}, expected {list(NEEDS)}")
+    blocks = []
+    for page, expected in PAGES.items():
+        found = BLOCK.findall(open(f"{ROOT}/{page}").read())
+        names = [name for name, _ in found]
+        if names != expected:
+            sys.exit(f"{page} runs {names}, expected {expected}")
+        blocks += found
     out = 0
     with tempfile.TemporaryDirectory() as work:
         server = subprocess.Popen([sys.argv[1], "standalone", "--data-dir", f"{work}/data", "--log", "warn"],
@@ -84,8 +88,7 @@ def main():
                     print(f"left out: {name}: no {', '.join(missing)} found")
                     out += 1
                     continue
-                where = f"{work}/{name}"
-                os.makedirs(where)
+                where = tempfile.mkdtemp(prefix=name, dir=work)
                 said = globals()[name](code, where)
                 if "hello" not in said:
                     sys.exit(f"{name}: no greeting in {said!r}")
