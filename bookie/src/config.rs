@@ -1,4 +1,4 @@
-//! Settings of one store. Pure data: clock, disk and randomness are passed beside it.
+//! Settings of one store. Plain data: the clock and the disk are passed separately.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -9,94 +9,110 @@ use std::time::Duration;
 pub struct Config {
     /// Stable name of this bookie.
     pub id: geminga_common::ids::BookieId,
-    /// Directory of identity, manifest and segments; the journal lies in `journal` below it.
+    /// Directory for the identity, the manifest and the segments. By default the journal is in its `journal`
+    /// subdirectory.
     pub data_dir: PathBuf,
-    /// Cluster the store belongs to; a store of another cluster is refused. At most 255 bytes.
+    /// Name of the cluster, at most 255 bytes. A store that was created for another cluster does not open.
     pub cluster: String,
-    /// Shards: each owns the ledgers whose id modulo their number is its own, with a journal, cache and segments of its own. 1 to
-    /// 64; fixed when the store is made. Memory settings are for all of them together.
+    /// Number of shards, 1 to 64; fixed when the store is created. Each shard has its own journal, write
+    /// cache and segments. A ledger belongs to shard `ledger id % shards`. Memory settings are totals over
+    /// all shards.
     pub shards: u16,
-    /// Further data directories, for shards beyond the first. Number and order are fixed when the store is made.
+    /// Additional data directories, for the shards after the first. Their number and order are fixed when the
+    /// store is created.
     pub more_data_dirs: Vec<PathBuf>,
-    /// Directories for journals, on devices of their own; none: below the data. Number and order are fixed when the store is made.
+    /// Journal directories, ideally on dedicated devices. If empty, each journal is inside its data
+    /// directory. Their number and order are fixed when the store is created.
     pub journal_dirs: Vec<PathBuf>,
     /// Journal writes in flight per shard, 1 to 8.
     pub journal_in_flight: usize,
-    /// Size of a journal file, in bytes. A flush starts as well when batches were filled up to whole pages with half of it: a start
-    /// after a crash reads that too. A new file ends early when adds wait, but not before it is four times as long as the first.
+    /// Size of a journal file, in bytes. A flush also starts once page padding in the journal exceeds half of
+    /// this size, because replay has to read the padding. A new file is cut short if adds are waiting while
+    /// it is zero-filled, but not below four times `journal_file_size_first`.
     pub journal_file_size: u64,
-    /// Size of the first journal file of a fresh store, in bytes: start-up waits while it is zeroed.
+    /// Size of the journal file created at startup, in bytes. Startup waits while it is zero-filled.
     pub journal_file_size_first: u64,
-    /// Adds of so many bytes times the writes in flight are sent beside those; a batch never exceeds what all writes together wait for.
+    /// Group commit threshold, in bytes. With N journal writes in flight, another starts once N times this
+    /// many bytes are queued. A batch holds at most `batch_bytes * journal_in_flight` bytes, or one larger
+    /// entry.
     pub batch_bytes: usize,
-    /// A waiting add is sent beside writes in flight after this long for each of them.
+    /// Group commit delay. With N journal writes in flight, another starts once an add has waited N times
+    /// this long.
     pub batch_age: Duration,
-    /// Bytes of the write cache; a flush starts at half of it, adds wait when all of it is taken.
+    /// Size of the write cache, in bytes. A flush starts when it is half full; adds wait when it is full.
     pub write_cache: usize,
-    /// A flush starts this long after the first unflushed record at the latest.
+    /// Maximum time from the first unflushed record to the start of a flush.
     pub flush_interval: Duration,
-    /// Bytes of payload of a segment block, before it is closed.
+    /// Target size of a segment block, in bytes.
     pub block_bytes: usize,
-    /// Bytes of the block cache; each thread that reads far behind the tail has one of a quarter of it beside.
+    /// Size of the block cache, in bytes. Each low-priority reader thread has an additional private cache of
+    /// a quarter of this size.
     pub block_cache: usize,
-    /// Files of segments that are kept open between two reads, at least 1.
+    /// Maximum number of segment files kept open between reads, at least 1.
     pub segment_files: usize,
-    /// Bytes of memory for the tables of what lies in segments: some 300 bytes for a MiB of long runs, and 24 for each ledger in each
-    /// file. They are taken as reads need them; what does not fit is read again.
+    /// Size of the cache of segment footers (indexes), in bytes. A footer takes about 300 bytes per MiB of
+    /// long runs, plus 24 bytes per ledger in the file. Footers are loaded on demand and reread after
+    /// eviction.
     pub footer_cache: usize,
     /// Largest entry (header and payload), in bytes.
     pub entry_bytes_max: usize,
-    /// Requests waiting for admission, in bytes; above it adds are answered `Unknown`.
+    /// Maximum size of the requests waiting for admission, in bytes. Above it, adds fail with `Unknown`.
     pub inbox_bytes: usize,
-    /// Journal bytes kept for fences, seals and deletes when no further file can be had.
+    /// Journal space reserved for fences, seals and deletes when no new journal file can be created, in
+    /// bytes.
     pub control_reserve: u64,
-    /// At which shares of the disk less and less is taken.
+    /// Disk usage thresholds at which writes are progressively restricted.
     pub watermarks: crate::Watermarks,
-    /// Bytes that recoveries may write while the disk is too full for other adds.
+    /// Bytes that ledger recovery and repair may still write once the disk is too full for ordinary adds.
     pub recovery_reserve: u64,
-    /// Bytes that cursor logs may write while the disk is too full for messages: what consumers have acknowledged is what lets
-    /// messages be deleted.
+    /// Bytes that cursor logs may still write once the disk is too full for messages. Messages can only be
+    /// deleted after their acknowledgements are stored.
     pub cursor_reserve: u64,
-    /// Bytes held in a file that is given up when the disk is full, so that a flush, a journal file and the manifest always find
-    /// room. One journal file's size per shard is held beside it. 0: none is held, and a full disk may keep deletions waiting. Should
-    /// be at least `write_cache`.
+    /// Size of the `BALLAST` file, in bytes. The file is truncated when the disk is full, so that a flush, a
+    /// new journal file and a manifest update can still succeed. One `journal_file_size` per shard is added
+    /// to it. Should be at least `write_cache`. 0 disables it; a full disk may then block deletions.
     pub ballast: u64,
-    /// Dead bytes in a row from which on they are given back to the disk, at least 4096.
+    /// Minimum length of a contiguous deleted range that is freed by punching a hole, in bytes; at least
+    /// 4096.
     pub punch_bytes: u64,
-    /// Holes punched a second, at most: each costs the disk some milliseconds.
+    /// Maximum number of holes punched per second. Each takes the disk a few milliseconds.
     pub punch_rate: u32,
-    /// A segment that is out of use becomes shorter by so many bytes a hundred times a second, at least 4096: a file system that gives
-    /// back a gigabyte in one go keeps the journal waiting meanwhile.
+    /// Bytes truncated from a deleted segment file every 10 ms, at least 4096. Removing a large file in one
+    /// step would stall journal writes on the same file system.
     pub shrink_bytes: u64,
-    /// A ledger's run below this many bytes goes to a segment of small runs, which is merged with others later.
+    /// A ledger that has fewer bytes than this in a flush goes to a separate segment of small runs, which is
+    /// merged later.
     pub small_run: usize,
-    /// Segments of about the same size that are merged into one, at least 2: those of small runs, and others of less than a quarter of
-    /// the write cache, which a store makes that has little to do.
+    /// Number of similarly sized segments that are merged into one, at least 2. Applies to segments of small
+    /// runs, and to segments below a quarter of `write_cache`, which a lightly loaded store produces.
     pub merge_count: usize,
-    /// Bytes of segments that one merge may read.
+    /// Maximum live bytes of the input segments of one merge.
     pub merge_bytes: u64,
-    /// Every byte in segments is read and checked once in this time.
+    /// Time in which the scrubber reads and verifies all live segment data once.
     pub scrub_period: Duration,
-    /// Bytes a second that checking may read, whatever the period says.
+    /// Maximum read rate of the scrubber, in bytes per second. Takes precedence over `scrub_period`.
     pub scrub_rate: u64,
-    /// Threads that read segments near the tail. One less, but at least one, reads far behind it, at a lower priority.
+    /// Threads per shard for tailing reads. Catch-up and repair reads get one thread fewer (at least one), at
+    /// a lower priority.
     pub readers: usize,
-    /// A store that lacks something it had is refused before anything of it is changed, instead of opened with what is left of it for
-    /// a repair from other copies. For a store that has the only copy.
+    /// Refuse to open, before changing anything, if files are missing. Otherwise the store opens with the
+    /// remaining data and waits for repair from other replicas. Set this for a store that holds the only
+    /// copy.
     pub refuse_losses: bool,
-    /// Nobody else has copies of what is stored: losses are told as what they are, and no repair is promised.
+    /// The store has no replicas. Errors and log lines then name corrupt files and do not promise a repair.
     pub only_copy: bool,
-    /// The incarnation that others count on. A store that lost every copy of its identity keeps it, as one that lost data, instead of
-    /// taking one by which nobody would know it again. `None`: nobody counts on one, or whoever does copes with another.
+    /// The incarnation that ledger metadata refers to. A store that has lost all its `IDENTITY` files keeps
+    /// this incarnation, in the data-loss state, so that it is still recognised. With `None` it takes a
+    /// random one.
     pub known: Option<geminga_common::ids::Incarnation>,
-    /// Starts that others know of: a store that lost every copy of its identity counts on from there, so that it is not taken for an older
-    /// copy of itself. Default 0.
+    /// The boot count recorded in metadata. A store that has lost all its `IDENTITY` files continues from at
+    /// least this count, so that it does not look rolled back. Default 0.
     pub known_boot: u64,
-    /// Seed of the identity of a fresh store; `None` takes the system's randomness.
+    /// Random seed for the identity of a new store. `None` uses the system's randomness.
     pub seed: Option<u64>,
 }
 
-/// A setting out of its range.
+/// A setting is out of range.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(String);
@@ -147,28 +163,30 @@ impl Config {
         }
     }
 
-    /// All directories that are set: the first data directory, the further ones, those of journals.
+    /// All configured directories: the first data directory, the additional ones, then the journal
+    /// directories.
     pub fn directories(&self) -> impl Iterator<Item = &PathBuf> {
         std::iter::once(&self.data_dir).chain(&self.more_data_dirs).chain(&self.journal_dirs)
     }
 
-    /// How many shards, data directories and journal directories are set.
+    /// The numbers of shards, data directories and journal directories.
     pub(crate) fn layout(&self) -> (u16, u16, u16) {
         (self.shards, 1 + self.more_data_dirs.len() as u16, self.journal_dirs.len() as u16)
     }
 
-    /// Bytes that a batch has at most, unless one record has more: what the writes in flight wait for together.
+    /// Maximum size of a batch in bytes, unless a single record is larger.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         self.batch_bytes * self.journal_in_flight
     }
 
-    /// Bytes that a batch takes in the journal at most.
+    /// Maximum size of a batch on disk, including its header and padding.
     pub(crate) fn journal_batch_max(&self) -> u64 {
-        // The longest record is an entry with what goes around it; others join it in its last page, or up to what a batch has else.
+        // The two extra pages cover the headers, and small records that share the last page of a large entry.
         (self.batch_bytes_max().max(self.entry_bytes_max) as u64 + 2 * 4096).next_multiple_of(4096)
     }
 
-    /// Bytes that a journal file must have at least: the largest entry with what goes around it, in whole pages.
+    /// Minimum size of a journal file: the largest entry, its headers and the control reserve, in whole
+    /// pages.
     #[must_use]
     pub fn journal_file_min(&self) -> u64 {
         (self.entry_bytes_max as u64 + self.control_reserve + 5 * 4096).next_multiple_of(4096)
@@ -177,7 +195,7 @@ impl Config {
     /// Checks the ranges.
     ///
     /// # Errors
-    /// The first setting out of its range.
+    /// Names the first setting that is out of range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.holds_largest("journal_file_size", self.journal_file_size)?;
         self.holds_largest("journal_file_size_first", self.journal_file_size_first)?;
@@ -233,7 +251,7 @@ impl Config {
         )))
     }
 
-    /// What one shard may take.
+    /// The settings of one shard, with memory and reserves divided by the number of shards.
     pub(crate) fn share(&self) -> std::sync::Arc<Self> {
         let n = usize::from(self.shards);
         std::sync::Arc::new(Self {

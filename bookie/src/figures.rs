@@ -1,46 +1,46 @@
-//! Figures of a store, for metrics and for people.
+//! Statistics of a store.
 
 use crate::Room;
 use crate::store::Store;
 use std::iter::Sum;
 use std::sync::atomic::Ordering;
 
-/// What a store holds, and what it has done since its start. Shards add up.
+/// Gauges, and counters since the store started, summed over shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
     /// How full the disk is.
     pub room: Room,
-    /// Ledgers of which something is known, tombstones among them.
+    /// Known ledgers, including tombstones.
     pub ledgers: u64,
-    /// The highest id that is known: of one of them, or the dead-id watermark; 0 where there is none.
+    /// The highest known ledger id or the dead-id watermark, whichever is higher; 0 if there is neither.
     pub highest_ledger: u64,
-    /// Deleted ledgers that are remembered.
+    /// Tombstones of deleted ledgers.
     pub tombstones: u64,
-    /// Synced journal writes: batches, idle markers among them.
+    /// Synced journal writes, including idle markers.
     pub journal_writes: u64,
-    /// Their bytes, with padding.
+    /// Bytes written to the journal, including padding.
     pub journal_bytes: u64,
     /// Bytes in the write cache.
     pub cached_bytes: u64,
     /// Segment files.
     pub segments: u64,
-    /// Bytes of entries in them.
+    /// Entry bytes in segment files.
     pub segment_bytes: u64,
-    /// Of these, bytes of blocks in which something lives.
+    /// Bytes of segment blocks that hold live entries.
     pub live_bytes: u64,
-    /// Blocks that did not check: what they hold is answered `Unknown`.
+    /// Corrupt blocks. Their entries read as `Unknown`.
     pub bad_blocks: u64,
-    /// Segments whose footer does not check.
+    /// Segments with a corrupt footer.
     pub bad_footers: u64,
-    /// Bytes given back by holes.
+    /// Bytes freed by punching holes.
     pub punched_bytes: u64,
-    /// Segments that went into a merge.
+    /// Input segments of completed merges.
     pub merged_segments: u64,
     /// Segment files removed.
     pub removed_segments: u64,
-    /// Bytes checked.
+    /// Bytes verified by the scrubber.
     pub scrubbed_bytes: u64,
-    /// Times that everything was checked.
+    /// Completed scrubber passes.
     pub scrub_passes: u64,
 }
 
@@ -73,7 +73,7 @@ impl Store {
         self.counts.journal_writes.load(Ordering::Relaxed)
     }
 
-    /// The figures of one shard. Footers that were not needed yet are not read for it.
+    /// Returns the statistics of this shard. Does not load any footer.
     pub(crate) fn figures(&self) -> Figures {
         let (set, room, ledgers, highest_ledger, tombstones, cached_bytes) = {
             let shard = self.shard.lock();

@@ -1,7 +1,7 @@
-//! Entry points of fuzz runs over the formats on disk.
+//! Fuzz entry points for the on-disk formats.
 //!
-//! Each takes bytes as they are, and once more with the checksums made to hold, so that what lies behind them is reached. They
-//! panic when a promise is broken (a value that was read does not survive being written), and on nothing that bytes can say.
+//! Each tries the input as it is, and again with corrected checksums, to reach the code behind checksum
+//! verification. A panic is a bug, for example a decoded value that does not round-trip.
 
 use crate::format::identity::{Format, Identity};
 use crate::format::journal::{self, BATCH_HEADER, BatchHead, Owner, Record};
@@ -12,17 +12,17 @@ use bytes::Bytes;
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::LedgerId;
 
-/// Store id under which checksums are made to hold.
+/// Store id used for the corrected checksums.
 const STORE: u64 = 7;
 const GENERATION: u64 = 1 << 32;
 const SEGMENT: u64 = 9;
 
-/// A journal file: its header, and batches at every place.
+/// Fuzzes a journal file header, a batch and its records.
 pub fn journal(bytes: &[u8]) {
     let owner = Owner { store: STORE, shard: 0, shards: 1 };
     let header = journal::decode_header(bytes, owner);
     assert!(header.is_none_or(|generation| bytes.starts_with(&journal::encode_header(owner, generation))));
-    // The batch as it is: sound only if the input forged its checksum.
+    // The unmodified input is a valid batch only if it happens to carry the right checksum.
     if let Some(found) = journal::decode_batch(bytes, STORE, GENERATION) {
         records(&bytes[BATCH_HEADER..BATCH_HEADER + found.records_len], found.count);
     }
@@ -32,11 +32,11 @@ pub fn journal(bytes: &[u8]) {
     records(body, count % 8);
 }
 
-/// Records of a batch; what is read is written again to the same bytes, in a batch that is found.
+/// Checks that decoded records encode to the same bytes, in a valid batch.
 fn records(body: &[u8], count: u32) {
     let Some(records) = journal::decode_records(&Bytes::copy_from_slice(body), count) else { return };
     assert_eq!(records.iter().map(Record::len).sum::<usize>(), body.len());
-    // A batch is made of entries that were checked.
+    // Only verified entries may be encoded into a batch.
     let wrong = |r: &Record| matches!(r, Record::Add { ledger, entry } if !entry.verify(*ledger));
     if records.iter().any(wrong) {
         return;
@@ -49,7 +49,7 @@ fn records(body: &[u8], count: u32) {
     assert_eq!(&out[BATCH_HEADER..BATCH_HEADER + body.len()], body);
 }
 
-/// A block of a segment.
+/// Fuzzes a segment block.
 pub fn block(bytes: &[u8]) {
     if let Some(entries) = segment::open_block(&Bytes::copy_from_slice(bytes), SEGMENT, 0) {
         drop(entries.collect::<Vec<_>>());
@@ -68,7 +68,7 @@ pub fn block(bytes: &[u8]) {
     assert!(body.starts_with(&again));
 }
 
-/// A footer of a segment, and whole segments that it describes.
+/// Fuzzes a segment footer.
 pub fn footer(bytes: &[u8]) {
     if let Some(footer) = Footer::decode(bytes, SEGMENT) {
         assert_eq!(footer.encode(SEGMENT), bytes);
@@ -83,7 +83,7 @@ pub fn footer(bytes: &[u8]) {
     }
     let encoded = footer.encode(SEGMENT);
     assert_eq!(encoded.len(), footer.runs.len() * 24 + footer.blocks.len() * 32 + TRAILER);
-    // Tables in disorder are refused, others come back as they were.
+    // Unordered tables are rejected; all others round-trip.
     assert!(Footer::decode(&encoded, SEGMENT).is_none_or(|again| again == footer));
 }
 
@@ -114,13 +114,13 @@ pub fn identity(bytes: &[u8]) {
     }
 }
 
-/// What was read is written as the same bytes, or in today's version, and then says the same.
+/// Asserts that a decoded value re-encodes to the same bytes, or to an equal value in the current version.
 fn survives(bytes: &[u8], again: &[u8], same: bool) {
     assert!(same && (again == bytes || again.len() > bytes.len()), "{bytes:?} became {again:?}");
 }
 
-/// Makes the checksum of the thing at the front of `bytes` hold again after a change, if it is one that has one: a batch of the
-/// store `store`, a segment's block at `offset`, or `IDENTITY`. A test that damages a store reaches what lies behind with it.
+/// Recomputes the checksum of the journal batch, segment block or `IDENTITY` at the start of `bytes`. Lets a
+/// test inject corruption that passes checksum verification.
 pub fn reseal(bytes: &mut [u8], store: u64, segment: u64, offset: u64) {
     let word = |at: usize| {
         bytes.get(at..at + 4).map(|w| u32::from_le_bytes(w.try_into().expect("four bytes")) as usize)
@@ -143,7 +143,8 @@ pub fn reseal(bytes: &mut [u8], store: u64, segment: u64, offset: u64) {
     }
 }
 
-/// Makes the checksum of a segment file's footer hold again, if its trailer is whole; `bytes` end with the file.
+/// Recomputes the footer checksum of a segment file, if the trailer is complete. `bytes` must end where the
+/// file ends.
 pub fn reseal_footer(bytes: &mut [u8]) {
     let Some(at) = bytes.len().checked_sub(TRAILER) else { return };
     let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes")) as usize;

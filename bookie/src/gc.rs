@@ -1,7 +1,7 @@
-//! What in a segment is dead, and which segments are worth merging. Pure.
+//! Finds the dead blocks of a segment and picks segments to merge. No I/O.
 //!
-//! Invariant: a block is dead only if every ledger that may have an entry in it is deleted by a committed tombstone. Nothing is
-//! concluded from a ledger or a file that is missing somewhere, nor from a footer that does not check.
+//! Invariant: a block is dead only if every ledger that may have an entry in it has a committed tombstone. A
+//! missing ledger row, a missing file or a corrupt footer never counts as a deletion.
 
 use crate::format::segment::Footer;
 use geminga_common::ids::LedgerId;
@@ -9,7 +9,7 @@ use geminga_common::ids::LedgerId;
 /// Holes begin and end at multiples of this.
 const PAGE: u64 = 4096;
 
-/// Which blocks hold nothing but entries of ledgers that are gone.
+/// For each block, whether it holds only entries of deleted ledgers.
 pub(crate) fn dead_blocks(footer: &Footer, gone: impl Fn(LedgerId) -> bool) -> Vec<bool> {
     let mut from = 0;
     let dead = |at: usize| {
@@ -23,7 +23,7 @@ pub(crate) fn dead_blocks(footer: &Footer, gone: impl Fn(LedgerId) -> bool) -> V
             from += 1;
         }
         let within = footer.runs[from..].iter().take_while(|run| (run.ledger, run.first) < end);
-        // A block that no run covers is a contradiction: it is kept.
+        // A block that no run covers is inconsistent: keep it.
         let mut some = false;
         let mut within = within;
         let all = within.all(|run| {
@@ -40,7 +40,7 @@ pub(crate) fn live_bytes(footer: &Footer, dead: &[bool]) -> u64 {
     footer.blocks.iter().zip(dead).filter(|(_, dead)| !**dead).map(|(block, _)| block.len).sum()
 }
 
-/// Dead bytes in a row, as aligned ranges of at least `least` bytes.
+/// Returns the contiguous dead ranges of at least `least` bytes, page-aligned.
 pub(crate) fn holes(footer: &Footer, dead: &[bool], least: u64) -> Vec<(u64, u64)> {
     let mut out: Vec<(u64, u64)> = Vec::new();
     let mut open: Option<(u64, u64)> = None;
@@ -65,22 +65,22 @@ pub(crate) fn holes(footer: &Footer, dead: &[bool], least: u64) -> Vec<(u64, u64
     out
 }
 
-/// A segment as merging sees it.
+/// A merge candidate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Candidate {
     pub(crate) id: u64,
     /// Bytes of blocks.
     pub(crate) body: u64,
     pub(crate) live: u64,
-    /// Of small runs.
+    /// Whether it is a segment of small runs.
     pub(crate) small: bool,
 }
 
-/// Segments to rewrite as one: `count` of about the same size that are of small runs or have no more than `little` bytes each, or one of
-/// which less than a quarter lives.
+/// Picks segments to merge. The result is one segment that is less than a quarter live, or `count` similarly
+/// sized segments that hold small runs or have at most `little` live bytes each.
 ///
-/// Runs that are long are read well wherever they lie. But a store with little to do makes a small file of them at each flush, and
-/// each costs memory and is looked at by readers.
+/// Long runs read efficiently without merging. But a lightly loaded store writes a small file of them at each
+/// flush, and every file costs memory and lookups.
 pub(crate) fn pick(candidates: &[Candidate], count: usize, (little, bytes_max): (u64, u64)) -> Vec<u64> {
     let worn = |c: &&Candidate| c.live < c.body / 4 && c.live <= bytes_max;
     if let Some(worn) = candidates.iter().find(worn) {
@@ -90,7 +90,7 @@ pub(crate) fn pick(candidates: &[Candidate], count: usize, (little, bytes_max): 
     let mut small: Vec<&Candidate> = candidates.iter().filter(|c| c.small || c.live <= little).collect();
     small.sort_by_key(|c| (tier(c), c.live, c.id));
     for same in small.chunk_by(|a, b| tier(a) == tier(b)).filter(|same| same.len() >= count) {
-        // Of files so large that not all of them fit, fewer are worth it, but not a pair.
+        // If `count` files exceed `bytes_max`, merge fewer, but at least three.
         let mut bytes = 0;
         let fit = same[..count].iter().take_while(|c| {
             bytes += c.live;
@@ -118,7 +118,8 @@ mod tests {
             ledger: LedgerId(ledger),
             first,
         };
-        // 1: blocks 0, 1 and the front of 2; 2: the rest of 2; 3: blocks 3 and 4, with a hole in its ids.
+        // Ledger 1: blocks 0, 1 and the start of 2. Ledger 2: the rest of block 2. Ledger 3: blocks 3 and 4,
+        // with a gap in its ids.
         Footer {
             runs: vec![run(1, 0, 25), run(2, 0, 5), run(3, 10, 10), run(3, 30, 10)],
             blocks: vec![block(0, 1, 0), block(1, 1, 10), block(2, 1, 20), block(3, 3, 10), block(4, 3, 30)],

@@ -1,4 +1,4 @@
-//! [`BookieRpc`] over stores in this process: standalone, and tests of the client against the real store.
+//! [`BookieRpc`] for stores in the same process. Used by the standalone server and by tests.
 
 use crate::Bookie;
 use futures::future::{BoxFuture, ready};
@@ -26,7 +26,7 @@ impl InProcess {
         Self { bookies: Arc::new(by_name.collect()) }
     }
 
-    /// How to call each of them.
+    /// References to all the bookies, with their current incarnations.
     #[must_use]
     pub fn refs(&self) -> Vec<BookieRef> {
         let name = |b: &Bookie| BookieRef { id: b.id().clone(), incarnation: b.incarnation() };
@@ -41,8 +41,8 @@ impl InProcess {
         }
     }
 
-    /// The store that holds what is left of a ledger, under whatever incarnation it did: who counts on a former one, whose loss was
-    /// accepted, may ask and decide, and add nothing. Also whether something of the ledger may be lost.
+    /// Finds the store for a read or control call, and whether an accepted loss may affect the ledger. Unlike
+    /// `find`, which adds use, this also matches a former incarnation whose loss was accepted.
     fn holder(&self, to: &BookieRef, ledger: LedgerId) -> Result<(Bookie, bool), ControlError> {
         let bookie = self.bookies.get(&to.id).ok_or(ControlError::Unknown("no such bookie"))?;
         let lacks = bookie.may_lack(to.incarnation, ledger).ok_or(ControlError::WrongIncarnation)?;
@@ -70,7 +70,7 @@ impl BookieRpc for InProcess {
                     ControlError::WrongIncarnation => AddError::WrongIncarnation,
                     _ => AddError::Unknown("no such bookie"),
                 };
-                // Any thread but the caller's: it may hold locks that its callback takes.
+                // Respond from another thread: the caller may hold locks that its callback takes.
                 match self.bookies.values().next() {
                     Some(bookie) => bookie.refuse(done, error),
                     None => done(Err(error)),
@@ -152,7 +152,7 @@ impl BookieRpc for InProcess {
     }
 }
 
-/// How far what is not there reaches, from the first id wanted on.
+/// Returns the extent of the lost range that starts at the first requested entry.
 async fn lost(bookie: &Bookie, read: Read) -> ReadAnswer {
     let ids = IdRange { first: read.first, last: read.last };
     let Ok(Presence { present, doubtful }) = bookie.presence(read.ledger, ids).await else {
@@ -161,7 +161,7 @@ async fn lost(bookie: &Bookie, read: Read) -> ReadAnswer {
     match present.iter().chain(&doubtful).map(|run| run.first).min() {
         None => ReadAnswer::Lost { last: read.last },
         Some(next) if next > read.first => ReadAnswer::Lost { last: EntryId(next.0 - 1) },
-        // It came meanwhile.
+        // The entry has arrived since the read.
         Some(_) => ReadAnswer::Unknown(Doubt::Damaged),
     }
 }

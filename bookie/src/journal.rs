@@ -1,8 +1,10 @@
-//! Journal files: made, recycled, replayed.
+//! Creates, recycles and replays journal files.
 //!
-//! Replay takes all sound batches of all files, voids those that an earlier replay left behind, and follows the sequence from the
-//! manifest's mark on. Where it ends decides between a torn tail (never acknowledged: answers follow the contiguous prefix) and
-//! damage: a later batch, or the manifest, that knew the missing one to be durable. There is no way to skip a bad batch.
+//! Replay collects the valid batches of all files, drops those that an earlier replay discarded, and follows
+//! the sequence numbers from the manifest's mark to the first gap. If a later batch or the manifest shows
+//! that the missing batch was durable, data is lost. Otherwise the gap is a torn tail that was never
+//! acknowledged, because acknowledgements follow the contiguous durable prefix. A corrupt batch is never
+//! skipped silently.
 
 use crate::format::journal::{self as format, Owner, Record};
 use crate::manifest::JournalRow;
@@ -19,20 +21,21 @@ mod scan;
 pub(crate) use scan::{Range, Scanned, Survey, Surveyed, Unsound, survey};
 
 const PAGE: usize = 4096;
-/// A new file is written in pieces of so many bytes, one at a time and past the page cache: whatever is handed to the device at once, a
-/// batch of another file waits behind.
+/// Chunk size for zero-filling a new file with direct I/O. Journal writes queue behind each chunk on the
+/// device, so chunks are small and written one at a time.
 const PIECE: usize = 512 << 10;
 
-/// How long a new file is to be.
+/// The size of a new journal file.
 #[derive(Clone, Copy)]
 pub(crate) struct Size<'a> {
-    /// Bytes, in whole pages.
+    /// Maximum size in bytes, a multiple of the page size.
     pub(crate) most: u64,
-    /// Asked before each piece: whether the file ends with the bytes that it has.
+    /// Called before each chunk with the bytes written so far. Returns true to end the file there.
     pub(crate) enough: &'a dyn Fn(u64) -> bool,
 }
 
-/// Makes a file ready for batches of `generation`: zero-fills a new one, or takes a recycled one over by its header.
+/// Prepares a file for batches of `generation`: zero-fills a new file, or rewrites the header of a recycled
+/// one.
 pub(crate) fn prepare(
     disk: &dyn Disk,
     place: &Place,
@@ -52,17 +55,17 @@ pub(crate) fn prepare(
     Ok(file)
 }
 
-/// Whose journal it is.
+/// The journal's identity, as stored in file headers.
 pub(crate) fn owner(place: &Place, store: u64) -> Owner {
     Owner { store, shard: place.shard, shards: place.shards }
 }
 
-/// The file that was made with a generation.
+/// Path of the file that was created with generation `made`.
 pub(crate) fn path(dir: &Path, made: u64) -> PathBuf {
     dir.join(format!("{made:016x}.jnl"))
 }
 
-/// What the manifest is told of a file.
+/// The manifest row of a journal file.
 impl From<&JournalFile> for JournalRow {
     fn from(file: &JournalFile) -> Self {
         Self { generation: file.generation, made: file.made, len: file.capacity }
@@ -85,19 +88,19 @@ fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: Size<'_>) -> io::R
         Ok(at)
     };
     let capacity = fill().inspect_err(|_| {
-        // The room it took is wanted; that the removal may fail as well changes nothing.
+        // Free the space. A failure to remove the file is harmless.
         let _best_effort = disk.remove(&path);
     })?;
     let file = disk.open(&path, OpenMode::JournalDirect)?;
     Ok(JournalFile { generation, made: generation, capacity, file })
 }
 
-/// What a journal holds, before anything of it is touched.
+/// The result of reading a journal, before anything is modified.
 pub(crate) struct Looked {
     found: Vec<Surveyed>,
     chain: BTreeMap<u64, Scanned>,
     unsound: Vec<Unsound>,
-    /// The first place that cannot be read and may have held the batch that is missing.
+    /// File index and offset of the first unreadable page that may have held the missing batch.
     unreadable: Option<(usize, u64)>,
     replay: Replay,
 }
@@ -106,24 +109,24 @@ pub(crate) struct Looked {
 pub(crate) struct Replay {
     /// Records in order, from the mark on.
     pub(crate) records: Vec<Record>,
-    /// The first batch that is missing: writing goes on with its number.
+    /// Sequence number of the first missing batch. Writing continues with this number.
     pub(crate) stopped: u64,
-    /// Above every batch there is, and a gap.
+    /// A sequence number above every existing batch, with a gap in between.
     pub(crate) resume_at: u64,
-    /// Something acknowledged is missing.
+    /// Acknowledged data is missing.
     pub(crate) damaged: bool,
     /// Files and the highest batch in each.
     pub(crate) files: Vec<(JournalFile, u64)>,
-    /// Where the last batch that counts ends, for the defect that goes on there.
+    /// File index and end offset of the last replayed batch. Only for [`Mutant::ReplayedFileAppended`].
     pub(crate) end: Option<(usize, u64)>,
 }
 
-/// Batches in sequence, and where the sequence that counts ends.
+/// Batches by sequence number, and the end of their contiguous sequence.
 pub(crate) struct Chain {
     batches: BTreeMap<u64, Scanned>,
-    /// The first that is missing.
+    /// The first missing sequence number.
     pub(crate) stopped: u64,
-    /// Known to have been durable up to here: a chain that ends before has lost something.
+    /// The highest sequence number known to have been durable. A sequence that ends earlier has lost data.
     pub(crate) known: u64,
 }
 
@@ -140,8 +143,8 @@ pub(crate) fn follow(mut batches: Vec<Scanned>, mark: u64, durable: u64) -> Chai
     Chain { batches, stopped, known }
 }
 
-/// Reads the journal of a place and changes nothing. Batches up to `durable` were durable when the manifest was written. What is damaged is
-/// read whole: whatever is intact of it counts then.
+/// Reads a shard's journal without modifying it. Batches up to `durable` were durable when the manifest was
+/// written. If data is missing, the files are reread in full to salvage everything intact.
 pub(crate) fn look(
     disk: &dyn Disk,
     place: &Place,
@@ -156,7 +159,7 @@ pub(crate) fn look(
     Ok(looked)
 }
 
-/// What the batches that were found mean.
+/// Decides which batches to replay and whether data was lost.
 fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
     let Survey { files: found, batches, mut unsound, unreadable } = survey;
     let highest = batches.iter().map(|b| b.found.head.seq).max().unwrap_or(0).max(durable).max(mark);
@@ -166,7 +169,7 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
         let place = (found[*file].generation, *at);
         chain.range(..stopped).all(|(_, batch)| (Some(batch.found.head.generation), batch.end) <= place)
     });
-    // A torn tail is read, whatever it holds: what cannot be may have been whole, and acknowledged.
+    // A torn tail is still readable. An unreadable page may have held a complete, acknowledged batch.
     let damaged = known >= stopped || !headers_sound || unreadable.is_some();
     let resume_at = highest + 2;
     let mut replay =
@@ -176,7 +179,7 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
         replay.damaged = false;
     }
     let beyond = replay.damaged || skip;
-    // Of a batch that was durable and does not check, what is intact of it takes its place.
+    // Replace each corrupt durable batch with its intact entries.
     let lost = unsound.iter_mut().filter(|u| replay.damaged && u.seq >= mark && !chain.contains_key(&u.seq));
     let mut intact: BTreeMap<u64, Vec<Record>> = lost.map(|u| (u.seq, std::mem::take(&mut u.adds))).collect();
     for (seq, batch) in chain.range(mark..).filter(|(seq, _)| **seq < stopped || beyond) {
@@ -196,13 +199,12 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
 }
 
 impl Looked {
-    /// Whether a batch that was durable is missing, or a file's header does not check.
+    /// Whether a durable batch is missing or a file header is corrupt.
     pub(crate) fn damaged(&self) -> bool {
         self.replay.damaged
     }
 
-    /// Says what is left out because it does not check, behind all that is known to have been durable. Of what is damaged before that, the
-    /// losses tell.
+    /// Logs the torn tail that replay drops. Corruption of durable batches is reported as a loss instead.
     pub(crate) fn tell_dropped(&self, place: &Place) {
         if self.damaged() {
             return;
@@ -217,19 +219,19 @@ impl Looked {
         }
     }
 
-    /// File, offset and number of the batch that was durable and is the first not to check; `None` when there is nothing in its place.
+    /// File, offset and sequence number of the first missing batch, if a corrupt copy of it was found.
     pub(crate) fn damaged_batch(&self) -> Option<(&str, u64, u64)> {
         let first = self.unsound.iter().find(|batch| batch.seq == self.replay.stopped)?;
         Some((&self.found.get(first.file)?.name, first.at, first.seq))
     }
 
-    /// File and offset of a page that cannot be read and may have held the first batch that is missing.
+    /// File and offset of an unreadable page that may have held the first missing batch.
     pub(crate) fn unreadable(&self) -> Option<(&str, u64)> {
         let (file, at) = self.unreadable?;
         Some((&self.found.get(file)?.name, at))
     }
 
-    /// Whether there is no file.
+    /// Whether no file has a valid header.
     pub(crate) fn is_empty(&self) -> bool {
         self.found.iter().all(|file| file.generation.is_none())
     }
@@ -239,15 +241,15 @@ impl Looked {
         self.replay.stopped
     }
 
-    /// Whether a listed file is there, as long as it was.
+    /// Whether a file listed in the manifest exists with at least its listed length.
     pub(crate) fn has(&self, row: &JournalRow) -> bool {
         self.found.iter().any(|file| file.generation == Some(row.generation) && file.len >= row.len)
     }
 
-    /// The replay; the files become the store's own.
+    /// Opens the files for writing and returns the records to replay.
     pub(crate) fn replay(self, disk: &dyn Disk, place: &Place) -> io::Result<Replay> {
         let Self { found, chain, mut replay, .. } = self;
-        // Numbers of files in the survey become those of the files that are taken over.
+        // Maps file indexes in the survey to indexes in `replay.files`.
         let mut numbers = BTreeMap::new();
         for (number, file) in found.iter().enumerate() {
             if let Some(taken) = take_over(disk, &place.journal_dir.join(&file.name), file)? {
@@ -263,7 +265,7 @@ impl Looked {
     }
 }
 
-/// Makes a file that was read the store's own. A blank one is removed, one that does not check is left alone.
+/// Opens a scanned file for reuse. Removes a blank file, and leaves one with a corrupt header alone.
 fn take_over(disk: &dyn Disk, path: &Path, found: &Surveyed) -> io::Result<Option<JournalFile>> {
     let Some(generation) = found.generation else {
         if found.blank {
@@ -271,15 +273,16 @@ fn take_over(disk: &dyn Disk, path: &Path, found: &Surveyed) -> io::Result<Optio
         }
         return Ok(None);
     };
-    // A killed process leaves writes that the device may still hold in its cache: what is replayed must stay.
+    // Writes of a killed process may still be in the device's cache. Replayed data must be durable.
     disk.open(path, OpenMode::ReadWrite)?.sync_data()?;
     let file = disk.open(path, OpenMode::JournalDirect)?;
-    // A name is given at the making; one that tells nothing was given by somebody else.
+    // The name holds the generation at creation, unless someone renamed the file.
     let made = found.name.strip_suffix(".jnl").and_then(|name| u64::from_str_radix(name, 16).ok());
     Ok(Some(JournalFile { generation, made: made.unwrap_or(generation), capacity: found.len, file }))
 }
 
-/// Drops what a replay before this one stopped short of: batches of an older generation at or above its end.
+/// Drops batches that an earlier replay discarded: those of an older generation, at or after its stop
+/// position.
 fn void_left_behind(batches: &mut Vec<Scanned>) {
     let stops: Vec<(u64, u64)> = batches
         .iter()

@@ -1,27 +1,28 @@
-//! The storage node: it stores entries durably and decides nothing about quorums. See the README of this folder.
+//! The storage node. It stores entries durably; all quorum logic is in the client. See
+//! `docs/bookie-storage.md`.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
 //! | [`Config`] | settings |
-//! | [`Bookie`] | the running store: journal, flush and reader threads |
-//! | [`InProcess`] | `BookieRpc` over bookies of this process |
-//! | [`node`] | a bookie as a process of a cluster: registration, liveness |
-//! | [`service`] | the gRPC edge |
+//! | [`Bookie`] | the running store with its journal, flush and reader threads |
+//! | [`InProcess`] | `BookieRpc` for bookies in the same process |
+//! | [`node`] | a bookie as a cluster member: registration, liveness |
+//! | [`service`] | the gRPC service |
 //! | [`add_metrics`] | the store's Prometheus metrics |
-//! | [`promote`] | a new incarnation for a store that lost data |
-//! | [`accept_loss`] | the same for a store that has the only copy |
-//! | [`Room`] | how full the disk is, in steps with hysteresis (pure) |
-//! | `store` | opening a store; its single steps, without threads: flush, collect, punch, merge, scrub |
-//! | `gc` | what is dead, what is worth merging (pure) |
-//! | `shard` | the machine: admission, write cache, batches, flush plans (pure) |
-//! | `journal` | journal files, replay |
-//! | `segments` | segment files: written, read, looked up |
-//! | `manifest` | segments, ledger states and the journal's mark, in redb |
-//! | `query` | reads, tails, stats |
-//! | [`inspect`] | looking into a store offline |
-//! | `format` | the bytes of every file |
-//! | `fuzz` | entry points of fuzz runs |
-//! | `mutant` | known defects, for tests |
+//! | [`promote`] | gives a store that lost data a new incarnation |
+//! | [`accept_loss`] | the same for a store that holds the only copy |
+//! | [`Room`] | disk usage levels with hysteresis (no I/O) |
+//! | `store` | opening a store; single steps of flush, garbage collection, merge and scrub |
+//! | `gc` | finds dead blocks and merge candidates (no I/O) |
+//! | `shard` | the state machine: admission, write cache, batches, flush plans (no I/O) |
+//! | `journal` | journal files and replay |
+//! | `segments` | writing and reading segment files |
+//! | `manifest` | segment list, ledger states and the journal mark, in redb |
+//! | `query` | reads, ledger tails and ledger stats |
+//! | [`inspect`] | offline inspection |
+//! | `format` | on-disk formats |
+//! | `fuzz` | fuzz entry points |
+//! | `mutant` | injected bugs, for tests |
 
 mod config;
 mod engine;

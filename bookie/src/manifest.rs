@@ -1,16 +1,35 @@
-//! The manifest: which segments exist, what is known of each ledger, and from which journal batch on replay must start. One redb
-//! database; every change is one transaction.
+//! The manifest: the list of segments, the state of each ledger, and the journal batch at which replay starts
+//! (the *mark*). It is one redb database, and every change is one transaction.
 //!
-//! Tables: `store` (text → u64: `mark`, `durable`, `segment` = next segment id, `uncommitted` = that from which on a file that nothing speaks of is one of an unfinished flush or merge (0: `segment`), `boot`, `wm` = dead-id watermark + 1, `scrub` = the
-//! segment that checking goes on with), `segments` (segment id → file length, footer length, lowest ledger, highest ledger, live bytes,
-//! flags: 1 holes are to be punched, 2 small runs; u64 each. The first format has the first four words only), `forgotten` (segment
-//! id → nothing: out of use, its file may be there still), `bad` ((segment id, offset) → length of a block that did not check),
-//! `let_go` (the same of a block whose loss was accepted for good: what it held is not in the segment any more), `ledgers` (ledger id → state row), `journal` (generation of a journal file that may be needed → the generation in its name, its
-//! length). `store` also holds `files`: the start that `journal` speaks of; of any other start it says nothing; `losses`: how many
-//! acceptances `LOSSES` tells; `mark_file` and `mark_offset`: the journal file, by its generation, and the place in it where batch
-//! `mark` was to come (0 for the file: nobody knows; a file of another generation says nothing); `reach`: bytes of the largest batch
-//! that the listed files can hold (0: nobody knows); and `commits`, which every transaction raises by one: after one that failed it tells
-//! whether that one is in. What earlier versions leave out or do not know costs a start reading time only.
+//! | Table | Key | Value |
+//! |---|---|---|
+//! | `store` | name | u64; see below |
+//! | `segments` | segment id | file length, footer length, lowest and highest ledger, live bytes, flags |
+//! | `forgotten` | segment id | none; the segment is deleted, but its file may still exist |
+//! | `bad` | segment id, offset | length of a corrupt block |
+//! | `let_go` | segment id, offset | length of a corrupt block whose loss was accepted |
+//! | `ledgers` | ledger id | ledger state; see `format::row` |
+//! | `journal` | generation | generation in the file name, file length; for files that replay may need |
+//!
+//! The fields of a segment row are u64. Flags: 1 hole punching is due, 2 small runs. Format version 1 has
+//! only the first four fields.
+//!
+//! | Key in `store` | Meaning |
+//! |---|---|
+//! | `mark` | first batch to replay |
+//! | `mark_file`, `mark_offset` | file generation (0: unknown) and offset where batch `mark` was due |
+//! | `durable` | last batch known to be durable |
+//! | `reach` | size of the largest batch that the listed journal files can hold (0: unknown) |
+//! | `files` | boot count for which the `journal` table is valid |
+//! | `boot` | boot count at the last flush |
+//! | `segment` | next segment id |
+//! | `uncommitted` | unlisted segments from this id on are unfinished output (0: same as `segment`) |
+//! | `wm` | dead-id watermark + 1 |
+//! | `scrub` | segment at which the scrubber resumes |
+//! | `losses` | number of accepted losses that `LOSSES` must hold |
+//! | `commits` | transaction count; shows whether a transaction that reported an error was committed |
+//!
+//! If an earlier version left out the mark's position or the reach, startup only reads more of the journal.
 
 use crate::format::Fields;
 use crate::format::row::LedgerRow;
@@ -34,7 +53,7 @@ const LET_GO: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("let_g
 const LEDGERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("ledgers");
 const JOURNAL: TableDefinition<'_, u64, (u64, u64)> = TableDefinition::new("journal");
 
-/// Counters never come near this: one that does is damage, and what is added to it must not overflow.
+/// A counter at or above this limit is corrupt. The limit also rules out overflow.
 const WORD_LIMIT: u64 = 1 << 62;
 
 pub(crate) struct Manifest {
@@ -42,21 +61,21 @@ pub(crate) struct Manifest {
     history: History,
 }
 
-/// What must be known of a manifest that failed for it to be opened again.
+/// The state needed to reopen a manifest after a failed transaction.
 #[derive(Clone, Default)]
 pub(crate) struct History {
-    /// What may read as written and not be on the disk.
+    /// Ranges that may be in the page cache but not on the disk.
     doubts: Doubts,
-    /// Transactions that are in.
+    /// Number of committed transactions.
     commits: Cell<u64>,
 }
 
-/// Which numbers of segments are taken.
+/// Segment id allocation state.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct SegmentNumbers {
-    /// The first that no flush or merge had taken.
+    /// The next unallocated id.
     pub(crate) next: u64,
-    /// The first of which the files may not be in the manifest.
+    /// The lowest id whose file may not be in the manifest yet.
     pub(crate) uncommitted: u64,
 }
 
@@ -64,7 +83,7 @@ pub(crate) struct SegmentNumbers {
 pub(crate) struct Content {
     pub(crate) mark: u64,
     pub(crate) durable: u64,
-    /// Generation of the journal file in which batch `mark` was to come, and where.
+    /// Generation of the journal file and offset where batch `mark` was due.
     pub(crate) mark_at: Option<(u64, u64)>,
     /// Bytes of the largest batch that may be in the journal.
     pub(crate) reach: Option<u64>,
@@ -78,25 +97,25 @@ pub(crate) struct Content {
     /// Blocks whose loss was accepted.
     pub(crate) let_go: Vec<BadBlock>,
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow)>,
-    /// The start whose journal files `journal` lists.
+    /// The boot count for which `journal` is valid.
     pub(crate) files_of: u64,
     pub(crate) journal: Vec<JournalRow>,
-    /// Losses that were accepted; `LOSSES` tells as many.
+    /// Number of accepted losses. `LOSSES` must hold at least as many.
     pub(crate) losses: u64,
-    /// Transactions so far, of those that were counted.
+    /// Number of transactions, excluding those of versions that did not count them.
     pub(crate) commits: u64,
 }
 
-/// A journal file that must be there.
+/// A journal file that must exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct JournalRow {
     pub(crate) generation: u64,
-    /// Generation at its making, which its name tells.
+    /// Generation at creation, which is the file's name.
     pub(crate) made: u64,
     pub(crate) len: u64,
 }
 
-/// A block that was read and did not check.
+/// A corrupt block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct BadBlock {
     pub(crate) segment: u64,
@@ -104,31 +123,31 @@ pub(crate) struct BadBlock {
     pub(crate) len: u64,
 }
 
-/// A change besides a flush.
+/// A manifest change other than a flush.
 #[derive(Default)]
 pub(crate) struct Change {
     /// Rows that are new or have changed.
     pub(crate) put: Vec<SegmentRow>,
-    /// Segments that are out of use from now on; their files may be removed.
+    /// Segments to delete. Their files may be removed after the commit.
     pub(crate) forget: Vec<u64>,
-    /// Segments of which nothing is left on the disk.
+    /// Deleted segments whose `.seg` files no longer exist.
     pub(crate) removed: Vec<u64>,
-    /// Ledgers of which nothing need be known any more.
+    /// Ledgers whose rows are to be removed.
     pub(crate) ledgers: Vec<LedgerId>,
     pub(crate) bad: Vec<BadBlock>,
-    /// Blocks that do not check, whose loss is accepted: they are bad no longer.
+    /// Corrupt blocks whose loss is accepted. They move out of the `bad` table.
     pub(crate) let_go: Vec<BadBlock>,
     pub(crate) segment_ids: SegmentNumbers,
     pub(crate) scrub: Option<u64>,
     /// Journal files that are ready to be written.
     pub(crate) journal: Vec<JournalRow>,
-    /// A start: those are all there are.
+    /// Set at startup to the boot count: `journal` replaces the whole list of journal files.
     pub(crate) files_of: Option<u64>,
-    /// Segments that were lost: their rows go, and what there is of their files stays.
+    /// Lost segments. Their rows are removed; any remains of their files are kept.
     pub(crate) lost: Vec<u64>,
     /// How many losses have been accepted.
     pub(crate) losses: Option<u64>,
-    /// A start: no batch in the files is or will be longer; 0: nobody knows.
+    /// Set at startup: the maximum batch size in the journal files, or 0 if unknown.
     pub(crate) reach: Option<u64>,
 }
 
@@ -148,7 +167,7 @@ pub(crate) fn io_error(error: impl Into<redb::Error>) -> io::Error {
 
 fn open_error(error: impl Into<redb::Error>) -> ManifestError {
     match error.into() {
-        // A file that is cut short is damage as well.
+        // A truncated file counts as corrupt.
         redb::Error::Io(error)
             if !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
         {
@@ -163,7 +182,8 @@ impl Manifest {
         Self::on(RedbFile::open(disk, path).map_err(ManifestError::Io)?)
     }
 
-    /// Opens it again after a transaction that failed, once it is closed; what it shows is on the disk then. Whether that transaction is in.
+    /// Reopens the closed manifest after a failed transaction, making its visible content durable. Also
+    /// returns whether that transaction was committed.
     pub(crate) fn reopen(
         disk: &dyn Disk,
         path: &Path,
@@ -177,7 +197,7 @@ impl Manifest {
     fn on(file: RedbFile) -> Result<(Self, Content), ManifestError> {
         let doubts = file.doubts();
         let (mut manifest, content) = Self::over(file).map_err(|error| match error {
-            // A page that cannot be read is as good as one that does not check.
+            // Treat an unreadable page like a corrupt one.
             ManifestError::Io(_) if doubts.unreadable() => ManifestError::Damaged,
             other => other,
         })?;
@@ -185,10 +205,10 @@ impl Manifest {
         Ok((manifest, content))
     }
 
-    /// Over any backend: a file, or a copy of one in memory.
+    /// Opens a manifest on any backend: a file, or a copy in memory.
     pub(crate) fn over(backend: impl StorageBackend) -> Result<(Self, Content), ManifestError> {
-        // Without the check redb believes every page of a file that was closed in order, and panics on one that is not what it
-        // seems. Reading them all once, against their checksums, turns bit rot into damage that is named.
+        // Without the integrity check, redb trusts every page of a cleanly closed file and panics on a
+        // corrupt one. Verifying all pages once turns that panic into an error.
         let database = Database::builder()
             .set_cache_size(4 << 20)
             .set_check_integrity_on_open(true)
@@ -241,12 +261,12 @@ impl Manifest {
             content.ledgers.push((LedgerId(id.value()), row));
         }
         content.journal = match txn.open_table(JOURNAL) {
-            // Earlier versions have none.
+            // Earlier versions lack this table.
             Err(redb::TableError::TableDoesNotExist(_)) => Vec::new(),
             table => journal_files(&table?)?,
         };
         match txn.open_table(FORGOTTEN) {
-            // The first format has neither.
+            // Format version 1 has neither this table nor `bad`.
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Some(content)),
             table => {
                 for item in table?.iter()? {
@@ -264,14 +284,14 @@ impl Manifest {
         };
         content.bad = blocks(txn.open_table(BAD)?)?;
         content.let_go = match txn.open_table(LET_GO) {
-            // Earlier versions have none.
+            // Earlier versions lack this table.
             Err(redb::TableError::TableDoesNotExist(_)) => Vec::new(),
             table => blocks(table?)?,
         };
         Ok(Some(content))
     }
 
-    /// Commits a flush: its segments, states and mark. Doing it twice changes nothing.
+    /// Commits a flush: its segments, ledger states and mark. Idempotent.
     pub(crate) fn commit(
         &self,
         plan: &FlushPlan,
@@ -307,7 +327,7 @@ impl Manifest {
         })
     }
 
-    /// Commits any other change. Doing it twice changes nothing.
+    /// Commits any other change. Idempotent.
     pub(crate) fn change(&self, change: &Change) -> io::Result<()> {
         self.write(|txn| apply(txn, change))
     }
@@ -340,7 +360,7 @@ fn journal_files(
 
 fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
     let mut store = txn.open_table(STORE)?;
-    // Flush and merge take ids side by side and may commit in the other order.
+    // A flush and a merge allocate ids concurrently and may commit in either order.
     for (key, number) in
         [("segment", change.segment_ids.next), ("uncommitted", change.segment_ids.uncommitted)]
     {
@@ -421,8 +441,8 @@ mod tests {
     use geminga_common::disk::sim::SimDisk;
     use geminga_common::ids::Term;
 
-    /// Of a manifest that was closed in order, every written sector in turn becomes something else: opening says so, or gives what
-    /// was stored, and does not panic.
+    /// Corrupts each written sector of a cleanly closed manifest in turn. Opening must report corruption or
+    /// return the stored content, and must not panic.
     #[test]
     fn a_damaged_sector_is_named_and_ends_nothing() {
         let path = Path::new("/manifest.redb");

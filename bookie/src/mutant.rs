@@ -1,36 +1,36 @@
-//! The room's list of known defects of stores in this field, which tests bring back to show that they would be caught.
+//! Bugs known from other storage systems. Tests inject them to show that the test suite detects them.
 
 use geminga_common::museum::Exhibit;
 pub(crate) use geminga_common::museum::active;
 
-/// A known defect.
+/// A bug that tests can inject.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Mutant {
-    /// A store that lost data says `NotFound` (BK #2612).
+    /// A store that lost data answers `NotFound` (BK #2612).
     AmnesiacNotFound,
-    /// A segment that cannot be read counts as lacking the entry (BK #2908).
+    /// An unreadable segment is treated as not holding the entry (BK #2908).
     UnreadableNotFound,
     /// Terms do not survive a restart (BOOKKEEPER-500).
     FenceLost,
-    /// Replay skips a bad batch and goes on (BK #3437).
+    /// Replay skips a corrupt batch and continues (BK #3437).
     BadRecordSkipped,
-    /// A failed sync is tried again and believed (ATC'20).
+    /// A failed sync is retried, and its success is trusted (ATC'20).
     SyncRetried,
     /// A checksum failure in the middle of the journal counts as its end (PAR).
     ChecksumTruncates,
     /// A duplicate is acknowledged before the first copy is durable.
     DuplicateAckedEarly,
-    /// The mark passes what only some of the directories have flushed (BK #3329).
+    /// The journal mark advances past ledgers that were not flushed (BK #3329).
     MarkAheadOfFlush,
-    /// What is listed as present may not be durable yet.
+    /// Entries are listed as present before they are durable.
     ListedEarly,
-    /// Writing goes on in a file that was replayed.
+    /// New batches are appended to a replayed journal file.
     ReplayedFileAppended,
-    /// A segment whose footer does not check counts as one in which nothing lives (BK #4607).
+    /// A segment with a corrupt footer is garbage-collected (BK #4607).
     UnparsedCollected,
     /// Segments that a manifest does not list are removed (BK #870, #876).
     UnlistedRemoved,
-    /// A merge leaves out what it cannot read.
+    /// A merge drops unreadable blocks.
     MergeSkipsBad,
     /// A tombstone is dropped before the dead-id watermark covers it (BK #4462).
     TombstoneForgotten,
@@ -40,15 +40,15 @@ pub enum Mutant {
         allow(dead_code, reason = "only a store that tests drive step by step has it")
     )]
     MarkShared,
-    /// A directory that lost its identity is taken back as it is (BK #2305).
+    /// A directory without its `IDENTITY` file is accepted as healthy (BK #2305).
     IdentityMissingOk,
     /// A journal directory without files counts as a fresh one.
     JournalLossUnnoticed,
-    /// A loss is accepted and nobody writes down which incarnation it befell.
+    /// An accepted loss is not recorded in `LOSSES`.
     LossForgotten,
     /// A promoted store keeps the incarnation under which it lost data (BK #4812).
     IncarnationKept,
-    /// Metadata that are older than what the store has seen are taken as they are.
+    /// A metadata rollback is ignored.
     OlderMetadataTrusted,
 }
 

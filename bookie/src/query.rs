@@ -1,4 +1,5 @@
-//! Reads, tails and stats: what is asked of a store besides storing. Cache first, then segments, from one consistent picture.
+//! The read side of a store: entries, ledger tails and ledger stats. Each query takes a consistent snapshot
+//! of the write cache and the segment set.
 
 use crate::mutant::{Mutant, active};
 use crate::segments::{Lookup, SegmentSet};
@@ -13,21 +14,21 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Payload bytes that a tail answer carries along.
+/// Maximum bytes of entries included in a tail response.
 const TAIL_BYTES: usize = 1 << 20;
 
-/// Entry ids are below this: clients read them as signed, and sums with lengths cannot overflow.
+/// Exclusive upper bound of entry ids. Clients treat ids as signed, and adding a length cannot overflow.
 pub(crate) const ID_LIMIT: u64 = 1 << 63;
 
-/// How a read goes on.
+/// The result of the first, non-blocking step of a read.
 pub(crate) enum ReadStart {
     Answered(ReadAnswer),
-    /// Ask these segments, on a reader thread.
+    /// Continue in these segments, on a reader thread.
     Segments(Arc<SegmentSet>, Read),
 }
 
 impl Store {
-    /// Answers from the cache, or says what to ask.
+    /// Answers from the write cache, or returns the segments to search.
     pub(crate) fn read_start(&self, mut read: Read) -> ReadStart {
         let shard = self.shard.lock();
         if shard.status == Status::Failed {
@@ -65,7 +66,7 @@ impl Store {
         self.shard.lock().intact() || active(Mutant::AmnesiacNotFound)
     }
 
-    /// A whole read. Blocks on the disk.
+    /// Runs both steps of a read. Blocks on the disk.
     pub(crate) fn read(&self, read: Read) -> ReadAnswer {
         match self.read_start(read) {
             ReadStart::Answered(answer) => answer,
@@ -73,7 +74,7 @@ impl Store {
         }
     }
 
-    /// Asks segments which of an add's ids they hold. Blocks on the disk.
+    /// Looks up which of an add's entries are already in segments. Blocks on the disk.
     pub(crate) fn resolve(&self, op: Op) -> Op {
         let Op::Add { add, copies, checked, done, .. } = op else { return op };
         let (segments, flushes) = {
@@ -86,10 +87,11 @@ impl Store {
             match segments.read(add.ledger, entry.id..=entry.id, 1, &self.blocks) {
                 Lookup::Found(found) => crcs.extend(found.iter().map(|e| (e.id, e.crc))),
                 Lookup::Absent => {}
-                // Copies of a closed ledger are what was written, and so is what a recovery read elsewhere: they take the place of what
-                // cannot be read. Refused, a recovery that needs this store for its quorum could never end.
+                // Repair copies and recovery write-backs come from other replicas, so they may replace
+                // unreadable entries. Rejecting them would block a recovery that needs this store for its
+                // quorum.
                 Lookup::Damaged if copies || add.term > Term(1) => {}
-                // What cannot be read cannot be compared: a writer's word is not taken.
+                // A writer's add is rejected, because it cannot be compared with the unreadable entry.
                 Lookup::Damaged => checked = Err(AddError::Unknown("segment is damaged")),
                 Lookup::NotNow => checked = Err(AddError::Unknown("segment cannot be opened now")),
             }
@@ -97,7 +99,8 @@ impl Store {
         Op::Add { add, copies, checked, stored: Some(Stored { flushes, crcs }), done }
     }
 
-    /// What an add must satisfy before it is looked at. Done by the caller's thread: it costs a pass over the bytes.
+    /// Validates the ids, sizes and checksums of an add. Runs on the caller's thread, because it reads every
+    /// byte.
     pub(crate) fn check(&self, add: &Add) -> Result<(), AddError> {
         let limit = self.config.entry_bytes_max;
         let hints = add.lac.iter().chain(&add.lafr);
@@ -115,7 +118,7 @@ impl Store {
         Ok(())
     }
 
-    /// Runs present and runs in doubt from `from` on. Blocks on the disk.
+    /// Returns the ranges of present and of possibly lost entries, starting at `from`. Blocks on the disk.
     fn present(&self, id: LedgerId, from: EntryId) -> Result<(LedgerStat, Tail), ControlError> {
         let shard = self.shard.lock();
         if shard.status == Status::Failed {
@@ -157,7 +160,7 @@ impl Store {
         Ok(self.present(id, EntryId(0))?.0)
     }
 
-    /// Which of these ids are there, after a settling: what is visible then is durable.
+    /// Returns which of these entries are present. Call it after a barrier, so that earlier adds are durable.
     pub(crate) fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
         let tail = self.present(ledger, ids.first)?.1;
         let cut = |runs: Vec<IdRange>| {
@@ -167,7 +170,8 @@ impl Store {
         Ok(Presence { present: cut(tail.present), doubtful: cut(tail.doubtful) })
     }
 
-    /// The tail, after the fence is durable. An id that was to come along and cannot be read moves from present to doubtful.
+    /// Returns a ledger's tail; call it after the fence is durable. Entries that turn out to be unreadable
+    /// move from `present` to `doubtful`.
     pub(crate) fn tail(&self, ledger: LedgerId, from: EntryId) -> Result<Tail, ControlError> {
         let mut tail = self.present(ledger, from)?.1;
         let start = tail.lac.map_or(from, |lac| lac.max(from));
@@ -181,7 +185,8 @@ impl Store {
                     ReadAnswer::Found(entries) => {
                         id = entries.last().map_or(run.last, |e| e.id).next();
                         for entry in entries {
-                            // A read brings at least one entry, however large; a message has a largest size.
+                            // A read returns at least one entry of any size, but the response has a size
+                            // limit.
                             let Some(rest) = left.checked_sub(entry.size()) else {
                                 left = 0;
                                 break;
@@ -191,7 +196,8 @@ impl Store {
                         }
                     }
                     _ => {
-                        // Not id by id: each would read the same bad block again, and a run can be a million long.
+                        // Skip the whole corrupt block. Trying each id would reread it, and a run can have a
+                        // million ids.
                         let segments = self.shard.lock().segments.clone();
                         let last = segments.unreadable_to(ledger, id).min(run.last);
                         tail.doubtful.push(IdRange { first: id, last });

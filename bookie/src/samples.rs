@@ -20,7 +20,7 @@ pub fn entry(ledger: u64, id: u64, payload: impl Into<Bytes>) -> Entry {
     Entry::new(LedgerId(ledger), EntryId(id), header, payload.into())
 }
 
-/// The same with so many bytes that differ from place to place and from entry to entry.
+/// An entry with a `size`-byte payload that varies by offset, entry id and ledger.
 #[must_use]
 pub fn patterned(ledger: u64, id: u64, size: usize) -> Entry {
     let payload: Vec<u8> = (0..size).map(|at| (at as u64 * 31 + id * 7 + ledger) as u8).collect();

@@ -1,26 +1,27 @@
-//! How full the disk is, in steps with hysteresis. Pure: free space goes in, what may still be taken comes out.
+//! Maps free disk space to a usage level, with hysteresis. No I/O.
 //!
-//! Invariant: a level is entered at its own mark and left only below a lower one, so that a store at a mark does not flap.
+//! Each level is entered at one threshold and left only below a lower one, so that the level does not flap.
 
 pub use geminga_bookie_client::registry::record::Room;
 use geminga_common::disk::Space;
 
-/// At which share of the file system each level begins and ends, in percent.
+/// Disk usage thresholds, in percent of the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watermarks {
-    /// [`Room::NoNewLedgers`] from here on. Default 85.
+    /// Usage at which placement avoids this bookie ([`Room::NoNewLedgers`]). Default 85.
     pub no_new_ledgers: u8,
-    /// [`Room::RecoveryOnly`] from here on. Default 92.
+    /// Usage at which ordinary adds are rejected ([`Room::RecoveryOnly`]). Default 92.
     pub recovery_only: u8,
-    /// [`Room::Nothing`] from here on. Default 97.
+    /// Usage at which recovery writes are rejected too ([`Room::Nothing`]). Default 97.
     pub nothing: u8,
-    /// New ledgers again below. Default 80.
+    /// Usage below which new ledgers are placed here again. Default 80.
     pub reopen_new_ledgers: u8,
-    /// Adds again below. Default 90.
+    /// Usage below which ordinary adds are accepted again. Default 90.
     pub reopen_adds: u8,
-    /// Recoveries again below. Default 95.
+    /// Usage below which recovery writes are accepted again. Default 95.
     pub reopen_recovery: u8,
-    /// With this many free bytes nothing is restricted, whatever the shares say. Default 0: shares alone decide.
+    /// With at least this many free bytes, the thresholds are ignored. Default 0, which disables this
+    /// override.
     pub enough_free: u64,
 }
 
@@ -39,7 +40,7 @@ impl Default for Watermarks {
 }
 
 impl Watermarks {
-    /// Whether marks rise and every level is left below its own mark.
+    /// Whether the thresholds ascend and each level is left below the usage at which it is entered.
     pub(crate) fn sound(&self) -> bool {
         let enter = [self.no_new_ledgers, self.recovery_only, self.nothing];
         let leave = [self.reopen_new_ledgers, self.reopen_adds, self.reopen_recovery];
@@ -49,7 +50,7 @@ impl Watermarks {
             && enter.iter().zip(leave).all(|(e, l)| l < *e)
     }
 
-    /// The level after `now`, with this much space.
+    /// Returns the next level, given the current level and the free space.
     pub(crate) fn next(&self, now: Room, space: Space) -> Room {
         if self.enough_free > 0 && space.available >= self.enough_free {
             return Room::Open;

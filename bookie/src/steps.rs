@@ -1,4 +1,4 @@
-//! A store without threads, driven step by step: crash tests decide what runs when.
+//! A store without threads, for crash tests and simulations that control the order of its steps.
 
 use crate::format::losses::may_lack;
 use crate::mutant::{Mutant, active};
@@ -14,7 +14,7 @@ use geminga_common::disk::{AlignedBuf, Disk};
 use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
 use std::sync::Arc;
 
-/// A store whose every step is the caller's. Dropping it is a crash.
+/// A store that the caller drives step by step. Dropping it simulates a crash.
 pub struct Steps {
     stores: Vec<Store>,
     buf: AlignedBuf,
@@ -22,7 +22,7 @@ pub struct Steps {
     batches: Vec<(usize, Batch)>,
 }
 
-/// Told when a control operation is durable or refused.
+/// Called when a control operation is durable or rejected.
 pub type ControlDone = Box<dyn FnOnce(Result<(), ControlError>) + Send>;
 
 impl Steps {
@@ -42,21 +42,22 @@ impl Steps {
         &self.stores[(ledger.0 % self.stores.len() as u64) as usize]
     }
 
-    /// Admits an add. False: there was no room, and `done` was told nothing.
+    /// Admits an add. Returns false, without calling `done`, if the write cache or the journal is full.
     pub fn add(&mut self, add: Add, done: AddDone) -> bool {
         let ledger = add.ledger;
         let checked = self.of(ledger).check(&add);
         self.admit(ledger, Op::Add { add, copies: false, checked, stored: None, done })
     }
 
-    /// Admits copies of entries of a closed ledger. False: there was no room, and `done` was told nothing.
+    /// Admits repair copies of a closed ledger. Returns false like [`Steps::add`].
     pub fn copies(&mut self, ledger: LedgerId, entries: Vec<Entry>, done: AddDone) -> bool {
         let add = Add { ledger, term: Term(0), lac: None, lafr: None, attributes: None, entries };
         let checked = self.of(ledger).check(&add);
         self.admit(ledger, Op::Add { add, copies: true, checked, stored: None, done })
     }
 
-    /// Whether something of a ledger that counts on `incarnation` may be lost; `None`: this store never was that.
+    /// Whether an accepted loss may affect a ledger written to `incarnation`. `None` if that is not a former
+    /// incarnation of this store.
     #[must_use]
     pub fn may_lack(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
         may_lack(&self.of(ledger).accepted, incarnation, ledger)
@@ -77,7 +78,7 @@ impl Steps {
         self.admit(ledger, Op::Delete { ledger, done });
     }
 
-    /// Told once everything admitted to the shard of `ledger` so far is durable.
+    /// Calls `done` when everything admitted so far to the shard of `ledger` is durable.
     pub fn barrier(&mut self, ledger: LedgerId, done: ControlDone) {
         self.admit(ledger, Op::Barrier { done });
     }
@@ -107,8 +108,8 @@ impl Steps {
         }
     }
 
-    /// Builds a batch that [`Steps::write`] will write, of the first shard that has one; false when there is none. Several may be
-    /// outstanding.
+    /// Builds a batch for [`Steps::write`] from the first shard with pending records. Returns false if there
+    /// is none. Several batches may be outstanding.
     pub fn next_batch(&mut self) -> bool {
         let next = |(at, store): (usize, &Store)| Some((at, store.shard.lock().next_batch()?));
         let batch = self.stores.iter().enumerate().find_map(next);
@@ -123,7 +124,7 @@ impl Steps {
         self.batches.len()
     }
 
-    /// Writes one of the outstanding batches, not only the first.
+    /// Writes the outstanding batch at index `at`, which allows out-of-order completion.
     pub fn write(&mut self, at: usize) {
         let (shard, batch) = self.batches.remove(at);
         let store = &self.stores[shard];
@@ -135,7 +136,7 @@ impl Steps {
         }
     }
 
-    /// Writes all there is, in order.
+    /// Writes all pending records in order.
     pub fn write_all(&mut self) {
         while self.outstanding() > 0 || self.next_batch() {
             self.write(0);
@@ -148,7 +149,7 @@ impl Steps {
         self.write_all();
     }
 
-    /// One flush of one shard (the others' turn comes with other numbers); true unless it failed or found no room.
+    /// Flushes shard `number % shards`. Returns false on failure or a full disk.
     pub fn flush_one(&mut self, number: u64) -> bool {
         let at = (number % self.stores.len() as u64) as usize;
         let (flushed, answers) = self.stores[at].flush_once(&|_| {});
@@ -162,7 +163,7 @@ impl Steps {
         matches!(flushed, Flushed::Done | Flushed::Nothing)
     }
 
-    /// A flush of every shard, and all that follows; true unless one failed or found no room.
+    /// Flushes every shard and collects garbage. Returns false on failure or a full disk.
     pub fn flush(&mut self) -> bool {
         let mut good = true;
         for number in 0..self.stores.len() as u64 {
@@ -171,7 +172,8 @@ impl Steps {
         self.collect() && good
     }
 
-    /// Collection, holes, files on their way out, and forgetting what the watermark covers; true unless it failed.
+    /// Collects garbage, punches holes, removes deleted files and drops state below the watermark. Returns
+    /// false on failure.
     pub fn collect(&mut self) -> bool {
         self.keep_house(u32::MAX)
     }
@@ -185,12 +187,12 @@ impl Steps {
         })
     }
 
-    /// One merge, if one is worth it; true unless it failed.
+    /// Runs one merge per shard, if one is due. Returns false on failure.
     pub fn merge(&mut self) -> bool {
         self.keep(|store| store.merge_once(&|_| {}).map(drop))
     }
 
-    /// Checks this many bytes; true unless it failed.
+    /// Scrubs up to `bytes` per shard. Returns false on failure.
     pub fn scrub(&mut self, bytes: u64) -> bool {
         self.keep(|store| store.scrub_some(bytes))
     }
@@ -232,7 +234,7 @@ impl Steps {
         self.of(ledger).tail(ledger, from)
     }
 
-    /// What is known of a ledger, durable or not: what is told to others waits for [`Steps::barrier`].
+    /// Returns a ledger's state, which may not be durable. Call [`Steps::barrier`] before reporting it.
     ///
     /// # Errors
     /// A deleted ledger or a failed store.
@@ -240,7 +242,7 @@ impl Steps {
         self.of(ledger).stat(ledger)
     }
 
-    /// Which of these ids are there, durable or not: what is told to others waits for [`Steps::barrier`].
+    /// Returns which entries are present, durable or not. Call [`Steps::barrier`] before reporting them.
     ///
     /// # Errors
     /// A deleted ledger or a failed store.
@@ -254,7 +256,7 @@ impl Steps {
         self.stores.iter().map(Store::boot).max().unwrap_or(1)
     }
 
-    /// What the store can do.
+    /// The state of the store.
     #[must_use]
     pub fn health(&self) -> Health {
         let status = |status| self.stores.iter().any(|store| store.shard.lock().status == status);
@@ -267,13 +269,13 @@ impl Steps {
         }
     }
 
-    /// What the fullest disk has room for.
+    /// The usage level of the fullest disk.
     #[must_use]
     pub fn room(&self) -> Room {
         self.stores.iter().map(|store| store.shard.lock().room).max().unwrap_or_default()
     }
 
-    /// What is stored and what was done, all shards together.
+    /// Statistics summed over all shards.
     #[must_use]
     pub fn figures(&self) -> crate::Figures {
         self.stores.iter().map(Store::figures).sum()
@@ -285,13 +287,13 @@ impl Steps {
         self.stores[0].incarnation
     }
 
-    /// Segments there are.
+    /// Number of segments.
     #[must_use]
     pub fn segments(&self) -> usize {
         self.figures().segments as usize
     }
 
-    /// As [`Steps::collect`], but no more than so many pieces of files are given back.
+    /// Like [`Steps::collect`], but with at most `pieces` truncation steps of deleted files.
     #[cfg(test)]
     pub(crate) fn collect_slowly(&mut self, pieces: u32) -> bool {
         self.keep_house(pieces)

@@ -1,4 +1,4 @@
-//! Threads beside the journal's: one flushes, one makes journal files ready, one keeps house.
+//! Background threads of a shard: the flusher, the journal file preparer and the maintenance thread.
 
 use super::Core;
 use super::far::Told;
@@ -17,32 +17,33 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A flush that found no room is tried again, and a disk that fills up is looked at again, after this long.
+/// Interval for retrying a flush on a full disk, and for rechecking a nearly full disk.
 const FULL_RETRY: Duration = Duration::from_secs(5);
-/// Holes are punched this often, a tenth of a second's worth each time.
+/// Interval between rounds of hole punching. Each round uses a tenth of `punch_rate`.
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes a second that a merge writes.
+/// Base write rate of a merge, in bytes per second.
 const MERGE_RATE: f64 = (64 << 20) as f64;
-/// Files on their way out become shorter this often.
+/// Interval between truncation steps of deleted segment files.
 const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The last blocks of the scrub are still being checked: it is looked again after this long.
+/// Retry delay while the previous scrub step is still running.
 const SCRUB_BUSY: Duration = Duration::from_millis(100);
 
-/// What was asked of them.
+/// Pending requests to the background threads.
 #[derive(Default)]
 pub(super) struct Background {
     pub(super) flush_armed: bool,
-    /// A turn has found a flush due. That may be the one which was under way, so the flusher looks for itself.
+    /// A journal thread saw that a flush is due. It may have meant the flush that was already running, so the
+    /// flusher checks again.
     pub(super) flush_due: bool,
-    /// A flush is wanted, however little there is.
+    /// Flush regardless of size and age.
     pub(super) flush: bool,
     pub(super) prepare: bool,
     pub(super) keep: bool,
     pub(super) stop: bool,
 }
 
-/// When the housekeeper has something to do without being asked.
+/// Deadlines of the maintenance thread's periodic work.
 #[derive(Default)]
 struct Due {
     punch: Option<Mono>,
@@ -62,7 +63,7 @@ fn take_due(at: &mut Option<Mono>, now: Mono) -> bool {
 }
 
 impl Core {
-    /// Wakes the background threads, the flusher only if it does not know the deadline yet.
+    /// Wakes the background threads. The flusher is woken only if it does not know the deadline yet.
     pub(super) fn signal_due(&self, flush: Option<Mono>, now: Mono, prepare: bool) {
         let mut background = self.background.lock();
         if prepare && !background.prepare {
@@ -88,7 +89,7 @@ impl Core {
     }
 
     fn unblock(&self) {
-        // Under both locks, as after a turn.
+        // Hold both locks, for the same reason as in `after_turn`.
         let shard = self.store.shard.lock();
         let mut inbox = self.inbox.lock();
         inbox.blocked = false;
@@ -100,7 +101,7 @@ impl Core {
         }
     }
 
-    /// A reader met damage: the housekeeper looks at it without waiting for the scrub.
+    /// If a read hit corruption, wakes the maintenance thread to verify it without waiting for the scrubber.
     pub(super) fn judge_soon(&self, answer: &ReadAnswer, segments: &SegmentSet) {
         let news =
             || Store::has_suspects(segments) || self.store.damage() != self.node.damage_of(self.number);
@@ -120,13 +121,13 @@ impl Core {
                 let shard = self.store.shard.lock();
                 (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_room())
             });
-            // Whoever said so in between woke nobody.
+            // A signal sent while the lock was released did not wake this thread.
             if background.stop || background.flush_armed || background.flush_due {
                 continue;
             }
             let now = self.store.clock.mono();
             background.flush |= std::mem::take(&mut reminded) && due.is_some_and(|at| at <= now);
-            // A full disk is asked again now and then, whatever waits.
+            // On a full disk, retry periodically regardless of the flush deadline.
             let retry = full.then(|| *retry_at.get_or_insert(now + FULL_RETRY));
             let due = retry.or(due);
             background.flush_armed = due.is_some();
@@ -154,7 +155,7 @@ impl Core {
         }
     }
 
-    /// Flushes, no faster than it has to.
+    /// Runs one flush, paced by [`FlushPacer`].
     fn flush_spread(&self) -> (Flushed, Vec<Answer>) {
         let clock = &self.store.clock;
         let spread = RefCell::new(Spread::new(clock.mono()));
@@ -164,7 +165,8 @@ impl Core {
             loop {
                 let Some((bytes, taken, room)) = self.store.shard.lock().flushing() else { return };
                 let Some(wait) = spread.wait(bytes, taken, room, clock.mono()) else { return };
-                // An add that does not fit takes no room, and everything behind it waits.
+                // A blocked add does not count as cache usage, but it blocks every add behind it: stop
+                // pacing.
                 if self.inbox.lock().blocked {
                     return;
                 }
@@ -192,12 +194,13 @@ impl Core {
                 if status == Status::Failed {
                     self.node.fail();
                 }
-                // Else nothing has changed for an add that waits: tried again it would ask again, and so on until the flush ends.
+                // Otherwise nothing has changed for a blocked add, and retrying it would spin until the flush
+                // ends.
                 if made || status != Status::Serving {
                     self.unblock();
                 }
             });
-            // The flusher keeps the time to ask again for room that was not there.
+            // The flusher owns the retry timer for a full disk.
             background.flush_armed = true;
             self.flusher.notify_one();
         }
@@ -251,12 +254,13 @@ impl Core {
             self.node.room(self.number, room);
         }
         if full && (changed || self.store.freed() > before) {
-            // There may be room again: what waited for it need not wait longer.
+            // Space may have been freed: retry the flush and the journal file now.
             self.signal(true, true);
         }
     }
 
-    /// Has the next blocks checked by a thread that has time; answers when to go on.
+    /// Hands the next blocks to a low-priority thread for verification. Returns the delay until the next
+    /// step.
     fn scrub(&self) -> Option<Duration> {
         if self.scrubbing.swap(true, Ordering::Relaxed) {
             return Some(SCRUB_BUSY);
@@ -283,14 +287,14 @@ impl Core {
         pause
     }
 
-    /// Nobody waits for a merge, so it leaves most of the disk to others; and files that are on their way out do not wait for it.
+    /// Throttles a merge, which is never urgent. Deferred deletion continues in the meantime.
     fn merge_pause(&self, bytes: usize) {
         if let Err(error) = self.store.shrink_some(1) {
             tracing::warn!(%error, "a file of a segment that is out of use could not be made shorter; it is tried again");
         }
         let mut background = self.background.lock();
         if !background.stop {
-            // They pile up where much is written: then there is less to be left to others.
+            // Speed up when merges pile up under heavy write load.
             let rate = MERGE_RATE * (1 + self.store.merges_waiting() / 8) as f64;
             let wait = Duration::from_secs_f64(bytes as f64 / rate);
             self.keeper.wait_for(&mut background, wait);
@@ -300,7 +304,7 @@ impl Core {
     fn keep(&self, asked: bool, due: &mut Due) -> io::Result<()> {
         let now = self.store.clock.mono();
         let mut more = false;
-        // First: it needs no room, and gives some to whatever else is to be done.
+        // Truncate deleted files first: that needs no space and frees some for the other steps.
         if take_due(&mut due.shrink, now) && self.store.shrink_some(1)? {
             due.shrink = Some(now + SHRINK_PAUSE);
         }

@@ -1,13 +1,12 @@
-//! Threads of a lower priority: they read what lies far behind the tail, for consumers that catch up and for repair, and check copies that
-//! repair brings and blocks that the scrub has chosen.
+//! Low-priority threads. They serve catch-up and repair reads, and verify repair copies and scrubbed blocks.
 //!
-//! Such a thread runs when nobody else wants its core, so it may stop anywhere for long. What publishers or readers near the tail wait
-//! for must therefore never wait for it. Invariants:
-//! - it takes no lock that another thread takes: it answers what is plain in segments whose footers are loaded, and leaves all else
-//!   (damage, absence, a footer that nobody has asked for yet) to the ordinary readers;
-//! - work comes to it through a queue without locks;
-//! - what it found goes through another such queue to the `tell` thread, of ordinary priority. That one wakes who waits: a runtime's
-//!   queue of woken tasks has a lock.
+//! These threads run only when a core is otherwise idle, so they can be descheduled anywhere for a long time.
+//! To avoid priority inversion, adds and tailing reads must never wait for them:
+//! - They take no lock that another thread takes. They serve only intact entries from segments whose footers
+//!   are cached, and leave corruption, absence and footer loading to the normal reader threads.
+//! - They receive work through a lock-free queue.
+//! - They pass results through another lock-free queue to a completion thread of normal priority. That thread
+//!   wakes the caller, because waking a task takes a lock in the async runtime.
 
 use super::Core;
 use super::pace::{Latency, Pacer};
@@ -27,26 +26,26 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 
-/// Errands waiting for one such thread.
+/// Queue capacity per thread.
 const WAITING: usize = 4096;
-/// Of so many errands one is for repair, if any wait.
+/// One in this many jobs is a repair job, if any is waiting.
 const REPAIR_SHARE: u64 = 4;
-/// Longest sleep for the sake of the journal's pace: a store that stops is not kept waiting.
+/// Maximum sleep while throttled, so that shutdown is not delayed.
 const NAP: Duration = Duration::from_millis(50);
 
-/// What an errand found, to be told by a thread of ordinary priority.
+/// Delivers a job's result. Runs on the completion thread.
 pub(super) type Told = Box<dyn FnOnce(&Core) + Send>;
-/// Something to do without any lock; also answers the bytes it read.
+/// Work that takes no shared lock. Returns its completion and the number of bytes read.
 pub(super) type Errand = Box<dyn FnOnce(&Core, &BlockCache) -> (Told, u64) + Send>;
 
-/// The way to these threads.
+/// Handle to the low-priority threads.
 pub(super) struct Far {
     queues: Vec<Sender<(ReadClass, Errand)>>,
     next: AtomicUsize,
     stop: AtomicBool,
 }
 
-/// The other ends, for the threads.
+/// The receiving ends of the queues, one per thread.
 pub(super) type Ends = Vec<Receiver<(ReadClass, Errand)>>;
 
 impl Far {
@@ -55,23 +54,23 @@ impl Far {
         (Self { queues, next: AtomicUsize::new(0), stop: AtomicBool::new(false) }, ends)
     }
 
-    /// Hands an errand over, or back when too many wait or the store stops.
+    /// Queues a job. Returns the job if the queue is full or the store is stopping.
     pub(super) fn send(&self, class: ReadClass, errand: Errand) -> Result<(), Errand> {
         let at = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
         self.queues[at].try_send((class, errand)).map_err(|refused| refused.into_inner().1)
     }
 
-    /// Ends the threads; errands that wait are dropped.
+    /// Stops the threads and drops queued jobs.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
         for queue in &self.queues {
-            // Who finds no place for it wakes nobody: the thread is awake.
+            // If the queue is full, the thread is already awake.
             let _awake = queue.try_send((ReadClass::Repair, Box::new(|_, _| (Box::new(|_| {}), 0))));
         }
     }
 }
 
-/// What came to one thread and waits for its turn.
+/// Jobs that one thread has received, by class.
 #[derive(Default)]
 struct Waiting {
     catch_up: VecDeque<Errand>,
@@ -118,10 +117,10 @@ pub(super) fn start(core: &Arc<Core>, ends: Ends, tasks: &TaskGroup) {
     });
 }
 
-/// One of the threads.
+/// Body of one low-priority thread.
 fn run(core: &Core, mut queue: Receiver<(ReadClass, Errand)>, tell: &Sender<Told>) {
     serve(core, &mut queue, tell);
-    // An errand may be on its way into the queue: who sent it is told by its end.
+    // Drain jobs that were being queued concurrently. Dropping a job notifies its sender.
     queue.close();
     while block_on(queue.recv()).is_some() {}
 }
@@ -148,7 +147,7 @@ fn serve(core: &Core, queue: &mut Receiver<(ReadClass, Errand)>, tell: &Sender<T
         let Some(errand) = waiting.pop() else { continue };
         let (told, bytes) = errand(core, &cache);
         pacer.spend(bytes);
-        // Only who waits for far reads waits for this.
+        // Blocking here delays only low-priority reads.
         let _stopping = block_on(tell.send(told));
     }
 }
@@ -158,16 +157,17 @@ fn nap(pacer: &mut Pacer, clock: &dyn Clock, latency: &Latency) -> Option<Durati
 }
 
 impl Core {
-    /// Reads what is plain: `Some(None)` when an ordinary reader must be asked. `None`: too many wait, or the store stops.
+    /// Reads on a low-priority thread. Returns `Some(None)` if a normal reader must handle the read, and
+    /// `None` if the queue is full or the store is stopping.
     pub(super) async fn read_far(&self, segments: Arc<SegmentSet>, read: Read) -> Option<Option<Vec<Entry>>> {
         let (tell, told) = oneshot::channel();
         let errand: Errand = Box::new(move |_, cache| {
             let found = segments.read_plain(read.ledger, read.first..=read.last, read.bytes_max, cache);
             let bytes = found.iter().flatten().map(|entry| entry.size() as u64).sum();
-            // The set may be the last that names a file: it is dropped where the answer is told.
+            // The set may hold the last reference to a file, so drop it on the completion thread.
             let told: Told = Box::new(move |_| {
                 drop(segments);
-                // A caller that went away does not want to know.
+                // The caller may have gone away.
                 let _gone = tell.send(found);
             });
             (told, bytes)
@@ -176,7 +176,7 @@ impl Core {
         told.await.ok()
     }
 
-    /// Offers copies once their bytes are checked, which costs a pass over them.
+    /// Verifies the checksums of repair copies on a low-priority thread, then queues them for admission.
     pub(super) fn store_far(&self, add: Add, done: AddDone) {
         let errand: Errand = Box::new(move |core, _| {
             let checked = core.store.check(&add);
@@ -185,7 +185,7 @@ impl Core {
                 Box::new(move |core| core.push(Op::Add { add, copies: true, checked, stored: None, done }));
             (told, bytes)
         });
-        // Who is refused is told by the end of the channel that `done` holds.
+        // On failure `done` is dropped, which closes the caller's channel.
         let _refused = self.far.send(ReadClass::Repair, errand);
     }
 }

@@ -1,4 +1,4 @@
-//! Journal threads: they take turns, and a turn is a batch from admission to its answers.
+//! Journal threads. In each turn, a thread admits requests, writes one batch and delivers the responses.
 
 use super::{Core, Inbox};
 use crate::format::journal::Record;
@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// An idle marker is written this long after the last answer.
+/// Delay between the last response and the idle marker.
 const MARKER_DELAY: Duration = Duration::from_millis(10);
 /// A journal thread keeps a buffer of at most this many bytes between batches.
 const BUFFER_KEPT: usize = 2 << 20;
@@ -42,7 +42,7 @@ impl Core {
         }
     }
 
-    /// Answers from another thread: a caller may hold locks that its callback takes.
+    /// Rejects from another thread, because the caller may hold locks that its callback takes.
     fn refuse(&self, op: Op, why: &'static str) {
         self.tell(op.refuse(AddError::Unknown(why)));
     }
@@ -58,7 +58,8 @@ impl Core {
         }
     }
 
-    /// Whether a batch is worth a write. The more writes are under way, the less another small one gains, and each costs the same.
+    /// Whether to start another write. The thresholds grow with the writes in flight, because a small write
+    /// costs as much as a large one.
     fn ready(&self, inbox: &Inbox, now: Mono) -> bool {
         let config = &self.store.config;
         !inbox.ops.is_empty()
@@ -120,7 +121,7 @@ impl Core {
         inbox.sleeping -= 1;
     }
 
-    /// One batch, from admission to answers.
+    /// Admits, writes and acknowledges one batch.
     fn turn(&self, marker: bool, buf: &mut AlignedBuf) {
         let mut early = Vec::new();
         let batch = {
@@ -209,12 +210,12 @@ impl Core {
         let prepare = shard.needs_file();
         let failed = shard.status == Status::Failed;
         {
-            // Under both locks: what was seen of the shard must not be overtaken by another turn or by a new file, else records
-            // would wait for a wake-up that nobody owes them.
+            // Hold both locks. Otherwise another turn or a new journal file could change the shard state read
+            // above, and pending records would miss their wake-up.
             let mut inbox = self.inbox.lock();
             inbox.marker_at = owes.then(|| now + MARKER_DELAY);
             if more {
-                // Without a file the rest waits until one is there.
+                // If no journal file has space, the remaining records wait for the next file.
                 inbox.marker_at = shard.can_write().then_some(now);
             }
         }

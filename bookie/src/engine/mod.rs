@@ -1,9 +1,11 @@
 //! The running store: threads around a [`Store`].
 //!
-//! Journal threads take turns: one claims the inbox, admits, builds a batch, writes it and answers, while others may claim the
-//! next. So an add on an idle store costs one wake-up. The inbox's lock is short; the shard's is held for admission, never across a
-//! disk call; no answer is given under a lock. A flush thread, a thread that prepares journal files and a few readers stand
-//! beside them. All of them sleep without timers when there is nothing to do.
+//! A journal thread claims the inbox, admits requests, builds a batch, writes it and responds, while other
+//! journal threads claim the following batches. An add on an idle store therefore costs one wake-up. The
+//! inbox lock is held briefly. The shard lock is held for admission, never across disk I/O. Callbacks never
+//! run under a lock.
+//!
+//! Each shard also has a flusher, a journal file preparer, a maintenance thread and reader threads.
 
 mod background;
 mod far;
@@ -37,14 +39,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;
 
-/// What a store can do.
+/// The state of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// Everything.
+    /// Serves reads and writes.
     Serving,
-    /// It lost something it had acknowledged: it serves what it has, proves no absence and takes nothing.
+    /// Has lost acknowledged data. Serves the remaining entries, never answers `NotFound`, and rejects
+    /// writes.
     DataLoss,
-    /// A write or sync failed: it answers nothing any more; the process should end.
+    /// A write or sync failed. All requests fail, and the process should exit.
     Failed,
 }
 
@@ -52,18 +55,18 @@ pub enum Health {
 struct Inbox {
     ops: VecDeque<Op>,
     bytes: usize,
-    /// When the oldest came.
+    /// Arrival time of the oldest request.
     since: Mono,
     claimed: usize,
     sleeping: usize,
-    /// No room in cache or journal: wait for a flush or a file.
+    /// The write cache or the journal is full: wait for a flush or a new journal file.
     blocked: bool,
     marker_at: Option<Mono>,
     marker_watched: bool,
     stop: bool,
 }
 
-/// What all shards tell together.
+/// Status aggregated over all shards.
 struct Node {
     health: watch::Sender<Health>,
     rooms: Mutex<Vec<Room>>,
@@ -79,7 +82,7 @@ impl Node {
         self.health.send_if_modified(|health| std::mem::replace(health, Health::Failed) != Health::Failed);
     }
 
-    /// Takes in how much of a shard's segments does not check.
+    /// Records the number of corrupt blocks and footers in a shard.
     fn damage(&self, shard: usize, damage: u64) {
         let mut damages = self.damages.lock();
         damages[shard] = damage;
@@ -110,7 +113,7 @@ struct Core {
     readers: Condvar,
     keeper: Condvar,
     far: Far,
-    /// Blocks chosen by the scrub are being checked.
+    /// A scrub step is running.
     scrubbing: AtomicBool,
     latency: Latency,
     number: usize,
@@ -120,7 +123,7 @@ struct Core {
 /// A running store. Cloning shares it; it stops with its task group.
 #[derive(Clone)]
 pub struct Bookie {
-    /// A ledger belongs to the one whose number is its id modulo theirs.
+    /// A ledger belongs to shard `ledger id % shards`.
     shards: Arc<[Arc<Core>]>,
     node: Arc<Node>,
 }
@@ -132,11 +135,11 @@ impl std::fmt::Debug for Bookie {
 }
 
 impl Bookie {
-    /// Opens a store, formatting a blank one, and starts its threads in `tasks`. Blocks on the disk until the journal is replayed.
-    /// A damaged store opens too, in [`Health::DataLoss`].
+    /// Opens a store, formatting it if it is blank, and starts its threads in `tasks`. Blocks until the
+    /// journal is replayed. A store that has lost data also opens, in [`Health::DataLoss`].
     ///
     /// # Errors
-    /// See [`OpenError`]; of those but `Disk`, none changes anything.
+    /// See [`OpenError`]. Only `Disk` can leave the store modified.
     pub fn open(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -181,13 +184,14 @@ impl Bookie {
         self.shards[0].store.incarnation
     }
 
-    /// Losses of this store that were accepted for good, oldest first.
+    /// Losses that an operator has accepted, oldest first.
     #[must_use]
     pub fn accepted_losses(&self) -> &[AcceptedLoss] {
         &self.shards[0].store.accepted
     }
 
-    /// Whether something of a ledger that counts on `incarnation` may have been lost, and that accepted; `None`: it was never this store.
+    /// Whether an accepted loss may affect a ledger written to `incarnation`. `None` if this store never had
+    /// that incarnation.
     pub(crate) fn may_lack(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
         if incarnation == self.incarnation() {
             return Some(false);
@@ -195,23 +199,24 @@ impl Bookie {
         may_lack(self.accepted_losses(), incarnation, ledger)
     }
 
-    /// Where something of a ledger lies that does not check, if this is its only copy: nobody else can bring it back.
+    /// Describes where a ledger is corrupt, if this store holds the only copy.
     pub(crate) fn only_copy_damaged(&self, ledger: LedgerId) -> Option<String> {
         let store = &self.of(ledger).store;
         store.config.only_copy.then(|| store.damage_of(ledger)).flatten()
     }
 
-    /// Starts of the store so far, this one included.
+    /// The number of times the store has started, including this start.
     #[must_use]
     pub fn boot(&self) -> u64 {
         self.shards[0].store.boot()
     }
 
-    /// The cluster knows that this store lost something it had acknowledged, by what its disk cannot tell (a volume that went back in
-    /// time, a copy that ran beside it). It proves no absence from here on. Blocks on the disk: only a store that knows of its loss can be promoted.
+    /// Enters the data-loss state for a loss that only the cluster can detect: a rolled-back volume, or a
+    /// clone that ran concurrently. The store stops answering `NotFound`. Blocks on the disk to persist the
+    /// state, which promotion requires.
     ///
     /// # Errors
-    /// It cannot be written down; the store is in data loss all the same, for as long as it is open.
+    /// The state could not be persisted. It still applies until the store is closed.
     pub fn declare_data_loss(&self) -> std::io::Result<()> {
         for core in self.shards.iter() {
             core.store.shard.lock().status = Status::DataLoss;
@@ -220,13 +225,13 @@ impl Bookie {
         self.shards.iter().try_for_each(|core| core.store.remember_data_loss())
     }
 
-    /// What the store can do, watched.
+    /// Watches the store's state.
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
         self.node.health.subscribe()
     }
 
-    /// Becomes true when the store has failed: a write or sync error was answered, and the process should end.
+    /// Whether a write or sync has failed, so that the process should exit.
     #[must_use]
     pub fn failed(&self) -> bool {
         *self.node.health.borrow() == Health::Failed
@@ -239,10 +244,11 @@ impl Bookie {
         core.push(Op::Add { add, copies: false, checked, stored: None, done });
     }
 
-    /// Stores copies of entries of a closed ledger, whatever its term; answered when they are durable. No term changes.
+    /// Stores repair copies of entries of a closed ledger and returns when they are durable. The ledger's
+    /// term is neither checked nor changed.
     ///
     /// # Errors
-    /// As for an add, but for terms.
+    /// The same as for an add, except for a stale term.
     pub async fn store_copies(&self, ledger: LedgerId, entries: Vec<Entry>) -> Result<(), AddError> {
         let add = Add { ledger, term: Term(0), lac: None, lafr: None, attributes: None, entries };
         let (tell, told) = tokio::sync::oneshot::channel();
@@ -255,13 +261,14 @@ impl Bookie {
     /// # Errors
     /// A deleted ledger or a failed store.
     pub async fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
-        // What is visible may not be durable yet.
+        // Visible entries may not be durable yet.
         self.control(ledger, |done| Op::Barrier { done }).await?;
         let presence = self.of(ledger).ask(move |core| core.store.presence(ledger, ids)).await;
         presence.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
-    /// See [`geminga_bookie_client::rpc::BookieRpc::read`]. What the cache holds is answered at once.
+    /// See [`geminga_bookie_client::rpc::BookieRpc::read`]. Entries in the write cache are returned
+    /// immediately.
     pub async fn read(&self, read: Read) -> ReadAnswer {
         let clock = &self.of(read.ledger).store.clock;
         let start = clock.mono();
@@ -278,7 +285,7 @@ impl Bookie {
         };
         let unreachable = ReadAnswer::Unknown(geminga_bookie_client::rpc::Doubt::Unreachable);
         if read.class != ReadClass::Tail {
-            // Again where footers had to be loaded first. They may be let go of meanwhile: then an ordinary reader reads.
+            // Retry once after loading footers. If they were evicted again, fall back to a normal reader.
             for _ in 0..2 {
                 match core.read_far(segments.clone(), read).await {
                     Some(Some(entries)) => return ReadAnswer::Found(entries),
@@ -317,7 +324,7 @@ impl Bookie {
     /// See [`geminga_bookie_client::rpc::BookieRpc::seal`].
     ///
     /// # Errors
-    /// A deleted ledger, a seal at another end, or a failed store.
+    /// The ledger is deleted or sealed at a different entry, or the store has failed.
     pub async fn seal(&self, ledger: LedgerId, last: Option<EntryId>) -> Result<(), ControlError> {
         if last.is_some_and(|last| last.0 >= crate::query::ID_LIMIT) {
             return Err(ControlError::Unknown("entry id out of range"));
@@ -342,7 +349,7 @@ impl Bookie {
     pub async fn stat(&self, ledger: LedgerId) -> Result<LedgerStat, ControlError> {
         let stat = self.of(ledger).ask(move |core| core.store.stat(ledger)).await;
         let stat = stat.unwrap_or(Err(ControlError::Unknown("shut down")))?;
-        // What is visible may not be durable yet, and a repair that believed the list would count a copy that a crash takes back.
+        // Visible entries may not be durable yet. Repair must not count a copy that a crash could lose.
         self.control(ledger, |done| Op::Barrier { done }).await?;
         Ok(stat)
     }
@@ -352,26 +359,26 @@ impl Bookie {
         self.shards.iter().for_each(|core| core.signal(true, false));
     }
 
-    /// What the fullest disk has room for, watched. Placement avoids a store that is not [`Room::Open`] for new ledgers.
+    /// Watches the usage level of the fullest disk. Placement avoids a store that is not [`Room::Open`].
     #[must_use]
     pub fn room(&self) -> watch::Receiver<Room> {
         self.node.room.subscribe()
     }
 
-    /// Whether no shard takes messages now for want of room. Looks at every shard: for now and then.
+    /// Whether every shard rejects messages for lack of disk space. Locks each shard; not for hot paths.
     #[must_use]
     pub fn full(&self) -> bool {
         self.shards.iter().all(|core| core.store.shard.lock().refuses_messages())
     }
 
-    /// Blocks and footers of segments that are known not to check, watched. What they held answers `Unknown` until it has been copied
-    /// here again; the number does not fall by that.
+    /// Watches the number of corrupt segment blocks and footers. Their entries read as `Unknown` until repair
+    /// copies them back. Repair does not lower the number.
     #[must_use]
     pub fn damage(&self) -> watch::Receiver<u64> {
         self.node.damage.subscribe()
     }
 
-    /// What is stored and what was done. Costs a look at every ledger: for scrapes, not for calls.
+    /// Returns the store's statistics. Visits every ledger; not for hot paths.
     #[must_use]
     pub fn figures(&self) -> Figures {
         self.shards.iter().map(|core| core.store.figures()).sum()
@@ -386,8 +393,9 @@ impl Bookie {
         self.shards.iter().map(|core| core.store.journal_writes()).sum()
     }
 
-    /// Takes no add for a ledger up to `to` any more, whatever its term; durable when answered. The caller knows that no ledger at or
-    /// below is open or in recovery, and that none will be made. Never goes back: a lower one changes nothing.
+    /// Durably raises the dead-id watermark: adds to ledgers up to `to` are rejected, whatever their term.
+    /// The caller guarantees that no such ledger is open, in recovery or still to be created. A lower value
+    /// is ignored.
     ///
     /// # Errors
     /// A failed store.
@@ -400,7 +408,7 @@ impl Bookie {
         told.await.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
-    /// Refuses an add, from another thread.
+    /// Rejects an add from another thread.
     pub(crate) fn refuse(&self, done: AddDone, error: AddError) {
         self.shards[0].tell((crate::shard::Done::Add(done), Err(error)));
     }
@@ -412,7 +420,7 @@ impl Bookie {
     ) -> Result<(), ControlError> {
         let (tell, told) = tokio::sync::oneshot::channel();
         self.of(ledger).push(op(Box::new(move |result| {
-            // A caller that went away does not want to know.
+            // The caller may have gone away.
             let _gone = tell.send(result);
         })));
         told.await.unwrap_or(Err(ControlError::Unknown("shut down")))
@@ -420,7 +428,7 @@ impl Bookie {
 }
 
 impl Core {
-    /// The threads of one shard, in `tasks`.
+    /// Starts the threads of one shard in `tasks`.
     fn start(store: Store, number: usize, node: &Arc<Node>, tasks: &TaskGroup) -> Arc<Self> {
         let (far, ends) = Far::new(store.config.readers.saturating_sub(1).max(1));
         let core = Arc::new(Core {
@@ -462,7 +470,7 @@ impl Core {
     }
 }
 
-/// One answer that is given when all parts have theirs; the first error counts.
+/// Splits a callback into `parts` callbacks. `done` runs after all of them, with the first error if any.
 pub(crate) fn split(done: ControlDone, parts: usize) -> Vec<ControlDone> {
     let state = Arc::new(Mutex::new((parts, Ok(()), Some(done))));
     let part = || -> ControlDone {
@@ -484,21 +492,24 @@ pub(crate) fn split(done: ControlDone, parts: usize) -> Vec<ControlDone> {
     (0..parts).map(|_| part()).collect()
 }
 
-/// Gives a store that lost data a new incarnation, after the controller has proven that nothing relies on the old one. What can be read
-/// stays. The store must not be open; afterwards it opens and serves. Blocks on the disk.
+/// Gives a store that lost data a new incarnation and keeps its readable entries. The controller must first
+/// have shown that no ledger depends on the old incarnation. The store must be closed; afterwards it opens
+/// normally. Blocks on the disk.
 ///
 /// # Errors
-/// [`OpenError::NotLost`] when nothing was lost, and those of opening.
+/// [`OpenError::NotLost`] if nothing was lost, or any error from opening the store.
 pub fn promote(config: Config, disk: Arc<dyn Disk>, clock: Arc<dyn Clock>) -> Result<Incarnation, OpenError> {
     crate::store::promote(config, disk, clock)
 }
 
-/// Accepts the loss of a store that has the only copy: it goes on with what is left, under a new incarnation. The store must not be open;
-/// afterwards it opens and serves. `known`: incarnations that metadata name. `seen`: what [`view_loss`] has found, and what metadata know to
-/// be missing besides; without it the store is looked at now. Blocks on the disk.
+/// Accepts data loss in a store that holds the only copy. The store continues with its remaining data under a
+/// new incarnation. It must be closed; afterwards it opens normally. Blocks on the disk.
+///
+/// `known` lists the incarnations that metadata refers to. `seen` holds the findings of [`view_loss`] and any
+/// further losses known from metadata; if it is `None`, the store is scanned now.
 ///
 /// # Errors
-/// [`OpenError::NotLost`] when nothing was lost, and those of opening.
+/// [`OpenError::NotLost`] if nothing was lost, or any error from opening the store.
 pub fn accept_loss(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -509,11 +520,11 @@ pub fn accept_loss(
     crate::store::accept(config, disk, clock, known, seen)
 }
 
-/// Looks at what is in a store, and what of it is lost or does not check, without changing anything; every byte of its segments is read, and
-/// `progress` told how many of how many. It must not be open. Blocks on the disk.
+/// Scans a closed store for missing and corrupt data without modifying it. Reads every segment and reports
+/// bytes done and total to `progress`. Blocks on the disk.
 ///
 /// # Errors
-/// [`OpenError::Lost`] when nothing can be looked at, and those of opening.
+/// [`OpenError::Lost`] if a whole directory is missing, or any error from opening the store.
 pub fn view_loss(
     config: Config,
     disk: Arc<dyn Disk>,

@@ -1,27 +1,29 @@
-//! How fast readers far from the tail may go: a bucket of bytes whose rate shrinks while the journal is slower than it can be, and
-//! grows back when it is not, or when nobody adds. Pure, but for the figures that journal threads leave behind.
+//! Token bucket that throttles catch-up and repair reads. The rate drops while journal latency is elevated,
+//! and recovers when latency is normal or no adds arrive. No I/O; the input is the journal threads'
+//! [`Latency`].
 
 use geminga_common::clock::Mono;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bytes a second: never less, and never more, which is no limit.
+/// Bounds of the rate, in bytes per second. The maximum is effectively unlimited.
 const RATE_MIN: f64 = (8 << 20) as f64;
 const RATE_MAX: f64 = (4_u64 << 30) as f64;
-/// Bytes a second at most while adds feel the readers, though the journal is not slow yet.
+/// Rate limit while journal latency is mildly elevated, in bytes per second.
 const RATE_FELT: f64 = (192 << 20) as f64;
-/// They do when a write takes so many times as long as it can.
+/// Latency is mildly elevated above this multiple of the best latency.
 const FELT: f64 = 1.2;
-/// Never less than so many times what is added, for else catching up would not end.
+/// The rate never drops below this multiple of the add rate, so that readers can catch up.
 const AHEAD: f64 = 2.0;
-/// The rate is looked at this often.
+/// Interval between rate adjustments.
 const EVERY: Duration = Duration::from_millis(100);
-/// Bytes that may be spent at once, as a part of a second.
+/// Bucket capacity, in seconds at the current rate.
 const BURST: f64 = 0.1;
-/// The journal is slow when a write takes twice as long as it can, and this much longer, in microseconds.
+/// The journal counts as slow if latency is over twice the best latency and exceeds it by this many
+/// microseconds.
 const SLACK_US: f64 = 300.0;
 
-/// How long journal writes take of late. Updates may be lost to each other: it is a tendency, not a count.
+/// Moving average of journal write latency. Concurrent updates may be lost, which is fine for an estimate.
 #[derive(Default)]
 pub(super) struct Latency {
     mean_ns: AtomicU64,
@@ -44,9 +46,9 @@ pub(super) struct Pacer {
     tokens: f64,
     at: Mono,
     adjusted: Mono,
-    /// Writes and their bytes when the rate was last looked at.
+    /// Journal writes and bytes at the last adjustment.
     seen: (u64, u64),
-    /// The best that the journal does, in microseconds; rises slowly, for devices change.
+    /// Best journal latency, in microseconds. Drifts upwards, because device performance changes.
     best_us: f64,
 }
 
@@ -58,7 +60,7 @@ impl Default for Pacer {
 }
 
 impl Pacer {
-    /// How long a reader has to wait; `None`: not at all.
+    /// Returns how long a reader must wait, or `None` if it may proceed.
     pub(super) fn wait(&mut self, now: Mono, latency: &Latency) -> Option<Duration> {
         if now.saturating_sub(self.adjusted) >= EVERY {
             let since = now.saturating_sub(self.adjusted);
@@ -71,7 +73,7 @@ impl Pacer {
         (self.tokens < 0.0).then(|| Duration::from_secs_f64((-self.tokens / self.rate).max(0.001)))
     }
 
-    /// Bytes were read. The bucket may be overdrawn: how much a read takes is known afterwards.
+    /// Charges a completed read. The bucket can go negative, because the size is known only afterwards.
     pub(super) fn spend(&mut self, bytes: u64) {
         self.tokens -= bytes as f64;
     }
@@ -87,7 +89,8 @@ impl Pacer {
         self.best_us = (self.best_us * 1.01).min(mean_us);
         let slow = mean_us > self.best_us * 2.0 && mean_us > self.best_us + SLACK_US;
         let ahead = (now.1 - before.1) as f64 / secs * AHEAD;
-        // Down fast, up slowly. So little may as well be the disk's own mood: it costs readers their top speed, and no more.
+        // Decrease fast, increase slowly. A mild rise in latency may be disk noise, so it only caps the top
+        // speed.
         self.rate = if slow {
             (self.rate.min(RATE_MAX / 8.0) * 0.7).max(RATE_MIN.max(ahead))
         } else if mean_us > self.best_us * FELT {
@@ -102,7 +105,7 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// Bytes read while a write that takes so long, of so many bytes, ends every millisecond.
+    /// Returns the bytes read while one journal write of (latency in µs, bytes) completes every millisecond.
     fn run(
         pacer: &mut Pacer,
         latency: &Latency,

@@ -1,5 +1,5 @@
-//! Reader threads of ordinary priority: whoever reads near the tail, and short jobs that others wait for. What lies far behind is
-//! [`super::far`]'s.
+//! Reader threads of normal priority, for tailing reads and short jobs that others wait for. Catch-up reads
+//! run in [`super::low_priority`].
 
 use super::Core;
 use crate::shard::answer;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// Reads waiting for a reader thread.
 const READS_WAITING: usize = 16_384;
 
-/// Something for a reader thread.
+/// Work for a reader thread.
 pub(super) type Job = Box<dyn FnOnce(&Core) + Send>;
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ impl Core {
             if jobs.stop || jobs.waiting.len() >= READS_WAITING {
                 return None;
             }
-            // A caller that went away does not want to know.
+            // The caller may have gone away.
             jobs.waiting.push_back(Box::new(move |core| drop(tell.send(job(core)))));
             self.readers.notify_one();
         }
@@ -50,7 +50,7 @@ impl Core {
         }
     }
 
-    /// Ends all threads. What waits is answered `Unknown`; what was answered is in the journal.
+    /// Stops all threads. Queued requests fail with `Unknown`; acknowledged ones are already in the journal.
     pub(super) fn stop(&self) {
         let waiting = {
             let mut inbox = self.inbox.lock();

@@ -1,20 +1,20 @@
-//! A flush is spread over the time that it has: written in one go, tens of megabytes keep the journal's next write waiting, and a disk
-//! that is rented with a limit stops for everybody once it is reached. Pure.
+//! Paces a flush over the available time. Writing tens of megabytes at once delays the next journal write,
+//! and can exhaust the throughput limit of a cloud volume. No I/O.
 //!
-//! The time it has ends when half of the room beside it in the cache is taken, or after [`LONGEST`]. Where adds come about as fast as the
-//! disk takes them there is nothing to spread, and the flush goes on at once.
+//! The flush aims to finish when new adds have filled half of the remaining write cache, or after
+//! [`LONGEST`]. It does not pause if adds arrive at half of the disk's speed or more.
 
 use geminga_common::clock::Mono;
 use std::time::Duration;
 
-/// A flush takes no longer for the sake of others.
+/// Maximum duration to which a flush is stretched.
 const LONGEST: Duration = Duration::from_secs(1);
-/// How much was added meanwhile is looked at this often.
+/// Length of one pause.
 const NAP: Duration = Duration::from_millis(5);
 
 pub(super) struct Spread {
     begun: Mono,
-    /// Of the flush, between its pauses.
+    /// Time spent writing, excluding pauses.
     busy: Duration,
     resumed: Mono,
     written: usize,
@@ -25,15 +25,16 @@ impl Spread {
         Self { begun: now, busy: Duration::ZERO, resumed: now, written: 0 }
     }
 
-    /// A piece was written.
+    /// Records that a chunk was written.
     pub(super) fn wrote(&mut self, bytes: usize, now: Mono) {
         self.written += bytes;
         self.busy += now.saturating_sub(self.resumed);
         self.resumed = now;
     }
 
-    /// How long to wait before the next piece; `None`: not at all, and then [`Self::wrote`] is next. `bytes` is the size of the flush, of
-    /// `room` bytes beside it `taken` are taken since it began.
+    /// Returns how long to pause, or `None` if the next chunk should be written now. `bytes` is the size of
+    /// the flush, `room` the rest of the write cache, and `taken` the part of `room` used since the flush
+    /// began.
     pub(super) fn wait(&mut self, bytes: usize, taken: usize, room: usize, now: Mono) -> Option<Duration> {
         self.resumed = now;
         let elapsed = now.saturating_sub(self.begun).as_secs_f64();
@@ -51,8 +52,8 @@ mod tests {
 
     const MB: usize = 1 << 20;
 
-    /// Flushes 32 MB beside as much room, a millisecond for each MB, while `rate` MB a second are added; how long it takes, and how much
-    /// room is taken then.
+    /// Flushes 32 MB of a 64 MB cache at 1 MB/ms while adds arrive at `rate` MB/s. Returns the duration and
+    /// the fraction of the free cache that was used.
     fn flush(rate: f64) -> (Duration, f64) {
         let (mut now, mut written) = (Mono::ZERO, 0);
         let mut spread = Spread::new(now);

@@ -1,6 +1,6 @@
-//! `CLUSTER`: the id of the cluster that a store has served. Written once.
+//! `CLUSTER`: the id of the cluster that a store has joined. Written once; see `node::membership`.
 //!
-//! Magic `GMCLUST1` 8, id u64, CRC32C u32 over all before. What the id means: `node::membership`.
+//! Layout: magic `GMCLUST1` (8 bytes), id u64, CRC32C u32 of all preceding bytes.
 
 use super::Fields;
 use geminga_common::checksum::crc32c;
@@ -14,7 +14,7 @@ pub(crate) fn encode(id: u64) -> Vec<u8> {
     out
 }
 
-/// `None`: damaged, or of a newer version.
+/// Returns `None` if the file is corrupt or of a newer version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<u64> {
     let mut f = Fields(bytes);
     let (magic, id, crc) = (f.take(8)?, f.u64()?, f.u32()?);

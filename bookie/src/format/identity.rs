@@ -1,12 +1,13 @@
-//! `FORMAT` and `IDENTITY`: whose store this is.
+//! `FORMAT` and `IDENTITY`: the files that identify a store.
 //!
-//! `FORMAT`, written once: magic `GMBOOKIE` 8, version u32 = 2, store id u64, cluster id: length u32 + UTF-8, shards u16, data directories
-//! u16, journal directories of their own u16, CRC32C u32 over all before. Version 1 ends with the cluster id and means one shard in
-//! one directory. Magic and version are read before the rest, so that any later layout is recognised as newer.
+//! `FORMAT` is written once. Layout: magic `GMBOOKIE` (8 bytes), version u32 = 2, store id u64, cluster name
+//! (length u32 + UTF-8), shards u16, data directories u16, separate journal directories u16, CRC32C u32 of
+//! all preceding bytes. Version 1 lacks the three counts and means one shard in one directory. Magic and
+//! version are decoded first, so that any later layout is recognised as newer.
 //!
-//! `IDENTITY`, replaced at each start, in every directory: magic `GMIDENT2` 8, store id u64, incarnation u64, boot counter u64,
-//! state u8 (1: lost data; 2: its journal has been begun), shard u16, CRC32C u32 over all before. `GMIDENT1` has no shard, and 0 or 1
-//! as its state.
+//! `IDENTITY` is replaced at each start, in both directories of each shard. Layout: magic `GMIDENT2` (8
+//! bytes), store id u64, incarnation u64, boot count u64, flags u8 (1: data loss; 2: journal created), shard
+//! u16, CRC32C u32 of all preceding bytes. `GMIDENT1` has no shard field and only flag 1.
 
 use super::Fields;
 use geminga_common::checksum::crc32c;
@@ -81,10 +82,10 @@ impl Format {
 pub(crate) struct Identity {
     pub(crate) store: u64,
     pub(crate) incarnation: Incarnation,
-    /// Starts so far.
+    /// Number of starts so far.
     pub(crate) boot: u64,
     pub(crate) data_loss: bool,
-    /// A journal file must be there from now on.
+    /// A journal has been created, so an empty journal directory means data loss.
     pub(crate) journaled: bool,
     pub(crate) shard: u16,
 }
@@ -113,7 +114,7 @@ impl Identity {
         let shard = if states == 3 { f.u16()? } else { 0 };
         let crc = f.u32()?;
         f.end()?;
-        // The counter is the upper half of journal generations.
+        // The boot count must fit the upper 32 bits of a journal generation.
         let sound = crc == crc32c(&bytes[..bytes.len() - 4]) && state <= states && boot < u64::from(u32::MAX);
         let (data_loss, journaled) = (state & 1 != 0, state & 2 != 0);
         sound.then_some(Self { store, incarnation, boot, data_loss, journaled, shard })

@@ -1,15 +1,25 @@
-//! The journal's bytes. A file is a header page and batches, each starting at a multiple of 4096.
+//! The journal file format. A file is a header page followed by batches, each aligned to 4096 bytes.
 //!
-//! Header (first page): magic `GMJRNL01` 8, version u32 = 1, shard u16, shards u16 (a ledger's shard is its id modulo the number
-//! of shards), store id u64, generation u64, CRC32C u32 over the 32 bytes before. All zero: never used.
+//! Header: magic `GMJRNL01` (8 bytes), version u32 = 1, shard u16, number of shards u16, store id u64,
+//! generation u64, CRC32C u32 of the preceding 32 bytes. An all-zero file was never used.
 //!
-//! Batch: magic `GMBT` 4, CRC32C u32, generation u64, seq u64, durable seq u64, length of the records u32, number of records u32,
-//! records, zeros up to the next multiple of 4096. The CRC covers the store id (so that no payload can pose as a batch) and all
-//! from generation to the last record.
+//! Batch: magic `GMBT` (4 bytes), CRC32C u32, generation u64, sequence number u64, highest durable sequence
+//! number u64, length of the records u32, record count u32, records, zero padding. The CRC covers the store
+//! id, so that a payload cannot imitate a batch, and everything from the generation to the last record.
 //!
-//! Records (kind u8 first): 1 add: ledger, id, CRC u32, entry header 32, length u32, payload; 2 term: ledger, term; 3 hint:
-//! ledger, LAC, LAFR; 4 delete: ledger; 5 seal: ledger, last; 6 attributes: ledger, length u32, bytes; 7 replay stopped: seq;
-//! 8 idle; 9 dead-id watermark: ledger.
+//! Each record starts with its kind as a u8:
+//!
+//! | Kind | Record | Fields (u64 unless stated) |
+//! |---|---|---|
+//! | 1 | add | ledger, entry id, CRC u32, entry header (32 bytes), length u32, payload |
+//! | 2 | term | ledger, term |
+//! | 3 | hint | ledger, LAC, LAFR |
+//! | 4 | delete | ledger |
+//! | 5 | seal | ledger, last entry |
+//! | 6 | attributes | ledger, length u32, bytes |
+//! | 7 | replay stopped | sequence number |
+//! | 8 | idle marker | |
+//! | 9 | dead-id watermark | ledger |
 
 use super::row::{decode_attributes, encode_attributes};
 use super::{Fields, Fill, id_word};
@@ -23,7 +33,8 @@ use std::sync::Arc;
 
 const FILE_MAGIC: &[u8; 8] = b"GMJRNL01";
 const BATCH_MAGIC: &[u8; 4] = b"GMBT";
-/// No journal counts so far, and a start counts on from the highest number that it finds: a batch that says more is damaged, whatever its checksum.
+/// A batch with a higher sequence number is corrupt even if its checksum matches. Startup continues from the
+/// highest number it finds, which must not overflow.
 const SEQ_MAX: u64 = 1 << 62;
 const VERSION: u32 = 1;
 pub(crate) const BATCH_HEADER: usize = 40;
@@ -32,7 +43,7 @@ const ADD_HEAD: usize = 1 + 16 + 4 + HEADER_LEN + 4;
 /// First byte of [`Record::ReplayStopped`].
 const REPLAY_STOPPED: u8 = 7;
 
-/// One thing that must survive.
+/// One journal record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
     Add { ledger: LedgerId, entry: Entry },
@@ -133,8 +144,8 @@ impl Record {
     }
 }
 
-/// Id, checksum, header and payload, the payload as a slice of `whole`; shared with segments. The highest number is no id: ids
-/// are stored plus one elsewhere.
+/// Decodes id, checksum, header and payload; the payload is a slice of `whole`. Also used for segments.
+/// `u64::MAX` is not a valid id, because other formats store id + 1.
 pub(crate) fn decode_entry(f: &mut Fields<'_>, whole: &Bytes) -> Option<Entry> {
     let (id, crc) = (f.u64().filter(|id| *id < u64::MAX).map(EntryId)?, f.u32()?);
     let header = Header::decode(&f.array()?).ok()?;
@@ -164,13 +175,13 @@ pub(crate) fn encode_header(owner: Owner, generation: u64) -> [u8; 36] {
     out
 }
 
-/// The generation in a file's header; `None` for anything that is not a sound header of this journal.
+/// Returns the generation, or `None` unless the page is a valid header of this journal.
 pub(crate) fn decode_header(page: &[u8], owner: Owner) -> Option<u64> {
     let generation = u64::from_le_bytes(page.get(24..32)?.try_into().ok()?);
     (page.get(..36)? == encode_header(owner, generation)).then_some(generation)
 }
 
-/// What stands before the records of a batch.
+/// The header fields of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHead {
     pub(crate) generation: u64,
@@ -178,12 +189,13 @@ pub(crate) struct BatchHead {
     pub(crate) durable: u64,
 }
 
-/// Bytes on disk of a batch with so many bytes of records.
+/// Size on disk of a batch with `records_len` bytes of records.
 pub(crate) fn batch_len(records_len: usize) -> usize {
     (BATCH_HEADER + records_len).next_multiple_of(ALIGN)
 }
 
-/// Writes a batch of checked entries to the front of `out`, which holds at least [`batch_len`] bytes of anything; answers that length.
+/// Encodes a batch of verified entries at the start of `out` and returns its length. `out` must hold at least
+/// [`batch_len`] bytes and need not be zeroed.
 pub(crate) fn encode_batch(
     out: &mut [u8],
     store: u64,
@@ -215,18 +227,18 @@ pub(crate) fn encode_batch(
     total
 }
 
-/// A sound batch found in a file.
+/// A batch whose checksum matches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
     pub(crate) head: BatchHead,
-    /// Bytes of its records, behind the header.
+    /// Length of the records, in bytes.
     pub(crate) records_len: usize,
-    /// How many records.
+    /// Number of records.
     pub(crate) count: u32,
 }
 
-/// Number of a batch of `generation` at the front of `bytes`, and how long it says it is, with its padding; `None` where no such
-/// batch begins. Neither is to be believed before its checksum is.
+/// Returns the sequence number and padded length from the batch header at the start of `bytes`, or `None` if
+/// no batch of `generation` starts there. The checksum is not verified.
 pub(crate) fn claimed(bytes: &[u8], generation: u64) -> Option<(u64, usize)> {
     let mut f = Fields(bytes);
     let magic = f.take(4)? == BATCH_MAGIC;
@@ -236,8 +248,9 @@ pub(crate) fn claimed(bytes: &[u8], generation: u64) -> Option<(u64, usize)> {
     (magic && own).then(|| (seq, batch_len(records_len)))
 }
 
-/// Entries that are intact in a batch which does not check: each has a checksum of its own. No other record has, so none is believed. Behind
-/// an entry that is not intact, whose length may be what is wrong, entries count only if all records end where the batch does.
+/// Salvages the entries of a corrupt batch whose own checksums match. Other records have no checksum and are
+/// dropped. The length of a corrupt entry may be wrong, so entries after it are kept only if the records end
+/// exactly at the end of the batch.
 pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
     let Some(mut head) = batch.get(BATCH_HEADER - 8..BATCH_HEADER).map(Fields) else { return Vec::new() };
     let (Some(len), Some(count)) = (head.u32(), head.u32()) else { return Vec::new() };
@@ -253,7 +266,7 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
             Some(Record::Add { .. }) => doubt = true,
             Some(_) => {}
             None => {
-                // An entry whose header is damaged still says how long it is.
+                // An entry with a corrupt header still has a length field.
                 let Some(end) = rest.get(ADD_HEAD - 4..ADD_HEAD).and_then(|len| Fields(len).u32()) else {
                     return sure;
                 };
@@ -270,12 +283,13 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
     sure
 }
 
-/// Whether the records of a batch begin with the one that tells where a replay stopped.
+/// Whether the first record of a batch is [`Record::ReplayStopped`].
 pub(crate) fn tells_of_replay(records: &[u8]) -> bool {
     records.first() == Some(&REPLAY_STOPPED)
 }
 
-/// The batch at the front of `bytes`; `None` unless it is sound and of this store and generation.
+/// Decodes the batch at the start of `bytes`. Returns `None` unless it is valid for this store and
+/// generation.
 pub(crate) fn decode_batch(bytes: &[u8], store: u64, generation: u64) -> Option<Found> {
     let mut f = Fields(bytes);
     if f.take(4)? != BATCH_MAGIC {
@@ -293,7 +307,7 @@ pub(crate) fn decode_batch(bytes: &[u8], store: u64, generation: u64) -> Option<
     (sum == crc).then_some(Found { head, records_len, count })
 }
 
-/// The records of a sound batch; `None` when this build does not know one of them.
+/// Decodes the records of a valid batch. Returns `None` if one of them is unknown or malformed.
 pub(crate) fn decode_records(records: &Bytes, n: u32) -> Option<Vec<Record>> {
     let mut f = Fields(records);
     let out = (0..n).map(|_| Record::decode(&mut f, records)).collect::<Option<Vec<_>>>()?;

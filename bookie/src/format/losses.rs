@@ -1,9 +1,11 @@
-//! `LOSSES`: what a store lost for good, and under which incarnations it did. Two copies, beside the two identities of each shard; all say
-//! the same, and one is enough.
+//! `LOSSES`: the accepted data losses of a store, by incarnation. Each shard keeps a copy next to each of its
+//! two `IDENTITY` files. One readable copy is enough.
 //!
-//! Magic `GMLOSSES` 8, version u32 = 1, store id u64, number of acceptances u32; of each, oldest first: incarnation that lost it u64, time of
-//! acceptance u64 (ms since 1970), number of ledger ranges u32 and per range first and last ledger u64, number of lines u32 and per line
-//! length u32 + UTF-8; CRC32C u32 over all before.
+//! Layout: magic `GMLOSSES` (8 bytes), version u32 = 1, store id u64, loss count u32, losses (oldest first),
+//! CRC32C u32 of all preceding bytes.
+//!
+//! Loss: incarnation u64, time of acceptance u64 (Unix ms), range count u32, ranges (first and last ledger,
+//! u64 each), line count u32, lines (length u32 + UTF-8).
 
 use super::Fields;
 use geminga_common::checksum::crc32c;
@@ -11,29 +13,29 @@ use geminga_common::ids::{Incarnation, LedgerId};
 
 const MAGIC: &[u8; 8] = b"GMLOSSES";
 const VERSION: u32 = 1;
-/// Ranges of one acceptance; above it they are taken as one.
+/// Maximum ledger ranges per loss. More are collapsed into one covering range.
 const RANGES_MAX: usize = 64;
-/// Lines of one acceptance; above it the last one counts the rest.
+/// Maximum description lines per loss. The last line then counts the omitted ones.
 const LINES_MAX: usize = 32;
 
-/// All ledgers there are.
+/// The range of all ledger ids.
 pub(crate) const EVERY_LEDGER: (LedgerId, LedgerId) = (LedgerId(0), LedgerId(u64::MAX));
 
-/// A loss that was accepted for good.
+/// A permanent data loss that an operator has accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcceptedLoss {
-    /// The incarnation that had what was lost.
+    /// The incarnation that lost the data.
     pub incarnation: Incarnation,
-    /// When it was accepted, ms since 1970.
+    /// Time of acceptance, in Unix milliseconds.
     pub at_ms: u64,
-    /// Ledgers, first and last, of which something may be lost.
+    /// Inclusive ranges of the ledgers that may be affected.
     pub ledgers: Vec<(LedgerId, LedgerId)>,
-    /// What was lost, in words, file by file.
+    /// A description of the loss, one line per file.
     pub lines: Vec<String>,
 }
 
 impl AcceptedLoss {
-    /// Takes in what is lost besides.
+    /// Adds more affected ledgers and description lines.
     pub(crate) fn add(
         &mut self,
         ledgers: impl IntoIterator<Item = (LedgerId, LedgerId)>,
@@ -64,8 +66,8 @@ impl AcceptedLoss {
     }
 }
 
-/// Whether something of a ledger that counts on `incarnation` may be among what was lost; `None`: this store never was that one. What a
-/// later incarnation lost, an earlier one has lost as well.
+/// Whether an accepted loss may affect a ledger written to `incarnation`. Losses of later incarnations count
+/// too. Returns `None` if `incarnation` is not a former incarnation of this store.
 pub(crate) fn may_lack(all: &[AcceptedLoss], incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
     let at = all.iter().position(|loss| loss.incarnation == incarnation)?;
     Some(all[at..].iter().any(|loss| loss.has(ledger)))
@@ -95,7 +97,7 @@ pub(crate) fn encode(store: u64, all: &[AcceptedLoss]) -> Vec<u8> {
     out
 }
 
-/// What a file says, if it checks and is this store's.
+/// Returns `None` if the file is corrupt or belongs to another store.
 pub(crate) fn decode(bytes: &[u8], store: u64) -> Option<Vec<AcceptedLoss>> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if u32::from_le_bytes(*crc) != crc32c(body) {

@@ -1,5 +1,5 @@
-//! The formats on disk, each with one owning file, magic, version and checksum. All numbers are little endian. An optional id
-//! is stored as id + 1, with 0 for none.
+//! On-disk formats, one file each. All integers are little-endian. An optional id is stored as id + 1, with 0
+//! for none.
 
 pub(crate) mod cluster;
 pub(crate) mod identity;
@@ -15,7 +15,7 @@ use geminga_bookie_client::entry::Entry;
 use geminga_common::checksum::Crc32c;
 use geminga_common::ids::{EntryId, LedgerId};
 
-/// Takes fields off the front of a slice; every method answers `None` when there are too few bytes.
+/// Reads fields from the front of a slice. Every method returns `None` if too few bytes remain.
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -64,8 +64,8 @@ pub(crate) fn id_word(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.0 + 1)
 }
 
-/// Brings a running checksum of `buf` up to `end`, where the payload of a checked entry ends; leaves small ones for a pass with what
-/// follows them.
+/// Extends the running checksum of `buf` to `end`, where the payload of a verified entry ends, by reusing the
+/// entry's checksum. Small payloads are skipped and summed later with the bytes that follow.
 fn sum_up_to(
     buf: &[u8],
     end: usize,
@@ -79,7 +79,7 @@ fn sum_up_to(
     }
 }
 
-/// Writes fields one behind the other into a buffer that is large enough.
+/// Writes consecutive fields into a buffer, which must be large enough.
 pub(crate) struct Fill<'a> {
     pub(crate) buf: &'a mut [u8],
     pub(crate) at: usize,

@@ -1,4 +1,4 @@
-//! Ledger state and attributes as bytes: rows of the manifest and journal records.
+//! Encoding of ledger state and attributes, for manifest rows and journal records.
 //!
 //! Attributes: version u8 = 1, kind u8 (1 topic data, 2 cursor log), topic u64, ordinal u64, predecessor u64 + 1 or 0,
 //! owner epoch u64, first index u64, owner: length u32 + UTF-8.
@@ -11,7 +11,7 @@ use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId};
 use std::sync::Arc;
 
-/// What a store keeps of a ledger besides its entries.
+/// The stored state of a ledger, apart from its entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LedgerRow {
     pub(crate) term: Term,
@@ -19,7 +19,7 @@ pub(crate) struct LedgerRow {
     pub(crate) sealed: Option<Option<EntryId>>,
     pub(crate) lac: Option<EntryId>,
     pub(crate) lafr: Option<EntryId>,
-    /// Highest id ever flushed: above it no segment needs to be asked.
+    /// Highest entry id ever flushed. Higher ids need no segment lookup.
     pub(crate) flushed: Option<EntryId>,
     pub(crate) attributes: Option<Arc<LedgerAttributes>>,
 }

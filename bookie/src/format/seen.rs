@@ -1,7 +1,7 @@
-//! `SEEN`: how much a store has seen of the cluster's metadata. Replaced once in a while.
+//! `SEEN`: the store's counter for metadata rollback detection (see `node::history`). Replaced periodically.
 //!
-//! Magic `GMSEEN01` 8, count u64, the bookie's name: length u32 + UTF-8, CRC32C u32 over all before. What the count means: `registry::seen`
-//! of the client. Under another name it means nothing.
+//! Layout: magic `GMSEEN01` (8 bytes), count u64, bookie name (length u32 + UTF-8), CRC32C u32 of all
+//! preceding bytes. The count is valid only for a bookie of that name.
 
 use super::Fields;
 use geminga_common::checksum::crc32c;
@@ -16,7 +16,7 @@ pub(crate) fn encode(count: u64, name: &str) -> Vec<u8> {
     out
 }
 
-/// `None`: damaged, or of a newer version.
+/// Returns `None` if the file is corrupt or of a newer version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, String)> {
     let mut f = Fields(bytes);
     let magic = f.take(8)?;

@@ -1,12 +1,17 @@
-//! A segment's bytes: blocks of entries in (ledger, id) order, then a footer, then a trailer.
+//! The segment file format: blocks of entries in (ledger, entry id) order, then a footer that ends in a
+//! trailer.
 //!
-//! Block: magic `GMBK` 4, CRC32C u32, length of the entries u32, number u32, entries. The CRC covers segment id u64, offset of
-//! the block u64, and all behind the CRC: a block written to a wrong place shows. Entry: ledger u64, id u64, CRC u32, entry header
-//! 32, length u32, payload.
+//! Block: magic `GMBK` (4 bytes), CRC32C u32, length of the entries u32, entry count u32, entries. The CRC
+//! covers the segment id (u64), the block's offset (u64) and everything after the CRC, so it detects
+//! misdirected writes.
 //!
-//! Footer: runs {ledger u64, first u64, count u64}, then blocks {offset u64, length u64, first ledger u64, first id u64}.
-//! Trailer, last 32 bytes: magic `GMSEGF01` 8, segment id u64, runs u32, blocks u32, CRC32C u32 over the footer and the 24 bytes
-//! before, version u32 = 1.
+//! Entry: ledger u64, entry id u64, CRC u32, entry header (32 bytes), length u32, payload.
+//!
+//! Footer: runs {ledger u64, first id u64, count u64}, then blocks {offset u64, length u64, first ledger u64,
+//! first id u64}.
+//!
+//! Trailer (the last 32 bytes): magic `GMSEGF01` (8 bytes), segment id u64, run count u32, block count u32,
+//! CRC32C u32 of the footer and the preceding 24 trailer bytes, version u32 = 1.
 
 use super::{Fields, journal::decode_entry};
 use bytes::Bytes;
@@ -36,7 +41,7 @@ impl Run {
     }
 }
 
-/// Where a block lies and what it starts with.
+/// The position and first entry of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Block {
     pub(crate) offset: u64,
@@ -45,7 +50,7 @@ pub(crate) struct Block {
     pub(crate) first: u64,
 }
 
-/// What is where in a segment. Both tables rise by (ledger, id); blocks lie one behind the other.
+/// The index of a segment. Both tables ascend by (ledger, entry id), and blocks are contiguous.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Footer {
     pub(crate) runs: Vec<Run>,
@@ -56,7 +61,7 @@ pub(crate) struct Footer {
 pub(crate) struct OpenBlock {
     start: usize,
     count: u32,
-    /// Of the entries up to `summed`.
+    /// Checksum of the entry bytes before offset `summed`.
     sum: Crc32c,
     summed: usize,
 }
@@ -75,20 +80,21 @@ impl OpenBlock {
         out.len() - self.start
     }
 
-    /// Adds a checked entry.
+    /// Appends a verified entry.
     pub(crate) fn push(&mut self, out: &mut Vec<u8>, ledger: LedgerId, entry: &Entry) {
         push_entry(out, ledger, entry);
         super::sum_up_to(out, out.len(), (ledger, entry), (&mut self.sum, &mut self.summed));
         self.count += 1;
     }
 
-    /// Completes the block, which will lie at `offset` of the file.
+    /// Completes the block, which will be written at `offset` in the file.
     pub(crate) fn finish(self, out: &mut [u8], segment: u64, offset: u64) {
         let count = self.count;
         self.seal(out, count, segment, offset);
     }
 
-    /// As [`Self::finish`], of so many entries, whoever wrote them.
+    /// Like [`Self::finish`], but with an explicit entry count, for bytes that were not added by
+    /// [`Self::push`].
     pub(crate) fn seal(self, out: &mut [u8], count: u32, segment: u64, offset: u64) {
         let sum = self.sum.update(&out[self.summed..]).value();
         let block = &mut out[self.start..];
@@ -118,14 +124,14 @@ fn block_crc(segment: u64, offset: u64, rest: &[u8]) -> u32 {
     block_head(segment, offset).update(rest).value()
 }
 
-/// A checked block.
+/// Iterates over the entries of a verified block.
 #[derive(Clone, Debug)]
 pub(crate) struct Entries {
     bytes: Bytes,
     left: u32,
 }
 
-/// Checks a block and gives its entries; `None` when anything is wrong.
+/// Verifies a block and returns its entries, or `None` if it is corrupt.
 pub(crate) fn open_block(block: &Bytes, segment: u64, offset: u64) -> Option<Entries> {
     let mut f = Fields(block);
     let (magic, crc, len, count) = (f.take(4)?, f.u32()?, f.u32()? as usize, f.u32()?);
@@ -134,7 +140,7 @@ pub(crate) fn open_block(block: &Bytes, segment: u64, offset: u64) -> Option<Ent
 }
 
 impl Iterator for Entries {
-    /// An entry, or `None` inside when the block does not parse.
+    /// `None` if the entry does not parse.
     type Item = Option<(LedgerId, Entry)>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -150,8 +156,8 @@ impl Iterator for Entries {
     }
 }
 
-/// The entry that begins at `at` of a block, if it parses, and where it ends; `None` when no entry can end within the block. Nothing of it
-/// is checked.
+/// Returns the entry at offset `at` of a block (if it parses) and its end offset, or `None` if it would
+/// extend past the block. No checksum is verified.
 pub(crate) fn entry_at(block: &Bytes, at: usize) -> Option<(Option<(LedgerId, Entry)>, usize)> {
     let rest = block.get(at..)?;
     let mut len = Fields(rest.get(ENTRY_HEAD - 4..)?);
@@ -160,14 +166,15 @@ pub(crate) fn entry_at(block: &Bytes, at: usize) -> Option<(Option<(LedgerId, En
     Some(((|| Some((LedgerId(f.u64()?), decode_entry(&mut f, block)?)))(), end))
 }
 
-/// Length of a whole block by its header; `None` when that is none. Not to be believed before its checksum is.
+/// Returns the total block length from a block header, or `None` if the magic is wrong. The checksum is not
+/// verified.
 pub(crate) fn block_len(head: &[u8]) -> Option<u64> {
     let mut f = Fields(head);
     let (magic, _crc, len) = (f.take(4)?, f.u32()?, f.u32()?);
     (magic == BLOCK_MAGIC).then_some(u64::from(len) + BLOCK_HEADER as u64)
 }
 
-/// Length of the whole footer, of which the trailer is the end; `None` when it is no trailer.
+/// Returns the footer length including the trailer, or `None` if the magic is wrong.
 pub(crate) fn footer_len(trailer: &[u8; TRAILER]) -> Option<u64> {
     let mut t = Fields(trailer);
     let (magic, _, runs, blocks) = (t.take(8)?, t.u64()?, u64::from(t.u32()?), u64::from(t.u32()?));
@@ -219,8 +226,8 @@ impl Footer {
         Some(Self { runs, blocks }).filter(Self::orderly)
     }
 
-    /// Whether the tables are what a flush writes: runs that rise without overlap, blocks that rise and lie one behind the other.
-    /// Lookups and reads rely on it, and a checksum proves only that the bytes are those that were written.
+    /// Whether runs ascend without overlap and blocks ascend contiguously. Lookups and reads rely on this,
+    /// and a matching checksum does not prove it.
     fn orderly(&self) -> bool {
         let sound = |run: &Run| run.count > 0 && run.first.checked_add(run.count).is_some();
         let rises =

@@ -1,4 +1,5 @@
-//! Golden bytes of every format. A change here is a change of format: it needs a new version, and the old bytes stay readable.
+//! Golden bytes of every format. Changing them needs a new format version, and the old bytes must stay
+//! readable.
 
 use super::identity::{Format, FormatError, Identity};
 use super::journal::{self, BatchHead, Owner, Record};
@@ -126,7 +127,7 @@ fn every_format_keeps_its_bytes() {
     assert_eq!(lines, known, "formats have changed:\n{}", lines.join("\n"));
 }
 
-/// Found by fuzzing: the start counted on from it, beyond the last number there is.
+/// Found by fuzzing: startup continued from such a sequence number and overflowed.
 #[test]
 fn a_batch_with_a_number_that_no_journal_reaches_is_none_though_it_checks() {
     for (seq, durable, sound) in [(1 << 62, 6, true), (u64::MAX, 6, false), (8, u64::MAX - 1, false)] {
@@ -182,7 +183,7 @@ fn no_flipped_bit_passes() {
             assert!(!passes, "{name}: flipped bit {at} passes");
         }
     }
-    // Neither does a block in a wrong place, a batch of another store, or an older generation.
+    // Also rejected: a block at the wrong offset, and a batch of another store or generation.
     assert!(segment::open_block(&Bytes::from(block()), 9, 8192).is_none());
     assert!(journal::decode_batch(&batch, 0x1123, 7).is_none());
     assert!(journal::decode_batch(&batch, 0x1122, 6).is_none());
@@ -215,7 +216,7 @@ fn a_newer_format_is_recognised_whatever_follows() {
     assert_eq!(Format::decode(&newer), Err(FormatError::Newer(3)));
 }
 
-/// What the first version wrote stays readable.
+/// Format version 1 stays readable.
 #[test]
 fn the_first_version_is_read() {
     let bytes = |name: &str| -> Vec<u8> {
@@ -238,7 +239,8 @@ fn the_first_version_is_read() {
 
 #[test]
 fn checksums_of_long_payloads_are_those_of_their_bytes() {
-    // Sums of long payloads are reckoned from those of their entries, of short ones they are taken: both kinds, in every order.
+    // Checksums of long payloads are derived from the entry's checksum; short ones are computed. Mix both
+    // kinds.
     let lens = [0, 9000, 5, 8 << 10, 200_000, (8 << 10) - 1, 70_000];
     let payload = |n: usize| (0..n).map(|i| (i * i / 3) as u8).collect::<Vec<_>>();
     let entries: Vec<Entry> = lens.iter().zip(0..).map(|(n, id)| entry(7, id, &payload(*n))).collect();

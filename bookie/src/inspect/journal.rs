@@ -1,4 +1,4 @@
-//! Journal files, read as replay reads them, without touching them.
+//! Inspects journal files with the replay code, read-only.
 
 use super::{Part, Report};
 use crate::format::journal::Record;

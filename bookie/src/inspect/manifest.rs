@@ -1,4 +1,5 @@
-//! The manifest, read from a copy in memory: redb may want to mend a database that was not closed, and the file must stay as it is.
+//! Inspects the manifest through an in-memory copy, because redb may write to a database that was not closed
+//! cleanly.
 
 use super::{Part, Report};
 use crate::manifest::{Content, Manifest};
@@ -51,7 +52,7 @@ impl StorageBackend for Copied {
 }
 
 impl Report<'_> {
-    /// What the manifest says; what segments say of themselves when it cannot be read.
+    /// Returns the manifest's content, or rebuilds it from the segment footers if the manifest is unreadable.
     pub(super) fn manifest(&mut self, place: &Place) -> io::Result<Content> {
         let path = place.data_dir.join("manifest.redb");
         let read = || -> io::Result<Vec<u8>> {

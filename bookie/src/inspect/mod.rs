@@ -1,7 +1,8 @@
-//! Looking into a store offline: what its files hold, and whether all of it checks. Changes nothing, and works on a damaged store: what
-//! cannot be read is a finding, not an end.
+//! Offline inspection: lists the content of a store and verifies its checksums. Modifies nothing. Unreadable
+//! data is reported as a finding and does not end the inspection.
 //!
-//! The store must not be running: a file that is being written may look torn. Its locks are held meanwhile.
+//! The store must be stopped, because a file that is being written may look torn. Its locks are held during
+//! the inspection.
 
 mod journal;
 mod manifest;
@@ -24,20 +25,20 @@ use std::sync::Arc;
 /// What to show of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
-    /// A line or two per file, and whether everything checks.
+    /// A line or two per file, and the findings.
     Summary,
-    /// Every batch of the journal and what is in it.
+    /// Every journal batch with its records.
     Journal,
     /// Every segment with its runs.
     Segments,
     /// Every row of the manifest.
     Manifest,
-    /// What is known of one ledger, wherever it lies.
+    /// Everything about one ledger, from all files.
     Ledger(LedgerId),
 }
 
 impl Part {
-    /// Whether details of a ledger in such a file are to be shown.
+    /// Whether to show a ledger's details for this kind of file.
     fn shows(self, ledger: LedgerId, file: Part) -> bool {
         self == file || self == Part::Ledger(ledger)
     }
@@ -48,13 +49,13 @@ impl Part {
 pub struct Dirs {
     /// The first data directory, which holds `FORMAT`.
     pub data: PathBuf,
-    /// Further data directories.
+    /// Additional data directories.
     pub more_data: Vec<PathBuf>,
-    /// Journal directories of their own.
+    /// Separate journal directories.
     pub journals: Vec<PathBuf>,
 }
 
-/// What is wrong, in words; empty when all checks. A torn tail of the journal is nothing wrong.
+/// Descriptions of the problems found. A torn journal tail is not a problem.
 pub type Findings = Vec<String>;
 
 struct Report<'a> {
@@ -65,10 +66,10 @@ struct Report<'a> {
     findings: Findings,
 }
 
-/// Why a store could not be looked into.
+/// Why a store could not be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// A process serves from it.
+    /// A running process has the store open.
     #[error(
         "a running process uses the store in {0}; stop it first, or inspect a copy (snapshot) of the directory"
     )]
@@ -76,13 +77,13 @@ pub enum InspectError {
     /// A newer version wrote it.
     #[error("the store has format version {0}, newer than this program; use the version that wrote it")]
     Newer(u32),
-    /// No store lies there.
+    /// The directory holds no store.
     #[error("{0} holds no FORMAT: no store lies there; of a standalone or a bookie it is DATA-DIR/bookie")]
     NoStore(String),
-    /// They are not the directories of one store, or not in its order: all would look lost.
+    /// The directories are from different stores or in the wrong order, so all data would appear lost.
     #[error(transparent)]
     Directories(OpenError),
-    /// The disk, or whoever takes the report, failed.
+    /// Reading the disk or writing the report failed.
     #[error("{0}; nothing was changed, look at owner, mode and disk")]
     Io(#[from] io::Error),
 }
@@ -98,12 +99,12 @@ impl Coded for InspectError {
     }
 }
 
-/// Takes the store's locks as far as there are any: whoever runs has them, and whoever would start meanwhile is told. A lock that cannot
-/// be opened for writing (a snapshot, mounted read-only) is nobody's.
+/// Takes the store's existing locks, which detects a running process and blocks a new one. A lock file on a
+/// read-only snapshot cannot be opened for writing and is ignored.
 fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Send + Sync>>, InspectError> {
     let mut held = Vec::new();
     for dir in config.directories() {
-        // Made by none but a start: looking changes nothing.
+        // Do not create a lock file: inspection is read-only.
         if !disk.list(dir)?.iter().any(|name| name == "LOCK") {
             continue;
         }
@@ -112,7 +113,7 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(InspectError::InUse(dir.display().to_string()));
             }
-            // Another user's: a process may well have it.
+            // The file belongs to another user, whose process may hold the lock.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let lock = dir.join("LOCK");
                 let why = format!(
@@ -127,10 +128,10 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
     Ok(held)
 }
 
-/// Writes what a store holds to `out` and verifies every checksum in it.
+/// Writes a description of the store to `out` and verifies every checksum.
 ///
 /// # Errors
-/// See [`InspectError`]. Damage is no error but a finding.
+/// See [`InspectError`]. Corruption is a finding, not an error.
 pub fn inspect(
     disk: &Arc<dyn Disk>,
     dirs: &Dirs,
@@ -152,7 +153,7 @@ pub fn inspect(
         Some(f) => {
             config.shards = f.shards;
             match check_directories(disk, &config, f) {
-                // What cannot be read becomes a finding.
+                // Unreadable files become findings below.
                 Ok(()) | Err(OpenError::Disk(_)) => {}
                 Err(error) => return Err(InspectError::Directories(error)),
             }
@@ -199,7 +200,7 @@ impl Report<'_> {
         self.segments(place, &content)
     }
 
-    /// Losses that were accepted: told, and nothing wrong.
+    /// Lists the accepted losses. They are not findings.
     fn losses(&mut self, place: &Place, id: u64) -> io::Result<()> {
         for loss in accepted_losses(self.disk, std::slice::from_ref(place), id)? {
             let (incarnation, at) = (loss.incarnation, loss.at_ms);
@@ -236,7 +237,7 @@ impl Report<'_> {
     }
 }
 
-/// Ledgers that are deleted by a committed tombstone.
+/// Whether a ledger has a committed tombstone.
 fn gone(content: &Content, ledger: LedgerId) -> bool {
     let at = content.ledgers.binary_search_by_key(&ledger, |(id, _)| *id);
     at.is_ok_and(|at| content.ledgers[at].1.tombstone)

@@ -1,4 +1,4 @@
-//! Segment files: every footer, block and entry checked, except where only deleted ledgers lie.
+//! Inspects segment files: verifies every footer, and every block and entry outside dead blocks.
 
 use super::{Part, Report, gone};
 use crate::gc;

@@ -1,12 +1,14 @@
-//! Reads journal files, a window at a time, and changes nothing.
+//! Reads journal files through a sliding window, without modifying them.
 //!
-//! Numbers of batches rise along a file and from each file to the next (a replay goes on above all that it saw), so a file with a
-//! successor whose first batch is at or below the mark holds only what is in segments: it is not read, and neither is what stands before
-//! the mark in its own file. A file ends where its reach, the length of the largest batch, holds the beginning of none: a damaged batch is
-//! noticed by the next, and what was never written is not read. Of what is read, records below the mark are not kept. Start-up takes
-//! time and memory for what it has to replay, not for the size of the journal.
+//! Startup time and memory depend on the data to replay, not on the size of the journal:
+//! - Sequence numbers ascend within and across files. A file is skipped if a later file starts at or below
+//!   the mark, because all its records are in segments.
+//! - The file that contains the mark is read from the mark's offset. Records below the mark are not kept.
+//! - A scan ends when no batch starts within the *reach* (the size of the largest possible batch). It thus
+//!   finds the batch after a corrupt one, but does not read the unwritten rest of the file.
 //!
-//! A page that the disk does not give back reads as zeros, so that all around it is read, and is told: unlike zeros it may have held a batch.
+//! An unreadable page is treated as zeros, so that the pages around it are still read. It is also reported,
+//! because it may have held a batch.
 
 use super::{PAGE, PIECE, owner};
 use crate::format::journal::{self as format, Found, Record};
@@ -17,75 +19,76 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-/// A batch that does not check and says it is longer is not looked into: its length is what is wrong.
+/// A corrupt batch that claims to be longer than this is not salvaged: its length field is wrong.
 const SALVAGED_MAX: usize = 256 << 20;
 
-/// A sound batch of a file.
+/// A valid batch and its position.
 pub(crate) struct Scanned {
     pub(crate) found: Found,
-    /// Number of its file in the survey.
+    /// Index of its file in the survey.
     pub(crate) file: usize,
     /// Its records; empty for a batch below the mark.
     pub(crate) records: Bytes,
     pub(super) end: u64,
 }
 
-/// What of a journal is to be read.
+/// The part of a journal to read.
 #[derive(Clone, Copy)]
 pub(crate) struct Range {
-    /// The first batch that is not in segments.
+    /// Sequence number of the first batch that has not been flushed to segments.
     pub(crate) mark: u64,
-    /// Generation of the file it was to come in, and where; no batch at or above it stands in that file before. `None`: nobody knows.
+    /// File generation and offset where batch `mark` was due, if known. Only lower batches precede it in that
+    /// file.
     pub(crate) mark_at: Option<(u64, u64)>,
-    /// A file is read until so many bytes behind its last sound batch none begins; `None`: to its end.
+    /// Stop reading a file if no batch starts within this many bytes after the last valid one. `None` reads
+    /// to the end.
     pub(crate) reach: Option<u64>,
 }
 
 impl Range {
-    /// All there is.
+    /// Reads files to their end, without using the offset of the mark.
     pub(crate) fn whole(mark: u64) -> Self {
         Self { mark, mark_at: None, reach: None }
     }
 }
 
-/// A journal file as it is found.
+/// A journal file found on disk.
 pub(crate) struct Surveyed {
     pub(crate) name: String,
     pub(crate) len: u64,
-    /// `None`: the header is none of this journal.
+    /// `None` if the header is not a valid header of this journal.
     pub(crate) generation: Option<u64>,
-    /// All zeros: never used, its making was cut short.
+    /// All zeros: the file's creation was interrupted.
     pub(crate) blank: bool,
-    /// Of a file that was not read, or not from its beginning: no batch in what was left out has a higher number. Else 0.
+    /// Upper bound of the sequence numbers in the skipped part of the file; 0 if nothing was skipped.
     pub(super) highest: u64,
 }
 
-/// What begins like a batch of its file and does not check: one that was being written when the machine or the process stopped, or a
-/// damaged one.
+/// A batch that has a plausible header but fails verification: a torn write, or corruption.
 pub(crate) struct Unsound {
-    /// The number it says it has.
+    /// The sequence number in its header.
     pub(crate) seq: u64,
-    /// Number of its file in the survey.
+    /// Index of its file in the survey.
     pub(crate) file: usize,
-    /// Where it begins.
+    /// Offset in the file.
     pub(crate) at: u64,
-    /// Bytes it says it has.
+    /// The length in its header, including padding.
     pub(crate) len: u64,
-    /// Entries in it that are intact; none for a batch below the mark.
+    /// Its intact entries. Empty for a batch below the mark.
     pub(super) adds: Vec<Record>,
 }
 
-/// All that lies in a journal directory.
+/// The content of a journal directory.
 #[derive(Default)]
 pub(crate) struct Survey {
     pub(crate) files: Vec<Surveyed>,
     pub(crate) batches: Vec<Scanned>,
     pub(crate) unsound: Vec<Unsound>,
-    /// Pages that cannot be read where a batch may have been: numbers of their files in the survey, and offsets.
+    /// File index and offset of each unreadable page where a batch may have been.
     pub(crate) unreadable: Vec<(usize, u64)>,
 }
 
-/// Reads what a journal holds.
+/// Scans all files of a journal.
 pub(crate) fn survey(disk: &dyn Disk, place: &Place, store: u64, range: Range) -> io::Result<Survey> {
     let mark = range.mark;
     let mut survey = Survey::default();
@@ -127,7 +130,7 @@ fn scan(
 ) -> io::Result<()> {
     let mut at = PAGE;
     if let Some(from) = begins_at(file, generation, range) {
-        // The first batch of a start says where the replay before it stopped.
+        // The first batch after a start records where that start's replay stopped.
         if let Ok(first) = batch(file, at, store, generation)? {
             let first = take(file, at, (first, number), range.mark)?;
             out.batches.extend(Some(first).filter(|first| !first.records.is_empty()));
@@ -137,7 +140,8 @@ fn scan(
     }
     let reach = range.reach.map_or(usize::MAX, |reach| usize::try_from(reach).unwrap_or(usize::MAX));
     let mut until = at.saturating_add(reach);
-    // Where a page that can be read begins no batch, nothing behind it was acknowledged: answers follow the sequence.
+    // Acknowledgements are in sequence, so nothing was acknowledged beyond a readable page that starts no
+    // batch.
     let mut may_hold = at + PAGE;
     while at < file.len && at <= until {
         match batch(file, at, store, generation)? {
@@ -166,14 +170,14 @@ fn scan(
     Ok(())
 }
 
-/// Where what is wanted of a file begins, if that is known and not its beginning.
+/// Returns the mark's offset if it is known and in this file, after the first batch.
 fn begins_at(file: &Window, generation: u64, range: Range) -> Option<usize> {
     let (of, at) = range.mark_at?;
     let at = usize::try_from(at).ok()?;
     (of == generation && at > PAGE && at <= file.len && at.is_multiple_of(PAGE)).then_some(at)
 }
 
-/// A sound batch, with its records if they are wanted.
+/// Reads a valid batch, keeping its records only if replay needs them.
 fn take(file: &mut Window, at: usize, (found, number): (Found, usize), mark: u64) -> io::Result<Scanned> {
     let total = format::batch_len(found.records_len);
     let records = &file.at(at, total)?[format::BATCH_HEADER..][..found.records_len];
@@ -182,7 +186,8 @@ fn take(file: &mut Window, at: usize, (found, number): (Found, usize), mark: u64
     Ok(Scanned { found, file: number, records, end: (at + total) as u64 })
 }
 
-/// The sound batch that begins at `at`; else number and bytes that one claims to have, if one begins there.
+/// Returns the valid batch at `at`. Otherwise returns the sequence number and length in its header, if it has
+/// one.
 fn batch(
     file: &mut Window,
     at: usize,
@@ -194,10 +199,10 @@ fn batch(
     Ok(format::decode_batch(file.at(at, total)?, store, generation).ok_or(claimed))
 }
 
-/// The part of a file that is in memory: as large as the batch it was asked for, and [`PIECE`] at least.
+/// The buffered part of a file: the size of the requested batch, and at least [`PIECE`] bytes.
 struct Window {
     file: Arc<dyn DiskFile>,
-    /// Whole pages of the file, in bytes.
+    /// File length in bytes, rounded down to whole pages.
     len: usize,
     buf: AlignedBuf,
     start: usize,
@@ -213,7 +218,7 @@ impl Window {
         Ok(Self { file, len, buf: AlignedBuf::zeroed(0), start: 0, filled: 0, bad: BTreeSet::new() })
     }
 
-    /// `wanted` bytes from the page at `at` on, fewer where the file ends.
+    /// Returns `wanted` bytes from the page-aligned offset `at`, or fewer at the end of the file.
     fn at(&mut self, at: usize, wanted: usize) -> io::Result<&[u8]> {
         let wanted = wanted.min(self.len.saturating_sub(at));
         if at < self.start || at + wanted > self.start + self.filled {
@@ -229,7 +234,7 @@ impl Window {
         Ok(&self.buf.as_slice()[at - self.start..][..wanted])
     }
 
-    /// Whether nothing was ever written. Of a page that cannot be read nobody knows.
+    /// Whether the file is all zeros. A file with an unreadable page is not blank.
     fn blank(&mut self) -> io::Result<bool> {
         for at in (0..self.len).step_by(PIECE) {
             if self.at(at, PIECE)?.iter().any(|byte| *byte != 0) {
@@ -240,7 +245,7 @@ impl Window {
     }
 }
 
-/// Reads a piece; where the disk does not give it back, page by page.
+/// Reads a chunk. After a media error, retries page by page and records the unreadable pages.
 fn read(file: &dyn DiskFile, piece: &mut [u8], at: usize, bad: &mut BTreeSet<usize>) -> io::Result<()> {
     match file.read_exact_at(piece, at as u64) {
         Err(error) if unreadable(&error) => {}
@@ -249,7 +254,7 @@ fn read(file: &dyn DiskFile, piece: &mut [u8], at: usize, bad: &mut BTreeSet<usi
     for (at, page) in (at..).step_by(PAGE).zip(piece.chunks_mut(PAGE)) {
         match file.read_exact_at(page, at as u64) {
             Err(error) if unreadable(&error) => {
-                // A read that failed half-way may have left something.
+                // A failed read may have filled part of the buffer.
                 page.fill(0);
                 bad.insert(at);
             }
@@ -272,7 +277,8 @@ mod tests {
         Place { data_dir: "/d".into(), journal_dir: "/d/journal".into(), shard: 0, shards: 1 }
     }
 
-    /// A journal of files of these batches, a deletion in each but where a replay stopped below `seq`.
+    /// Builds journal files from (sequence number, stop position) pairs. A batch holds a `ReplayStopped`
+    /// record if it has a stop position, and otherwise a delete record.
     fn journal(files: &[&[(u64, Option<u64>)]]) -> SimDisk {
         let disk = SimDisk::new();
         disk.create_dir_all(&place().journal_dir).expect("directory");
@@ -298,7 +304,7 @@ mod tests {
         disk
     }
 
-    /// The batches found from `mark` on, and whether their records were kept; then the bound of each file.
+    /// Returns the batches found with whether their records were kept, and `highest` of each file.
     fn found(disk: &SimDisk, mark: u64) -> (Vec<(u64, bool)>, Vec<u64>) {
         found_in(disk, Range::whole(mark))
     }
@@ -342,7 +348,7 @@ mod tests {
         assert_eq!(told(), [(2, 0, 2 * PAGE as u64, PAGE as u64)]);
     }
 
-    /// Spoils the header of the batch in page `page` of the only file: it claims nothing any more.
+    /// Corrupts the magic of the batch at `page` in the first file.
     fn spoil(disk: &SimDisk, page: usize) {
         disk.flip(&place().journal_dir.join("0000000000000001.jnl"), (page * PAGE) as u64, 1);
     }

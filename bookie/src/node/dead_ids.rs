@@ -1,4 +1,5 @@
-//! The dead-id watermark as this store obeys it: what was deleted below is forgotten, and nothing is taken for it ever again.
+//! Applies the cluster's dead-id watermark to this store. At or below the watermark, writers' adds are
+//! rejected permanently, so tombstones can be dropped.
 
 use crate::Bookie;
 use geminga_bookie_client::watermark;
@@ -8,10 +9,10 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks. It rises once in an hour, and nothing waits for it.
+/// Polling interval. The watermark rises about once an hour, and nothing waits for it.
 const EVERY: Duration = Duration::from_secs(600);
 
-/// Looks at the watermark now and then, until the group stops.
+/// Polls the watermark and applies it to `bookie` until `tasks` stop.
 pub fn obey_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("dead-id watermark", OnFailure::Log, async move {

@@ -1,4 +1,4 @@
-//! Why a node does not start, or ends.
+//! Errors that prevent a node from starting, or stop it.
 
 use crate::OpenError;
 use geminga_common::error::{Code, Coded};
@@ -6,54 +6,55 @@ use geminga_common::metadata::MetaError;
 use geminga_common::metadata::level::LevelError;
 use std::net::SocketAddr;
 
-/// Why a node did not start, or ended.
+/// Why a node did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The store did not open.
     #[error("opening the store: {0}")]
     Open(#[from] OpenError),
-    /// It cannot listen there.
+    /// The listen address could not be bound.
     #[error("cannot listen on {address}: {error}")]
     Listen {
         /// Address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         error: std::io::Error,
     },
-    /// Another process lives under this name, with another store.
+    /// Another live process has this name and a different store.
     #[error("another bookie named {0} is alive, with another store; give this one a name of its own")]
     NameTaken(String),
-    /// Another process lives under this name, with a copy of this store.
+    /// Another live process has this name and a clone of this store.
     #[error(
         "bookie {id} is alive at {address} with this very store: was its machine or its directory copied? Nothing was \
          registered. A copy wants an empty data directory and a name of its own; if nothing runs there, start this one again"
     )]
     TwinLives {
-        /// Both their name.
+        /// The name that both use.
         id: String,
         /// Where the other one listens.
         address: String,
     },
-    /// A copy of this store was started while this one ran.
+    /// A clone of this store was started while this node was running.
     #[error(
         "a copy of the store of bookie {id} was started at {address}: neither has all that was acknowledged, so both count as damaged, and \
          the other bookies' copies heal what stays. Run only one of the two"
     )]
     TwinStarted {
-        /// Both their name.
+        /// The name that both use.
         id: String,
         /// Where the other one listens.
         address: String,
     },
-    /// The cluster's record says that the store has lost data: it starts again, as one that has.
+    /// The bookie's record says that the store has lost data. The node restarts in the data-loss state.
     #[error(
         "a copy of the store of bookie {0} ran beside this one, which therefore lacks what that acknowledged"
     )]
     Condemned(String),
-    /// Another store has registered under this name: it starts again, which is refused if that one lives.
+    /// Another store has registered under this name. The node restarts, and is refused if the other one is
+    /// alive.
     #[error("another store has registered as bookie {0}")]
     Replaced(String),
-    /// The store has served another cluster of the same name.
+    /// The store belongs to another cluster with the same name.
     #[error(
         "the store has served cluster {store:016x}, these metadata are those of {metadata:016x}, of the same name; nothing was changed. \
          Correct --metadata or --data-dir. Only if they took the place of this store's own metadata, which were lost: remove the file CLUSTER \
@@ -65,7 +66,7 @@ pub enum NodeError {
         /// The id in the metadata.
         metadata: u64,
     },
-    /// The store cannot tell which cluster it has served, and this one does not know it.
+    /// The store's `CLUSTER` file is unreadable, and this cluster has no record of the store.
     #[error(
         "the file CLUSTER cannot be read, and these metadata do not know the store: it may be another cluster's; nothing was registered. \
          Correct --metadata or --data-dir. Only if it is this cluster's: remove that file"
@@ -77,12 +78,12 @@ pub enum NodeError {
          Put this bookie's own directory back, or start it as {other}; nothing was registered"
     )]
     OtherBookie {
-        /// Who started.
+        /// The configured name.
         id: String,
-        /// Whose store it is.
+        /// The name under which the store is registered.
         other: String,
     },
-    /// The cluster has given this store up: ledgers no longer count on it.
+    /// The cluster has decommissioned this store: no ledger depends on it any more.
     #[error("the cluster has given up the store of bookie {0}; start it with an empty data directory")]
     Retired(String),
     /// The record in metadata cannot be read.
@@ -91,19 +92,19 @@ pub enum NodeError {
     /// The cluster level is too high for this build, or unreadable.
     #[error(transparent)]
     Level(LevelError),
-    /// Metadata refuses.
+    /// A metadata operation failed.
     #[error(transparent)]
     Metadata(#[from] MetaError),
-    /// A write or sync failed: the store takes nothing any more.
+    /// A write or sync failed, and the store has stopped.
     #[error("the store has failed; see the log, repair the volume, start again")]
     Failed,
-    /// The store lost something, and the cluster has let go of what it was: it may start again as another.
+    /// The store lost data, and no ledger depends on its incarnation any more. It can be promoted.
     #[error("the cluster has let go of the damaged store; it becomes a new one")]
     Released,
-    /// Somebody put older metadata back while it ran: it starts again, and waits.
+    /// The metadata was rolled back while the node was running. The node restarts and waits.
     #[error("the cluster's metadata are older than what bookie {0} has seen of them")]
     MetadataOlder(String),
-    /// Told to stop before it was ready.
+    /// Shutdown was requested before the node was ready.
     #[error("stopped before it was ready")]
     Stopped,
     /// The service ended.

@@ -1,9 +1,10 @@
-//! A store's memory of the cluster's metadata: it serves nothing while they are older than what it has seen (`registry::seen` of the
-//! client says how that shows), or while another bookie waits for newer ones; and counts on while it writes. By the same count it
-//! finds out that it is an older copy itself.
+//! Metadata rollback detection. A store keeps a counter both in metadata and in its `SEEN` file, and
+//! increments it periodically while it writes. It serves nothing while the metadata is older than its
+//! counter, or while another bookie reports a rollback. The same counter detects a rollback of the store's
+//! own volume. The client crate's `SeenRecord` has the rules for comparing.
 //!
-//! The count is committed in metadata before it goes to the disk. A count that does not get there only makes the memory shorter. A store that
-//! writes nothing counts nothing: its disk stays idle.
+//! The counter is committed in metadata before it is written to the disk. If the disk write is lost, only the
+//! most recent period goes undetected. An idle store does not count, so its disk stays idle.
 
 use super::registration::{BACKOFF, patiently};
 use super::{NodeError, Parts};
@@ -32,12 +33,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const FILE: &str = "SEEN";
-/// A look at whether the store writes; costs a few loads.
+/// Interval for checking whether the store has written anything. The check is a few atomic loads.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Longest wait for metadata at the end.
+/// Timeout for the final counter update at shutdown.
 const LAST: Duration = Duration::from_secs(1);
 
-/// The count that a store's disk remembers; 0 where it remembers none, or that of another bookie.
+/// Reads the counter from `SEEN`. Returns 0 if the file is missing, corrupt or written under another bookie
+/// name.
 ///
 /// # Errors
 /// The disk cannot be read.
@@ -51,15 +53,15 @@ pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result
     Ok(own.map_or(0, |(count, _)| count))
 }
 
-/// Has a store's disk remember a count that is committed in metadata; durable when it returns.
+/// Durably writes a counter to `SEEN`. The value must already be committed in metadata.
 ///
 /// # Errors
-/// The disk cannot be written. The former count stands, or this one.
+/// The write failed. The file then holds either the old or the new value.
 pub fn remember(disk: &dyn Disk, data_dir: &Path, id: &BookieId, count: u64) -> io::Result<()> {
     replace_file(disk, data_dir, FILE, &format::encode(count, id.as_str()))
 }
 
-/// A store, its disk and the metadata that it watches.
+/// Compares a store's counter with the metadata and advances it.
 #[derive(Clone)]
 pub(super) struct Memory {
     pub(super) meta: Arc<dyn MetadataStore>,
@@ -69,7 +71,8 @@ pub(super) struct Memory {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) data_dir: PathBuf,
     pub(super) tasks: TaskGroup,
-    /// The highest count that was to go to the disk, held while it does: a write that nobody waits for any more must not undo a later one.
+    /// The highest counter submitted for writing. Locked during the write, so that an abandoned write cannot
+    /// overwrite a later one.
     pub(super) highest: Arc<Mutex<u64>>,
 }
 
@@ -87,8 +90,8 @@ impl Memory {
         }
     }
 
-    /// Waits until the metadata are no older than what the store has seen; its count. Nothing is counted yet: what a store has not written
-    /// over, it may leave again.
+    /// Waits until the metadata is at least as new as the store's counter, and returns the counter. Does not
+    /// increment it: a store that has written nothing may still switch to other metadata.
     pub(super) async fn current(&self) -> Result<u64, NodeError> {
         let count = self.on_disk(remembered).await?;
         let begun = Instant::now();
@@ -97,7 +100,8 @@ impl Memory {
             let who = match self.count(count, false).await? {
                 Counted::Raced => return Ok(None),
                 Counted::Behind => self.bookie.id().clone(),
-                // Its own word first: two that both could go on do not wait for each other.
+                // Update this bookie's own record first, so that two bookies that could both proceed do not
+                // wait for each other.
                 Counted::As(_) => match self.another_waits().await? {
                     None => return Ok(Some(())),
                     Some(other) => other,
@@ -106,7 +110,7 @@ impl Memory {
             if reminders.due(begun.elapsed()) {
                 self.tell_older(&who);
             }
-            // Somebody has to decide: that takes longer than a network.
+            // Poll slowly: this needs an operator's decision.
             tokio::time::sleep(Duration::from_secs(1)).await;
             Ok(None)
         });
@@ -117,7 +121,7 @@ impl Memory {
         Ok(count)
     }
 
-    /// Whether the disk, which remembers `count`, is an older copy of what it was.
+    /// Whether the volume, whose `SEEN` file holds `count`, has been rolled back.
     pub(super) async fn went_back(&self, count: u64) -> Result<bool, NodeError> {
         let key = self.keys.seen(self.bookie.id());
         let (record, _) = patiently(async || Ok(Some(seen::read(&*self.meta, &key).await?))).await?;
@@ -144,15 +148,17 @@ impl Memory {
         Ok(waiting.into_iter().map(|one| one.bookie).find(|who| who != self.bookie.id()))
     }
 
-    /// Compares `count` with the metadata. They are told when this store waits, and of the next count if it `writes`.
+    /// Compares `count` with the metadata. Records there whether this store is waiting, and increments the
+    /// counter if `writes` is set.
     async fn count(&self, count: u64, writes: bool) -> Result<Counted, MetaError> {
         let key = self.keys.seen(self.bookie.id());
-        // Before the next id is read: that of a ledger which is made meanwhile is leased by then.
+        // Read this before the next unleased id, so that a ledger created in between does not look like a
+        // rollback.
         let mine = Sight { count, ledger: LedgerId(self.bookie.figures().highest_ledger) };
         let (record, unchanged) = seen::read(&*self.meta, &key).await?;
         let next = next_unleased(&*self.meta, &self.keys.ids()).await?;
         let behind = record.is_behind(next, seen::accepted(&*self.meta, &self.keys).await?, mine);
-        // A count of 0 would read as one that does not wait.
+        // A stored count of 0 means "not waiting".
         let waits = behind.then_some(Sight { count: count.max(1), ..mine });
         let written = match behind {
             false if writes => record.counted(self.clock.wall_ms()),
@@ -168,7 +174,7 @@ impl Memory {
         })
     }
 
-    /// Counts as soon as the store has written something, and then now and then while it writes; at the end for the last time.
+    /// Increments the counter after the store's first write, periodically while it writes, and at shutdown.
     pub(super) fn keep_counting(self, count: u64) -> Counting {
         let (tell, ended) = watch::channel(Ended::No);
         let end = self.tasks.token().child_token();
@@ -192,7 +198,7 @@ impl Memory {
         Counting { end, ended }
     }
 
-    /// Ends once the metadata have gone back under the running store.
+    /// Returns when the metadata has been rolled back while the store is running.
     async fn follow(&self, progress: &mut Progress) {
         let mut rng = Rng::from_system();
         loop {
@@ -224,7 +230,7 @@ impl Memory {
         }
     }
 
-    /// Puts a count on the disk and tells the metadata so; whether both were done.
+    /// Writes the counter to the disk, then records that in metadata. Returns whether both succeeded.
     async fn keep(&self, count: u64) -> bool {
         let highest = self.highest.clone();
         let write = move |disk: &dyn Disk, dir: &Path, id: &BookieId| {
@@ -237,7 +243,7 @@ impl Memory {
             let key = self.keys.seen(self.bookie.id());
             let (record, unchanged) = seen::read(&*self.meta, &key).await?;
             let told = SeenRecord { kept: Some((self.bookie.incarnation(), count)), ..record };
-            // Another count is that of metadata which went back just now: the next look finds that.
+            // A different count means that the metadata was just rolled back. The next check detects it.
             Ok(record.count == count && seen::write(&*self.meta, &key, &told, unchanged).await?)
         };
         kept.await.unwrap_or_else(|error: NodeError| {
@@ -255,10 +261,10 @@ impl Memory {
     }
 }
 
-/// How far counting is.
+/// State of the counting task.
 struct Progress {
     count: u64,
-    /// Writes of the journal by then.
+    /// Journal writes at the last increment.
     writes: u64,
     counted: Option<Instant>,
     looked: Instant,
@@ -271,32 +277,32 @@ enum Ended {
     Behind,
 }
 
-/// Counting under way.
+/// Handle to the counting task.
 pub(super) struct Counting {
     end: CancellationToken,
     ended: watch::Receiver<Ended>,
 }
 
 impl Counting {
-    /// Waits until the metadata have gone back, for ever if they do not.
+    /// Completes when a metadata rollback is detected.
     pub(super) async fn behind(&self) {
         if self.ended.clone().wait_for(|ended| *ended == Ended::Behind).await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// Counts what was written last, if metadata are there to be asked.
+    /// Stops the task after a final increment, if the metadata store is reachable.
     pub(super) async fn end(&self) {
         self.end.cancel();
         drop(self.ended.clone().wait_for(|ended| *ended != Ended::No).await);
     }
 }
 
-/// What came of counting.
+/// The result of comparing the counter with the metadata.
 enum Counted {
-    /// This is the count now.
+    /// The current value of the counter.
     As(u64),
-    /// Somebody changed the record meanwhile.
+    /// The record was changed concurrently.
     Raced,
     /// The metadata are older than the store's count.
     Behind,

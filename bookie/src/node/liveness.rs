@@ -1,6 +1,6 @@
-//! The liveness key: present while this process is, by a lease that a thread of its own renews, so that a busy runtime cannot let
-//! it run out. A lost lease is granted again and the key put again; until then others may take this node for dead, which costs
-//! copies of nothing: fencing gives safety, leases only liveness.
+//! The liveness key, which exists while this process runs. A dedicated thread renews its lease, so that a
+//! busy runtime cannot let it expire. After an expiry, the thread takes a new lease and writes the key again.
+//! Other nodes may consider this one dead in between. That is safe, because safety comes from fencing.
 
 use bytes::Bytes;
 use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn};
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A kept key.
+/// Handle to the thread that maintains the key.
 pub(super) struct Liveness {
     end: CancellationToken,
     ended: watch::Receiver<bool>,
@@ -46,7 +46,7 @@ struct Keeper {
 }
 
 impl Liveness {
-    /// Keeps the key until told to end. The thread belongs to `tasks`.
+    /// Maintains the key until [`Self::end`] is called or `tasks` stop.
     pub(super) fn start(
         meta: Arc<dyn MetadataStore>,
         key: String,
@@ -70,7 +70,7 @@ impl Liveness {
         LeaseStatus { end: self.end.clone(), expires: self.expires.clone() }
     }
 
-    /// Takes the key away; waits at most this long.
+    /// Removes the key, waiting at most `deadline`.
     pub(super) async fn end(&self, deadline: Duration) {
         self.end.cancel();
         let mut ended = self.ended.clone();
@@ -125,11 +125,11 @@ impl Keeper {
         }
     }
 
-    /// Renews a lease, or takes one and puts the key under it.
+    /// Renews the lease, or takes a new one and writes the key.
     async fn renew(&self, lease: Option<LeaseId>) -> Result<LeaseId, MetaError> {
         if let Some(lease) = lease {
             self.meta.lease_keep_alive(lease).await?;
-            // The lease may be alive and the key gone, or another's: what counts is read back.
+            // The key may be deleted or overwritten while the lease is alive, so read it back.
             let there = self.meta.get(&self.key).await?;
             if there.is_some_and(|there| there.value == self.value) {
                 return Ok(lease);

@@ -1,16 +1,19 @@
-//! Which cluster a store belongs to. A name does not tell: most clusters have the default one, and all count their ledgers from 1, so that
-//! the entries of one would be served as another's. Each has an id, drawn by its first bookie: in the key `id`, and in `CLUSTER` of every store.
+//! Checks that a store belongs to this cluster. The cluster name is not enough: most clusters use the default
+//! name, and all number their ledgers from 1, so one cluster's entries could be served as another's. The
+//! first bookie therefore draws a random cluster id. It is stored in the metadata key `id` and in every
+//! store's `CLUSTER` file.
 //!
-//! | the disk says | the metadata say | what follows |
+//! | On disk | In metadata | Result |
 //! |---|---|---|
-//! | an id | the same | it starts |
-//! | an id | another | refused, before anything is written on either side |
-//! | nothing | an id | the disk takes it: a new store, or one of a version without ids |
-//! | an id | nothing | the metadata take it, once they are no longer too old for the store ([`super::history`]) |
-//! | nothing | nothing | one is drawn |
-//! | what cannot be read | | as nothing, if they have this very store on record; else refused |
+//! | an id | the same id | the node starts |
+//! | an id | another id | refused before either side is written |
+//! | none | an id | the store adopts it (a new store, or one from a version without ids) |
+//! | an id | none | the metadata adopts it, after rollback detection ([`super::history`]) passes |
+//! | none | none | a new id is drawn |
+//! | unreadable | any | treated as none if this store is registered; otherwise refused |
 //!
-//! The metadata come first, so an id on a disk is never one that lost the race for the key. Copies of one cluster's metadata are one cluster.
+//! The metadata is written first, so a disk never holds an id that lost the race for the key. Copies of one
+//! cluster's metadata count as the same cluster.
 
 use super::registration::patiently;
 use super::{NodeError, Parts, on_thread};
@@ -26,19 +29,19 @@ use std::path::Path;
 
 const FILE: &str = "CLUSTER";
 
-/// A store that is not another cluster's, as far as could be seen.
+/// A store whose cluster id does not conflict with the metadata.
 pub(super) struct Membership<'a> {
     parts: &'a Parts,
     tasks: &'a TaskGroup,
     data_dir: &'a Path,
     key: String,
     on_disk: Option<u64>,
-    /// There is a file, and it tells no id.
+    /// The `CLUSTER` file exists but cannot be decoded.
     unreadable: bool,
 }
 
 impl<'a> Membership<'a> {
-    /// Refuses the store of another cluster. Only reads.
+    /// Fails if the store belongs to another cluster. Read-only.
     pub(super) async fn check(
         config: &'a crate::Config,
         parts: &'a Parts,
@@ -59,7 +62,7 @@ impl<'a> Membership<'a> {
         self.on_disk.is_none() && !self.unreadable
     }
 
-    /// Refuses a store that cannot tell its cluster, unless this one knows it. Only reads.
+    /// Fails if `CLUSTER` is unreadable and the store is not registered in this cluster. Read-only.
     pub(super) async fn vouch(&self, keys: &Keys, bookie: &Bookie) -> Result<(), NodeError> {
         if !self.unreadable {
             return Ok(());
@@ -74,7 +77,7 @@ impl<'a> Membership<'a> {
         Ok(())
     }
 
-    /// Has both sides know the id.
+    /// Writes the cluster id to the metadata and the disk, wherever it is missing.
     pub(super) async fn join(self) -> Result<(), NodeError> {
         let id = patiently(async || {
             if let Some(id) = self.compare().await? {
@@ -83,7 +86,7 @@ impl<'a> Membership<'a> {
             let id = self.on_disk.unwrap_or_else(|| Rng::from_system().next_u64());
             let ops = vec![Op::put(self.key.clone(), format!("{id:016x}"))];
             self.parts.metadata.txn(Txn { compares: vec![Compare::Absent(self.key.clone())], ops }).await?;
-            // Whoever was first: it is read back.
+            // Read the id back: another bookie may have won the race.
             self.compare().await
         });
         let id = id.await?;
@@ -92,14 +95,14 @@ impl<'a> Membership<'a> {
         }
         let (disk, dir) = (self.parts.disk.clone(), self.data_dir.to_owned());
         let write = move || Ok(replace_file(&*disk, &dir, FILE, &format::encode(id))?);
-        // A store on a full disk has to start: only deletions make room.
+        // A store must start on a full disk, because only deletions free space.
         if let Err(error) = on_thread(self.tasks, "bookie-cluster", write).await {
             tracing::warn!(%error, "the cluster's id cannot be written down; tried again at the next start");
         }
         Ok(())
     }
 
-    /// The id in the metadata, unless it is not the disk's.
+    /// Returns the cluster id in the metadata. Fails if it differs from the id on disk.
     async fn compare(&self) -> Result<Option<u64>, NodeError> {
         let Some(stored) = self.parts.metadata.get(&self.key).await? else { return Ok(None) };
         let id = str::from_utf8(&stored.value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());

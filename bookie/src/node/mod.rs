@@ -1,20 +1,23 @@
-//! A bookie as a process of a cluster: store, service, registration, liveness.
+//! A bookie as a cluster member: store, gRPC service, registration and liveness.
 //!
-//! Start: the store opens, unless it is another cluster's or bookie's; its address is bound; the metadata are compared with what the store has seen of them ([`history`]), and the
-//! cluster's record of it with what its disk says ([`registration`]); the service answers; the liveness key appears. Stop: the liveness key goes first, so that nobody places
-//! ledgers here; streams end once what is open has been answered; the store closes.
+//! Startup opens the store (unless it belongs to another cluster or bookie), binds the address, checks for a
+//! metadata rollback ([`history`]), registers ([`registration`]), starts the service and writes the liveness
+//! key.
 //!
-//! | file | what it holds |
+//! Shutdown removes the liveness key first, so that no new ledgers are placed here. Streams then end after
+//! their pending requests are answered, and the store closes.
+//!
+//! | File | Contents |
 //! |---|---|
-//! | `dead_ids` | forgetting what the cluster says is dead |
-//! | `error` | why it does not start, or ends |
+//! | `dead_ids` | applies the dead-id watermark |
+//! | `error` | [`NodeError`] |
 //! | `http` | the HTTP port: metrics, health and readiness |
-//! | `membership` | whether the store is this cluster's |
-//! | `twin` | whether another process runs under its name, or with a copy of its store |
-//! | `history` | whether the metadata are older than what this store has seen |
-//! | `registration` | the record `b/{id}`: what a start may find there and what follows (pure), and the transaction |
-//! | `news` | what is told in that record later: damage, room on the disk |
-//! | `liveness` | the leased key `live/b/{id}`, kept by a thread of its own |
+//! | `membership` | checks the cluster id |
+//! | `duplicate` | detects another process with the same name or a clone of the store |
+//! | `history` | metadata rollback detection |
+//! | `registration` | reconciles the store with its record `b/{id}` at startup |
+//! | `status_report` | publishes corruption and disk usage in that record |
+//! | `liveness` | the leased key `live/b/{id}` |
 
 mod dead_ids;
 mod error;
@@ -55,19 +58,20 @@ use twin::Doubt;
 /// Settings of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The store.
+    /// Settings of the store.
     pub store: crate::Config,
-    /// Its service.
+    /// Settings of the gRPC service.
     pub service: service::Config,
     /// Address to listen on; port 0 takes any free one.
     pub listen: SocketAddr,
-    /// `host:port` that others reach it by. `None`: the address it listens on.
+    /// The `host:port` that other nodes connect to. Defaults to the listen address.
     pub advertised: Option<String>,
-    /// Where it stands.
+    /// Placement labels, such as the zone.
     pub labels: Labels,
     /// Size of its data volume in bytes, 0 when not known.
     pub capacity_bytes: u64,
-    /// Life of its lease. Default 10 s, 1 s to 60 s. Shorter notices death sooner and stalls too.
+    /// Time to live of the liveness lease, 1 s to 60 s. Default 10 s. A shorter lease detects a dead node
+    /// sooner, but also expires during shorter stalls.
     pub lease_ttl: Duration,
 }
 
@@ -87,7 +91,7 @@ impl Config {
     }
 }
 
-/// What a node is given.
+/// The dependencies of a node.
 #[derive(Clone)]
 pub struct Parts {
     /// Cluster metadata.
@@ -98,18 +102,18 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
 }
 
-/// How long open calls may take to end.
+/// Timeout for pending calls at shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
-/// How long to wait for a store that somebody still holds.
+/// Retry delay while the previous node in this process still holds the store's lock.
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
-/// How long threads may take to end.
+/// Timeout for the store's threads at shutdown.
 const STOP: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
     bookie: Bookie,
     address: SocketAddr,
-    /// Its record as it wrote it.
+    /// The record that this node wrote at registration.
     registered: BookieRecord,
     metadata: Arc<dyn MetadataStore>,
     keys: Keys,
@@ -122,8 +126,8 @@ pub struct Node {
     probe: Arc<http::Probe>,
 }
 
-/// Runs a node until it is told to stop or fails; `ready` is called each time it serves: a store that lost something becomes another
-/// one once the cluster has let go of what it was.
+/// Runs a node until `shutdown` or a failure. The node can restart within this call, for example to promote a
+/// store that lost data. `ready` is called each time it starts serving.
 ///
 /// # Errors
 /// It did not start, or its store failed.
@@ -133,7 +137,7 @@ pub async fn run(
     ready: impl Fn(&Node),
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    // Whoever still holds the store of a node that ended lets go of it soon.
+    // After a restart, the previous node may hold the store's lock for a moment.
     let mut patience = 0;
     loop {
         let started = tokio::select! {
@@ -157,7 +161,8 @@ pub async fn run(
             Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_) | NodeError::Replaced(_))) => {
                 tracing::error!(code = %error.code(), "{error}: it starts again");
                 if matches!(error, NodeError::Replaced(_)) {
-                    // The liveness key may have gone with this node's lease: the other puts it again with its next renewal.
+                    // The liveness key may have been deleted with this node's lease. Wait for the other node
+                    // to rewrite it.
                     shutdown.run_until_cancelled(tokio::time::sleep(config.lease_ttl)).await;
                 }
                 patience = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
@@ -171,9 +176,9 @@ pub async fn run(
     }
 }
 
-/// Gives a store that lost something a new incarnation, with all of it that can be read.
+/// Promotes a store that lost data to a new incarnation, keeping its readable entries.
 async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
-    // Whoever still holds the store that was open lets go of it soon.
+    // The previous node may hold the store's lock for a moment.
     let mut left = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
     loop {
         let (tasks, config) = (TaskGroup::new(), config.clone());
@@ -193,7 +198,8 @@ async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
 }
 
 impl Node {
-    /// Starts a node; it serves and is registered when this answers. Waits for metadata for as long as that is away.
+    /// Starts a node and returns when it is registered and serving. Waits indefinitely for the metadata
+    /// store.
     ///
     /// # Errors
     /// See [`NodeError`].
@@ -294,7 +300,7 @@ impl Node {
         self.registered.state
     }
 
-    /// Waits until the node can go on no longer.
+    /// Waits for an error that stops the node.
     pub async fn failure(&self) -> NodeError {
         let (mut health, mut ended) = (self.bookie.health(), self.ended.clone());
         let (id, incarnation) = (self.bookie.id(), self.bookie.incarnation());
@@ -318,7 +324,7 @@ impl Node {
         }
     }
 
-    /// Waits until the record speaks against this store, for ever if it does not.
+    /// Completes when the bookie's record conflicts with this running store.
     async fn doubted(&self) -> NodeError {
         let id = self.bookie.id();
         let doubt = |view: &View| twin::doubt(view.bookies.get(id)?.record.as_ref()?, &self.registered);
@@ -327,7 +333,8 @@ impl Node {
             Some(Doubt::Replaced) => NodeError::Replaced(id.to_string()),
             Some(Doubt::DataLoss) => NodeError::Condemned(id.to_string()),
             Some(Doubt::Twin(address)) => {
-                // Its own disk first: that needs no metadata, and holds whether or not it could be written.
+                // Mark the local store first: that needs no metadata, and takes effect even if the write
+                // fails.
                 let declared = declare_data_loss(&self.bookie, &self.storage_tasks).await;
                 let told = twin::condemn(&*self.metadata, &self.keys, id, self.bookie.incarnation()).await;
                 declared.and(told).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
@@ -335,7 +342,7 @@ impl Node {
         }
     }
 
-    /// Stops in order; each phase has a deadline, and what is late is named.
+    /// Shuts down gracefully. Each phase has a deadline, and tasks that miss it are logged.
     pub async fn stop(self) {
         self.liveness.end(DRAIN).await;
         self.service_tasks.stop();
@@ -350,7 +357,7 @@ impl Node {
     }
 }
 
-/// A node that is dropped ends at once, as if killed: what is open is not waited for.
+/// Dropping a node stops it immediately, like a kill, without waiting for pending calls.
 impl Drop for Node {
     fn drop(&mut self) {
         self.service_tasks.stop();
@@ -358,7 +365,7 @@ impl Drop for Node {
     }
 }
 
-/// What a store that has just opened says of itself.
+/// Builds the registration of a store that has just opened.
 fn own_word(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
     let record = BookieRecord {
         incarnation: bookie.incarnation(),
@@ -379,7 +386,8 @@ async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), Nod
     Ok(on_thread(tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?)).await?)
 }
 
-/// Registers a store whose disk remembers the count `seen`. A loss that only the cluster can tell is the store's own from here on.
+/// Registers a store whose `SEEN` counter is `seen`. A loss that only the cluster can detect is persisted in
+/// the store.
 async fn register(
     memory: &history::Memory,
     mut mine: registration::Mine,
@@ -411,11 +419,11 @@ async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Res
     .await
 }
 
-/// Opens the store, unless it is another bookie's. On a thread: it blocks on the disk until the journal is replayed.
+/// Opens the store unless it belongs to another bookie. Uses a thread, because journal replay blocks.
 async fn open(config: &crate::Config, parts: &Parts, tasks: &TaskGroup) -> Result<Bookie, NodeError> {
     let keys = Keys::new(&config.cluster);
     let refuse_another = |store| registration::refuse_another(&*parts.metadata, &keys, &config.id, store);
-    // Before: opened beside other directories than its own, it would write down that it has lost those.
+    // Check before opening: a store opened with the wrong directories would record them as lost.
     let (looked_at, disk) = (config.clone(), parts.disk.clone());
     let whose = on_thread(tasks, "bookie-whose", move || Ok(crate::whose(&looked_at, &*disk)?)).await;
     if let Ok(Whose::Store { incarnation, .. }) = whose {
@@ -424,12 +432,12 @@ async fn open(config: &crate::Config, parts: &Parts, tasks: &TaskGroup) -> Resul
     let (opened, disk, clock, group) =
         (config.clone(), parts.disk.clone(), parts.clock.clone(), tasks.clone());
     let bookie = on_thread(tasks, "bookie-open", move || Bookie::open(opened, disk, clock, &group)).await?;
-    // And after: a damaged one may not have told from outside.
+    // Check again: the incarnation of a corrupt store may be known only after opening.
     refuse_another(bookie.incarnation()).await?;
     Ok(bookie)
 }
 
-/// Runs what blocks on the disk. Nobody waits any more when the start was given up; the store then closes with its group.
+/// Runs blocking disk work on a thread. If the start is cancelled, the store closes with its task group.
 async fn on_thread<T: Send + 'static>(
     tasks: &TaskGroup,
     name: &'static str,

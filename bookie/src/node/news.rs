@@ -1,5 +1,5 @@
-//! What changes while a node runs, told in its record `b/{id}`: damage it has found, so that what was lost is copied here again; and how
-//! full its disk is, so that ledgers go elsewhere.
+//! Publishes status changes in the bookie's record `b/{id}`: corruption, which triggers repair, and disk
+//! usage, which steers placement.
 
 use super::NodeError;
 use super::registration::{BACKOFF, amend};
@@ -23,7 +23,7 @@ pub(super) fn keep_told(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Booki
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("bookie-news", OnFailure::Log, async move {
         let telling = async {
-            // Not `changed` first: something may have happened between the registration and here.
+            // Report before waiting for a change: the status may have changed since registration.
             loop {
                 let news = News { damage: *damage.borrow_and_update(), room: *room.borrow_and_update() };
                 patiently(&*meta, &keys, &bookie, news).await;
@@ -58,7 +58,7 @@ async fn patiently(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, news:
     }
 }
 
-/// `None`: somebody changed the record meanwhile.
+/// Returns `None` if the record was changed concurrently.
 async fn tell(
     meta: &dyn MetadataStore,
     keys: &Keys,

@@ -1,19 +1,19 @@
-//! The record `b/{id}`: a store's start against what the cluster knows of it.
+//! Reconciles a starting store with its record `b/{id}` in metadata.
 //!
-//! | the record says | the store says | what follows |
+//! | Record | Store | Result |
 //! |---|---|---|
-//! | nothing | sound | a fresh record, read-write |
-//! | same incarnation, fewer or as many starts | sound | starts, address and labels are updated; the state stays: a drain outlives a restart |
-//! | same incarnation, more starts | | the volume went back in time: DataLoss, whatever the disk says |
-//! | same incarnation, DataLoss | | DataLoss stays: only a controller's proof lifts it, with a new incarnation |
-//! | same incarnation, Lost | damaged | nothing counts on it any more: it gets a new incarnation and starts again with what it has |
-//! | same incarnation, Gone or Lost | | the start is refused: ledgers no longer count on this store |
-//! | another incarnation | sound | another store under the same name: ledgers that count on the old one know that by its incarnation. Told |
-//! | another name's incarnation | | the start is refused: the directory is another bookie's, or the name was changed |
-//! | | damaged | DataLoss |
+//! | none | healthy | a new read-write record |
+//! | same incarnation, boot count not higher | healthy | updated; the state, such as Draining, is kept |
+//! | same incarnation, higher boot count | any | DataLoss: the volume was rolled back |
+//! | same incarnation, DataLoss | any | stays DataLoss until the controller releases the store |
+//! | same incarnation, Lost | lost data | the store is promoted to a new incarnation |
+//! | same incarnation, Gone or Lost | otherwise | refused: the store is decommissioned |
+//! | another incarnation | healthy | replaced, with a warning; ledgers detect the change |
+//! | this incarnation under another name | any | refused: wrong directory, or a changed name |
+//! | any other | lost data | DataLoss |
 //!
-//! [`decide`] is pure; the shell writes over the revision it read. A store's starts are counted on its disk before it gets here, so
-//! equal counts are the same start, asked twice because an answer was lost.
+//! [`decide`] is pure, and its result is written by compare-and-swap. A store increments its boot count on
+//! disk before it registers, so equal counts mean that the same start is retrying after a lost response.
 
 use super::NodeError;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
@@ -28,27 +28,27 @@ use std::time::Duration;
 pub(super) const BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(100), max: Duration::from_secs(5), attempts_max: None };
 
-/// What a store says of itself.
+/// A store's own view of its state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mine {
-    /// Its record as it would write it.
+    /// The record that the store would write.
     pub record: BookieRecord,
-    /// It lost something.
+    /// Whether the store has lost data.
     pub data_loss: bool,
 }
 
-/// What follows from a start.
+/// The outcome of a registration attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// This record is to be written.
+    /// Write this record.
     Write(BookieRecord),
-    /// The cluster has given this store up.
+    /// The cluster has decommissioned this store.
     Refused,
-    /// The cluster has let go of what this damaged store was: it may become another.
+    /// The store lost data and no ledger depends on it any more, so it can be promoted.
     Released,
 }
 
-/// What a start comes to, from the record `known` in metadata: see the table.
+/// Decides the outcome from the record `known` in metadata; see the table in the module documentation.
 #[must_use]
 pub fn decide(known: Option<&BookieRecord>, mine: &Mine) -> Start {
     let same = known.filter(|known| known.incarnation == mine.record.incarnation);
@@ -65,7 +65,7 @@ pub fn decide(known: Option<&BookieRecord>, mine: &Mine) -> Start {
     Start::Write(BookieRecord { state, boot, ..mine.record.clone() })
 }
 
-/// Refuses a store that the cluster knows under another name.
+/// Fails if the store is registered under another name.
 pub(super) async fn refuse_another(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -79,7 +79,7 @@ pub(super) async fn refuse_another(
     .await
 }
 
-/// Writes the record, for as long as it takes; answers the state.
+/// Writes the record, retrying while the metadata store is unavailable. Returns the registered state.
 pub(super) async fn register(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -128,7 +128,7 @@ async fn attempt(
             }
             Ok(Some(record.state))
         }
-        // Somebody changed it meanwhile: look again.
+        // The record was changed concurrently: retry.
         TxnOutcome::CompareFailed => Ok(None),
     }
 }
@@ -138,7 +138,7 @@ fn put_record(keys: &Keys, id: &BookieId, record: &BookieRecord) -> Vec<Op> {
     vec![Op::put(keys.bookie(id), record.encode()), level::announce_bookie(keys, id)]
 }
 
-/// The bookie of another name that the cluster knows this very store by. One that it has given up is none.
+/// Finds another bookie name under which this store is registered, ignoring decommissioned bookies.
 async fn namesake(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -148,7 +148,7 @@ async fn namesake(
     let own = keys.bookie(id);
     let all = list_all(meta, &keys.bookies_prefix()).await?;
     let other = all.iter().filter(|stored| stored.key != own).find(|stored| {
-        // What cannot be read says nothing of this store.
+        // An unreadable record is no evidence of a conflict.
         BookieRecord::decode(&stored.value).is_ok_and(|other| {
             let given_up = matches!(other.state, NodeState::Gone | NodeState::Lost);
             other.incarnation == store && !given_up
@@ -157,7 +157,7 @@ async fn namesake(
     Ok(other.and_then(|stored| keys.bookie_of_key(&stored.key)))
 }
 
-/// Another store serves under a name: that is meant when it is a new one for what was lost, and else somebody should know.
+/// Warns if this store replaces another one under the same name, unless the old one was decommissioned.
 fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
     let given_up = matches!(known.state, NodeState::Gone | NodeState::Lost);
     if known.incarnation != mine.record.incarnation && !given_up {
@@ -170,8 +170,8 @@ fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
     }
 }
 
-/// Puts what `change` makes of a store's record in its place, if it makes anything of it; another store's is left alone. `None`: somebody
-/// changed the record meanwhile.
+/// Updates the record with the result of `change`, if that is `Some` and the record belongs to this
+/// incarnation. Returns `None` if the record was changed concurrently.
 pub(super) async fn amend(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -189,7 +189,7 @@ pub(super) async fn amend(
     Ok(matches!(outcome, TxnOutcome::Committed(_)).then_some(()))
 }
 
-/// Asks again while metadata is away, or there is no answer yet.
+/// Retries with backoff while the metadata store is unavailable or `ask` returns `None`.
 pub(super) async fn patiently<T>(
     mut ask: impl AsyncFnMut() -> Result<Option<T>, NodeError>,
 ) -> Result<T, NodeError> {

@@ -1,14 +1,16 @@
-//! Two processes with copies of one store, as after cloning a machine or a volume. Callers cannot tell them apart, and each would deny what
-//! the other has acknowledged.
+//! Detects two processes that run copies of one store, for example after a machine or volume was cloned.
+//! Clients cannot distinguish them, and each would answer `NotFound` for entries that the other acknowledged.
 //!
-//! | when | who sees what | what follows |
-//! |---|---|---|
-//! | the second starts while the first has its lease | the second: the liveness key ([`wait_for_name`]) | it waits for the lease to end, and else is refused. The first is sound |
-//! | it got in: the first was paused, or both started at once | the first: a start in its record that is not its own | both have lost data. The first says so in the record, and ends |
-//! | | the second: DataLoss in its record | it starts again as a store that lost data, and is healed |
-//! | two stores got in under one name | the earlier: another incarnation in its record | it starts again, and is refused while the later lives |
+//! - If the second starts while the first holds its lease, it finds the liveness key ([`wait_for_name`]). It
+//!   waits for the lease to expire and is refused otherwise. The first is unaffected.
+//! - If the second registers anyway (the first was paused, or both started at once), both have lost data. The
+//!   first sees a foreign start in its record, sets DataLoss there and exits. The second sees that state,
+//!   restarts in it and is repaired.
+//! - If two different stores register under one name, the earlier one sees another incarnation in its record.
+//!   It restarts and is refused while the later one is alive.
 //!
-//! The liveness key is no witness against a store that runs: older metadata, put back, bring the keys of its former processes with them.
+//! A running store does not treat the liveness key as evidence of a duplicate, because restored metadata
+//! contains the keys of its own former processes.
 
 use super::NodeError;
 use super::registration::{amend, patiently};
@@ -20,10 +22,10 @@ use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// An address that neither takes nor refuses a connection within this time may be anybody's.
+/// Connect timeout for probing the other process. After a timeout, the process is assumed to be alive.
 const KNOCK: Duration = Duration::from_secs(1);
 
-/// Waits until no other process lives under this name.
+/// Waits until no other live process has this name.
 pub(super) async fn wait_for_name(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -34,11 +36,12 @@ pub(super) async fn wait_for_name(
     let mut since = None;
     let mut told = false;
     patiently(async || {
-        // An etcd that was away begins every lease anew, those of the dead too: so does the wait.
+        // etcd restarts every lease after an outage, including those of dead processes, so restart the wait
+        // too.
         let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
         let waited = since.get_or_insert_with(tokio::time::Instant::now).elapsed();
         let Some(stored) = stored else { return Ok(Some(())) };
-        // A key that cannot be read is somebody's all the same, until its lease ends.
+        // An undecodable key still has an owner until its lease expires.
         let other = LiveRecord::decode(&stored.value).ok();
         if let Some(other) = &other
             && !may_live(other, mine).await
@@ -62,8 +65,9 @@ pub(super) async fn wait_for_name(
     .await
 }
 
-/// Whether the process that holds the liveness key may be alive beside this one. With the same store it is as a rule a predecessor that was
-/// killed, whose lease is not waited for if this one has its address, or nothing listens there.
+/// Whether the holder of the liveness key may still be alive. A holder with the same incarnation is usually a
+/// killed predecessor. It is known to be dead if this process has its address or that address refuses
+/// connections.
 async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
     if holder.incarnation != mine.incarnation {
         return true;
@@ -75,18 +79,18 @@ async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
     !matches!(knock, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// What the record says against a store that runs.
+/// A conflict between the record and the running store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Doubt {
-    /// A copy of it was started at this address.
+    /// A clone of the store was started at this address.
     Twin(String),
-    /// It has lost data, which it does not know.
+    /// The record says DataLoss, but the store registered as healthy.
     DataLoss,
-    /// Another store has its name; or had it, in metadata that were put back.
+    /// Another store has this name, or had it in metadata that was restored.
     Replaced,
 }
 
-/// Holds the record of now against what this process has `registered`.
+/// Compares the current record with the one that this process `registered`.
 pub(super) fn doubt(now: &BookieRecord, registered: &BookieRecord) -> Option<Doubt> {
     if now.incarnation != registered.incarnation {
         Some(Doubt::Replaced)
@@ -99,7 +103,8 @@ pub(super) fn doubt(now: &BookieRecord, registered: &BookieRecord) -> Option<Dou
     }
 }
 
-/// Says in the record that every copy of a store has lost data, for as long as it takes.
+/// Sets the record to DataLoss, which applies to every clone of the store. Retries while metadata is
+/// unavailable.
 pub(super) async fn condemn(
     meta: &dyn MetadataStore,
     keys: &Keys,

@@ -1,5 +1,5 @@
-//! The block cache: blocks read lately, bounded in bytes, in two parts. A block enters on probation and is protected once it is
-//! asked for again, so that a scan, which asks once, only drives out other blocks on probation.
+//! The block cache: a segmented LRU, bounded in bytes. A block enters the probation segment and is protected
+//! after its second use, so a scan evicts only blocks on probation.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Segment and offset of a block.
 pub(crate) type Key = (u64, u64);
 
-/// Share of the cache that blocks asked for more than once may take, in percent.
+/// Maximum share of the protected segment, in percent.
 const PROTECTED: usize = 80;
 
 pub(crate) struct BlockCache {
@@ -59,7 +59,7 @@ impl BlockCache {
             && state.protected.order.len() > 1
             && let Some((used, oldest)) = state.protected.order.pop_first()
         {
-            // Demoted, not dropped: it is as good as the newest on probation.
+            // Demote the block to probation instead of evicting it.
             let Some(slot) = state.blocks.get_mut(&oldest) else { continue };
             slot.protected = false;
             state.protected.bytes -= slot.block.len();
@@ -75,7 +75,7 @@ impl BlockCache {
         if block.len() > self.limit || state.blocks.contains_key(&key) {
             return;
         }
-        // A slice would pin the whole piece it was read in.
+        // Copy, because a slice would pin the whole read buffer.
         let block = Bytes::copy_from_slice(block);
         state.clock += 1;
         state.probation.order.insert(state.clock, key);

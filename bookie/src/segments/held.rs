@@ -1,7 +1,7 @@
-//! What is held of segments between two uses: their open files and their footers, each up to a bound. What nobody asked for since it
-//! was last looked at is let go of first, and comes back from the disk.
+//! Bounded caches of open segment files and decoded footers, with second-chance (CLOCK) eviction.
 //!
-//! Getting what is held takes no lock: threads that must not wait for others ask as well. They open for themselves what is not held.
+//! Lookups are lock-free, because low-priority threads use them. On a miss, those threads open the file
+//! without caching it.
 
 use super::Wanting;
 use crate::Config;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 
 pub(super) type File = Arc<dyn DiskFile>;
 
-/// The place of one thing that may be held.
+/// A cache slot, owned by its segment.
 pub(super) struct Slot<T> {
     value: ArcSwapOption<T>,
     used: AtomicBool,
@@ -32,7 +32,7 @@ impl<T> Default for Slot<T> {
 impl<T> Slot<T> {
     pub(super) fn get(&self) -> Option<Arc<T>> {
         let value = self.value.load_full();
-        // Most find it set: a line that is only read stays with every core.
+        // Write only if the flag is clear, so that the CPU cache line stays shared between cores.
         if value.is_some() && !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
@@ -44,13 +44,13 @@ impl<T> Slot<T> {
     }
 }
 
-/// All that is held of one kind.
+/// A cache of one kind of value, bounded by total weight.
 pub(super) struct Pool<T> {
     held: Mutex<Ring<T>>,
     most: usize,
 }
 
-/// What is held in the order in which it is looked at, with what each weighs. A slot may be gone with its segment.
+/// Occupied slots in eviction order, with their weights. A slot is dropped with its segment.
 struct Ring<T> {
     slots: VecDeque<(Weak<Slot<T>>, usize)>,
     weight: usize,
@@ -61,7 +61,7 @@ impl<T> Pool<T> {
         Self { held: Mutex::new(Ring { slots: VecDeque::new(), weight: 0 }), most }
     }
 
-    /// Holds a thing, unless somebody came first: then theirs is the answer.
+    /// Caches a value and returns it. If the slot is already filled, returns the existing value.
     pub(super) fn put(&self, slot: &Arc<Slot<T>>, value: T, weight: usize) -> Arc<T> {
         let mut ring = self.held.lock();
         if let Some(there) = slot.get() {
@@ -69,13 +69,13 @@ impl<T> Pool<T> {
         }
         let value = Arc::new(value);
         slot.value.store(Some(value.clone()));
-        // It has to be asked for again to be kept before others.
+        // A new value gets a second chance only after another use.
         slot.used.store(false, Ordering::Relaxed);
         ring.slots.push_back((Arc::downgrade(slot), weight));
         ring.weight += weight;
         let gone = ring.shrink(self.most);
         drop(ring);
-        // The last to hold a file that was removed gives its room back, which takes time.
+        // Drop outside the lock: closing the last handle of a removed file frees its blocks, which is slow.
         drop(gone);
         value
     }
@@ -87,7 +87,7 @@ impl<T> Pool<T> {
 }
 
 impl<T> Ring<T> {
-    /// Lets go until no more than so much is held; answers what is not held any more.
+    /// Evicts until the total weight is at most `most`. Returns the evicted values.
     fn shrink(&mut self, most: usize) -> Vec<Arc<T>> {
         let mut gone = Vec::new();
         while self.weight > most
@@ -107,7 +107,7 @@ impl<T> Ring<T> {
     }
 }
 
-/// What is held of the segments of one store.
+/// The file and footer caches of one store.
 pub(crate) struct Held {
     disk: Arc<dyn Disk>,
     pub(super) files: Pool<File>,
@@ -120,7 +120,7 @@ impl Held {
         Arc::new(Self { disk, files, footers })
     }
 
-    /// Opens a segment's file as the manifest has it, and says what is not right about it.
+    /// Opens a segment file and compares its length with `len` from the manifest.
     pub(super) fn first(&self, path: &Path, len: u64) -> (Option<File>, Option<Wanting>) {
         let open = || self.disk.open(path, OpenMode::Read);
         let found = open().or_else(|error| self.once_more(error, open)).and_then(|f| Ok((f.len()?, f)));
@@ -128,13 +128,14 @@ impl Held {
             Ok((found, file)) if found == len => (Some(file), None),
             Ok((found, file)) => (Some(file), Some(Wanting::Length(found))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Some(Wanting::Missing)),
-            // It is opened when it is needed, and then its length shows as well.
+            // Open it on first use instead. The length is checked when the footer is loaded.
             Err(error) if exhausted(&error) => (None, None),
             Err(error) => (None, Some(Wanting::Unreadable(error.kind()))),
         }
     }
 
-    /// Opens a segment's file again; a segment that is still being read may be on its way out under its other name. `plain`: takes no lock.
+    /// Reopens a segment file, which may have been renamed for deferred deletion. Takes no lock if
+    /// `lock_free` is set.
     pub(super) fn again(&self, path: &Path, plain: bool) -> io::Result<File> {
         let open = || match self.disk.open(path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -145,7 +146,7 @@ impl Held {
         open().or_else(|error| if plain { Err(error) } else { self.once_more(error, open) })
     }
 
-    /// A process that may open no more files closes what it can do without.
+    /// If the process is out of file descriptors, closes the cached files and retries.
     fn once_more(&self, error: io::Error, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
         if !exhausted(&error) {
             return Err(error);
@@ -154,7 +155,7 @@ impl Held {
         open()
     }
 
-    /// Closes what can be opened again, for somebody who needs to open something; whether there was any.
+    /// Closes all cached files to free descriptors. Returns whether any were open.
     pub(crate) fn close_files(&self) -> bool {
         self.files.clear() > 0
     }

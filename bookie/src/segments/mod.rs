@@ -1,7 +1,10 @@
-//! Segment files: written once by a flush, read in large sequential pieces, removed when no ledger in them lives.
+//! Segment files: written once by a flush or merge, read in large sequential chunks, and removed when all
+//! their ledgers are deleted.
 //!
-//! Owner: [`SegmentSet`], immutable, replaced as a whole; a reader keeps the set it started with, so a removed file stays readable
-//! for it. Files are opened and footers loaded when they are needed, and [`Held`] until others are needed more. Invariant: a footer or block that does not check is `Damaged`, never absence.
+//! The [`SegmentSet`] is immutable and replaced as a whole. A reader keeps the set it started with, so it can
+//! still read a removed file. Files and footers are loaded on demand and kept in the [`HandleCache`].
+//!
+//! Invariant: a corrupt footer or block is reported as `Corrupt`, never as an absent entry.
 
 mod cache;
 mod held;
@@ -35,30 +38,30 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 pub(crate) use write::{Pause, Writer, finish, flush};
 
-/// Bytes of one read from disk.
+/// Maximum size of a read that spans several blocks, in bytes.
 const READ: u64 = 1 << 20;
 
-/// What the manifest knows of a segment.
+/// A segment's row in the manifest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentRow {
     pub(crate) id: u64,
     pub(crate) len: u64,
     pub(crate) footer: u64,
     pub(crate) ledgers: RangeInclusive<LedgerId>,
-    /// Bytes of blocks in which something lives, when it was last counted.
+    /// Bytes of live blocks at the last count.
     pub(crate) live: u64,
-    /// Dead bytes are to be given back.
+    /// The segment has dead ranges to punch.
     pub(crate) punch_due: bool,
-    /// It holds runs that are worth merging.
+    /// The segment holds small runs, which should be merged.
     pub(crate) small: bool,
 }
 
-/// Why something of a segment was not read.
+/// Why a read from a segment failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unread {
-    /// It does not check, or the disk does not give it back.
+    /// Checksum mismatch or I/O error.
     Damaged,
-    /// The process may open no more files, or lacks memory: that says nothing of what is stored.
+    /// The process is out of file descriptors or memory. This says nothing about the stored data.
     NotNow,
 }
 
@@ -68,12 +71,12 @@ impl From<io::Error> for Unread {
     }
 }
 
-/// What of a segment's file is not as the manifest has it.
+/// How a segment file differs from its manifest row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wanting {
     Missing,
     Unreadable(io::ErrorKind),
-    /// It has so many bytes.
+    /// The file has this length instead.
     Length(u64),
 }
 
@@ -82,30 +85,31 @@ pub(crate) struct Segment {
     path: PathBuf,
     held: Arc<Held>,
     file: Arc<Slot<File>>,
-    /// Its name is gone and somebody still reads it.
+    /// Keeps the file open for remaining readers after it is unlinked.
     kept_open: OnceLock<File>,
     wanting: Option<Wanting>,
     footer: Arc<Slot<Footer>>,
-    /// The footer does not check.
+    /// The footer is corrupt.
     footer_bad: AtomicBool,
-    /// Ledgers in it, counted from the first, once the footer was read. `None`: they lie too far apart.
+    /// The ledgers in the segment, as offsets from the lowest; set when the footer is first read. `None` if
+    /// an offset exceeds 32 bits.
     ledgers: OnceLock<Option<RoaringBitmap>>,
-    /// Offsets of blocks that did not check, and whether there are any.
+    /// Offsets of corrupt blocks. `has_bad` allows a lock-free check.
     bad: Mutex<BTreeSet<u64>>,
     has_bad: AtomicBool,
-    /// Offsets of blocks that do not check and whose loss was accepted: what they held is not in here any more.
+    /// Offsets of corrupt blocks whose loss was accepted. Their entries count as absent.
     let_go: Mutex<BTreeSet<u64>>,
     has_let_go: AtomicBool,
-    /// Offsets of what readers met and the log has named.
+    /// Offsets of corrupt blocks that readers have already logged.
     named: Mutex<BTreeSet<u64>>,
-    /// Offsets of blocks that a reader found damaged and nobody has judged yet.
+    /// Offsets of blocks that failed a read and await verification.
     suspects: Mutex<BTreeSet<u64>>,
-    /// As in the row, but as of now.
+    /// The current value of `row.live`.
     pub(crate) live: AtomicU64,
     pub(crate) punch_due: AtomicBool,
-    /// Extents below here are punched.
+    /// Holes below this offset have been punched.
     pub(crate) punched_to: AtomicU64,
-    /// Not to be merged: something in it does not check.
+    /// Excluded from merges because it is corrupt.
     pub(crate) unmergeable: AtomicBool,
 }
 
@@ -113,24 +117,24 @@ pub(crate) fn path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.seg"))
 }
 
-/// The name of a segment's file on its way out.
+/// The path of a segment file during deferred deletion.
 pub(crate) fn gone(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.gone"))
 }
 
-/// The id in the name of a file on its way out.
+/// Parses the segment id from the name of a `.gone` file.
 pub(crate) fn gone_id(name: &str) -> Option<u64> {
     name.strip_suffix(".gone").and_then(|id| u64::from_str_radix(id, 16).ok())
 }
 
-/// The id in the name of a segment's file.
+/// Parses the segment id from the name of a `.seg` file.
 pub(crate) fn id_of(name: &str) -> Option<u64> {
     name.strip_suffix(".seg").and_then(|id| u64::from_str_radix(id, 16).ok())
 }
 
 impl Segment {
-    /// A segment whose file may be missing or cut short, which counts as damage at once. Whether its footer checks shows when it is
-    /// asked.
+    /// Opens a segment. A missing file or a wrong length marks it corrupt immediately. The footer is verified
+    /// on first use.
     pub(crate) fn open(held: &Arc<Held>, dir: &Path, row: SegmentRow) -> Self {
         let path = path(dir, row.id);
         let (file, wanting) = held.first(&path, row.len);
@@ -146,7 +150,7 @@ impl Segment {
         segment
     }
 
-    /// Its file. `plain`: for a thread that takes no lock; it opens what is not held for itself.
+    /// Returns the open file. With `lock_free`, a cache miss opens the file without caching it.
     fn file(&self, plain: bool) -> Result<File, Unread> {
         if let Some(file) = self.kept_open.get() {
             return Ok(file.clone());
@@ -159,7 +163,7 @@ impl Segment {
         }
         let file = match self.held.again(&self.path, plain) {
             Ok(file) => file,
-            // Its name may have gone just now.
+            // The file may have just been unlinked.
             Err(error) => return self.kept_open.get().cloned().ok_or_else(|| error.into()),
         };
         Ok(if plain { file } else { File::clone(&self.held.files.put(&self.file, file, 1)) })
@@ -170,14 +174,14 @@ impl Segment {
         !self.file.is_empty()
     }
 
-    /// Keeps its file open for those who still read it: its name is about to go.
+    /// Keeps the file open for remaining readers. Call this before unlinking it.
     pub(crate) fn keep_open(&self) {
         if let Ok(file) = self.file(false) {
             self.kept_open.get_or_init(|| file);
         }
     }
 
-    /// What of its file was not as it should be when it was opened.
+    /// The problem found when the file was first opened, if any.
     pub(crate) fn wanting(&self) -> Option<Wanting> {
         self.wanting
     }
@@ -206,13 +210,14 @@ impl Segment {
         }
     }
 
-    /// The row as of now.
+    /// The manifest row with current values.
     pub(crate) fn row(&self) -> SegmentRow {
         let (live, punch_due) = (self.live.load(Ordering::Relaxed), self.punch_due.load(Ordering::Relaxed));
         SegmentRow { live, punch_due, ..self.row.clone() }
     }
 
-    /// Marks a block: from now on nothing is said of what it holds. False if that was known.
+    /// Marks a block as corrupt, so that its entries read as `Unknown`. Returns false if it was already
+    /// marked.
     pub(crate) fn mark_bad(&self, offset: u64) -> bool {
         let fresh = self.bad.lock().insert(offset);
         self.has_bad.store(true, Ordering::Release);
@@ -224,7 +229,8 @@ impl Segment {
         self.has_bad.load(Ordering::Acquire) && self.bad.lock().contains(&offset)
     }
 
-    /// A block is let go of: the segment is as if it had never held what lay there. Its bytes stay where they are, so it is not merged.
+    /// Drops a block from the index, so that its entries count as absent. Its bytes stay in the file, so the
+    /// segment is never merged.
     pub(crate) fn let_go(&self, offset: u64) {
         self.bad.lock().remove(&offset);
         self.suspects.lock().remove(&offset);
@@ -237,17 +243,18 @@ impl Segment {
         self.has_let_go.load(Ordering::Acquire) && self.let_go.lock().contains(&offset)
     }
 
-    /// Whether a block is neither bad nor let go of, as far as is known.
+    /// Whether a block is neither marked corrupt nor dropped.
     pub(crate) fn counts(&self, offset: u64) -> bool {
         !self.is_bad(offset) && !self.is_let_go(offset)
     }
 
-    /// Its file.
+    /// The path of the file.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A reader met a block that does not check: the log names it once. The reader may have been unlucky, so it is only suspected.
+    /// Records that a read of a block failed, and logs it once. The failure may be transient, so the block is
+    /// only a suspect.
     fn met(&self, offset: u64, ledger: LedgerId, first: EntryId) {
         self.suspect(offset);
         if self.named.lock().insert(offset) {
@@ -259,7 +266,7 @@ impl Segment {
         }
     }
 
-    /// A block does not check, says who read it. What is known to be bad is no news.
+    /// Queues a block for verification, unless it is already marked corrupt.
     pub(crate) fn suspect(&self, offset: u64) {
         if !self.is_bad(offset) {
             self.suspects.lock().insert(offset);
@@ -270,7 +277,8 @@ impl Segment {
         self.suspects.lock().clone()
     }
 
-    /// These were looked at: they are known to be bad now, or are sound. Until then they are suspected, so that no asker finds neither.
+    /// Clears verified suspects. Corrupt ones must be marked first, so that they are always in one of the two
+    /// sets.
     pub(crate) fn judged(&self, offsets: &BTreeSet<u64>) {
         self.suspects.lock().retain(|offset| !offsets.contains(offset));
     }
@@ -279,12 +287,12 @@ impl Segment {
         !self.suspects.lock().is_empty()
     }
 
-    /// Blocks that did not check.
+    /// Number of corrupt blocks.
     pub(crate) fn bad_blocks(&self) -> usize {
         self.bad.lock().len()
     }
 
-    /// Where in this file something of a ledger lies that is known, or was found, not to be readable.
+    /// Describes where this file holds unreadable or suspect entries of a ledger.
     pub(crate) fn damage_of(&self, ledger: LedgerId) -> Option<String> {
         if !self.row.ledgers.contains(&ledger) {
             return None;
@@ -296,9 +304,9 @@ impl Segment {
             None if self.footer_is_bad() => return Some(format!("the footer of {file} does not check")),
             None => {}
         }
-        // What nobody has looked at yet is not damaged, and must not be read for a text.
+        // Do not load a footer just for a message. If it is not cached, report nothing.
         let footer = self.footer.get()?;
-        // In this order: what is suspected becomes bad before it is no longer suspected.
+        // Read `suspects` first: a block is added to `bad` before it leaves `suspects`.
         let met: Vec<u64> =
             [&self.suspects, &self.bad].iter().flat_map(|known| known.lock().clone()).collect();
         let block = (0..footer.blocks.len()).find(|at| {
@@ -312,12 +320,12 @@ impl Segment {
         ))
     }
 
-    /// Reads one block and checks it and every entry in it.
+    /// Reads a block and verifies its checksum and those of its entries.
     pub(crate) fn verified(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, Unread> {
         if self.counts(block.offset) { self.sound_in(&self.file(false)?, block) } else { Err(Damaged) }
     }
 
-    /// The same whatever is known of the block; takes no lock.
+    /// Like [`Self::verified`], but ignores the block's marks and takes no lock.
     pub(crate) fn sound(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, Unread> {
         self.sound_in(&self.file(true)?, block)
     }
@@ -336,7 +344,7 @@ impl Segment {
         entries.map(sound).collect()
     }
 
-    /// Ids of a ledger that lie in blocks that did not check, and in such that were let go of.
+    /// Returns a ledger's id ranges in corrupt blocks, and those in dropped blocks.
     fn doubt(&self, ledger: LedgerId, footer: &Footer) -> (Vec<IdRange>, Vec<IdRange>) {
         let within = |offsets: &BTreeSet<u64>| {
             let blocks = (0..footer.blocks.len()).filter(|at| offsets.contains(&footer.blocks[*at].offset));
@@ -355,7 +363,7 @@ impl Segment {
         if self.footer_is_bad() {
             return Err(Damaged);
         }
-        // A disk may fail now and then: a second look decides, as for blocks.
+        // An I/O error may be transient, so read twice before declaring corruption, as for blocks.
         let again = |why| if why == Damaged { self.load() } else { Err(why) };
         let footer = self.load().or_else(again).inspect_err(|unread| {
             if *unread == Damaged && !self.footer_bad.swap(true, Ordering::AcqRel) {
@@ -367,7 +375,7 @@ impl Segment {
         Ok(self.held.footers.put(&self.footer, footer, weight))
     }
 
-    /// Whether the footer was looked at and does not check.
+    /// Whether the footer is known to be corrupt.
     pub(crate) fn footer_is_bad(&self) -> bool {
         self.footer_bad.load(Ordering::Acquire)
     }
@@ -375,7 +383,7 @@ impl Segment {
     fn load(&self) -> Result<Footer, Unread> {
         let file = self.file(false)?;
         let len = usize::try_from(self.row.footer).map_err(|_| Damaged)?;
-        // Before the allocation: the row alone says how long the footer is.
+        // Validate the footer length from the manifest before allocating.
         let start = self.row.len.checked_sub(self.row.footer).ok_or(Damaged)?;
         if file.len()? != self.row.len || len < TRAILER {
             return Err(Damaged);
@@ -393,7 +401,7 @@ impl Segment {
         });
     }
 
-    /// Whether there may be something of a ledger in it. Most footers need not be there for a no.
+    /// Whether the segment may hold entries of a ledger. Does not load the footer.
     pub(crate) fn may_have(&self, ledger: LedgerId) -> bool {
         let within = self.row.ledgers.contains(&ledger);
         let place = u32::try_from(ledger.0.saturating_sub(self.row.ledgers.start().0)).ok();
@@ -416,13 +424,13 @@ impl Segment {
         Ok(run)
     }
 
-    /// Whether something in it is known not to check, or was let go of.
+    /// Whether any block is marked corrupt or dropped.
     fn is_marked(&self) -> bool {
         self.has_bad.load(Ordering::Acquire) || self.has_let_go.load(Ordering::Acquire)
     }
 
-    /// Entries from `first` to `last`, all in one run of this segment. `plain`: by a thread that takes no lock; nothing is known not to check,
-    /// and what does not check is not marked.
+    /// Reads entries from `first` to `last`, which must be in one run. With `lock_free`, the caller has
+    /// checked that no block is marked, and failures are not recorded.
     fn read(
         &self,
         blocks: &[Block],
@@ -441,7 +449,7 @@ impl Segment {
         while at < blocks.len() {
             let mut end = blocks[at..].partition_point(|b| (b.ledger, b.first) <= (ledger, last.0)) + at;
             if !plain && self.has_let_go.load(Ordering::Acquire) {
-                // What was let go of ends a read like the end of the run.
+                // A dropped block ends the read like the end of a run.
                 let gone = (at..end.max(at + 1)).find(|at| self.is_let_go(blocks[*at].offset));
                 end = gone.unwrap_or(end);
                 if gone == Some(at) {
@@ -488,7 +496,7 @@ impl Segment {
         if out.is_empty() { Err(Damaged) } else { Ok(out) }
     }
 
-    /// One or more blocks from the front of `blocks`, in one read.
+    /// Fetches one or more leading blocks of `blocks` in one read.
     fn fetch(
         &self,
         blocks: &[Block],
@@ -524,7 +532,7 @@ fn run_in(footer: &Footer, ledger: LedgerId, id: EntryId) -> Option<Run> {
     run.filter(|run| run.ledger == ledger && id.0 - run.first < run.count)
 }
 
-/// Ids of a ledger that may lie in a block; none of another ledger's.
+/// The id range of a ledger that a block may hold.
 fn ids_within(footer: &Footer, at: usize, ledger: LedgerId) -> Option<IdRange> {
     let block = &footer.blocks[at];
     let end = footer.blocks.get(at + 1).map_or((LedgerId(u64::MAX), 0), |next| (next.ledger, next.first));

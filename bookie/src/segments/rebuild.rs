@@ -1,4 +1,4 @@
-//! What segments tell of themselves, for a store whose manifest is lost. Nothing of it proves absence.
+//! Rebuilds a lost manifest from the segment footers. The result cannot prove that an entry is absent.
 
 use super::{SegmentRow, id_of, path};
 use crate::format::row::LedgerRow;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-/// All segments in a directory whose footers check, and the ledgers they hold. Terms, seals and tombstones are not to be had.
+/// Lists the segments with valid footers and their ledgers. Terms, seals and tombstones cannot be recovered.
 pub(crate) fn rebuild(disk: &dyn Disk, dir: &Path) -> io::Result<Content> {
     let mut content = Content { mark: 1, ..Content::default() };
     let mut ledgers: BTreeMap<LedgerId, LedgerRow> = BTreeMap::new();

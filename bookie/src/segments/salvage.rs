@@ -1,9 +1,10 @@
-//! What can still be read of a block that does not check, and of a segment whose footer does not: entry by entry, each by its own
-//! checksum, which covers ledger, id, header and payload.
+//! Salvages entries from a corrupt block, or from a segment with a corrupt footer. Each entry is verified by
+//! its own checksum, which covers ledger, id, header and payload.
 //!
-//! Invariant: an entry counts only where it must lie. In a block the footer says which entries follow one another, and each is looked for
-//! where the one before it ends; without a footer blocks, and the entries of the last of them, are walked from the beginning for as long as they check. Nothing is searched
-//! for: a payload could hold what looks like an entry.
+//! Invariant: an entry is accepted only at its expected position. In a block, the footer gives the order of
+//! entries, and each must start where the previous one ends. Without a footer, the file is read from the
+//! start up to the first corrupt entry. The code never searches for entries, because a payload could imitate
+//! one.
 
 use super::Segment;
 use crate::format::segment::{self as format, BLOCK_HEADER, Block, Footer};
@@ -14,7 +15,7 @@ use geminga_bookie_client::rpc::IdRange;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::io;
 
-/// Ids that a block holds by its footer, rising.
+/// The id ranges that a block holds according to the footer, ascending.
 pub(crate) fn expected(footer: &Footer, at: usize) -> Vec<(LedgerId, IdRange)> {
     let block = &footer.blocks[at];
     let start = (block.ledger, block.first);
@@ -32,7 +33,7 @@ pub(crate) fn expected(footer: &Footer, at: usize) -> Vec<(LedgerId, IdRange)> {
 }
 
 impl Segment {
-    /// Entries of a block that are intact, whatever the block's own checksum says; rising.
+    /// Returns the intact entries of a block in ascending order, ignoring the block's checksum.
     pub(crate) fn salvage_block(&self, footer: &Footer, at: usize) -> Vec<(LedgerId, Entry)> {
         let Some(bytes) = self.bytes(footer.blocks[at].offset, footer.blocks[at].len) else {
             return Vec::new();
@@ -51,8 +52,8 @@ impl Segment {
         out
     }
 
-    /// Hands out the entries of all blocks from the beginning on that check, and the first ones of the next, without the footer's help;
-    /// whether those are all blocks there are.
+    /// Without using the footer, passes to `take` the entries of all leading valid blocks and the leading
+    /// valid entries of the next block. Returns whether all blocks were valid.
     pub(crate) fn salvage_whole(
         &self,
         take: &mut dyn FnMut(Vec<(LedgerId, Entry)>) -> io::Result<()>,
@@ -76,7 +77,7 @@ impl Segment {
         Ok(offset == body)
     }
 
-    /// Entries from the begin of a block on, as long as they check; it may be cut short.
+    /// Returns the leading valid entries of a block, which may be truncated.
     fn first_of_block(&self, offset: u64, len: u64) -> Vec<(LedgerId, Entry)> {
         let end = self.file(false).ok().and_then(|file| file.len().ok()).unwrap_or_default();
         let bytes = self.bytes(offset, len.min(end.saturating_sub(offset))).unwrap_or_default();
@@ -102,7 +103,7 @@ impl Segment {
     }
 }
 
-/// The ids of entries, rising, as runs.
+/// Groups the ids of sorted entries into ranges.
 pub(crate) fn ids_of(entries: &[(LedgerId, Entry)]) -> Vec<(LedgerId, IdRange)> {
     let follows = |a: &(LedgerId, Entry), b: &(LedgerId, Entry)| a.0 == b.0 && a.1.id.next() == b.1.id;
     let runs = entries.chunk_by(follows);

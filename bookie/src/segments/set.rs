@@ -1,4 +1,4 @@
-//! All segments of a store as readers see them: the newest that holds an entry answers for it.
+//! The segments of a store, as readers see them. The newest segment that holds an entry serves it.
 
 use super::{BlockCache, Damaged, NotNow, Segment, Unread, run_in};
 use crate::shard::cache::{join, range, without};
@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 #[derive(Clone, Default)]
 pub(crate) struct SegmentSet {
-    /// Rising by id: later ones hold later copies.
+    /// Oldest first.
     pub(crate) all: Vec<Arc<Segment>>,
 }
 
-/// What segments say of an id.
+/// The result of looking up an entry in the segments.
 #[derive(Debug)]
 pub(crate) enum Lookup {
     Found(Vec<Entry>),
     Absent,
     Damaged,
-    /// Nothing can be said of it now.
+    /// Unknown for now: the process is out of file descriptors or memory.
     NotNow,
 }
 
@@ -50,14 +50,15 @@ impl SegmentSet {
             }
         }
         match unread {
-            // Perhaps it is not damaged.
+            // A transient failure takes precedence: the entry may be intact.
             Some(NotNow) => Lookup::NotNow,
             Some(Damaged) => Lookup::Damaged,
             None => Lookup::Absent,
         }
     }
 
-    /// The same for a thread that may take no lock but the cache's: `None` says nothing of what is there, and somebody else is to be asked.
+    /// Like [`Self::read`], but takes no lock except that of `cache`. `None` does not mean absent: retry with
+    /// [`Self::read`].
     pub(crate) fn read_plain(
         &self,
         ledger: LedgerId,
@@ -68,7 +69,7 @@ impl SegmentSet {
         for segment in self.all.iter().rev().filter(|s| s.may_have(ledger)) {
             let Some(footer) = segment.footer.get() else {
                 if segment.footer_is_bad() {
-                    // Another may have what this one cannot tell of.
+                    // An older segment may hold the entry.
                     continue;
                 }
                 return None;
@@ -84,13 +85,13 @@ impl SegmentSet {
         None
     }
 
-    /// Loads the footers of all segments that may hold a ledger; whether one was not loaded yet.
+    /// Loads the footers of all segments that may hold a ledger. Returns whether any was newly loaded.
     pub(crate) fn load(&self, ledger: LedgerId) -> bool {
         let of = self.all.iter().filter(|s| s.may_have(ledger) && s.footer.is_empty());
         of.filter(|s| s.footer().is_ok()).count() > 0
     }
 
-    /// The last id that cannot be read if `id` cannot: the end of its block, as far as one run goes.
+    /// Given that `id` is unreadable, returns the last id of the same run in the same block.
     pub(crate) fn unreadable_to(&self, ledger: LedgerId, id: EntryId) -> EntryId {
         for segment in self.all.iter().rev() {
             if let (Ok(Some(run)), Ok(footer)) = (segment.run(ledger, id), segment.footer()) {
@@ -103,7 +104,8 @@ impl SegmentSet {
         id
     }
 
-    /// Ids of a ledger that can be read, those that are there or not, and whether a footer that may know of more cannot be read.
+    /// Returns a ledger's readable ranges, its ranges in corrupt blocks, and whether an unreadable footer may
+    /// hide more.
     pub(crate) fn ids(&self, ledger: LedgerId) -> (Vec<IdRange>, Vec<IdRange>, bool) {
         let (mut sound, mut doubtful, mut damaged) = (Vec::new(), Vec::new(), false);
         for segment in self.all.iter().filter(|s| s.may_have(ledger)) {

@@ -1,4 +1,4 @@
-//! A segment file as it is written: entries in (ledger, id) order, block by block, then the footer.
+//! Writes a segment file: entries in (ledger, entry id) order, block by block, then the footer.
 
 use super::{SegmentRow, path};
 use crate::Config;
@@ -11,14 +11,14 @@ use geminga_common::ids::{EntryId, LedgerId};
 use std::io;
 use std::path::Path;
 
-/// Bytes gathered for one write to a file. With 1 MiB, a bookie that takes in large entries spends 6 % more CPU: each write costs
-/// the file system a change of the file's length and its list of places. More than this gains nothing.
+/// Size of one write, in bytes. Each write updates the file's length and extent list. With 1 MiB, ingesting
+/// large entries takes 6 % more CPU; more than 2 MiB gains nothing.
 const PIECE: usize = 2 << 20;
 
-/// Called with the bytes of each piece that was written, to let others have the disk before the next.
+/// Called with the size of each written chunk. May sleep to throttle the writer.
 pub(crate) type Pause<'a> = &'a dyn Fn(usize);
 
-/// Writes one file. Nothing is made before the first entry.
+/// Writes one segment file. No file is created if there are no entries.
 pub(crate) struct Writer<'a> {
     config: &'a Config,
     id: u64,
@@ -42,7 +42,7 @@ impl<'a> Writer<'a> {
         Self { config, id, small, pause, file, block: None, footer: Footer::default() }
     }
 
-    /// Adds entries, ids rising, of a ledger above those before or of the last one, whose run then goes on.
+    /// Appends entries with ascending ids. `ledger` must not be lower than in the previous call.
     pub(crate) fn push(&mut self, ledger: LedgerId, entries: &[Entry]) -> io::Result<()> {
         for chunk in entries.chunk_by(|a, b| a.id.0 + 1 == b.id.0) {
             let (first, count) = (chunk[0].id.0, chunk.len() as u64);
@@ -85,7 +85,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Completes the file; durable when it returns, except for its name. `None` when there was no entry.
+    /// Completes and syncs the file, but not its directory. Returns `None` if there were no entries.
     pub(crate) fn finish(mut self) -> io::Result<Option<SegmentRow>> {
         if let Some(block) = self.block.take() {
             self.end_block(block);
@@ -100,7 +100,7 @@ impl<'a> Writer<'a> {
         let len = self.file.len();
         let file = self.file.finish()?;
         if let Err(error) = file.sync_data() {
-            // A failed sync is final; only the defect of that name asks again.
+            // A failed sync is fatal. Only the injected bug retries.
             if !active(Mutant::SyncRetried) || file.sync_data().is_err() {
                 return Err(error);
             }
@@ -110,8 +110,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Writes the entries of a flush, short runs apart from long ones; durable when it returns, but not yet in the manifest. Takes
-/// the ids `id` and `id + 1`.
+/// Durably writes the entries of a flush: long runs to segment `id`, small runs to `id + 1`. Does not update
+/// the manifest.
 pub(crate) fn flush(
     disk: &dyn Disk,
     dir: &Path,
@@ -131,7 +131,7 @@ pub(crate) fn flush(
     finish(disk, dir, [long, short])
 }
 
-/// Completes files and makes their names durable.
+/// Completes the files and syncs their directory.
 pub(crate) fn finish(disk: &dyn Disk, dir: &Path, writers: [Writer<'_>; 2]) -> io::Result<Vec<SegmentRow>> {
     let mut rows = Vec::new();
     for writer in writers {

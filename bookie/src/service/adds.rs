@@ -1,9 +1,11 @@
 //! A stream of adds.
 //!
-//! A task takes batches from the transport and offers their adds to the store in order; the store's threads tell the outcomes,
-//! which gather as ranges until the transport asks for the next answer. Bounds: unanswered bytes by the stream's credit, gathered
-//! outcomes by their number. A caller that breaks either, or sends what is no table, loses its stream: what it had sent is stored
-//! or not, as after any broken connection.
+//! A task receives batches and submits their adds to the store in order. The store's threads report the
+//! outcomes, which accumulate as ranges until the transport polls for the next response.
+//!
+//! The stream's credit bounds the unanswered bytes, and [`PENDING_OUTCOMES_MAX`] bounds the accumulated
+//! outcomes. A client that exceeds its credit or sends a malformed batch loses its stream. Its adds may or
+//! may not be stored, as after any broken connection.
 
 use super::hello::{HELLO, refused};
 use super::incoming::Incoming;
@@ -25,9 +27,10 @@ use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 use tonic::{Response, Status};
 
-/// Smallest share of the credits that a stream is opened with: set aside for every stream there may be.
+/// Minimum credit of a stream. This much is reserved for every possible stream.
 pub(super) const SHARE_MIN: u64 = 256 << 10;
-/// Outcomes (ranges and refusals) that may gather; above it no further batch is taken until the caller reads some.
+/// Maximum accumulated outcomes (ranges and refusals). At the limit, the stream pauses until the client
+/// reads.
 const GATHERED_MAX: usize = 16_384;
 
 /// Opens a stream.
@@ -59,7 +62,7 @@ pub(super) async fn open<S: Serves>(
     Ok(Response::new(Box::pin(Told(outcomes))))
 }
 
-/// An eighth of what is left: however many brokers there are, whoever comes later has a share as well.
+/// Takes an eighth of the remaining budget as credit, so that streams opened later also get a share.
 fn share(shared: &Shared<impl Serves>) -> Result<Permit, Status> {
     let (config, adds) = (&shared.config, &shared.adds);
     let least = SHARE_MIN.min(config.add_stream_bytes);
@@ -69,7 +72,7 @@ fn share(shared: &Shared<impl Serves>) -> Result<Permit, Status> {
     share.or_else(|| adds.try_take(least)).ok_or_else(none)
 }
 
-/// Offers batches to the store until the caller ends, or breaks the protocol.
+/// Submits batches to the store until the client ends the stream or violates the protocol.
 async fn take<S: Serves>(
     shared: &Shared<S>,
     incoming: &mut Incoming<wire::AddRequest>,
@@ -117,7 +120,7 @@ struct Gathered {
     welcome: Option<wire::Welcome>,
     durable: Vec<wire::NumberRange>,
     refused: Vec<wire::AddRefusal>,
-    /// Adds and their bytes that the store has not answered.
+    /// Number and bytes of the adds that the store has not answered yet.
     open: usize,
     open_bytes: usize,
     ended: bool,
@@ -125,12 +128,12 @@ struct Gathered {
     sleeper: Option<Waker>,
 }
 
-/// What the store told and the transport has not taken.
+/// Outcomes that the store has reported and the transport has not yet sent.
 struct Outcomes {
     gathered: Mutex<Gathered>,
     room: Notify,
     credit: usize,
-    /// Held until the last outcome is told.
+    /// The stream's credit, held until the last outcome is reported.
     _share: Permit,
 }
 
@@ -141,7 +144,8 @@ impl Outcomes {
         Self { gathered, room: Notify::new(), credit, _share: share }
     }
 
-    /// Counts a batch; refuses one beyond the credit. An add larger than all of it may go alone.
+    /// Charges a batch against the credit, or fails. A single add may exceed the credit if no other is
+    /// pending.
     fn charge(&self, adds: &[ReceivedAdd]) -> Result<(), Status> {
         let bytes: usize = adds.iter().flatten().map(wire_size).sum();
         let mut gathered = self.gathered.lock();
@@ -188,7 +192,7 @@ impl Outcomes {
         }
     }
 
-    /// No further batch comes.
+    /// Marks the end of the request stream.
     fn end(&self, status: Option<Status>) {
         let mut gathered = self.gathered.lock();
         gathered.ended = true;
@@ -212,7 +216,7 @@ impl Outcomes {
             }
             return Poll::Ready(Some(Ok(wire::AddAnswers { welcome, durable, refused: refusals })));
         }
-        // What is open is answered before the end, whatever ends the stream.
+        // Answer all pending adds before ending the stream, whatever ended it.
         if gathered.ended && gathered.open == 0 {
             return Poll::Ready(gathered.status.take().map(Err));
         }
@@ -221,7 +225,7 @@ impl Outcomes {
     }
 }
 
-/// The answering half of a stream.
+/// The response stream.
 struct Told(Arc<Outcomes>);
 
 impl Stream for Told {

@@ -1,5 +1,5 @@
-//! Control calls: one message, one answer. An outcome of the store is an answer; a caller of another cluster, or one that means
-//! another bookie, gets a status.
+//! Unary control calls. Errors of the store are part of the response message. A call for the wrong cluster or
+//! bookie fails with a gRPC status.
 
 use super::hello::refused;
 use super::{Answered, Serves, Shared};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tonic::{Response, Status};
 
-/// A call that may go on, and for which ledger.
+/// An admitted call and its ledger.
 struct Admitted<'s> {
     ledger: LedgerId,
     _place: SemaphorePermit<'s>,

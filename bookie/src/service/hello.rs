@@ -1,5 +1,6 @@
-//! Who may open a stream. A caller of another cluster, or one that means another bookie, is told so by code; the incarnation is
-//! told in the welcome and compared in every batch, because it may change while a stream is open.
+//! The stream handshake. A client that expects another cluster or bookie is rejected with an error code. The
+//! incarnation is sent in the welcome and compared in every batch, because it may change while a stream is
+//! open.
 
 use super::{Serves, Shared};
 use geminga_bookie_client::grpc::PROTOCOL;
@@ -9,7 +10,7 @@ use geminga_proto::bookie as wire;
 use std::time::Duration;
 use tonic::Status;
 
-/// A stream that has not said hello by then is ended.
+/// Timeout for a stream's hello message.
 pub(super) const HELLO: Duration = Duration::from_secs(10);
 
 /// A gRPC status whose message begins with a code.
@@ -33,7 +34,7 @@ impl<S: Serves> Shared<S> {
         Ok(())
     }
 
-    /// Checks a hello; answers the welcome.
+    /// Validates a hello and returns the welcome.
     pub(super) fn welcome(&self, hello: &wire::Hello, credit_bytes: u64) -> Result<wire::Welcome, Status> {
         if !(hello.protocol_min..=hello.protocol_max).contains(&PROTOCOL) {
             let (low, high) = (hello.protocol_min, hello.protocol_max);
@@ -46,20 +47,20 @@ impl<S: Serves> Shared<S> {
             cluster: self.cluster.clone(),
             bookie: self.me.id.as_str().to_owned(),
             incarnation: self.me.incarnation.0,
-            // None so far, so none in common.
+            // No optional features exist yet.
             features: Vec::new(),
             credit_bytes,
             message_bytes_max: self.config.message_bytes_max as u64,
         })
     }
 
-    /// A place for another stream; held until it ends.
+    /// Takes a stream permit, which is held until the stream ends.
     pub(super) fn place(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
         let place = self.streams.clone().try_acquire_owned();
         place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "as many streams are open as this bookie allows"))
     }
 
-    /// Checks whom a control call is for; answers false when it is for another incarnation.
+    /// Validates the target of a control call. Returns false if it names another incarnation.
     pub(super) fn target(&self, target: Option<&wire::Target>) -> Result<bool, Status> {
         let target = target.ok_or_else(|| refused(Code::BAD_REQUEST, "a control call without a target"))?;
         if target.protocol != PROTOCOL {

@@ -1,8 +1,9 @@
-//! Messages of a stream of adds, made of the very buffers that the connection has read: tonic's own reader copies all of them once more.
+//! Decodes the messages of an add stream directly from the connection's buffers, avoiding the extra copy that
+//! tonic's decoder makes.
 //!
-//! The stream's body by-passes tonic's reader ([`Direct`] puts it beside the request); everything else of the call is tonic's. Bounds: a
-//! message has a largest size, which is looked at before its first byte is kept; small frames are gathered, so that what a message costs
-//! beside its bytes does not depend on how they were cut.
+//! [`Direct`] moves the request body into a request extension; tonic handles the rest of the call. The size
+//! of a message is checked as soon as its prefix arrives. Small frames are coalesced, so that memory overhead
+//! does not depend on how a message was fragmented.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -17,12 +18,12 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Request, Status};
 
-/// Frames below this many bytes are copied into one piece with their neighbours: a piece keeps the buffer that it was read into.
+/// Frames below this size are copied and coalesced, because keeping a frame pins its whole read buffer.
 const GATHERED: usize = 16 << 10;
-/// Before each message: a byte that is 0 for one that is not compressed, and its length.
+/// Size of the gRPC message prefix: a compression flag (u8) and the length (u32).
 const PREFIX: usize = 5;
 
-/// A service whose calls of one path find their body unread beside the request.
+/// Wraps a service so that calls to `path` get their undecoded body as a request extension.
 #[derive(Clone, Debug)]
 pub(super) struct Direct<S> {
     pub(super) service: S,
@@ -63,21 +64,22 @@ pub(super) struct Incoming<M> {
 }
 
 impl<M: Message + Default> Incoming<M> {
-    /// Those of a call that came through [`Direct`]; larger ones than `message_max` bytes are refused.
+    /// Takes the body of a call that came through [`Direct`]. Messages above `message_max` bytes are
+    /// rejected.
     pub(super) fn of<T>(request: &mut Request<T>, message_max: usize) -> Self {
         let unread = request.extensions_mut().remove::<Unread>();
         let body = unread.and_then(|unread| unread.0.lock().take()).unwrap_or_default();
         Self { body, read: Pieces::default(), message_max, message: PhantomData }
     }
 
-    /// The next one; `None` when the caller has ended, or is gone.
+    /// Returns the next message, or `None` if the client has ended or cancelled the stream.
     pub(super) async fn message(&mut self) -> Result<Option<M>, Status> {
         loop {
             if let Some(message) = self.read.message(self.message_max)? {
                 return Ok(Some(message));
             }
             match std::future::poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
-                // Trailers say nothing of a request.
+                // Ignore trailers: they have no meaning in a request.
                 Some(Ok(frame)) => frame.into_data().into_iter().for_each(|data| self.read.push(data)),
                 Some(Err(status)) if status.code() == Code::Cancelled => return Ok(None),
                 Some(Err(status)) => return Err(status),
@@ -88,11 +90,11 @@ impl<M: Message + Default> Incoming<M> {
     }
 }
 
-/// Bytes in the pieces in which they came.
+/// Received bytes, in their original buffers.
 #[derive(Default)]
 struct Pieces {
     whole: VecDeque<Bytes>,
-    /// Small frames behind them.
+    /// Coalesced small frames that follow `whole`.
     small: BytesMut,
     len: usize,
     /// Length of the message whose prefix was taken.
@@ -116,7 +118,7 @@ impl Pieces {
         }
     }
 
-    /// The next message, if all of it is there.
+    /// Decodes the next message if it is complete.
     fn message<M: Message + Default>(&mut self, message_max: usize) -> Result<Option<M>, Status> {
         let wanted = match self.wanted {
             Some(wanted) => wanted,
@@ -168,7 +170,7 @@ impl Buf for Pieces {
         }
     }
 
-    /// Shares the buffer where one piece has them all.
+    /// Avoids the copy if the bytes are in a single buffer.
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
         match self.whole.front() {
             Some(front) if len <= front.len() => {

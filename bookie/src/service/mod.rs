@@ -1,15 +1,16 @@
-//! The gRPC edge of a bookie: decode, call, encode. Nothing is decided here.
+//! The bookie's gRPC service. It decodes requests, calls the store and encodes responses.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `hello` | who may open a stream, and what it is told |
-//! | `adds` | streams of adds: credits, range answers |
-//! | `reads` | streams of reads, bounded in bytes |
+//! | `hello` | the stream handshake |
+//! | `adds` | add streams: credits, and responses as ranges |
+//! | `incoming` | zero-copy decoding of add streams |
+//! | `reads` | read streams, bounded in bytes |
 //! | `control` | unary calls |
-//! | `serves` | what is asked of the store behind it |
+//! | `backend` | the trait that the store implements |
 //!
-//! No file is touched by a thread of the runtime: the store has its own. Memory is bounded: streams by their number; adds by credits,
-//! which all streams take from one budget; reads by a budget for each stream; control calls by their number.
+//! Runtime threads do no disk I/O; the store has its own threads. Memory is bounded by limits on the number
+//! of streams and control calls, a shared credit budget for adds, and a budget per read stream.
 
 mod adds;
 mod control;
@@ -37,23 +38,24 @@ use tokio::net::TcpListener;
 use tonic::transport::server::{Connected, TcpIncoming};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Settings of the edge.
+/// Settings of the gRPC service.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Bytes of adds that all streams together may leave unanswered. Default 256 MiB. Each stream gets a fixed share when it opens, an
-    /// eighth of what is left; beyond them 256 KiB are set aside for each stream there may be, so that none is refused.
+    /// Budget for unanswered adds across all streams, in bytes. Default 256 MiB. Each stream gets an eighth
+    /// of the remaining budget as a fixed credit when it opens. An additional 256 KiB per possible stream is
+    /// reserved, so that every stream gets some credit.
     pub add_bytes: u64,
-    /// Largest share of one stream of adds, in bytes. Default 16 MiB.
+    /// Maximum credit of one add stream, in bytes. Default 16 MiB.
     pub add_stream_bytes: u64,
-    /// Bytes of answers that one stream of reads may have under way. Default 16 MiB.
+    /// Maximum bytes of responses in flight on one read stream. Default 16 MiB.
     pub read_stream_bytes: u64,
-    /// Bytes of one read's answer, but for an entry that alone is larger. Default 1 MiB.
+    /// Maximum size of one read response, in bytes, unless a single entry is larger. Default 1 MiB.
     pub read_bytes_max: usize,
-    /// Streams of adds and reads open at once. Default 1024; a caller has up to four.
+    /// Maximum number of open add and read streams. Default 1024. Each client opens up to four.
     pub streams: usize,
-    /// Control calls at work at once. Default 256.
+    /// Maximum number of concurrent control calls. Default 256.
     pub control_calls: usize,
-    /// Largest message, in bytes: the largest entry and 1 MiB more.
+    /// Maximum message size, in bytes. Default: the maximum entry size plus 1 MiB.
     pub message_bytes_max: usize,
 }
 
@@ -73,14 +75,14 @@ impl Config {
     }
 }
 
-/// A store as others reach it.
+/// The gRPC service for one store.
 pub struct Service<S: Serves> {
     shared: Arc<Shared<S>>,
 }
 
 struct Shared<S> {
     bookie: S,
-    /// What the store said it is when its service was made.
+    /// The store's name and incarnation when the service was created.
     me: BookieRef,
     cluster: String,
     config: Config,
@@ -88,7 +90,7 @@ struct Shared<S> {
     streams: Arc<tokio::sync::Semaphore>,
     control: tokio::sync::Semaphore,
     tasks: TaskGroup,
-    /// Where copies come from.
+    /// Client for fetching repair copies from other bookies.
     peers: Arc<dyn BookieRpc>,
 }
 
@@ -120,10 +122,10 @@ impl<S: Serves> Service<S> {
         self.serve_on(TcpIncoming::from(listener).with_nodelay(Some(true))).await
     }
 
-    /// The same over connections that come from elsewhere than a TCP listener.
+    /// Like [`Self::serve`], for any source of connections.
     ///
     /// # Errors
-    /// What brings the connections fails.
+    /// The source of connections fails.
     pub async fn serve_on<C>(
         self,
         incoming: impl Stream<Item = io::Result<C>>,
@@ -141,7 +143,7 @@ impl<S: Serves> Service<S> {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(1 << 20)
             .max_concurrent_streams(CONCURRENT)
-            // A peer that says nothing for this long is asked whether it is there.
+            // Ping a peer that has been silent for this long.
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .add_service(Direct { service, path: ADDS })
@@ -150,9 +152,9 @@ impl<S: Serves> Service<S> {
     }
 }
 
-/// The call whose messages are worth a reader of their own.
+/// The gRPC method whose messages are decoded by `incoming`.
 const ADDS: &str = "/geminga.bookie.v1.Bookie/AddStream";
-/// Calls at once on one connection.
+/// Maximum concurrent calls per connection.
 const CONCURRENT: u32 = 256;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -1,8 +1,8 @@
 //! A stream of reads of one class.
 //!
-//! A task takes reads from the transport, asks the store, and hands answers on as they come, in any order. Bounds: reads at work,
-//! and the bytes of answers from the moment a read is started until the transport has taken its answer. A caller that does not
-//! read its answers stops its own stream and nobody else's.
+//! A task receives reads, passes them to the store and sends responses in completion order. It limits the
+//! number of concurrent reads, and the bytes from the start of a read until the transport takes its response.
+//! A client that does not consume responses stalls only its own stream.
 
 use super::hello::{HELLO, refused};
 use super::{Answered, Answers, Serves, Shared};
@@ -23,11 +23,11 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
-/// Reads at work on one stream; more wait in the transport.
+/// Maximum concurrent reads per stream. Further reads wait in the transport.
 const AT_WORK: usize = 256;
-/// Reads in one message.
+/// Maximum reads per message.
 const MESSAGE_READS: usize = 1024;
-/// A read counts at least this much.
+/// Minimum bytes charged to the budget per read.
 const COST_MIN: u64 = 4 << 10;
 
 type Out = (wire::ReadAnswers, Option<Permit>);
@@ -56,12 +56,12 @@ pub(super) async fn open<S: Serves>(
             end = answer(&shared, class, &budget, &mut incoming, &out) => end,
         };
         if let Err(status) = end {
-            // A caller that went away does not want to know.
+            // The client may have gone away.
             let _gone = out.try_send(Err(status));
         }
         drop(place);
     });
-    // The permit goes back when the answer has been handed to the transport.
+    // The permit is released when the response is handed to the transport.
     let stream = futures::stream::unfold(answers, |mut answers| async {
         let answer = answers.recv().await?;
         Some((answer.map(|(answer, _permit)| answer), answers))
@@ -95,7 +95,7 @@ async fn answer<S: Serves>(
             }
         }
     }
-    // The caller has no further reads; it may still wait for these.
+    // The client has finished sending, but may still be waiting for these responses.
     while let Some(answer) = at_work.next().await {
         if out.send(Ok(answer)).await.is_err() {
             return Ok(());
@@ -118,7 +118,7 @@ async fn one<S: Serves>(shared: &Shared<S>, class: ReadClass, budget: &Budget, r
         ReadAnswer::Found(entries) => Outcome::Found(pack_entries(ledger, &entries)),
         ReadAnswer::NotFound(_) => Outcome::NotFound(wire::NotFound {}),
         ReadAnswer::Unknown(doubt) => Outcome::Unknown(doubt_out(doubt).into()),
-        // Accepting a loss is for a store that nobody reaches but its own process.
+        // `Lost` follows an accepted loss, which applies only to in-process stores.
         ReadAnswer::Lost { .. } => Outcome::Unknown(doubt_out(Doubt::DataLoss).into()),
     };
     let answer = wire::ReadAnswer { number: read.number, kind: Some(kind) };

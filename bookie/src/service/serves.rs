@@ -1,4 +1,5 @@
-//! [`Serves`]: what the edge asks of the store behind it. [`Bookie`] is one; simulations serve a store without threads.
+//! [`Serves`]: the store interface behind the gRPC service. [`Bookie`] implements it, and so does the
+//! threadless store of the simulations.
 
 use crate::Bookie;
 use geminga_bookie_client::repair::pull::Sink;
@@ -6,9 +7,10 @@ use geminga_bookie_client::rpc::{Add, AddDone, ControlError, LedgerStat, Read, R
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::Future;
 
-/// A store that can be served. Its name, what is there, and the storing of copies come from [`Sink`].
+/// A store that the service can expose. [`Sink`] provides its identity, presence queries and repair writes.
 pub trait Serves: Sink + 'static {
-    /// See [`geminga_bookie_client::rpc::BookieRpc::add`]. `done` is told once, possibly from another thread.
+    /// See [`geminga_bookie_client::rpc::BookieRpc::add`]. `done` is called once, possibly from another
+    /// thread.
     fn add(&self, add: Add, done: AddDone);
     /// See [`geminga_bookie_client::rpc::BookieRpc::read`].
     fn read(&self, read: Read) -> impl Future<Output = ReadAnswer> + Send;

@@ -1,5 +1,5 @@
-//! Admission: what is asked for, tried against the state of its ledger and of the disk, becomes records and cache entries; and the
-//! same records applied again by replay.
+//! Admission: checks requests against the ledger's state and the disk usage, and turns them into journal
+//! records and write cache entries. Replay applies the same records.
 
 use super::{Admitted, Done, Op, Shard, Status, cost};
 use crate::format::journal::Record;
@@ -12,7 +12,7 @@ use geminga_bookie_client::rpc::{Add, AddError};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 
-/// What an add may still use while the disk is too full for messages.
+/// The reserve that an add may use while the disk is too full for messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reserve {
     Recovery,
@@ -23,7 +23,7 @@ enum Reserve {
 impl Shard {
     pub(crate) fn admit(&mut self, op: Op, now: Mono) -> Admitted {
         match self.status {
-            // What it holds came from the disk: nothing is admitted any more.
+            // Nothing is admitted in this state, so all visible data came from the disk and is durable.
             Status::DataLoss if let Op::Barrier { done } = op => {
                 return Admitted::Answered((Done::Control(done), Ok(())));
             }
@@ -144,14 +144,15 @@ impl Shard {
         self.queue(Done::Add(done))
     }
 
-    /// Whether messages are refused for want of room, or soon will be: no journal file can be had.
+    /// Whether messages are rejected for lack of disk space, or soon will be because no journal file can be
+    /// created.
     pub(crate) fn refuses_messages(&self) -> bool {
         self.waits_for_room() || self.room >= Room::RecoveryOnly
     }
 
-    /// Above the second watermark only write-backs of a recovery (terms above the first are a recoverer's) and copies are taken, and what
-    /// consumers have acknowledged, as far as the reserve of each goes. Acknowledgements are taken above the third as well: without
-    /// them nothing can be deleted.
+    /// Above the second watermark, admits only recovery write-backs (term above 1), repair copies and cursor
+    /// log entries, each up to its reserve. Cursor log entries are admitted above the third watermark too,
+    /// because deletion depends on them.
     fn disk_refusal(&self, add: &Add, copies: bool, bytes: usize) -> Result<(), AddError> {
         if add.entries.is_empty() || self.room < Room::RecoveryOnly {
             return Ok(());
@@ -175,7 +176,7 @@ impl Shard {
     }
 
     fn refusal(&self, add: &Add, copies: bool) -> Result<(), AddError> {
-        // A closed ledger may well lie below: the watermark is about writers.
+        // Repair copies are exempt: the watermark stops writers, and live closed ledgers can be below it.
         if Some(add.ledger) <= self.dead_below && !copies {
             return Err(AddError::Tombstoned);
         }
@@ -193,7 +194,7 @@ impl Shard {
         }
     }
 
-    /// Takes an add that nothing speaks against.
+    /// Applies an add that has passed all checks.
     fn store(&mut self, add: &Add, reserve: Reserve, fresh: Vec<Entry>, now: Mono) {
         let id = add.ledger;
         let _checked_before = self.raise(id, add.term, now);
@@ -250,7 +251,7 @@ impl Shard {
         self.cache_bytes = self.cache_bytes.saturating_sub(freed);
     }
 
-    /// Applies a record from the journal: it was admitted before, nothing is asked again.
+    /// Applies a journal record without repeating the admission checks.
     pub(crate) fn replay(&mut self, record: Record, now: Mono) {
         match record {
             Record::Add { ledger, entry } => {

@@ -1,5 +1,5 @@
-//! Entries of one ledger that no segment holds yet. Ids are dense almost always, so they lie in one vector; an id that comes
-//! out of order waits in a side map.
+//! The write cache of one ledger. Entry ids are almost always consecutive, so entries are kept in a vector.
+//! Out-of-order entries go to a side map.
 
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::IdRange;
@@ -7,7 +7,7 @@ use geminga_common::ids::EntryId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What an entry costs beside its payload, in bytes.
+/// Memory overhead of an entry beyond its payload, in bytes.
 pub(crate) const ENTRY_COST: usize = 96;
 
 #[derive(Clone, Default, Debug)]
@@ -57,7 +57,7 @@ impl Cache {
         Arc::new(all)
     }
 
-    /// Drops ids above `last`; answers the bytes they took.
+    /// Drops entries above `last` and returns the bytes freed.
     pub(crate) fn cut(&mut self, last: Option<EntryId>) -> usize {
         let mut all = std::mem::take(self).freeze().to_vec();
         let keep = all.partition_point(|entry| Some(entry.id) <= last);
@@ -103,7 +103,7 @@ pub(crate) fn join(mut runs: Vec<IdRange>) -> Vec<IdRange> {
     out
 }
 
-/// What of sorted, disjoint runs is not in sorted holes.
+/// Subtracts `holes` from `runs`. Both must be sorted, and `runs` disjoint.
 pub(crate) fn without(runs: &[IdRange], holes: &[IdRange]) -> Vec<IdRange> {
     let mut out = Vec::new();
     for run in runs {

@@ -1,4 +1,5 @@
-//! What a flush takes out of the shard and puts back. Between the two the entries stay readable as frozen runs.
+//! The shard's side of a flush: planning, completion and rollback. Entries stay readable as frozen runs
+//! during the flush.
 
 use super::cache::{Frozen, ids_of};
 use super::{Answer, Shard, Status, cost};
@@ -10,26 +11,26 @@ use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::sync::Arc;
 
-/// A flush: entries and states, and the mark below which they cover every batch.
+/// The entries and ledger states to flush. They cover every journal batch below `mark`.
 pub(crate) struct FlushPlan {
     pub(crate) mark: u64,
-    /// Generation of the journal file in which batch `mark` comes unless that has no room for it, and where.
+    /// File generation and offset where batch `mark` will be written, unless the journal rolls first.
     pub(crate) mark_at: Option<(u64, u64)>,
-    /// Batches up to here were durable: a journal that ends before has lost something.
+    /// The last durable batch. A journal that ends earlier has lost data.
     pub(crate) durable: u64,
     pub(crate) dead_below: Option<LedgerId>,
     /// Sorted by ledger.
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow, Option<Frozen>)>,
-    /// Generations of journal files of which nothing is needed once the flush is committed.
+    /// Generations of the journal files that are not needed once the flush is committed.
     pub(crate) spent: Vec<u64>,
 }
 
-/// Journal files of earlier starts that a start leaves as they are. Each is one more to be read by the next, and starts that do not live until
-/// a flush is due leave one each.
+/// Maximum journal files from earlier starts before a flush is forced. Each start adds a file, so a crash
+/// loop would otherwise make every replay longer.
 const FILES_LEFT: usize = 4;
 
 impl Shard {
-    /// Has a flush let go of what earlier starts left in the journal, if that is much.
+    /// Requests an immediate flush if earlier starts left too many journal files.
     pub(super) fn look_at_files_left(&mut self) {
         self.much_left = self.retired.len() > FILES_LEFT;
         if self.much_left {
@@ -41,7 +42,7 @@ impl Shard {
     pub(crate) fn flush_due(&self) -> Option<Mono> {
         let since = self.dirty_since?;
         let half = self.cache_bytes > self.config.write_cache / 2;
-        // A start after a crash reads what is cached, and what small batches are filled up with to whole pages.
+        // Replay reads both the cached entries and the page padding of small batches.
         let padding = self.journal_bytes.saturating_sub(self.cache_bytes as u64);
         if half || self.much_left || padding > self.config.journal_file_size / 2 {
             Some(Mono::ZERO)
@@ -50,8 +51,8 @@ impl Shard {
         }
     }
 
-    /// While a flush is under way: its bytes, those that came since it began, and those that may come before adds wait. `None`: they are
-    /// refused until it ends.
+    /// During a flush, returns its size, the bytes added since it began, and the bytes that can be added
+    /// before adds block. Returns `None` if the shard is not accepting adds.
     pub(crate) fn flushing(&self) -> Option<(usize, usize, usize)> {
         let room = self.config.write_cache.saturating_sub(self.frozen_bytes);
         let taken = self.cache_bytes.saturating_sub(self.frozen_bytes);
@@ -66,7 +67,7 @@ impl Shard {
         Some(self.plan(self.next_seq))
     }
 
-    /// All there is, as a flush after which replay starts at `mark`.
+    /// Freezes all unflushed state into a flush after which replay starts at `mark`.
     pub(crate) fn plan(&mut self, mark: u64) -> FlushPlan {
         self.flushing = true;
         self.dirty_since = None;
@@ -89,7 +90,7 @@ impl Shard {
             row.flushed = row.flushed.max(entries.as_ref().and_then(|e| e.last()).map(|e| e.id));
             ledgers.push((id, row, entries));
         }
-        // Only these may be recycled: the manifest lists any other, and one that is listed must be found again.
+        // Only these files may be recycled. The manifest still lists the others, and expects to find them.
         let spent =
             self.retired.iter().filter(|(_, last)| *last < mark).map(|(file, _)| file.generation).collect();
         let mark_at = self.current.as_ref().filter(|_| mark == self.next_seq);
@@ -97,7 +98,7 @@ impl Shard {
         FlushPlan { mark, mark_at, durable: self.durable, dead_below: self.dead_below, ledgers, spent }
     }
 
-    /// The flush is committed.
+    /// Completes a committed flush.
     pub(crate) fn end_flush(&mut self, plan: FlushPlan, segments: Arc<SegmentSet>) {
         self.segments = segments;
         self.flushing = false;
@@ -127,12 +128,13 @@ impl Shard {
         self.free.extend(done.map(|(file, _)| file));
     }
 
-    /// The flush found no room: its entries go back, to be tried again at `now` plus the usual wait.
+    /// Rolls back a flush that hit a full disk. Its entries return to the active cache for a later retry.
     pub(crate) fn undo_flush(&mut self, plan: FlushPlan, now: Mono) {
         self.flushing = false;
         self.status = Status::DiskFull;
         self.frozen_bytes = 0;
-        // A watermark alone is something to flush as well: without a next flush the store would stay full for ever.
+        // Stay dirty even if only the watermark changed. Without another flush, the shard would never leave
+        // `DiskFull`.
         self.dirty_since.get_or_insert(now);
         for (id, _, entries) in plan.ledgers {
             self.touch(id, now);
@@ -144,7 +146,8 @@ impl Shard {
         }
     }
 
-    /// Nothing more is taken: no journal file can be had. One is wanted until there is one, since no add asks for it any more.
+    /// Stops accepting adds because no journal file can be created. Keeps requesting a file, since no add
+    /// will do so now.
     pub(crate) fn disk_full(&mut self) {
         self.starved = true;
         self.file_refused = true;
@@ -153,7 +156,8 @@ impl Shard {
         }
     }
 
-    /// Whether a flush or a journal file has found no room, and is to be tried again. That one of them finds some says nothing of the other.
+    /// Whether a flush or a journal file creation hit a full disk and must be retried. The two are tracked
+    /// separately, because one can succeed while the other still fails.
     pub(crate) fn waits_for_room(&self) -> bool {
         self.status == Status::DiskFull || (self.status == Status::Serving && self.file_refused)
     }
@@ -163,12 +167,12 @@ impl Shard {
         self.fail()
     }
 
-    /// Whether the index is whole, so that absence can be proven.
+    /// Whether the index is complete, so that it can prove an entry absent.
     pub(crate) fn intact(&self) -> bool {
         matches!(self.status, Status::Serving | Status::DiskFull)
     }
 
-    /// Reads what the cache holds; `None` sends the reader to the segments.
+    /// Reads from the write cache. Returns `None` if the segments must be searched.
     pub(crate) fn read_cached(&self, read: &Read) -> Option<ReadAnswer> {
         let absent = || self.intact().then(|| ReadAnswer::NotFound(Proof::from_intact_index()));
         let Some(ledger) = self.ledgers.get(&read.ledger) else { return absent() };

@@ -1,10 +1,11 @@
-//! The machine of a shard: ledger state, write cache, and what of it is journalled. No disk, no threads, no clock: operations go
-//! in, batches and answers come out.
+//! The state machine of a shard: ledger state, the write cache and journal progress. It has no I/O, threads
+//! or clock. Operations go in; batches and responses come out.
 //!
-//! Owner: whoever drives it, one caller at a time. Invariants:
-//! - A batch holds records in the order of admission; answers leave in the order of batches, when all batches before are written.
-//! - What is admitted is visible to reads; nothing is answered before it is durable.
-//! - `mark` of a flush: every record of a batch below it is in the flushed entries and states.
+//! One caller drives it at a time. Invariants:
+//! - Batches hold records in admission order. A response is released when its batch and all earlier batches
+//!   are written.
+//! - Admitted entries are visible to reads immediately, but are acknowledged only when durable.
+//! - A flush covers every record of every batch below its `mark`.
 
 mod admit;
 pub(crate) mod cache;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 
 pub(crate) type ControlDone = Box<dyn FnOnce(Result<(), ControlError>) + Send>;
 
-/// Ledger ids are counters: one multiplication spreads them.
+/// Hashes ledger ids. They are counters, so one multiplication spreads them well enough.
 #[derive(Default)]
 pub(crate) struct IdHasher(u64);
 
@@ -48,13 +49,13 @@ impl Hasher for IdHasher {
 
 pub(crate) type IdMap<V> = HashMap<LedgerId, V, BuildHasherDefault<IdHasher>>;
 
-/// Who is told.
+/// A completion callback.
 pub(crate) enum Done {
     Add(AddDone),
     Control(ControlDone),
 }
 
-/// An answer to be given once no lock is held.
+/// A callback and its result, to be invoked when no lock is held.
 pub(crate) type Answer = (Done, Result<(), AddError>);
 
 pub(crate) fn answer((done, result): Answer) {
@@ -69,7 +70,8 @@ pub(crate) fn answer((done, result): Answer) {
     }
 }
 
-/// Something to admit. `copies`: entries of a closed ledger, taken whatever its term; no term changes.
+/// A request to admit. With `copies`, an add holds repair copies of a closed ledger, and the term is neither
+/// checked nor changed.
 pub(crate) enum Op {
     Add {
         add: Add,
@@ -122,21 +124,22 @@ impl Op {
     }
 }
 
-/// What segments held of an add's ids when they were asked at this flush.
+/// Checksums of an add's entries that are already in segments. Valid only while the flush count equals
+/// `flushes`.
 pub(crate) struct Stored {
     pub(crate) flushes: u64,
     pub(crate) crcs: BTreeMap<EntryId, u32>,
 }
 
-/// What became of an operation.
+/// The outcome of admission.
 pub(crate) enum Admitted {
     /// Waits for its batch.
     Queued,
     /// Answered at once.
     Answered(Answer),
-    /// Segments must be asked which of its ids they hold.
+    /// The segments must be checked for duplicates first.
     Lookup(Op),
-    /// No room now: offer it again after a flush or a new journal file.
+    /// The write cache or the journal is full. Retry after a flush or a new journal file.
     Blocked(Op),
 }
 
@@ -149,9 +152,9 @@ pub(crate) struct Ledger {
     pub(crate) row: LedgerRow,
     pub(crate) active: Cache,
     pub(crate) frozen: Option<Frozen>,
-    /// In the list of ledgers that the next flush must take.
+    /// Whether the ledger is listed for the next flush.
     pub(crate) changed: bool,
-    /// The tombstone is in the manifest: from now on its bytes may go.
+    /// The tombstone is committed in the manifest, so the ledger's data may be removed.
     pub(crate) buried: bool,
 }
 
@@ -160,12 +163,12 @@ impl Ledger {
         self.active.get(id).or_else(|| self.frozen.as_ref().and_then(|f| cache::find(f, id)))
     }
 
-    /// Whether nothing of it is on its way to the manifest.
+    /// Whether the ledger has no unflushed state.
     pub(crate) fn settled(&self) -> bool {
         !self.changed && self.active.is_empty() && self.frozen.is_none()
     }
 
-    /// The last id that counts: strays beyond the seal do not.
+    /// Whether an entry may be served: the ledger is not deleted, and the id is not beyond its seal.
     pub(crate) fn visible(&self, id: EntryId) -> bool {
         !self.row.tombstone && self.row.sealed.is_none_or(|last| Some(id) <= last)
     }
@@ -175,17 +178,17 @@ impl Ledger {
 pub(crate) enum Status {
     Serving,
     DiskFull,
-    /// A write or sync failed: nothing is taken or vouched for any more.
+    /// A write or sync failed. All requests fail from now on.
     Failed,
-    /// Something acknowledged is missing.
+    /// Acknowledged data is missing.
     DataLoss,
 }
 
-/// A journal file as the machine knows it.
+/// An open journal file.
 #[derive(Clone)]
 pub(crate) struct JournalFile {
     pub(crate) generation: u64,
-    /// The generation that it was made with and that its name tells: a recycled file keeps its name.
+    /// The generation at creation, which is the file's name. A recycled file keeps its name.
     pub(crate) made: u64,
     pub(crate) capacity: u64,
     pub(crate) file: Arc<dyn DiskFile>,
@@ -211,7 +214,8 @@ pub(crate) struct Shard {
     pub(crate) status: Status,
     pub(crate) segments: Arc<SegmentSet>,
     changed: Vec<LedgerId>,
-    /// Records admitted and not in a batch; answers wait for the record with their number.
+    /// Admitted records that are not in a batch yet. Each of `pending_answers` waits for the record with its
+    /// number.
     pending: VecDeque<Record>,
     pending_bytes: usize,
     pending_answers: VecDeque<(u64, Done)>,
@@ -230,26 +234,26 @@ pub(crate) struct Shard {
     flushing: bool,
     pub(crate) flushes: u64,
     dirty_since: Option<Mono>,
-    /// Earlier starts left more files in the journal than the next should have to read.
+    /// Earlier starts left too many journal files, so a flush is due.
     much_left: bool,
     journal_bytes: u64,
     idle_marked: bool,
-    /// A spare journal file is wanted however little of the current one is used: an add had to wait, or none could be made.
+    /// A spare journal file is needed now: an add had to wait, or creating one failed.
     starved: bool,
-    /// The disk had no room for the last journal file that was to be made.
+    /// The last attempt to create a journal file hit a full disk.
     file_refused: bool,
     /// Ledgers whose tombstones were committed since the last collection.
     pub(crate) buried: Vec<LedgerId>,
-    /// No add is taken for a ledger up to here, whatever its term.
+    /// The dead-id watermark. Writers' adds to ledgers up to this id are rejected, whatever their term.
     pub(crate) dead_below: Option<LedgerId>,
-    /// What of it is committed: state below may be forgotten.
+    /// The watermark as committed in the manifest. Ledger state up to it may be dropped.
     pub(crate) dead_below_durable: Option<LedgerId>,
-    /// State may be there that the watermark covers.
+    /// Some ledger state below the watermark may be ready to drop.
     pub(crate) covered_due: bool,
     pub(crate) room: Room,
-    /// Bytes that recoveries may still write while the disk is too full for others.
+    /// Remaining bytes of the recovery reserve.
     recovery_left: u64,
-    /// The same for what consumers acknowledge.
+    /// Remaining bytes of the cursor log reserve.
     cursors_left: u64,
 }
 
@@ -294,7 +298,7 @@ impl Shard {
         }
     }
 
-    /// Takes over from replay: batches go on at `seq`, in a file of this start's generation.
+    /// Continues after replay: the next batch is `seq`, in a file of this start's generation.
     pub(crate) fn begin(
         &mut self,
         seq: u64,
@@ -312,7 +316,7 @@ impl Shard {
         self.push(Record::ReplayStopped { seq });
     }
 
-    /// Only for the defect of that name: goes on where replay stopped.
+    /// Appends to a replayed file. Only for the injected bug `ReplayedFileAppended`.
     pub(crate) fn append(
         &mut self,
         seq: u64,
@@ -327,12 +331,12 @@ impl Shard {
         self.used = at;
     }
 
-    /// Above every batch of this start.
+    /// A sequence number above every batch of this start.
     pub(crate) fn resume_at(&self) -> u64 {
         self.next_seq + 1
     }
 
-    /// The last batch that is durable with all before it.
+    /// The end of the contiguous durable prefix of batches.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn durable(&self) -> u64 {
         self.durable
@@ -354,7 +358,7 @@ impl Shard {
         self.dirty_since.get_or_insert(now);
     }
 
-    /// Answers when the records admitted so far are durable.
+    /// Queues a response until all records admitted so far are durable.
     fn queue(&mut self, done: Done) -> Admitted {
         if !self.pending.is_empty() {
             self.pending_answers.push_back((self.admitted, done));
@@ -366,7 +370,7 @@ impl Shard {
         Admitted::Queued
     }
 
-    /// The dead-id watermark that it obeys.
+    /// The current dead-id watermark.
     pub(crate) fn dead_below(&self) -> Option<LedgerId> {
         self.dead_below
     }
@@ -375,7 +379,7 @@ impl Shard {
         self.cache_bytes
     }
 
-    /// What the disk has room for from now on. Whether that changed.
+    /// Sets the disk usage level. Returns whether it changed.
     pub(crate) fn set_room(&mut self, room: Room) -> bool {
         if room < Room::RecoveryOnly {
             self.recovery_left = self.config.recovery_reserve;
@@ -389,7 +393,8 @@ impl Shard {
         !self.pending.is_empty()
     }
 
-    /// Asks for a marker that says how far the journal is durable, once after the last answer.
+    /// Queues one idle marker after the last response. Its batch header records that all earlier batches are
+    /// durable.
     pub(crate) fn mark_idle(&mut self) {
         if !self.idle_marked && self.pending.is_empty() && self.in_flight.is_empty() {
             self.idle_marked = true;
@@ -438,7 +443,7 @@ impl Shard {
         Some(batch)
     }
 
-    /// Whether the next pending record may be written and has a place: room in the current file, or a spare one.
+    /// Whether the next pending record can be written, to the current file or a spare one.
     pub(crate) fn can_write(&self) -> bool {
         let left = self.current.as_ref().map_or(0, |c| c.capacity - self.used);
         let fits = |record: &Record| batch_len(record.len()) as u64 <= left;
@@ -458,7 +463,7 @@ impl Shard {
         Some(())
     }
 
-    /// Tells how the write of a batch went; gives the answers that are due.
+    /// Records the result of a batch write and returns the responses that are now due.
     pub(crate) fn written(&mut self, seq: u64, good: bool) -> Vec<Answer> {
         if !good {
             self.status = Status::Failed;
@@ -482,18 +487,18 @@ impl Shard {
         out
     }
 
-    /// Gives back the answers that will never be due: the store is being stopped.
+    /// Fails the requests that are not in a batch yet, at shutdown.
     pub(crate) fn abandon(&mut self) -> Vec<Answer> {
         let waiting = self.pending_answers.drain(..);
         waiting.map(|(_, done)| (done, Err(AddError::Unknown("shut down")))).collect()
     }
 
-    /// Whether the cache, not the journal, keeps adds waiting.
+    /// Whether adds are blocked by the write cache rather than by the journal.
     pub(crate) fn cache_is_tight(&self) -> bool {
         !self.needs_file() || self.cache_bytes > self.config.write_cache / 2
     }
 
-    /// Stops for good after a failure outside the journal.
+    /// Fails the shard permanently after an error outside the journal.
     pub(crate) fn fail(&mut self) -> Vec<Answer> {
         self.written(0, false)
     }
@@ -504,14 +509,14 @@ impl Shard {
         (in_use || self.starved) && self.spares.is_empty() && self.status != Status::Failed
     }
 
-    /// Whether another file should be prepared, and a recycled one to do it with.
+    /// Returns `Some` if another journal file should be prepared, with a file to recycle if there is one.
     pub(crate) fn wants_file(&mut self) -> Option<Option<JournalFile>> {
         let wanted = self.needs_file().then(|| self.free.pop());
         self.starved &= wanted.is_some();
         wanted
     }
 
-    /// Whether an add had to wait, or no file could be made, and none has come since.
+    /// Whether an add had to wait or file creation failed, and no spare file has arrived since.
     pub(crate) fn is_starved(&self) -> bool {
         self.starved
     }

@@ -1,4 +1,4 @@
-//! Stories of the machine: operations in, batches and answers out.
+//! Tests of the shard state machine: operations in, batches and responses out.
 
 use super::*;
 use geminga_common::disk::sim::SimDisk;
@@ -101,7 +101,7 @@ fn a_duplicate_waits_for_the_first_copy_and_its_term() {
     assert_eq!(story.told(), [(6, Err(AddError::Conflict(EntryId(0))))]);
 }
 
-/// What `Stat` lists is told behind a barrier: a crash could still take back what is only visible.
+/// `Stat` responds only after a barrier, because a crash could lose entries that are visible but not durable.
 #[test]
 fn a_barrier_waits_for_what_was_admitted_before_it() {
     let mut story = Story::new();
@@ -173,7 +173,7 @@ fn a_flush_is_due_when_a_start_would_read_much_for_little() {
     let mut config = (*story.shard.config).clone();
     (config.journal_file_size, config.write_cache) = (40 << 10, 1 << 20);
     story.shard.config = Arc::new(config);
-    // Each batch is a page, and its entry a few bytes of it; the first was that of the start.
+    // Each batch takes a page for an entry of a few bytes. The first batch was written at startup.
     for id in 0..5 {
         let due = story.shard.flush_due();
         assert!(due.is_none_or(|due| due > Mono::ZERO), "{id}");

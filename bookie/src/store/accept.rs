@@ -1,27 +1,31 @@
-//! Accepting a loss for good: a store that has the only copy goes on with what is left of it, once, because somebody said so.
+//! Accepting permanent data loss. On an operator's command, a store that holds the only copy continues with
+//! its remaining data.
 //!
-//! | state | on the disk | what it does |
+//! | State | On disk | Behaviour |
 //! |---|---|---|
-//! | sound | identity without `lost data` | serves, proves absence |
-//! | lost | something is missing, or the identity says `lost data` | refused, or serves what it has and takes nothing |
-//! | damaged | something is there and does not check | serves all else, and proves no absence of what lay there |
-//! | accepting | identity says `lost data`, `LOSSES` may name its incarnation | as lost |
-//! | accepted | a new incarnation, `LOSSES` names the former ones | serves, proves absence of what it stores from now on |
+//! | healthy | identity without the data-loss flag | serves; proves absence |
+//! | lost | a file is missing, or the flag is set | does not open, or is read-only |
+//! | corrupt | a checksum mismatch | serves the rest; corrupt ranges read as `Unknown` |
+//! | accepting | the flag is set; `LOSSES` may list the incarnation | as lost |
+//! | accepted | a new incarnation; `LOSSES` lists the former ones | serves; proves absence of new data |
 //!
-//! lost or damaged → accepting → accepted, by [`accept`] alone; a crash in between leaves it lost or accepting, and the same command goes on. Steps,
-//! each durable before the next: every identity says `lost data`; `LOSSES` names the incarnation, the files and the ledgers that may lack
-//! something; what can be read goes to segments, the manifest lets go of lost ones, journals go; what is intact in damaged parts is written
-//! anew and the manifest lets go of these (`damage`); the new identity comes last.
+//! Only [`accept`] moves a store from lost or corrupt through accepting to accepted. After a crash, running
+//! it again resumes. Each step is durable before the next:
+//! - Set the data-loss flag in every identity.
+//! - Record the incarnation, the files and the affected ledgers in `LOSSES`.
+//! - Flush readable data to segments, drop lost segments from the manifest, and remove the journals.
+//! - Rewrite the intact entries of corrupt blocks and drop those blocks from the index (`corruption`).
+//! - Write the new identity.
 //!
 //! Invariants:
-//! - Nothing is proven absent, and nothing is taken, under an incarnation that lost something (I7). Whoever still counts on a former one
-//!   gets what is left; of ledgers that the loss may have touched, what is not there is answered as lost.
-//! - No incarnation comes back: a new one is none of those that `LOSSES` names.
-//! - Nothing is removed but journals whose content is in segments by then. Of lost segments the rows go, and what there is of files stays,
-//!   as do the bytes of damaged blocks until all ledgers of their segment are deleted.
-//! - What checks stays as it is; what was not told as damaged is not let go of.
-//! - What was lost stays told in `LOSSES`, and the manifest knows how many acceptances it must tell.
-//! - Who has other copies must not accept: nothing here can know, so the caller answers for it.
+//! - An incarnation that lost data never proves absence or accepts writes. Callers that use a former
+//!   incarnation get the remaining entries, and `Lost` for missing entries of affected ledgers.
+//! - A new incarnation differs from all those in `LOSSES`.
+//! - The only files removed are journals whose content is already in segments. Remains of lost segments stay
+//!   on disk. Corrupt blocks stay until all ledgers of their segment are deleted.
+//! - Valid data is unchanged, and only blocks that were reported as corrupt are dropped.
+//! - `LOSSES` keeps every accepted loss, and the manifest records how many it must hold.
+//! - A store with replicas must be repaired instead. This module cannot check that; the caller must.
 
 use super::damage::{Damage, Progress};
 use super::files::{read_file, replace_file};
@@ -41,26 +45,26 @@ use geminga_common::rng::Rng;
 use std::io;
 use std::sync::Arc;
 
-/// A loss that is accepted now.
+/// The result of accepting a loss.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Accepted {
-    /// What the store is called from now on.
+    /// The store's new incarnation.
     pub incarnation: Incarnation,
     /// What was lost.
     pub lost: Vec<Lost>,
 }
 
-/// What somebody who looked wants to go on without.
+/// The losses that were shown to the operator and are to be accepted.
 #[derive(Clone, Default)]
 pub struct Seen {
     damage: Vec<Damage>,
     lacking: Vec<Lost>,
 }
 
-/// What there is in a store, looked at and not changed.
+/// A read-only view of a store's remaining data.
 pub struct View {
-    /// What it knows that it cannot give back, whatever the reason: files that are gone, and what is there and does not check. Nothing, when
-    /// all is there that the store knows of: of what a disk took back from the end of the journal it never knew.
+    /// Missing files and corrupt data. A journal tail that the disk lost after syncing it is not listed,
+    /// because the store cannot detect that.
     pub lost: Vec<Lost>,
     damage: Vec<Damage>,
     stores: Vec<Store>,
@@ -77,25 +81,25 @@ impl View {
         &self.stores[(ledger.0 % self.stores.len() as u64) as usize]
     }
 
-    /// What the store is called now.
+    /// The store's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.stores.first().map(|store| store.incarnation)
     }
 
-    /// For [`accept`]; with what others know to have been there, and it lacks.
+    /// Converts the view into the input of [`accept`]. `lacking` adds losses that are known from metadata.
     #[must_use]
     pub fn into_seen(self, lacking: Vec<Lost>) -> Seen {
         Seen { damage: self.damage, lacking }
     }
 
-    /// Ids of a ledger that are intact in damaged parts.
+    /// The ranges of a ledger's intact entries within corrupt blocks and segments.
     fn intact(&self, ledger: LedgerId) -> Vec<IdRange> {
         let all = self.damage.iter().flat_map(|damage| &damage.kept);
         join(all.filter(|(owner, _)| *owner == ledger).map(|(_, ids)| *ids).collect())
     }
 
-    /// Which of these entries are left; all others are lost. Blocks on the disk.
+    /// Returns which of these entries remain; all others are lost. Blocks on the disk.
     #[must_use]
     pub fn presence(&self, ledger: LedgerId, ids: IdRange) -> Presence {
         let Ok(found) = self.of(ledger).presence(ledger, ids) else { return Presence::default() };
@@ -104,14 +108,14 @@ impl View {
         Presence { present: join(found.present.into_iter().chain(within).collect()), ..found }
     }
 
-    /// The last entry of a ledger that lay in what is damaged and is lost: it was there once.
+    /// The highest entry of a ledger that is known to have been stored and is lost to corruption.
     #[must_use]
     pub fn last_lost(&self, ledger: LedgerId) -> Option<EntryId> {
         let all = self.damage.iter().flat_map(|damage| &damage.gone);
         all.filter(|(owner, _)| *owner == ledger).map(|(_, ids)| ids.last).max()
     }
 
-    /// What is left of a ledger, and how far it was acknowledged as far as that was kept; `None` for a deleted one.
+    /// The remaining entries and state of a ledger, including its stored LAC. `None` if it is deleted.
     #[must_use]
     pub fn stat(&self, ledger: LedgerId) -> Option<LedgerStat> {
         let stat = self.of(ledger).stat(ledger).ok()?;
@@ -122,10 +126,10 @@ impl View {
     }
 }
 
-/// Looks at what is left: every byte of every segment is read.
+/// Scans a store for losses, reading every segment.
 ///
 /// # Errors
-/// [`OpenError::Lost`] when so much was lost that nothing can be looked at, and those of opening.
+/// [`OpenError::Lost`] if a whole directory is missing, or any error from opening the store.
 pub(crate) fn view(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -145,13 +149,13 @@ pub(crate) fn view(
     Ok(View { lost, damage, stores })
 }
 
-/// What is lost, with what does not check: that says more of a file that is cut short than how long it is.
+/// Adds the corruption findings to `lost`. They replace the less detailed finding for a truncated file.
 fn told_once(lost: &mut Vec<Lost>, damage: &[Damage]) {
     lost.retain(|lost| damage.iter().all(|damage| damage.lost.path != lost.path));
     lost.extend(damage.iter().map(|damage| damage.lost.clone()));
 }
 
-/// Losses that were accepted, by the copy that tells most of them.
+/// Reads the accepted losses from the copy of `LOSSES` that has the most.
 pub(crate) fn read(disk: &dyn Disk, places: &[Place], store: u64) -> io::Result<Vec<AcceptedLoss>> {
     let mut best = Vec::new();
     for place in places {
@@ -166,11 +170,10 @@ pub(crate) fn read(disk: &dyn Disk, places: &[Place], store: u64) -> io::Result<
     Ok(best)
 }
 
-/// Accepts the loss of a store that is not open; it can be opened afterwards and serves. `known`: incarnations that others count
-/// on, where the store may not know them any more. `seen`: what a look has found; without one the store is looked at now.
+/// Accepts the losses of a closed store; see [`crate::accept_loss`].
 ///
 /// # Errors
-/// [`OpenError::NotLost`] when nothing was lost, and those of opening.
+/// [`OpenError::NotLost`] if nothing was lost, or any error from opening the store.
 pub(crate) fn accept(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -198,7 +201,7 @@ pub(crate) fn accept(
     for (shard, store) in stores.iter().enumerate() {
         let here: Vec<&Damage> = damage.iter().filter(|damage| damage.shard == shard).collect();
         let mut lost = store.wanting();
-        // What is left of those goes first.
+        // Keep corrupt segments in the manifest until their intact entries are salvaged.
         lost.retain(|id| here.iter().all(|damage| damage.segment != *id));
         store.settle(Change { lost, losses: Some(all.len() as u64), ..Change::default() })?;
         store.let_go(&here)?;
@@ -207,7 +210,8 @@ pub(crate) fn accept(
     Ok(Accepted { incarnation, lost })
 }
 
-/// All acceptances with this one. One that was cut short has named its incarnation already, and may have seen more than is to be seen now.
+/// Returns all accepted losses including this one. An interrupted attempt may already have recorded the
+/// incarnation, with findings that are no longer visible; those are kept.
 fn record(stores: &[Store], lost: &[Lost], known: &[Incarnation]) -> Vec<AcceptedLoss> {
     let Some(first) = stores.first() else { return Vec::new() };
     let mut all = first.accepted.to_vec();
@@ -236,7 +240,7 @@ impl Store {
         replace_file(&*self.disk, &self.place.journal_dir, "LOSSES", &bytes)
     }
 
-    /// Segments of which the file is missing or another than it was.
+    /// Ids of segments whose file is missing, cannot be opened or has the wrong length.
     fn wanting(&self) -> Vec<u64> {
         let shard = self.shard.lock();
         shard.segments.all.iter().filter(|s| s.wanting().is_some()).map(|s| s.row.id).collect()

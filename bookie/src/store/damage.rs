@@ -1,9 +1,10 @@
-//! What a store has and cannot read: blocks and footers of segments that do not check. Found by reading every live byte, offline, for a
-//! store that has the only copy; and let go of, once its loss is accepted.
+//! Finds corrupt segment blocks and footers by an offline scan, and drops them once their loss is accepted.
+//! For a store that holds the only copy.
 //!
-//! What is intact within a damaged block, or before the damage where a footer is gone, is not lost: each entry has a checksum of its own.
-//! Letting go writes it to a segment of its own and takes the block out of the index, in one transaction per damaged segment. Not a byte
-//! of the damaged file is changed, and nothing is let go of that was not told before.
+//! Each entry has its own checksum, so intact entries are salvaged from a corrupt block, or from the valid
+//! prefix of a segment without a footer. They are written to a new segment and the corrupt blocks leave the
+//! index, in one transaction per corrupt segment. The corrupt file is not modified, and only reported blocks
+//! are dropped.
 
 use super::{Lost, Store};
 use crate::gc;
@@ -17,37 +18,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Runs of ids that a text names one by one.
+/// Maximum id ranges listed in a message.
 const NAMED: usize = 4;
 
 type Ids = Vec<(LedgerId, IdRange)>;
 
-/// Told how many of how many bytes were read.
+/// Progress callback, called with the bytes read and the total.
 pub type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
-/// Something of a segment that cannot be read, and of which a store without other copies can give back only what is intact in it.
+/// A corrupt block or footer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Damage {
     pub(super) shard: usize,
     pub(super) segment: u64,
-    /// Offset and length of a block; `None`: the footer, and with it all that does not follow from the blocks themselves.
+    /// Offset and length of the block, or `None` for the footer.
     block: Option<(u64, u64)>,
-    /// What of it is intact.
+    /// The intact entries.
     pub(super) kept: Ids,
-    /// What of it is lost, as far as ids are known.
+    /// The lost entries, as far as their ids are known.
     pub(super) gone: Ids,
-    /// Where it is, and what that means.
+    /// The finding to report.
     pub lost: Lost,
 }
 
 impl Store {
-    /// Bytes that [`Self::find_damage`] reads at most.
+    /// Maximum bytes that [`Self::find_damage`] reads.
     pub(super) fn readable_bytes(&self) -> u64 {
         let set = self.shard.lock().segments.clone();
         set.all.iter().map(|segment| segment.row.len).sum()
     }
 
-    /// Reads all segments that are there, whole or cut short. Blocks in which only deleted ledgers lie are left out.
+    /// Scans all segment files, including truncated ones. Skips dead blocks.
     pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Damage> {
         let set = self.shard.lock().segments.clone();
         let mut found = Vec::new();
@@ -64,7 +65,7 @@ impl Store {
         found
     }
 
-    /// From now on what is damaged is not present, in memory.
+    /// Marks a block as corrupt, in memory only.
     fn mark(&self, damage: &Damage) {
         let set = self.shard.lock().segments.clone();
         if let (Some(segment), Some((offset, _))) = (find(&set.all, damage.segment), damage.block) {
@@ -72,7 +73,8 @@ impl Store {
         }
     }
 
-    /// Says which entries are lost: what lay there, is not intact, and is nowhere else in this store.
+    /// Works out which entries are lost: those in the block that are neither intact nor stored elsewhere in
+    /// this shard.
     fn tell(&self, damage: &mut Damage) {
         let set = self.shard.lock().segments.clone();
         let Some(segment) = find(&set.all, damage.segment) else { return };
@@ -82,7 +84,7 @@ impl Store {
         let mut lost: Ids = Vec::new();
         for (ledger, ids) in expected(&footer, at) {
             let kept = damage.kept.iter().filter(|(owner, _)| *owner == ledger).map(|(_, ids)| *ids);
-            // Of a deleted ledger nothing is lost.
+            // Entries of a deleted ledger do not count as lost.
             let Ok(Presence { present: here, .. }) = self.presence(ledger, ids) else { continue };
             let there = join(kept.chain(here).collect());
             lost.extend(without(&[ids], &there).into_iter().map(|ids| (ledger, ids)));
@@ -93,8 +95,8 @@ impl Store {
         damage.gone = lost;
     }
 
-    /// Lets go of what is damaged: what is intact of it is written anew, the rest is not in the index any more. Durable when it returns;
-    /// done again after a crash it finds what is left to be done.
+    /// Durably rewrites the intact entries and drops the corrupt blocks from the index. Can be repeated after
+    /// a crash.
     pub(super) fn let_go(&self, damages: &[&Damage]) -> io::Result<()> {
         let set = self.shard.lock().segments.clone();
         let mut by_segment: BTreeMap<u64, Vec<&Damage>> = BTreeMap::new();
@@ -120,7 +122,7 @@ impl Store {
         Ok(())
     }
 
-    /// Writes what is intact in damaged parts of a segment to one of its own.
+    /// Writes the intact entries from a segment's corrupt parts to a new segment.
     fn rewrite_intact(
         &self,
         segment: &Segment,
@@ -152,7 +154,8 @@ impl Store {
                     segment.salvage_whole(&mut keep)?;
                 }
             }
-            // A disk that fails now and then, or a lack of open files, must not make a loss larger than the one that was accepted.
+            // A transient I/O error or a lack of file descriptors must not enlarge the loss that was
+            // accepted.
             if count(&kept) < count(&damage.kept) {
                 let text = format!("{} gives back less than when it was looked at", segment.path().display());
                 return Err(io::Error::other(text));
@@ -236,7 +239,7 @@ fn in_words(lost: &Ids) -> String {
 }
 
 impl Store {
-    /// Where something of a ledger lies that is known not to be readable; `None`: nothing is known of such.
+    /// Describes where a ledger is known to be unreadable, if anywhere.
     pub(crate) fn damage_of(&self, ledger: LedgerId) -> Option<String> {
         let set = self.shard.lock().segments.clone();
         set.all.iter().find_map(|segment| segment.damage_of(ledger))

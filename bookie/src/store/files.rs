@@ -1,11 +1,11 @@
-//! Small files, replaced as a whole.
+//! Reads and atomically replaces small files.
 
 use geminga_common::disk::{Disk, OpenMode, unreadable};
 use std::io;
 use std::path::Path;
 
-/// The bytes of a small file, `None` when there is none. One that the disk does not give back is there and empty, which none that is sound
-/// ever is.
+/// Returns the content of a small file, or `None` if it does not exist. After a media error the content is
+/// empty, which no decoder accepts.
 pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -19,7 +19,7 @@ pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u
     Ok(Some(bytes))
 }
 
-/// What lies in a directory; nothing in one that is not there.
+/// Lists a directory. A missing directory counts as empty.
 pub(crate) fn names(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -31,7 +31,8 @@ pub(crate) fn names(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 pub(crate) fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     match disk.remove(&unfinished) {
-        // Gone for good before its name serves again: else a crash may rename what was left behind instead of what is written now.
+        // Make the removal durable before reusing the name. Otherwise a crash could rename the stale file
+        // instead of the new one.
         Ok(()) => disk.sync_dir(dir)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),

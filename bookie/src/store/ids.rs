@@ -1,7 +1,8 @@
-//! Numbers of segment files: whoever writes some takes them first, two at a time.
+//! Allocates segment ids, two at a time.
 //!
-//! A start removes files that nothing speaks of from the number on that the manifest has for it. That number never exceeds those of files
-//! that are still being written: a merge may be killed long after flushes with higher numbers were committed.
+//! Startup removes unlisted segment files from the manifest's `uncommitted` id on. That id must not exceed
+//! the id of any file that is still being written, because a merge can be killed long after flushes with
+//! higher ids were committed.
 
 use crate::manifest::SegmentNumbers;
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ pub(super) struct SegmentIds(Mutex<Ids>);
 #[derive(Debug)]
 struct Ids {
     next: u64,
-    /// Taken, and not known to be in the manifest or gone.
+    /// Allocated ids whose files are neither committed nor removed.
     open: BTreeSet<u64>,
 }
 
@@ -22,7 +23,7 @@ impl SegmentIds {
         Self(Mutex::new(Ids { next: next.max(1), open: BTreeSet::new() }))
     }
 
-    /// The first of two numbers.
+    /// Allocates two consecutive ids and returns the first.
     pub(super) fn take(&self) -> u64 {
         let mut ids = self.0.lock();
         let id = ids.next;
@@ -31,25 +32,25 @@ impl SegmentIds {
         id
     }
 
-    /// The files with these numbers are in the manifest, or gone.
+    /// Records that the files of this allocation are committed or removed.
     pub(super) fn done(&self, id: u64) {
         self.0.lock().open.remove(&id);
     }
 
-    /// What holds once the files of `id` are in the manifest.
+    /// The state to commit together with the files of `id`.
     pub(super) fn with(&self, id: u64) -> SegmentNumbers {
         let ids = self.0.lock();
         let uncommitted = ids.open.iter().copied().find(|open| *open != id).unwrap_or(ids.next);
         SegmentNumbers { next: ids.next, uncommitted }
     }
 
-    /// Numbers below `next` are never taken again.
+    /// Ensures that ids below `next` are never allocated.
     pub(super) fn skip_to(&self, next: u64) {
         let mut ids = self.0.lock();
         ids.next = ids.next.max(next);
     }
 
-    /// What holds while nothing is being written.
+    /// The state to commit when no segment is being written.
     pub(super) fn at_rest(&self) -> SegmentNumbers {
         let next = self.0.lock().next;
         SegmentNumbers { next, uncommitted: next }

@@ -1,9 +1,9 @@
-//! Keeping house: segments in which nothing lives are removed, dead parts of others given back, states that nobody can need
-//! forgotten.
+//! Garbage collection: removes dead segments, punches holes in partly dead ones, and drops obsolete ledger
+//! state.
 //!
-//! Order of every removal: the tombstone is in the manifest, the manifest lets go of the segment, the file loses its name, then its
-//! room. A file is removed on positive evidence only: it is in `forgotten`, or it was never committed. A segment whose footer does not
-//! check is left alone.
+//! Removal always follows this order: commit the tombstone, drop the segment from the manifest, rename the
+//! file, free its space. A file is removed only if it is in the `forgotten` table or was never committed. A
+//! segment with a corrupt footer is left alone.
 
 use super::{Store, is_full};
 use crate::gc;
@@ -18,7 +18,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Ledgers looked at under one holding of the shard's lock.
+/// Maximum ledgers checked per acquisition of the shard lock.
 const SLICE: usize = 4096;
 
 impl Store {
@@ -33,8 +33,8 @@ impl Store {
         out
     }
 
-    /// Collects after tombstones were committed: counts anew what lives in the segments they touch, and lets go of those in which
-    /// nothing does.
+    /// Recounts the live bytes of the segments affected by newly committed tombstones, and drops segments
+    /// without live data.
     pub(crate) fn collect(&self) -> io::Result<()> {
         let _tidy = self.tidy.lock();
         let (fresh, set) = {
@@ -75,13 +75,13 @@ impl Store {
         }
         let result = self.replace(&set, change, Vec::new());
         if result.is_err() || not_now {
-            // Nothing is lost: the next collection looks at the same tombstones.
+            // The next collection retries the same tombstones.
             self.shard.lock().buried.extend(fresh);
         }
         result
     }
 
-    /// Commits a change of segments, puts the new set in place and lets the files leave that are out of use.
+    /// Commits a change to the segments, installs the new set, and starts deleting the dropped files.
     pub(super) fn replace(
         &self,
         before: &SegmentSet,
@@ -107,7 +107,7 @@ impl Store {
         }
         debug_assert!(change.forget.iter().all(|id| before.all.iter().any(|s| s.row.id == *id)));
         match self.leave(&change.forget, &before.all) {
-            // The change is in, so this must not look as if it were not. The next start takes up what is left to do.
+            // The change is committed, so do not report a failure. The next start finishes the deletion.
             Err(error) if is_full(&error) => {
                 tracing::warn!(%error, "no room to let files of segments go; they go at the next start");
                 Ok(())
@@ -116,7 +116,7 @@ impl Store {
         }
     }
 
-    /// Punches up to so many holes; whether more are due.
+    /// Punches up to `most` holes. Returns whether more are due.
     pub(crate) fn punch_some(&self, most: u32) -> io::Result<bool> {
         let _tidy = self.tidy.lock();
         let set = self.shard.lock().segments.clone();
@@ -134,7 +134,7 @@ impl Store {
         Ok(false)
     }
 
-    /// Punches what is dead of one segment; whether all of it is done.
+    /// Punches the dead ranges of one segment. Returns whether it finished.
     fn punch(&self, segment: &Segment, left: &mut u32) -> io::Result<bool> {
         let footer = match segment.footer() {
             Ok(footer) => footer,
@@ -161,8 +161,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Forgets what the dead-id watermark covers: tombstones of ledgers of which no segment holds anything, and states of ledgers
-    /// that never held anything. Safe because no add is taken at or below the watermark, after any restart.
+    /// Drops ledger state at or below the dead-id watermark: tombstones of ledgers that no segment holds, and
+    /// state of ledgers without entries. This is safe because the committed watermark rejects writers' adds
+    /// even after a restart.
     pub(crate) fn forget_covered(&self) -> io::Result<()> {
         let _tidy = self.tidy.lock();
         let (ids, set) = {
@@ -186,8 +187,9 @@ impl Store {
         self.forget(&ledgers)
     }
 
-    /// Copies of a closed ledger may come at any time, also below the watermark. So each is looked at again under the manifest's lock: a flush
-    /// that brings entries for it is either seen here, or writes the ledger's row behind this.
+    /// Removes ledger rows. Repair copies can arrive at any time, even below the watermark, so each ledger is
+    /// rechecked under the manifest lock. A concurrent flush is then either seen here or rewrites the row
+    /// afterwards.
     pub(super) fn forget(&self, ledgers: &[LedgerId]) -> io::Result<()> {
         let still_free = || {
             let shard = self.shard.lock();
@@ -199,7 +201,7 @@ impl Store {
         self.transact(forgotten)?;
         let mut shard = self.shard.lock();
         for id in ledgers {
-            // What was touched meanwhile stays: the next flush writes its row again.
+            // Keep a ledger that changed in the meantime. The next flush rewrites its row.
             if shard.ledgers.get(id).is_some_and(is_free) {
                 shard.ledgers.remove(id);
             }
@@ -208,7 +210,8 @@ impl Store {
     }
 }
 
-/// Whether a ledger below the watermark need not be remembered, as far as its own state tells: it is deleted, or never held anything.
+/// Whether a ledger below the watermark can be dropped, judging by its own state: it is deleted or never had
+/// entries.
 fn is_free(ledger: &Ledger) -> bool {
     let any = active(Mutant::TombstoneForgotten);
     ledger.settled() && (ledger.buried || (ledger.row.flushed.is_none() && !any))

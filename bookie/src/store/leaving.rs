@@ -1,9 +1,8 @@
-//! Files of segments that are out of use, on their way out.
+//! Deferred deletion of segment files.
 //!
-//! A file system gives back the room of a gigabyte that is removed at once in one go, and a device that is told what became free
-//! (`discard`) works on it for a tenth of a second or two, while the journal waits behind it. So a file gets another name, after which
-//! nobody takes it for a segment, and becomes shorter piece by piece until the last one goes with the file. Whoever still reads it
-//! holds it back. Where room is short, files go at once.
+//! Removing a gigabyte at once can stall the journal for 100 to 200 ms on a file system mounted with
+//! `discard`. A dropped segment is therefore renamed to `<id>.gone` and truncated in steps, once no reader
+//! uses it. When the disk is nearly full, files are removed immediately.
 
 #[cfg(test)]
 mod tests;
@@ -19,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A file that has its other name already.
+/// A renamed file that awaits deletion.
 pub(super) struct Leaving {
     path: PathBuf,
-    /// Bytes left of it; unknown before it was looked at.
+    /// Remaining length, or `None` before the first truncation.
     len: Option<u64>,
-    /// Shared by those who still read it.
+    /// The segment, shared with any remaining readers.
     read: Option<Arc<Segment>>,
 }
 
@@ -33,21 +32,21 @@ impl Leaving {
         self.read.as_ref().is_some_and(|segment| Arc::strong_count(segment) > 1)
     }
 
-    /// Its name goes before those do who still read it.
+    /// Keeps the file open for remaining readers before it is unlinked.
     fn keep_open(&self) {
         self.read.iter().filter(|_| self.is_read()).for_each(|segment| segment.keep_open());
     }
 }
 
 impl Store {
-    /// A file that was leaving when the store stopped.
+    /// Resumes a deletion that a restart interrupted.
     pub(super) fn goes_on_leaving(&self, name: &str) {
         let path = self.segment_dir.join(name);
         self.leaving.lock().push_back(Leaving { path, len: None, read: None });
     }
 
-    /// Takes the names from files that the manifest calls forgotten; `segments` are those among them that may be being read. Where room
-    /// is short they go at once.
+    /// Renames the files of segments that the manifest has dropped, or removes them if the disk is nearly
+    /// full. `segments` includes those that may still have readers.
     pub(super) fn leave(&self, ids: &[u64], segments: &[Arc<Segment>]) -> io::Result<()> {
         let short = self.is_short();
         for id in ids {
@@ -66,7 +65,7 @@ impl Store {
                     self.leaving.lock().push_back(Leaving { path: gone, len: None, read: read.cloned() });
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                // Not even a name finds room.
+                // The disk is too full even for a rename.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => drop_now()?,
                 Err(error) => return Err(error),
             }
@@ -78,12 +77,12 @@ impl Store {
         Ok(())
     }
 
-    /// Gives up to so many pieces back; whether more are due.
+    /// Runs up to `most` truncation steps. Returns whether files remain.
     pub(crate) fn shrink_some(&self, most: u32) -> io::Result<bool> {
         let short = self.is_short();
         let mut files = std::mem::take(&mut *self.leaving.lock());
         let result = self.shrink_each(&mut files, most, short);
-        // Those that are left stay, whatever came of it.
+        // Requeue the remaining files even after an error.
         let mut leaving = self.leaving.lock();
         leaving.extend(files);
         result.map(|()| !leaving.is_empty())
@@ -104,13 +103,13 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the room of files on their way out is wanted now.
+    /// Whether the disk is so full that files should be removed immediately.
     fn is_short(&self) -> bool {
         let shard = self.shard.lock();
         shard.room > Room::Open || shard.status == Status::DiskFull
     }
 
-    /// Makes a file shorter; whether it is gone.
+    /// Truncates or removes a file. Returns whether it was removed.
     fn shrink(&self, file: &mut Leaving, at_once: bool) -> io::Result<bool> {
         let step = self.config.shrink_bytes;
         if !at_once && let Some(len) = self.shorter(file, step) {
@@ -122,7 +121,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Cuts off one piece; what is left. `None`: the rest is no more than that, or it cannot be cut.
+    /// Truncates by `step` and returns the new length. Returns `None` if at most one step remains or
+    /// truncation fails.
     fn shorter(&self, file: &Leaving, step: u64) -> Option<u64> {
         let open = self.disk.open(&file.path, OpenMode::ReadWrite).ok()?;
         let len = file.len.map_or_else(|| open.len(), Ok).ok()?;

@@ -1,8 +1,8 @@
-//! What a store had and has no more, found when it is opened and before anything of it is changed: a file that is put back then makes it
-//! whole again.
+//! Detects lost files when a store opens, before anything is modified, so that restoring the file fully
+//! repairs the store.
 //!
-//! The manifest names every segment with its length, and every journal file that may be needed with its own; one that is not there, or
-//! shorter, was lost. That is another thing than a file that does not check: its bytes may be somewhere.
+//! The manifest lists every segment and every needed journal file with its length. A file that is missing or
+//! shorter is lost. Unlike a corrupt file, it may still exist elsewhere.
 
 #[cfg(test)]
 mod tests;
@@ -21,35 +21,35 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Losses that a text names one by one.
+/// Maximum losses listed in a message.
 const NAMED: usize = 4;
 
-/// A file or directory that is not as the store left it.
+/// A missing, truncated or corrupt file or directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lost {
-    /// Which.
+    /// Its path.
     pub path: PathBuf,
-    /// What became of it, and what that means; goes on after the path.
+    /// The problem and its consequence, worded to follow the path in a sentence.
     pub what: String,
-    /// Ledgers, as ranges of first and last, that may have lost something by it.
+    /// Inclusive ranges of the ledgers that may be affected.
     pub ledgers: Vec<(LedgerId, LedgerId)>,
 }
 
 impl Lost {
-    /// Something whose loss leaves every ledger in doubt.
+    /// A loss that may affect every ledger.
     #[must_use]
     pub fn of_all(path: PathBuf, what: impl Into<String>) -> Self {
         Self { path, what: what.into(), ledgers: vec![EVERY_LEDGER] }
     }
 
-    /// In words.
+    /// The path followed by the description.
     #[must_use]
     pub fn line(&self) -> String {
         format!("{} {}", self.path.display(), self.what)
     }
 }
 
-/// What a store lost, one at least.
+/// A non-empty list of losses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Losses(pub Vec<Lost>);
 
@@ -66,7 +66,7 @@ impl Display for Losses {
     }
 }
 
-/// Directories that a store which was made once always has.
+/// Finds missing directories of a formatted store.
 pub(super) fn directories(disk: &dyn Disk, places: &[Place]) -> io::Result<Vec<Lost>> {
     let mut lost = Vec::new();
     for place in places {
@@ -85,7 +85,7 @@ pub(super) fn directories(disk: &dyn Disk, places: &[Place]) -> io::Result<Vec<L
     Ok(lost)
 }
 
-/// Why an identity tells of a loss: which of the two is gone, or that both are there and tell it.
+/// Explains an identity's data-loss flag: either one of its two files is unreadable, or they record the loss.
 pub(super) fn identity(disk: &dyn Disk, place: &Place) -> io::Result<Lost> {
     for dir in [&place.data_dir, &place.journal_dir] {
         let path = dir.join("IDENTITY");
@@ -99,7 +99,7 @@ pub(super) fn identity(disk: &dyn Disk, place: &Place) -> io::Result<Lost> {
     Ok(Lost::of_all(place.data_dir.join("IDENTITY"), what))
 }
 
-/// Losses were accepted, and nobody can say which any more.
+/// The record of accepted losses is itself lost.
 pub(super) fn record(place: &Place) -> Lost {
     let what = "is missing or damaged here and beside the journal: it says which losses were accepted";
     Lost::of_all(place.data_dir.join("LOSSES"), what)
@@ -110,7 +110,7 @@ pub(super) fn manifest(place: &Place, what: &str) -> Lost {
     Lost::of_all(place.data_dir.join("manifest.redb"), format!("{what}: {means}"))
 }
 
-/// Segments that are missing or of another length.
+/// Finds segments that are missing, cannot be opened or have the wrong length.
 pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
     let lost = |segment: &Arc<Segment>| {
         let (low, high) = (segment.row.ledgers.start(), segment.row.ledgers.end());
@@ -125,8 +125,8 @@ pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
     all.iter().filter_map(lost).collect()
 }
 
-/// What of a journal is missing. `start`: the last one, whose files the manifest may list. Without a manifest nobody knows where a
-/// journal begins.
+/// Finds missing journal data. `start` is the previous boot count, for which the manifest may list files.
+/// Without a manifest (`known` is false), the first needed batch is unknown.
 pub(super) fn journal(
     place: &Place,
     (content, known): (&Content, bool),
@@ -158,7 +158,7 @@ pub(super) fn journal(
     lost
 }
 
-/// A journal was begun, and no file of it is there.
+/// A journal was created, but none of its files exists.
 pub(super) fn no_journal(place: &Place) -> Lost {
     let what = "holds no journal file, and one was begun: what was acknowledged last is gone";
     Lost::of_all(place.journal_dir.clone(), what)

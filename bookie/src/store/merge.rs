@@ -1,7 +1,7 @@
-//! Merging: segments of short runs become one in which they are longer; a segment of which little lives is written anew.
+//! Merging (compaction): combines segments of short runs into longer runs, and rewrites mostly dead segments.
 //!
-//! Inputs are read block by block and every entry is checked. If anything does not check, the merge is given up and the input never
-//! tried again: what cannot be read may not be dropped.
+//! Inputs are read block by block, and every entry is verified. On corruption the merge is abandoned and that
+//! input is excluded from merging, so that unreadable data is never dropped.
 
 mod input;
 #[cfg(test)]
@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 
 /// Why a merge ended without a result.
 enum Stopped {
-    /// The input with this number was not read.
+    /// Reading the input at this index failed.
     Unread(usize, Unread),
     Disk(io::Error),
 }
@@ -36,7 +36,8 @@ impl From<io::Error> for Stopped {
 }
 
 impl Store {
-    /// One merge, if one is worth it and finds room; whether there was one. `pause` is called between two pieces.
+    /// Runs one merge if one is due and the disk has space. Returns whether to look for another. `pause` is
+    /// called between written chunks.
     pub(crate) fn merge_once(&self, pause: Pause<'_>) -> io::Result<bool> {
         let _tidy = self.tidy.lock();
         let set = self.shard.lock().segments.clone();
@@ -49,7 +50,7 @@ impl Store {
                 small: s.row.small,
             })
             .collect();
-        // A flush that comes for the sake of the time, and not of the cache, writes less than this.
+        // Flushes triggered by the timer rather than by a full cache typically write less than this.
         let little = self.config.write_cache as u64 / 4;
         let waits = |c: &&Candidate| c.live <= little || (c.small && c.live <= self.config.merge_bytes / 8);
         let mergeable = candidates.iter().filter(waits).count();
@@ -78,7 +79,7 @@ impl Store {
             }
             Err(Stopped::Disk(error)) => {
                 self.discard_after(&error, id);
-                // A merge may wait. Whatever gives room back must not wait for it.
+                // A merge can wait. Do not fail the maintenance round, whose other steps free space.
                 return if is_full(&error) || exhausted(&error) { Ok(false) } else { Err(error) };
             }
         };
@@ -94,24 +95,24 @@ impl Store {
         }
         self.segment_ids.done(id);
         self.counts.merged_segments.fetch_add(inputs.len() as u64, Ordering::Relaxed);
-        // A tombstone that came meanwhile was counted against the inputs.
+        // Tombstones committed during the merge were applied to the inputs. Apply them to the output too.
         let gone = self.gone(&ledgers);
         self.shard.lock().buried.extend(gone);
         Ok(true)
     }
 
-    /// How many merges are waiting, about.
+    /// Estimates the number of pending merges.
     pub(crate) fn merges_waiting(&self) -> usize {
         self.mergeable.load(Ordering::Relaxed) / self.config.merge_count
     }
 
-    /// Gives up the merge that is under way, and any that would follow.
+    /// Aborts the running merge and all later ones.
     pub(crate) fn end_merges(&self) {
         self.ending.store(true, Ordering::Relaxed);
     }
 
-    /// A merge of several files must not take the room that flushes and journal files need. One that is rewritten alone gives back more
-    /// than it takes.
+    /// A merge must leave enough space for flushes and journal files. Rewriting a single segment is always
+    /// allowed, because it frees more than it uses.
     fn has_room_for(&self, inputs: &[Arc<Segment>]) -> bool {
         let live: u64 = inputs.iter().map(|segment| segment.live.load(Ordering::Relaxed)).sum();
         let kept = self.config.write_cache as u64 + self.config.ballast + 2 * self.config.journal_file_size;
@@ -119,7 +120,7 @@ impl Store {
         inputs.len() == 1 || fits()
     }
 
-    /// Writes what lives in the inputs as one segment of short runs and one of long ones; also tells the ledgers.
+    /// Writes the live entries to one segment of long runs and one of small runs. Also returns their ledgers.
     fn rewrite(
         &self,
         inputs: &[Arc<Segment>],
@@ -149,7 +150,7 @@ impl Store {
             if bytes >= self.config.small_run {
                 goes_on = Some(ledger);
             }
-            // The last entries of a long run lie with those before them.
+            // Keep the short end of a long run in the same segment.
             let out = if goes_on == Some(ledger) { &mut long } else { &mut short };
             out.push(ledger, &entries)?;
         }

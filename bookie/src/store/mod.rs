@@ -1,7 +1,7 @@
-//! A store without its threads: one shard on its directories, and the single steps that threads (or a crash test) take.
+//! One shard on its directories, without threads. The engine's threads or a crash test call its steps.
 //!
-//! Owner: [`crate::Bookie`]. Locks, in this order: `tidy` (one of collecting, punching, merging, checking at a time), the manifest's, the
-//! shard's. The shard's is held for admission and bookkeeping only, never across a disk call.
+//! Lock order: `maintenance` (serialises collection, hole punching, merging and scrubbing), the manifest, the
+//! shard. The shard lock is held only for admission and bookkeeping, never across disk I/O.
 
 mod accept;
 mod damage;
@@ -59,7 +59,7 @@ pub(crate) struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) incarnation: Incarnation,
-    /// Losses that were accepted, oldest first; of the whole store.
+    /// Accepted losses of the whole store, oldest first.
     pub(crate) accepted: Arc<[AcceptedLoss]>,
     pub(crate) shard: Mutex<Shard>,
     pub(crate) blocks: BlockCache,
@@ -67,26 +67,26 @@ pub(crate) struct Store {
     place: Place,
     id: u64,
     boot: u64,
-    /// Where the journal goes on if what is there is given up.
+    /// The sequence number at which the journal resumes if its current files are discarded.
     resume_at: u64,
     manifest: Mutex<Option<Manifest>>,
     next_generation: AtomicU64,
     segment_ids: SegmentIds,
     held: Arc<Held>,
-    /// Segments that could be merged.
+    /// Number of merge candidates.
     mergeable: AtomicUsize,
     ending: AtomicBool,
     segment_dir: PathBuf,
     ballast: Mutex<Ballast>,
     tidy: Mutex<()>,
-    /// Segments whose names were taken away since the last transaction, and files that are still there under other names.
+    /// Segments whose files were renamed or removed, but which the manifest's `forgotten` table still lists.
     unlinked: Mutex<Vec<u64>>,
     leaving: Mutex<VecDeque<leaving::Leaving>>,
     scrub: Mutex<Scrub>,
     _locks: Locks,
 }
 
-/// What was done since the start.
+/// Counters since the store started.
 #[derive(Default, Debug)]
 pub(crate) struct Counts {
     pub(crate) journal_writes: AtomicU64,
@@ -98,7 +98,7 @@ pub(crate) struct Counts {
     pub(crate) scrub_passes: AtomicU64,
 }
 
-/// What is left to do after a flush.
+/// The outcome of a flush.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flushed {
     Nothing,
@@ -112,12 +112,13 @@ fn is_full(error: &io::Error) -> bool {
 }
 
 impl Store {
-    /// Starts so far; the same in all shards.
+    /// The boot count, which is the same in all shards.
     pub(crate) fn boot(&self) -> u64 {
         self.boot
     }
 
-    /// A new file ends early when adds wait: their callers would give the bookie up before a large one is zeroed.
+    /// Prepares a journal file. A new file is cut short if adds are waiting, because they could time out
+    /// before a large file is zero-filled.
     fn prepare(&self, recycled: Option<JournalFile>, most: u64) -> io::Result<JournalFile> {
         let least = self.config.journal_file_size_first.saturating_mul(4);
         let size =
@@ -140,7 +141,7 @@ impl Store {
         encode_batch(buf.as_mut_slice(), self.id, batch.head, &batch.records, batch.records_len);
         let bytes = &buf.as_slice()[..total];
         let written = match batch.file.write_all_at(bytes, batch.offset) {
-            // Only the defect of that name asks again.
+            // Only the injected bug retries.
             Err(_) if active(Mutant::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
             other => other,
         };
@@ -149,7 +150,7 @@ impl Store {
         written
     }
 
-    /// Makes a journal file ready if one is wanted. Whether one is ready by it.
+    /// Prepares a spare journal file if one is needed. Returns whether it did.
     pub(crate) fn prepare_once(&self) -> (bool, Vec<Answer>) {
         let Some(recycled) = self.shard.lock().wants_file() else { return (false, Vec::new()) };
         let size = self.config.journal_file_size;
@@ -174,22 +175,23 @@ impl Store {
         }
     }
 
-    /// Writes down that a journal file is ready, before it is used: one that is lost is missed then.
+    /// Lists a journal file in the manifest before its first use, so that its loss can be detected.
     fn list_file(&self, file: JournalFile) -> io::Result<JournalFile> {
         let listed = self.change(&Change { journal: vec![JournalRow::from(&file)], ..Change::default() });
         if listed.as_ref().is_err_and(is_full) {
-            // Not to be used, and its room is wanted; the next start would take it over unused.
+            // The file cannot be used, so free its space.
             let _best_effort = self.disk.remove(&journal::path(&self.place.journal_dir, file.made));
         }
         listed.map(|()| file)
     }
 
-    /// Whether something was given up for the sake of what has just failed: it is worth another try.
+    /// Tries to free the resource that `error` lacked (disk space or file descriptors). Returns whether to
+    /// retry.
     fn makes_room(&self, error: &io::Error) -> bool {
         (is_full(error) && self.release_ballast()) || (exhausted(error) && self.held.close_files())
     }
 
-    /// Flushes what is in the cache; `pause` is called between two pieces.
+    /// Flushes the write cache. `pause` is called between written chunks.
     pub(crate) fn flush_once(&self, pause: Pause<'_>) -> (Flushed, Vec<Answer>) {
         let Some(plan) = self.shard.lock().begin_flush() else { return (Flushed::Nothing, Vec::new()) };
         let result = match self.flush(&plan, pause) {
@@ -237,7 +239,7 @@ impl Store {
         rows.into_iter().map(open).collect()
     }
 
-    /// Removes files that were never committed. Their room is wanted; that it may fail changes nothing: the next start does it again.
+    /// Removes uncommitted segment files. If that fails, the next start removes them.
     fn discard(&self, id: u64) {
         let gone = |id| match self.disk.remove(&segments::path(&self.segment_dir, id)) {
             Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -248,7 +250,7 @@ impl Store {
         }
     }
 
-    /// The same after their writing has failed. A name that was taken already is another's file.
+    /// Like [`Self::discard`], after a failed write. A file that already existed is not ours and is kept.
     fn discard_after(&self, error: &io::Error, id: u64) {
         if error.kind() != io::ErrorKind::AlreadyExists {
             self.discard(id);
@@ -259,8 +261,9 @@ impl Store {
         self.transact(|manifest| manifest.change(change))
     }
 
-    /// Runs a transaction. redb takes nothing more after an error: for want of room the manifest is opened anew, which also tells
-    /// whether the transaction is in, and if not it is run again in the room of the ballast.
+    /// Runs a manifest transaction. redb rejects all writes after an error, so on a full disk the manifest is
+    /// reopened, which also shows whether the transaction was committed. If not, the ballast is released and
+    /// the transaction is retried.
     fn transact(&self, body: impl Fn(&Manifest) -> io::Result<()>) -> io::Result<()> {
         let (mut slot, mut room) = (self.manifest.lock(), false);
         loop {
@@ -285,7 +288,7 @@ impl Store {
             if is_in {
                 return Ok(());
             }
-            // What reopening took the ballast for has left room for another try.
+            // If reopening has just released the ballast, there is space for another attempt.
             if room == before && !self.release_ballast() {
                 return Err(error);
             }
@@ -302,7 +305,7 @@ impl Store {
         self.shard.lock().intact()
     }
 
-    /// Only for the defect of that name: the mark moves past what this shard has not flushed.
+    /// Advances the mark past unflushed data. Only for the injected bug `MarkShared`.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn adopt_mark(&self) {
         let shard = self.shard.lock();

@@ -1,8 +1,9 @@
-//! Promotion: a store that lost something starts again under a new incarnation, with what it has.
+//! Promotion: a store that lost data continues with its remaining entries under a new incarnation.
 //!
-//! To be called once the controller has proven that nothing relies on the old incarnation: every fragment it was in has enough copies
-//! elsewhere, or a repair that counts it as lost. Until the last step the store stays in data loss, so a crash only means doing it again:
-//! all that is readable goes to segments and a sound manifest; journals go; the new identity comes last.
+//! The controller must first show that no ledger depends on the old incarnation: each of its fragments has
+//! enough copies elsewhere, or a repair that counts this copy as lost. Promotion flushes all readable data to
+//! segments and a valid manifest, removes the journals, and writes the new identity last. The store stays in
+//! the data-loss state until then, so promotion can be repeated after a crash.
 
 use super::open::write_identity;
 use super::{OpenError, Store, open_all};
@@ -20,10 +21,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Gives a store that lost data a new incarnation. The store must not be open; it can be opened afterwards and serves.
+/// Gives a closed store that lost data a new incarnation. Afterwards it opens normally.
 ///
 /// # Errors
-/// [`OpenError::NotLost`] when nothing was lost, and those of opening.
+/// [`OpenError::NotLost`] if nothing was lost, or any error from opening the store.
 pub(crate) fn promote(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -40,7 +41,7 @@ pub(crate) fn promote(
     Ok(rename(&stores, &mut rng)?)
 }
 
-/// The last step: all shards are sound again, under an incarnation that they never had.
+/// The last step: writes a healthy identity with a new incarnation to every shard.
 pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation> {
     let old = stores.iter().map(|store| store.incarnation).max().unwrap_or(Incarnation(0));
     let mut incarnation = old;
@@ -61,15 +62,15 @@ pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation>
 }
 
 impl Store {
-    /// Writes down a loss that the disk itself does not show, of a shard that has opened as a sound one.
+    /// Persists the data-loss flag for a shard that opened as healthy.
     pub(crate) fn remember_data_loss(&self) -> io::Result<()> {
         let (store, incarnation, boot, shard) = (self.id, self.incarnation, self.boot, self.place.shard);
         let identity = Identity { store, incarnation, boot, data_loss: true, journaled: true, shard };
         write_identity(&*self.disk, &self.place, &identity)
     }
 
-    /// A manifest of what the segments tell. It gets its name once all of it is in: half of one, found after a crash, would be believed,
-    /// and segments that it lists without their ledgers' rows hold entries that reads deny.
+    /// Builds a manifest from the segments, under a temporary name. A partial manifest would be trusted after
+    /// a crash, and entries of segments without ledger rows would read as absent.
     fn make_manifest(&self, path: &Path) -> io::Result<Manifest> {
         let new = path.with_extension("new");
         match self.disk.remove(&new) {
@@ -84,7 +85,7 @@ impl Store {
             let rows = shard.ledgers.iter().map(|(id, ledger)| (*id, ledger.row.clone(), None));
             let mut ledgers: Vec<_> = rows.collect();
             ledgers.sort_by_key(|(id, ..)| *id);
-            // The journal is replayed from its beginning until the flush that follows is in.
+            // Replay starts at the beginning of the journal until the following flush is committed.
             let dead_below = shard.dead_below;
             (put, FlushPlan { mark: 1, mark_at: None, durable: 0, dead_below, ledgers, spent: Vec::new() })
         };
@@ -95,10 +96,11 @@ impl Store {
         Ok(manifest)
     }
 
-    /// Makes what can be read of a damaged store sound, without its journal; `besides` goes into the manifest with that.
+    /// Flushes all readable data, commits `besides` to the manifest, and removes the journal files.
     pub(super) fn settle(&self, besides: Change) -> io::Result<()> {
         let dir = &self.place.data_dir;
-        // What a promotion before this one left unfinished, or a manifest that went back in time does not know, keeps its id and stays.
+        // Do not reuse the ids of files from an interrupted promotion, or of files unknown to a rolled-back
+        // manifest.
         let taken = self.disk.list(&self.segment_dir)?.iter().filter_map(|name| segments::id_of(name)).max();
         self.segment_ids.skip_to(taken.map_or(1, |id| id + 1));
         let rebuilt = self.manifest.lock().is_none();
@@ -121,7 +123,8 @@ impl Store {
             plan
         };
         self.flush(&plan, &|_| {})?;
-        // A shard that was sound had begun a journal at this start; none of it is needed any more. No start has the number 0.
+        // A healthy shard began a journal at this start. Invalidate the file list with boot count 0, which no
+        // start has.
         self.change(&Change { files_of: Some(0), ..besides })?;
         for name in self.disk.list(&self.place.journal_dir)? {
             if name.ends_with(".jnl") {

@@ -1,7 +1,8 @@
-//! Room on the disk: the ballast, and looking how full the disk is.
+//! Monitors disk usage and manages the ballast.
 //!
-//! `BALLAST` is a file of zeros that nobody reads. It is cut to nothing when a flush, a journal file or a transaction finds no room, so
-//! that deletions can always be made durable and acted upon; it is filled again once the disk has room for it twice.
+//! `BALLAST` is a preallocated file that is never read. It is truncated when a flush, a journal file or a
+//! manifest transaction hits a full disk, so that deletions can still be committed and carried out. It is
+//! allocated again once twice its size is free.
 
 use super::{Place, Store};
 use crate::space::Room;
@@ -10,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Gives up what closed stores hold; whether there was anything.
+/// Truncates the ballast files of a closed store. Returns whether that freed any space.
 pub(super) fn cut_ballast(disk: &dyn Disk, places: &[Place]) -> bool {
     let cut = |place: &Place| -> io::Result<u64> {
         let file = disk.open(&place.data_dir.join("BALLAST"), OpenMode::ReadWrite)?;
@@ -26,12 +27,12 @@ pub(super) fn cut_ballast(disk: &dyn Disk, places: &[Place]) -> bool {
 pub(crate) struct Ballast {
     file: Option<Arc<dyn DiskFile>>,
     held: bool,
-    /// The file system cannot hold room for a file.
+    /// The file system does not support preallocation.
     unsupported: bool,
 }
 
 impl Store {
-    /// Holds the ballast if it can be had. Nothing hangs on its durability: it is made again at each start.
+    /// Allocates the ballast if possible. It need not be durable, because each start allocates it again.
     pub(super) fn hold_ballast(&self) -> io::Result<()> {
         let mut ballast = self.ballast.lock();
         if self.config.ballast == 0 || ballast.held || ballast.unsupported {
@@ -50,7 +51,7 @@ impl Store {
                 ballast.unsupported = true;
             }
             Err(error) if super::is_full(&error) => {
-                // What was taken of it is wanted elsewhere.
+                // Free the partial allocation.
                 file.set_len(0)?;
             }
             Err(error) => return Err(error),
@@ -69,7 +70,7 @@ impl Store {
         }
     }
 
-    /// Takes over what the last start held.
+    /// Opens the ballast file left by the previous start.
     pub(super) fn adopt_ballast(&self) {
         let mut ballast = self.ballast.lock();
         if let Ok(file) = self.disk.open(&self.place.data_dir.join("BALLAST"), OpenMode::ReadWrite) {
@@ -78,7 +79,7 @@ impl Store {
         }
     }
 
-    /// Gives the ballast up. False when there was none to give.
+    /// Truncates the ballast. Returns whether that freed any space.
     pub(super) fn release_ballast(&self) -> bool {
         let mut ballast = self.ballast.lock();
         let held = std::mem::take(&mut ballast.held);
@@ -90,13 +91,14 @@ impl Store {
         freed
     }
 
-    /// Tells by rising that room was given back.
+    /// A counter that increases whenever disk space is freed.
     pub(crate) fn freed(&self) -> u64 {
         let count = |word: &AtomicU64| word.load(Ordering::Relaxed);
         count(&self.counts.punched_bytes) + count(&self.counts.removed_segments)
     }
 
-    /// Looks how full the disk is; whether what may be taken has changed.
+    /// Updates the disk usage level and restores the ballast if there is space. Returns whether the level
+    /// changed.
     pub(crate) fn look(&self) -> bool {
         let Ok(space) = self.disk.space(&self.place.data_dir) else { return false };
         if space.available >= self.config.ballast.saturating_mul(2)

@@ -1,9 +1,12 @@
-//! Scrub: every block of every segment is read and checked once in a period, so that rot is found while other copies are sound.
+//! The scrubber verifies every live segment block once per period, to find corruption while other replicas
+//! are still intact.
 //!
-//! A block that does not check goes into the manifest and answers `Unknown` from then on; readers take other replicas, and repair has a
-//! range to work on. What died meanwhile is not judged: its bytes may have been given back. Three steps, so that the reading is done by
-//! whoever has time: blocks are chosen, checked without any lock, and judged once more if they do not check, as those are at once that a
-//! reader found damaged.
+//! A corrupt block is recorded in the manifest and reads as `Unknown` from then on. Readers use other
+//! replicas, and repair copies the range back. Dead blocks are skipped, because they may have been punched.
+//!
+//! Scrubbing has three steps, so that a low-priority thread can do the reading: choose blocks, verify them
+//! without locks, and verify failed blocks again. Blocks that fail in a normal read go straight to the third
+//! step.
 
 use super::Store;
 use crate::format::segment::Block;
@@ -16,11 +19,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Where checking goes on.
+/// The scrubber's position.
 pub(super) struct Scrub {
     segment: u64,
     block: usize,
-    /// Where the step began that is still being checked.
+    /// The segment at which the running step began.
     checking: Option<u64>,
 }
 
@@ -37,8 +40,8 @@ impl Scrub {
 /// Bytes of one step.
 pub(crate) const STEP: u64 = 4 << 20;
 
-/// Blocks that are to be checked, and whether they were found not to. Checking takes no lock, and lets go of no segment: the last to do so
-/// has the file system free the file.
+/// The blocks of one scrub step, each with whether it failed. Verification takes no lock and drops no
+/// segment, because dropping the last reference can make the file system free the file.
 #[derive(Default)]
 pub(crate) struct Look {
     blocks: Vec<(Arc<Segment>, Block, bool)>,
@@ -51,7 +54,7 @@ impl Look {
         self.blocks.iter_mut().for_each(|(segment, block, bad)| *bad = segment.sound(block).is_err());
     }
 
-    /// Hands what did not check to whoever judges suspects; whether there is any.
+    /// Marks the failed blocks as suspects. Returns whether there were any.
     pub(crate) fn suspect(&self) -> bool {
         let bad = self.blocks.iter().filter(|(.., bad)| *bad);
         bad.map(|(segment, block, _)| segment.suspect(block.offset)).count() > 0
@@ -59,7 +62,7 @@ impl Look {
 }
 
 impl Store {
-    /// Checks blocks, up to so many bytes, and judges what does not check.
+    /// Runs all three steps for up to `bytes_max` bytes.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn scrub_some(&self, bytes_max: u64) -> io::Result<()> {
         let mut look = self.scrub_next(bytes_max);
@@ -71,12 +74,12 @@ impl Store {
         Ok(())
     }
 
-    /// What was chosen last is checked.
+    /// Marks the running step as finished.
     pub(crate) fn scrubbed(&self) {
         self.scrub.lock().checking = None;
     }
 
-    /// Chooses the next blocks, up to so many bytes or the end of a pass.
+    /// Chooses the next blocks, up to `bytes_max` bytes or the end of a pass.
     pub(crate) fn scrub_next(&self, bytes_max: u64) -> Look {
         let _tidy = self.tidy.lock();
         let mut scrub = self.scrub.lock();
@@ -84,7 +87,7 @@ impl Store {
         scrub.checking = Some(scrub.segment);
         let mut look = Look::default();
         while look.bytes < bytes_max {
-            // Segments are in the order of their making, not of their ids.
+            // The set is in commit order, not in id order.
             let next = set.all.iter().filter(|s| s.row.id >= scrub.segment).min_by_key(|s| s.row.id);
             let Some(segment) = next else {
                 scrub.go_to(0);
@@ -102,7 +105,7 @@ impl Store {
         look
     }
 
-    /// Chooses blocks of a segment; whether it has no more.
+    /// Chooses blocks from one segment. Returns whether it reached the segment's end.
     fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, look: &mut Look) -> bool {
         let Ok(footer) = segment.footer() else { return true };
         let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
@@ -118,7 +121,7 @@ impl Store {
         *at >= footer.blocks.len()
     }
 
-    /// Judges the blocks that readers found damaged.
+    /// Verifies the suspect blocks again and records those that are corrupt.
     pub(crate) fn judge_suspects(&self) -> io::Result<()> {
         let _tidy = self.tidy.lock();
         let set = self.shard.lock().segments.clone();
@@ -146,7 +149,7 @@ impl Store {
                     Some(Damaged) => {
                         bad.push(BadBlock { segment: segment.row.id, offset: block.offset, len: block.len });
                     }
-                    // Still to be judged.
+                    // Keep it as a suspect for the next attempt.
                     Some(NotNow) => drop(suspects.remove(&block.offset)),
                     None => {}
                 }
@@ -157,7 +160,7 @@ impl Store {
         Ok(())
     }
 
-    /// Writes down that blocks do not check; they answer `Unknown` from now on.
+    /// Records corrupt blocks in the manifest. They read as `Unknown` from now on.
     fn condemn(&self, segment: &Segment, bad: Vec<BadBlock>) -> io::Result<()> {
         if bad.is_empty() {
             return Ok(());
@@ -174,24 +177,25 @@ impl Store {
         self.change(&Change { bad, ..Change::default() })
     }
 
-    /// Blocks and footers that are known not to check.
+    /// Number of known corrupt blocks and footers.
     pub(crate) fn damage(&self) -> u64 {
         let set = self.shard.lock().segments.clone();
         set.all.iter().map(|s| s.bad_blocks() as u64 + u64::from(s.footer_is_bad())).sum()
     }
 
-    /// Whether readers found something damaged that nobody has judged yet, among these.
+    /// Whether any of these segments has suspect blocks.
     pub(crate) fn has_suspects(segments: &SegmentSet) -> bool {
         segments.all.iter().any(|segment| segment.has_suspects())
     }
 
-    /// The segment up to which all is checked.
+    /// The segment at which scrubbing should resume after a restart.
     pub(super) fn scrub_position(&self) -> u64 {
         let scrub = self.scrub.lock();
         scrub.checking.unwrap_or(scrub.segment)
     }
 
-    /// How long to wait after a step that read so many bytes: as long as the period allows, and not so short that the rate is exceeded.
+    /// The delay after a step that read `read` bytes: its share of the scrub period, or longer if the rate
+    /// limit requires.
     pub(crate) fn scrub_pause(&self, read: u64) -> Option<Duration> {
         let set = self.shard.lock().segments.clone();
         let total: u64 = set.all.iter().map(|s| s.live.load(Ordering::Relaxed)).sum();
@@ -199,7 +203,7 @@ impl Store {
     }
 }
 
-/// See [`Store::scrub_pause`]. `None`: there is nothing to check.
+/// See [`Store::scrub_pause`]. Returns `None` if there is nothing to scrub.
 fn pause(read: u64, total: u64, period: Duration, rate: u64) -> Option<Duration> {
     if total == 0 {
         return None;

@@ -1,4 +1,5 @@
-//! Transactions that find no room, and journal files that end early: what they leave in memory and in the manifest is what is on the disk.
+//! Manifest transactions on a full disk, and journal files that are cut short. Memory and manifest must match
+//! the disk afterwards.
 
 use crate::samples;
 use crate::steps::Steps;
@@ -28,7 +29,7 @@ fn lost(steps: &Steps, ids: std::ops::Range<u64>) -> Option<u64> {
     })
 }
 
-/// More than one page of the manifest has room for.
+/// More rows than fit one manifest page.
 const FENCED: std::ops::Range<u64> = 100..1600;
 
 fn fence(steps: &mut Steps) {
@@ -42,8 +43,8 @@ fn fences_lost(steps: &Steps) -> usize {
     FENCED.filter(|ledger| !fenced(ledger)).count()
 }
 
-/// The page cache still shows what did not reach the disk: a manifest that is read from there passes for committed, and what is written
-/// later builds on pages that are not there.
+/// The page cache still holds writes that never reached the disk. A manifest read from it would look
+/// committed, and later transactions would build on missing pages.
 #[test]
 fn a_manifest_whose_sync_found_no_room_is_written_again_before_it_is_believed() {
     for n in 0.. {
@@ -67,7 +68,8 @@ fn a_manifest_whose_sync_found_no_room_is_written_again_before_it_is_believed() 
     }
 }
 
-/// The journal has not got them yet when the flush begins, so the mark does not move: only the ledgers' rows do.
+/// The records are not journalled yet when the flush begins, so only the ledger rows change and the mark
+/// stays.
 #[test]
 fn fences_are_not_taken_for_written_when_the_disk_was_full() {
     let disk = SimDisk::new();

@@ -1,4 +1,4 @@
-//! A segment that is out of use, on a simulated disk.
+//! Deferred deletion of segment files, on a simulated disk.
 
 use crate::samples;
 use crate::steps::Steps;
@@ -139,7 +139,7 @@ fn what_cannot_be_removed_now_is_removed_later() {
     assert!(with(&disk, "gone").is_empty());
 }
 
-/// A ledger that never held anything was chosen to be forgotten; then repair brought copies of it.
+/// Repair copies arrive for an empty ledger after it was selected for removal.
 #[test]
 fn a_ledger_that_was_copied_here_meanwhile_is_not_forgotten() {
     let disk = SimDisk::new();

@@ -1,4 +1,5 @@
-//! Every file of a store in memory, lost or cut short: refused before anything is changed where that is asked for, and never an absence.
+//! Removes or truncates each file of a simulated store. With `refuse_losses` the store must refuse to open
+//! without changing anything; otherwise it must never report a lost entry as absent.
 
 use super::Losses;
 use crate::format::identity::Format;
@@ -22,12 +23,13 @@ fn open(disk: &SimDisk, refuse: bool) -> Result<Steps, OpenError> {
     Steps::open(samples::config(refuse), Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0)))
 }
 
-/// A store that was flushed now and then and killed: segments, spent journal files, and some with the newest entries.
+/// A store that was flushed several times and then killed. It has segments, and both flushed and unflushed
+/// journal files.
 fn killed() -> SimDisk {
     killed_at_rest(true)
 }
 
-/// `rest`: long enough after the last answer that the journal says how far it was durable.
+/// With `rest`, an idle marker records how far the journal was durable.
 fn killed_at_rest(rest: bool) -> SimDisk {
     let disk = SimDisk::new();
     let mut steps = open(&disk, true).unwrap();
@@ -63,14 +65,14 @@ fn cut(disk: &SimDisk, path: &Path, len: u64) {
     file.sync_data().unwrap();
 }
 
-/// A recycled file keeps its name: its header tells its age.
+/// A recycled file keeps its name, so its generation is read from the header.
 fn generation(disk: &SimDisk, path: &Path) -> u64 {
     let format = Format::decode(&disk.bytes(Path::new("/d/FORMAT")).unwrap()).ok().unwrap();
     let owner = Owner { store: format.store, shard: 0, shards: 1 };
     decode_header(&disk.bytes(path).unwrap(), owner).unwrap()
 }
 
-/// Of all that was acknowledged, how much is read; none of it may be called absent.
+/// Counts the readable acknowledged entries. None may be reported as absent.
 fn readable(steps: &Steps) -> u64 {
     let mut found = 0;
     for (ledger, id) in LEDGERS.into_iter().flat_map(|ledger| (0..ENTRIES).map(move |id| (ledger, id))) {
@@ -86,7 +88,7 @@ fn readable(steps: &Steps) -> u64 {
     found
 }
 
-/// Where a start that is cut short leaves off, the next one reads with what this one wrote down.
+/// After an interrupted start, the next start must use the batch size limit that the manifest recorded.
 #[test]
 fn while_older_files_stay_the_largest_batch_of_all_is_remembered() {
     let disk = SimDisk::new();
@@ -129,7 +131,7 @@ fn every_file_that_is_lost_or_cut_short_is_named_and_nothing_is_changed() {
                     assert_eq!(disk.files(), before, "{path:?} {left:?}: something was changed");
                     refused += 1;
                 }
-                // A spent journal file: all that was in it is in segments.
+                // A journal file whose content is all in segments.
                 Ok(steps) => {
                     assert_eq!(readable(&steps), all, "{path:?} {left:?}");
                     assert!(journals.contains(path), "{path:?} {left:?}");
@@ -137,7 +139,7 @@ fn every_file_that_is_lost_or_cut_short_is_named_and_nothing_is_changed() {
                 }
                 Err(other) => panic!("{path:?} {left:?}: {other}"),
             }
-            // Without being asked to refuse it serves what is left, and claims no absence.
+            // Without `refuse_losses`, the store serves the remaining data and reports no absence.
             let steps = open(&disk, false).unwrap();
             readable(&steps);
             if segments.contains(path) {
@@ -149,7 +151,7 @@ fn every_file_that_is_lost_or_cut_short_is_named_and_nothing_is_changed() {
     assert!(spared.len() < journals.len(), "no journal file was missed");
     let mut by_age = journals.clone();
     by_age.sort_by_key(|path| generation(&sound, path));
-    // One that is ready and not begun, and before it the one that was written last.
+    // A prepared but unused file, preceded by the file that was written last.
     assert!(by_age.iter().rev().take(2).all(|path| !spared.contains(path)), "{spared:?}");
     assert!(refused >= 3 * (segments.len() + 3), "{refused}");
 }
@@ -166,7 +168,7 @@ fn data_without_a_format_file_is_never_formatted_over() {
     assert!(!names(&disk, "seg").is_empty(), "segments were removed");
 }
 
-/// A bad sector in any file but a segment, which is read when it is asked for.
+/// A bad sector in any file except a segment; segments are only read on demand.
 #[test]
 fn a_page_that_cannot_be_read_is_a_loss_like_any_other_and_keeps_no_store_shut() {
     let all = LEDGERS.len() as u64 * ENTRIES;

@@ -1,5 +1,5 @@
-//! What a merge reads: the entries of several segments as one sequence, by ledger and id, each once. No more of them is in memory than a
-//! block of each segment and what is asked for.
+//! Merges several segments into one sequence ordered by ledger and entry id, without duplicates. Holds only
+//! one block per segment in memory, plus the requested entries.
 
 use super::Stopped;
 use crate::format::segment::Footer;
@@ -57,7 +57,7 @@ impl<'a> Inputs<'a> {
         Self(segments.iter().zip(footers).map(input).collect())
     }
 
-    /// The next entries, all of one ledger: `least` bytes of them, or what is left of it.
+    /// Returns the next entries of one ledger: at least `least` bytes, or all that remain.
     pub(super) fn next(&mut self, least: usize) -> Result<Option<(LedgerId, Vec<Entry>)>, Stopped> {
         let (mut out, mut bytes): (Vec<Entry>, usize) = (Vec::new(), 0);
         let mut of = None;
@@ -68,7 +68,7 @@ impl<'a> Inputs<'a> {
             }
             let Some((_, entry)) = self.0[at].ready.pop_front() else { break };
             if copy.is_some_and(|copy| copy.crc != entry.crc) {
-                // Two contents for one id: nobody may choose between them here.
+                // Two different entries have the same id. A merge must not choose between them.
                 return Err(Stopped::Unread(0, Damaged));
             }
             if copy.is_none() {
@@ -80,7 +80,7 @@ impl<'a> Inputs<'a> {
         Ok(of.map(|ledger| (ledger, out)))
     }
 
-    /// The input whose next entry comes first, and what that is.
+    /// Returns the index of the input with the lowest next entry, and that entry's position.
     fn lowest(&mut self) -> Result<Option<(usize, (LedgerId, EntryId))>, Stopped> {
         let mut lowest: Option<(usize, (LedgerId, EntryId))> = None;
         for (at, input) in self.0.iter_mut().enumerate() {

@@ -40,7 +40,7 @@ fn files(disk: &SimDisk) -> usize {
     disk.files().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg")).count()
 }
 
-/// A topic that few write to has long runs all the same, and each flush makes a file for them.
+/// A low-traffic topic also has long runs, and each flush creates a file for them.
 #[test]
 fn a_quiet_store_does_not_collect_small_files() {
     let disk = SimDisk::new();
@@ -57,7 +57,7 @@ fn a_quiet_store_does_not_collect_small_files() {
     assert!(segments.all.iter().filter(|segment| segment.is_open()).count() <= 2);
 }
 
-/// Neither a reader nor whoever judges what readers met takes a sound file for a damaged one.
+/// Running out of file descriptors must not make a reader or the scrubber mark a valid file as corrupt.
 #[test]
 fn a_process_that_can_open_no_more_files_loses_nothing() {
     let disk = SimDisk::new();
@@ -77,7 +77,7 @@ fn a_process_that_can_open_no_more_files_loses_nothing() {
     assert!(all.clone().all(|id| reads(&steps, id, 1000)));
 }
 
-/// A flush closes files that only readers want, and the store goes on.
+/// A flush that lacks a file descriptor closes cached segment files and continues.
 #[test]
 fn a_flush_without_files_closes_some_of_the_readers() {
     let disk = SimDisk::new();
@@ -105,7 +105,7 @@ fn a_merge_leaves_room_to_what_cannot_wait() {
     assert!((0..8 * RUN).all(|id| reads(&steps, id, 1000)));
 }
 
-/// Flushes go on while a merge writes, and are committed with higher numbers.
+/// Flushes continue during a merge and are committed with higher segment ids.
 #[test]
 fn a_merge_that_was_killed_leaves_nothing_behind() {
     let disk = SimDisk::new();

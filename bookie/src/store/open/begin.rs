@@ -1,7 +1,7 @@
-//! A shard begins to work: what the manifest and the journal know goes into the machine, and a journal of this start is begun.
+//! Starts a shard: loads the manifest, replays the journal and begins a new journal file.
 //!
-//! Owner of all that is changed: the store that is being made. Its start is counted, durably, before anything else is written; a replayed
-//! file of the journal is never appended to; nothing is removed but what the manifest has let go of or never had.
+//! The boot count is incremented durably before any other write. A replayed journal file is never appended
+//! to. A segment file is removed only if the manifest has dropped it or it was never committed.
 
 use super::identity::write_identity;
 use super::{Found, OpenError, Place, Purpose};
@@ -88,7 +88,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Puts what the manifest and the journal know into the machine.
+    /// Loads the manifest's content and the replayed records into the shard.
     fn load(
         &self,
         content: &Content,
@@ -113,14 +113,14 @@ impl Store {
             let ledger = Ledger { row: row.clone(), buried: row.tombstone, ..Ledger::default() };
             shard.ledgers.insert(*id, ledger);
             if row.tombstone && row.flushed.is_some() {
-                // A crash may have come between the tombstone and the collection.
+                // A crash may have occurred between the tombstone's commit and garbage collection.
                 shard.buried.push(*id);
             }
         }
         records.into_iter().for_each(|record| shard.replay(record, now));
     }
 
-    /// A replayed file is never appended to: the first batch of a new one says where replay stopped.
+    /// Begins a new journal file, whose first batch records where replay stopped.
     fn start_journal(
         &self,
         (mark, stopped): (u64, u64),
@@ -137,7 +137,7 @@ impl Store {
         let mut free: Vec<_> = spent.collect();
         let first = self.prepare(free.pop(), size)?;
         let needed = files.iter().map(|(file, _)| file).chain([&first]).map(JournalRow::from).collect();
-        // Files that stay may hold batches as long as ever, and are read again if this start is cut short.
+        // Retained files may hold larger batches from earlier settings, and are replayed again after a crash.
         let own = self.config.journal_batch_max();
         let reach = if files.is_empty() { own } else { reach.map_or(0, |before| before.max(own)) };
         self.change(&Change {
@@ -159,13 +159,13 @@ impl Store {
         Ok(())
     }
 
-    /// Removes files that are known to be of no use: those that the manifest has let go of, and those of flushes and merges that were
-    /// never committed (their entries are in the journal or in the inputs). Any other file stays, whatever a listing lacks. What was never
-    /// committed goes at once: its name is taken again.
+    /// Removes segment files that the manifest has dropped, and the output of uncommitted flushes and merges,
+    /// whose entries are still in the journal or the inputs. Any other unlisted file is kept. Uncommitted
+    /// files are removed immediately, because their ids will be reused.
     fn remove_orphans(&self, content: &Content) -> io::Result<()> {
         let listed: BTreeSet<u64> = known(content).collect();
         let SegmentNumbers { next, uncommitted: from } = content.segment_ids;
-        // Earlier versions have but one of them.
+        // Earlier versions do not store `uncommitted`.
         let from = if from == 0 { next } else { from };
         let mut uncommitted = Vec::new();
         for name in self.disk.list(&self.segment_dir)? {
@@ -191,12 +191,12 @@ impl Store {
     }
 }
 
-/// Segments that the manifest speaks of.
+/// Ids of all segments in the manifest, including dropped ones.
 fn known(content: &Content) -> impl Iterator<Item = u64> {
     content.segments.iter().map(|row| row.id).chain(content.forgotten.iter().copied())
 }
 
-/// Some above those that may be uncommitted were committed before a crash.
+/// The first unused segment id. Committed ids can be higher than uncommitted ones.
 fn first_free(content: &Content) -> u64 {
     known(content).map(|id| id + 1).max().unwrap_or(0).max(content.segment_ids.next)
 }

@@ -1,4 +1,4 @@
-//! Why a store does not open, said so that an operator knows what to do next.
+//! Errors from opening a store, with advice for the operator.
 
 use crate::ConfigError;
 use crate::store::loss::Losses;
@@ -9,10 +9,10 @@ use std::path::PathBuf;
 /// Why a store did not open.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A setting is out of its range.
+    /// A setting is out of range.
     #[error("configuration: {0}")]
     Config(#[from] ConfigError),
-    /// Another process has this directory of it open.
+    /// Another process has locked this directory.
     #[error(
         "{0} is in use by another process; stop that one first, or give each bookie directories of its own"
     )]
@@ -23,53 +23,53 @@ pub enum OpenError {
     /// It belongs to another cluster; nothing was changed.
     #[error("the store belongs to cluster {0}; correct the cluster's name, or pass another data directory")]
     OtherCluster(String),
-    /// One of its directories is another store's; nothing was changed.
+    /// One of the directories belongs to another store; nothing was changed.
     #[error(
         "{dir} belongs to another store than {first}. Nothing was changed; give each bookie its own volumes back, and \
          move away what is left of a store that is gone for good"
     )]
     OtherStore {
-        /// Where a part of the other one lies.
+        /// The directory of the other store.
         dir: PathBuf,
         /// The first data directory.
         first: PathBuf,
     },
-    /// Its directories are given in another order than it was made with; nothing was changed.
+    /// The directories are in a different order than when the store was created; nothing was changed.
     #[error(
         "{found} holds what is looked for in {belongs}. Nothing was changed; give data and journal directories in the order \
          that the store was made with, and see that each volume is mounted where it was. Bookies that share a volume need \
          a subdirectory each"
     )]
     Misplaced {
-        /// Where a part lies.
+        /// Where the data is.
         found: PathBuf,
-        /// Where the settings have it.
+        /// Where the configuration expects it.
         belongs: PathBuf,
     },
-    /// The format file is damaged, or missing beside data; nothing was changed.
+    /// `FORMAT` is corrupt, or is missing although data exists; nothing was changed.
     #[error(
         "the file FORMAT is damaged, or missing beside data; put it back from a copy, nothing was changed"
     )]
     Format,
-    /// It was made with other numbers of shards or directories; nothing was changed.
+    /// The store was created with a different number of shards or directories; nothing was changed.
     #[error(
         "the store was made with {shards} shards in {data_dirs} data and {journal_dirs} journal directories; \
          set shards, more_data_dirs and journal_dirs to that"
     )]
     Layout {
-        /// Shards it has.
+        /// The store's number of shards.
         shards: u16,
-        /// Data directories it has.
+        /// The store's number of data directories.
         data_dirs: u16,
-        /// Journal directories of its own that it has.
+        /// The store's number of separate journal directories.
         journal_dirs: u16,
     },
-    /// It lacks what it had, and is to be refused then; nothing was changed.
+    /// Data is missing and `refuse_losses` is set; nothing was changed.
     #[error(
         "{0}. Nothing was changed; put back what is missing, from a copy as new as the rest, and start again"
     )]
     Lost(Losses),
-    /// It has lost nothing, so there is nothing to promote or to accept.
+    /// The store has lost nothing, so there is nothing to promote or accept.
     #[error("the store has lost nothing: its incarnation stays")]
     NotLost,
     /// The disk failed.

@@ -1,5 +1,4 @@
-//! What lies in the place of one shard: manifest, segments and journal, looked at and not touched. What is missing is told here, and marks
-//! the shard's identity where it leaves the store as a whole in doubt.
+//! Reads a shard's manifest, segment list and journal before it starts, and reports missing data.
 
 use super::{OpenError, Opening, Place};
 use crate::format::identity::Identity;
@@ -11,7 +10,7 @@ use crate::store::loss::{self, Lost};
 use geminga_common::disk::{Disk, OpenMode};
 use std::sync::Arc;
 
-/// What lies in one place, looked at and not touched.
+/// The on-disk state of one shard.
 pub(super) struct Found {
     pub(super) manifest: Option<Manifest>,
     pub(super) content: Content,
@@ -21,8 +20,8 @@ pub(super) struct Found {
 }
 
 impl Opening<'_> {
-    /// Looks at what lies in a place. Losses that leave the store as a whole in doubt are marked in its identity; missing segments are
-    /// damage.
+    /// Reads a shard's state and appends its losses to `lost`. Losses that may affect any ledger also set the
+    /// data-loss flag in `identity`. A missing segment only counts as corruption.
     pub(super) fn look(
         &self,
         (place, store): (&Place, u64),
@@ -39,7 +38,7 @@ impl Opening<'_> {
         lost.extend(loss::segments(&segments));
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
         let looked = journal::look(self.disk, place, store, (range, content.durable))?;
-        // Who takes a missing identity back takes the directory for a new one.
+        // With this injected bug, a directory without an identity is treated as new.
         let taken_back = active(Mutant::IdentityMissingOk) && !identity.journaled;
         let unnoticed = active(Mutant::JournalLossUnnoticed) || taken_back;
         let mut missing = if unnoticed {
@@ -56,7 +55,7 @@ impl Opening<'_> {
     }
 }
 
-/// The manifest, or what of it can be told from the segments themselves.
+/// Opens the manifest. If it is lost, rebuilds its content from the segment footers.
 fn manifest(
     disk: &dyn Disk,
     place: &Place,
@@ -67,7 +66,7 @@ fn manifest(
     let path = dir.join("manifest.redb");
     let mut known = disk.list(dir)?.iter().any(|name| name == "manifest.redb");
     if known && identity.boot > 0 {
-        // redb would make a new database of an empty file.
+        // redb would initialise an empty file as a new database.
         known = disk.open(&path, OpenMode::Read)?.len()? > 0;
     }
     if identity.boot > 0 && !known {
@@ -80,7 +79,7 @@ fn manifest(
     }
     match Manifest::open(disk, &path) {
         Ok((manifest, content)) => {
-            // A directory that went back in time.
+            // The identity was rolled back.
             if content.boot > identity.boot {
                 losses.push(loss::manifest(place, "is newer than the identity beside it"));
                 identity.data_loss = true;

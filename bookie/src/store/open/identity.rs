@@ -1,8 +1,9 @@
-//! Whose a store is: `FORMAT`, and the identity that stands in both directories of each shard.
+//! Reads, creates and reconciles `FORMAT` and the `IDENTITY` files in both directories of each shard.
 //!
-//! Invariants: `FORMAT` is written last, so that a store that has one has its identities. Of the two of a shard the data directory's is
-//! written first, and a start is counted in one shard after the other: a crash leaves none further behind than one start, and whatever is
-//! further behind went back in time. All but formatting, raising the format and catching up reads only.
+//! Invariants:
+//! - `FORMAT` is written last, so a store that has it also has its identities.
+//! - The data directory's identity is written before the journal's, and shards increment their boot count one
+//!   at a time. A crash thus leaves a copy at most one start behind; a larger gap means a rollback.
 
 use super::misplaced::{check_blank, check_directories};
 use super::{OpenError, Opening, Place};
@@ -16,7 +17,8 @@ use std::io;
 use std::path::Path;
 
 impl Opening<'_> {
-    /// Before anything is looked for: in another layout it would be missing.
+    /// Rejects a wrong version, cluster or directory layout. Runs first, because files would otherwise appear
+    /// lost.
     pub(super) fn refuse_others(&self) -> Result<(), OpenError> {
         match read_file(self.disk, &self.config.data_dir.join("FORMAT"))?.map(|bytes| Format::decode(&bytes))
         {
@@ -33,7 +35,7 @@ impl Opening<'_> {
     pub(super) fn format(&self) -> Result<Format, OpenError> {
         let config = self.config;
         let Some(bytes) = read_file(self.disk, &config.data_dir.join("FORMAT"))? else {
-            // Formatting that was cut short made none of these.
+            // An interrupted formatting creates none of these files.
             for place in &self.places {
                 for dir in [&place.data_dir, &place.data_dir.join("segments"), &place.journal_dir] {
                     let data = |name: &String| {
@@ -52,7 +54,7 @@ impl Opening<'_> {
             Ok(format) => format,
         };
         if format.encode() != bytes {
-            // The first version. Raised before anything is written that it does not know.
+            // Upgrade from version 1 before writing anything that version 1 cannot read.
             replace_file(self.disk, &config.data_dir, "FORMAT", &format.encode())?;
         }
         Ok(format)
@@ -79,7 +81,8 @@ impl Opening<'_> {
         Ok(format)
     }
 
-    /// The identities of all shards, marked as having lost data unless all directories tell the same story.
+    /// Returns the identities of all shards, with the data-loss flag set where the copies are missing or
+    /// inconsistent.
     pub(super) fn identities(&self, format: &Format) -> io::Result<Vec<Identity>> {
         let found: Vec<Option<Identity>> =
             self.places.iter().map(|place| self.identity(place, format)).collect::<io::Result<_>>()?;
@@ -88,14 +91,15 @@ impl Opening<'_> {
             .flatten()
             .map(|identity| identity.incarnation)
             .next()
-            // Lost here: the one that others count on, so that they know it again as what it is, a store that lost data.
+            // All identities are lost. Use the incarnation from metadata, so that the store is recognised as
+            // having lost data.
             .or(self.config.known)
             .unwrap_or_else(|| {
-                // Nobody can say which incarnation this was: it gets one that nobody relies on.
+                // The incarnation is unknown, so draw one that no ledger refers to.
                 let mut rng = self.config.seed.map_or_else(Rng::from_system, |s| Rng::seeded(s ^ 1));
                 Incarnation(rng.next_u64() >> 1 | 1)
             });
-        // One that is further behind than a crash leaves it went back in time.
+        // A shard that is more than one start behind was rolled back.
         let latest = found.iter().flatten().map(|identity| identity.boot).max().unwrap_or(0);
         let all = self.places.iter().zip(found).map(|(place, identity)| match identity {
             Some(identity) => {
@@ -115,8 +119,8 @@ impl Opening<'_> {
         Ok(all.collect())
     }
 
-    /// A start is counted in one shard after the other, and all are caught up before the next one is, so that a crash leaves none further
-    /// behind than one. All have a manifest by now: one that has none although it was started has lost it.
+    /// Brings all shards to the same boot count before it is incremented, so that a crash leaves none more
+    /// than one start behind. Every shard has a manifest by now, so a started shard without one has lost it.
     pub(super) fn catch_up(&self, identities: &mut [Identity]) -> io::Result<()> {
         let latest = identities.iter().map(|identity| identity.boot).max().unwrap_or(0);
         for (place, identity) in self.places.iter().zip(identities) {
@@ -136,12 +140,12 @@ impl Opening<'_> {
         };
         Ok(match (read(&place.data_dir)?, read(&place.journal_dir)?) {
             (Some(a), Some(b)) => {
-                // The data directory is written first: a crash leaves it one start ahead.
+                // The data directory is written first, so a crash can leave it one start ahead.
                 let torn = a.boot == b.boot || a.boot == b.boot + 1;
                 let sound = a.incarnation == b.incarnation && torn;
                 let data_loss = a.data_loss || b.data_loss || !sound;
                 if sound && a.boot > b.boot {
-                    // Caught up first, so that they are never two apart.
+                    // Catch up now, so that the copies are never two starts apart.
                     replace_file(self.disk, &place.journal_dir, "IDENTITY", &a.encode())?;
                 }
                 let journaled = a.journaled || b.journaled;

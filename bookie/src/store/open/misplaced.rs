@@ -1,7 +1,7 @@
-//! Directories that are mixed up: another store's among them, or the store's own in another order.
+//! Detects directories that belong to another store or are configured in the wrong order. Read-only.
 //!
-//! What is missing is a loss, which a store writes down and others repair. These are not: all is there, and a start would write a loss
-//! into every directory, the other store's too. The same mistake is usually made on several bookies at once. Nothing here changes the disk.
+//! No data is missing in these cases, but starting would record a loss in every directory, including the
+//! other store's. The same mistake is often made on several bookies at once.
 
 use super::{OpenError, places};
 use crate::Config;
@@ -11,7 +11,7 @@ use geminga_common::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Refuses directories that are not those of the store with this `FORMAT`, in their order.
+/// Fails unless the directories belong to the store with this `FORMAT` and are in the original order.
 pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Format) -> Result<(), OpenError> {
     let Format { shards, data_dirs, journal_dirs, store, .. } = *format;
     if (shards, data_dirs, journal_dirs) != config.layout() {
@@ -32,14 +32,15 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
             if own(dir)? == Some(place.shard) {
                 continue;
             }
-            // Looked at only now: what else lies around does not matter to a store that has all it needs.
+            // Search other directories only if the shard is missing. Stray files do not matter to a complete
+            // store.
             for other in with_shards(disk, further(config).chain([config.data_dir.clone()]))? {
                 if own(&other)? == Some(place.shard) && !dirs.contains(&&other) {
                     return misplaced(&other, dir);
                 }
             }
         }
-        // The two directories of a shard have the same identity.
+        // Both directories of a shard have the same identity, so detect a swap by the manifest's location.
         if holds(disk, &place.journal_dir, "manifest.redb")?
             && !holds(disk, &place.data_dir, "manifest.redb")?
         {
@@ -49,7 +50,8 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
     Ok(())
 }
 
-/// Refuses to make a new store where the first directory of one was given as something else, or beside further ones that were in use.
+/// Refuses to format a new store if any of the other directories, or the parent, belongs to an existing
+/// store.
 pub(super) fn check_blank(disk: &dyn Disk, config: &Config) -> Result<(), OpenError> {
     for found in further(config).chain(config.data_dir.parent().map(Path::to_owned)) {
         if holds(disk, &found, "FORMAT")? {
@@ -64,13 +66,15 @@ pub(super) fn check_blank(disk: &dyn Disk, config: &Config) -> Result<(), OpenEr
     Ok(())
 }
 
-/// All directories but the first, and where a first one would lie in each: that is kept one level below its volume.
+/// All directories except the first, each also with the first one's name appended, because the first data
+/// directory is one level below its volume.
 fn further(config: &Config) -> impl Iterator<Item = PathBuf> {
     let first = config.data_dir.file_name().unwrap_or_default();
     config.directories().skip(1).flat_map(move |dir| [dir.clone(), dir.join(first)])
 }
 
-/// Not that of a store which never started: it holds nothing, and a formatting that was cut short leaves such.
+/// Reads an identity, ignoring that of a store that never started. An interrupted formatting leaves such
+/// files.
 fn identity(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> {
     let bytes = read_file(disk, &dir.join("IDENTITY"))?;
     Ok(bytes.and_then(|bytes| Identity::decode(&bytes)).filter(|identity| identity.boot > 0))
@@ -80,7 +84,7 @@ fn holds(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<bool> {
     Ok(names(disk, dir)?.iter().any(|found| found == name))
 }
 
-/// Wherever a shard of any store may lie in these directories.
+/// Returns the given directories and their `shard-<n>` subdirectories.
 fn with_shards(disk: &dyn Disk, roots: impl Iterator<Item = PathBuf>) -> io::Result<Vec<PathBuf>> {
     let is_shard = |name: &String| name.strip_prefix("shard-").is_some_and(|n| n.parse::<u16>().is_ok());
     let mut dirs = Vec::new();

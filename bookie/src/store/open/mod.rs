@@ -1,19 +1,20 @@
-//! Opening a store: whose it is, whether it is whole, and what of it the journal must bring back.
+//! Opens a store: checks its identity, detects losses and replays the journal.
 //!
-//! A store of several shards has one `FORMAT`, in its first data directory, and per shard a directory with identity, manifest and
-//! segments and one with identity and journal.
+//! A store has one `FORMAT`, in its first data directory. Each shard has one directory for identity, manifest
+//! and segments, and one for identity and journal.
 //!
-//! Owner: whoever opens, on one thread, under the locks of all directories. All shards are looked at before the start of any is counted:
-//! a store that is refused has all that it had, and nothing new but what mends a crash (an identity that lags behind, the manifest's own).
+//! Opening runs on one thread and holds the locks of all directories. All shards are checked before any boot
+//! count is incremented. A refused store is therefore unchanged, except for crash recovery of a lagging
+//! identity or of the manifest.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `error` | why a store does not open |
-//! | `place` | where shards lie, whose store lies there |
-//! | `misplaced` | directories that are mixed up |
-//! | `identity` | `FORMAT` and identities: written, read, caught up |
-//! | `found` | what lies in the place of one shard, and what is missing there |
-//! | `begin` | a shard begins to work: replay, a new journal, what is of no use |
+//! | `error` | [`OpenError`] |
+//! | `paths` | the directories of each shard; identifying a store without opening it |
+//! | `misplaced` | detects mixed-up directories |
+//! | `identity` | `FORMAT` and `IDENTITY` |
+//! | `inventory` | reads a shard's state and finds missing data |
+//! | `start` | replay, a new journal file, removal of orphaned files |
 
 mod begin;
 mod error;
@@ -49,14 +50,14 @@ use std::sync::Arc;
 pub(crate) enum Purpose {
     /// To serve.
     Serve,
-    /// To see what is left of it: nothing is written, nothing can be.
+    /// To view the remaining data, read-only.
     View,
-    /// To accept its loss: that it lost something is durable in every shard before anything else is changed. `seen`: something of it does
-    /// not check, or others know that it lacks something, so that there is a loss even if no file is missing.
+    /// To accept a loss. The data-loss flag is made durable in every shard before any other change. `seen`
+    /// means that corruption was found or metadata shows a loss, even if no file is missing.
     Accept { seen: bool },
 }
 
-/// Opens all shards of a store, formatting a blank one. If one has lost something, none proves absence or takes anything.
+/// Opens all shards, formatting a blank store. If one shard has lost data, all enter the data-loss state.
 pub(crate) fn open_all(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -65,7 +66,7 @@ pub(crate) fn open_all(
     Ok(open_for(Purpose::Serve, config, disk, clock)?.0)
 }
 
-/// As [`open_all`], and what the store lost.
+/// Like [`open_all`], but also returns the losses.
 pub(crate) fn open_for(
     purpose: Purpose,
     config: Config,
@@ -75,7 +76,7 @@ pub(crate) fn open_for(
     config.validate()?;
     let config = Arc::new(config);
     match try_open(purpose, &config, &disk, &clock) {
-        // A store must start on a full disk as well: that is where deletions are wanted.
+        // A store must start on a full disk, so that it can process deletions.
         Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &places(&config)) => {
             try_open(purpose, &config, &disk, &clock)
         }
@@ -95,7 +96,7 @@ fn try_open(
     opening.refuse_others()?;
     let mut lost = opening.lost_directories()?;
     if purpose == Purpose::View && !lost.is_empty() {
-        // There is nothing to be seen without making them, and nothing is made.
+        // Viewing would have to create the missing directories, but is read-only.
         return Err(OpenError::Lost(Losses(lost)));
     }
     if purpose == Purpose::Serve {
@@ -150,7 +151,7 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Those of a store that was made once; a blank one has none yet.
+    /// Finds missing directories. A blank store has none to miss.
     fn lost_directories(&self) -> io::Result<Vec<Lost>> {
         match read_file(self.disk, &self.config.data_dir.join("FORMAT"))? {
             Some(_) => loss::directories(self.disk, &self.places),
@@ -158,7 +159,7 @@ impl Opening<'_> {
         }
     }
 
-    /// What to do with losses: each is told, unless the store is refused for them.
+    /// Fails if there are losses and `refuse_losses` is set. Otherwise logs each loss.
     fn refuse(&self, lost: Vec<Lost>) -> Result<(), OpenError> {
         if self.config.refuse_losses && !lost.is_empty() {
             return Err(OpenError::Lost(Losses(lost)));

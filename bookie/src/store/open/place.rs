@@ -1,7 +1,7 @@
-//! Where the shards of a store lie, and whose store lies there, seen from outside.
+//! Maps shards to directories, and identifies a store without opening it. Read-only.
 //!
-//! Shard n lies in data directory n modulo their number, and so with journals; the only shard of a store lies in the directories themselves.
-//! Nothing here changes the disk.
+//! Shard n uses data directory n modulo their number, and likewise for journal directories. A single shard
+//! uses the directories themselves; several shards use `shard-<n>` subdirectories.
 
 use crate::Config;
 use crate::format::identity::Identity;
@@ -12,7 +12,7 @@ use geminga_common::ids::Incarnation;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where a shard lies and which it is.
+/// The directories and number of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     pub(crate) data_dir: PathBuf,
@@ -21,7 +21,7 @@ pub(crate) struct Place {
     pub(crate) shards: u16,
 }
 
-/// The places of all shards. One shard lies in the directories themselves.
+/// Returns the paths of all shards.
 pub(crate) fn places(config: &Config) -> Vec<Place> {
     let data: Vec<&PathBuf> = std::iter::once(&config.data_dir).chain(&config.more_data_dirs).collect();
     let within = |dir: &Path, shard: u16| match config.shards {
@@ -39,28 +39,28 @@ pub(crate) fn places(config: &Config) -> Vec<Place> {
     (0..config.shards).map(place).collect()
 }
 
-/// What lies in the directories of a store, seen from outside.
+/// The identity found in a store's directories.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Whose {
     /// No store, or one whose formatting was never finished.
     Nothing,
-    /// A store that says so much of itself.
+    /// A store with a readable identity.
     Store {
         /// Its incarnation.
         incarnation: Incarnation,
         /// Starts so far.
         boot: u64,
-        /// Incarnations that it was before, whose losses were accepted.
+        /// Former incarnations, whose losses were accepted.
         former: Vec<Incarnation>,
     },
-    /// Something that opening it will say more about.
+    /// A store without a readable identity. Opening it gives details.
     Damaged,
 }
 
-/// Looks whose store lies there, without taking its lock and without changing anything.
+/// Identifies the store in the configured directories, without locking or modifying it.
 ///
 /// # Errors
-/// Those of the disk; a directory that is not there is none.
+/// Disk errors. A missing directory is not an error.
 pub fn whose(config: &Config, disk: &dyn Disk) -> io::Result<Whose> {
     let places = places(config);
     let mut there = names(disk, &config.data_dir)?.iter().any(|name| name == "FORMAT");
@@ -70,7 +70,7 @@ pub fn whose(config: &Config, disk: &dyn Disk) -> io::Result<Whose> {
     if !there {
         return Ok(Whose::Nothing);
     }
-    // The data directory's is written first: it is the newer one.
+    // Prefer the data directory's identity: it is written first, so it is the newer one.
     for dir in [&places[0].data_dir, &places[0].journal_dir] {
         let bytes = read_file(disk, &dir.join("IDENTITY"))?;
         let identity = bytes.and_then(|bytes| Identity::decode(&bytes));

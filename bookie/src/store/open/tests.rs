@@ -1,4 +1,4 @@
-//! Starts one after the other, and with other settings than the store was made with.
+//! Repeated starts, and starts with settings that differ from those at creation.
 
 use crate::steps::Steps;
 use crate::{Config, Health, OpenError, samples};
@@ -18,7 +18,7 @@ fn starts_that_are_cut_short_do_not_pile_up_journal_files() {
     for start in 0..30 {
         let mut steps = open(&disk, samples::config(true)).unwrap();
         samples::add(&mut steps, 7, vec![samples::entry(7, start, vec![1; 100])]);
-        // What the store's own thread looks at; it runs long before the usual flush.
+        // The flusher's deadline, which is now far earlier than the flush interval.
         if steps.first().shard.lock().flush_due() == Some(Mono::ZERO) {
             assert!(steps.flush());
         }
@@ -65,7 +65,7 @@ fn directories_that_are_mixed_up_are_refused_and_no_loss() {
         paths.map(|path| (disk.bytes(&path).unwrap(), path)).collect::<Vec<_>>()
     };
     let before = contents();
-    // Each of ours changes places with each other one of the ten.
+    // Swap each of this store's directories with each other one of the ten.
     for (one, other) in (0..5).flat_map(|one| (one + 1..10).map(move |other| (one, other))) {
         let mut all = [OURS, OTHERS].concat();
         all.swap(one, other);
