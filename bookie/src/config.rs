@@ -216,11 +216,11 @@ impl Config {
             (self.write_cache >= 4096, "write_cache must be at least 4096"),
             (
                 self.watermarks.sound(),
-                "disk watermarks must rise, and each must be left below where it is entered",
+                "disk watermarks must ascend, and each reopen threshold must be below its watermark",
             ),
             (
                 self.punch_bytes >= 4096 && self.punch_rate >= 1,
-                "punch_bytes must be at least 4096, punch_rate 1",
+                "punch_bytes must be at least 4096 and punch_rate at least 1",
             ),
             (self.shrink_bytes >= 4096, "shrink_bytes must be at least 4096"),
             (self.segment_files >= 1, "segment_files must be at least 1"),
@@ -246,7 +246,7 @@ impl Config {
             return Ok(());
         }
         Err(ConfigError(format!(
-            "{key} is {bytes} bytes and does not hold the largest entry: {min} are needed for one of {entry}. Raise {key}, or \
+            "{key} is {bytes} bytes, but the largest entry ({entry} bytes) needs {min}. Raise {key}, or \
              lower max_message_size"
         )))
     }

@@ -213,8 +213,8 @@ impl Looked {
             let file = self.found.get(tail.file).map(|file| place.journal_dir.join(&file.name));
             tracing::warn!(
                 file = %file.unwrap_or_default().display(), offset = tail.at, bytes = tail.len, batch = tail.seq,
-                "the journal ends with a batch that does not check and is left out: nothing of it was acknowledged if it was being \
-                 written when the process or the machine stopped; if neither did, the disk has damaged it",
+                "dropping an invalid batch at the end of the journal. After a crash, this is a torn write \
+                 that was never acknowledged; otherwise the disk has corrupted it",
             );
         }
     }

@@ -232,10 +232,10 @@ impl Core {
         let before = self.store.freed();
         match self.keep(asked, due) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull || exhausted(&error) => {
-                tracing::warn!(%error, "house cannot be kept now");
+                tracing::warn!(%error, "background maintenance postponed: out of disk space or other resources");
             }
             Err(error) => {
-                tracing::error!(code = %Code::DISK_FAILED, %error, "keeping house failed: the store stops");
+                tracing::error!(code = %Code::DISK_FAILED, %error, "background maintenance failed: the store stops");
                 let answers = self.store.shard.lock().fail();
                 self.give(answers);
                 return self.node.fail();
@@ -290,7 +290,7 @@ impl Core {
     /// Throttles a merge, which is never urgent. Deferred deletion continues in the meantime.
     fn merge_pause(&self, bytes: usize) {
         if let Err(error) = self.store.shrink_some(1) {
-            tracing::warn!(%error, "a file of a segment that is out of use could not be made shorter; it is tried again");
+            tracing::warn!(%error, "cannot truncate a deleted segment file; will retry");
         }
         let mut background = self.background.lock();
         if !background.stop {

@@ -23,7 +23,7 @@ impl Core {
         let refusal = if inbox.stop {
             Some("shut down")
         } else if inbox.bytes + bytes > self.store.config.inbox_bytes && matches!(op, Op::Add { .. }) {
-            Some("too much is waiting")
+            Some("admission queue is full")
         } else {
             None
         };

@@ -32,7 +32,7 @@ impl Report<'_> {
                     high.unwrap_or(0)
                 )?,
                 None if file.blank => writeln!(self.out, "  journal/{}: never used", file.name)?,
-                None => self.findings.push(format!("journal/{}: its header does not check", file.name)),
+                None => self.findings.push(format!("journal/{}: corrupt header", file.name)),
             }
             for batch in own {
                 self.batch(batch)?;
@@ -40,7 +40,7 @@ impl Report<'_> {
         }
         for (file, at) in unreadable {
             let name = files.get(file).map_or("", |file| &file.name);
-            self.findings.push(format!("journal/{name}: the disk does not give back the page at {at}"));
+            self.findings.push(format!("journal/{name}: unreadable page at offset {at}"));
         }
         if files.is_empty() {
             self.findings.push(format!("{}: no journal file", place.journal_dir.display()));
@@ -48,7 +48,7 @@ impl Report<'_> {
         let chain = journal::follow(batches, content.mark, content.durable);
         writeln!(
             self.out,
-            "  journal: whole from batch {} to {}",
+            "  journal: complete from batch {} to {}",
             content.mark,
             chain.stopped.saturating_sub(1)
         )?;
@@ -57,7 +57,7 @@ impl Report<'_> {
             let Unsound { seq, at, len, .. } = tail;
             writeln!(
                 self.out,
-                "  journal/{name}: batch {seq} at {at}, {len} B, does not check: replay ends before it"
+                "  journal/{name}: batch {seq} at {at}, {len} B, checksum mismatch: replay ends before it"
             )?;
         }
         if chain.known >= chain.stopped {
@@ -70,7 +70,7 @@ impl Report<'_> {
     fn batch(&mut self, batch: &Scanned) -> io::Result<()> {
         let Some(records) = crate::format::journal::decode_records(&batch.records, batch.found.count) else {
             self.findings.push(format!(
-                "batch {} holds a record that this program does not know",
+                "batch {} contains an unknown record type",
                 batch.found.head.seq
             ));
             return Ok(());

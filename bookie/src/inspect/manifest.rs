@@ -69,13 +69,13 @@ impl Report<'_> {
             Ok(bytes) => match Manifest::over(Copied(Mutex::new(bytes))) {
                 Ok((_, content)) => Some(content),
                 Err(_) => {
-                    self.findings.push(format!("{} does not check", path.display()));
+                    self.findings.push(format!("{} is corrupt", path.display()));
                     None
                 }
             },
         };
         let Some(content) = content else {
-            writeln!(self.out, "  manifest: lost; segments speak for themselves")?;
+            writeln!(self.out, "  manifest: lost; using the segment footers instead")?;
             return rebuild(self.disk, &place.data_dir.join("segments")).or_else(|error| {
                 self.findings.push(format!("{}: {error}", place.data_dir.join("segments").display()));
                 Ok(Content { mark: 1, ..Content::default() })

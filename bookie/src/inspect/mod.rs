@@ -78,13 +78,13 @@ pub enum InspectError {
     #[error("the store has format version {0}, newer than this program; use the version that wrote it")]
     Newer(u32),
     /// The directory holds no store.
-    #[error("{0} holds no FORMAT: no store lies there; of a standalone or a bookie it is DATA-DIR/bookie")]
+    #[error("no store in {0}: FORMAT is missing; the store of a standalone or a bookie is in DATA-DIR/bookie")]
     NoStore(String),
     /// The directories are from different stores or in the wrong order, so all data would appear lost.
     #[error(transparent)]
     Directories(OpenError),
     /// Reading the disk or writing the report failed.
-    #[error("{0}; nothing was changed, look at owner, mode and disk")]
+    #[error("{0}; nothing was changed. Check the owner, the permissions and the disk")]
     Io(#[from] io::Error),
 }
 
@@ -117,7 +117,7 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let lock = dir.join("LOCK");
                 let why = format!(
-                    "{} does not open, which tells whether a process uses the store: {error}",
+                    "cannot open {} to check whether the store is in use: {error}",
                     lock.display()
                 );
                 return Err(io::Error::new(error.kind(), why).into());
@@ -161,7 +161,7 @@ pub fn inspect(
             f.store
         }
         None => {
-            report.findings.push("FORMAT does not check".to_owned());
+            report.findings.push("FORMAT is corrupt".to_owned());
             first_identity(disk, dirs).map_or(0, |identity| identity.store)
         }
     };
@@ -204,7 +204,7 @@ impl Report<'_> {
     fn losses(&mut self, place: &Place, id: u64) -> io::Result<()> {
         for loss in accepted_losses(self.disk, std::slice::from_ref(place), id)? {
             let (incarnation, at) = (loss.incarnation, loss.at_ms);
-            writeln!(self.out, "  accepted at {at} ms: what incarnation {incarnation} lost")?;
+            writeln!(self.out, "  data loss of incarnation {incarnation}, accepted at {at} ms")?;
             for (first, last) in &loss.ledgers {
                 match last.0 {
                     u64::MAX => writeln!(self.out, "    of any ledger from {first} on")?,
@@ -227,11 +227,11 @@ impl Report<'_> {
                 let (incarnation, boot) = (i.incarnation, i.boot);
                 writeln!(self.out, "  {}: incarnation {incarnation}, start {boot}, {state}", path.display())?;
                 if i.data_loss {
-                    self.findings.push(format!("{}: the store knows that it lost data", path.display()));
+                    self.findings.push(format!("{}: the store is marked as having lost data", path.display()));
                 }
             }
-            Some(_) => self.findings.push(format!("{} is of another store or shard", path.display())),
-            None => self.findings.push(format!("{} is missing or does not check", path.display())),
+            Some(_) => self.findings.push(format!("{} belongs to another store or shard", path.display())),
+            None => self.findings.push(format!("{} is missing or corrupt", path.display())),
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ impl Report<'_> {
         match self.disk.list(&dir) {
             Ok(names) => {
                 for name in names.iter().filter(|name| !known.contains(name)) {
-                    let what = if gone_id(name).is_some() { "on its way out" } else { "not in the manifest" };
+                    let what = if gone_id(name).is_some() { "being deleted" } else { "not in the manifest" };
                     writeln!(self.out, "  segments/{name}: {what}")?;
                 }
             }
@@ -35,7 +35,7 @@ impl Report<'_> {
                 Some(Wanting::Missing) => "the file is missing".to_owned(),
                 Some(Wanting::Unreadable(kind)) => format!("the file cannot be opened ({kind})"),
                 Some(Wanting::Length(len)) => format!("the file has {len} bytes instead of {}", row.len),
-                None => "its footer does not check".to_owned(),
+                None => "corrupt footer".to_owned(),
             };
             self.findings.push(format!("{name}: {what}"));
             return Ok(());
@@ -57,7 +57,7 @@ impl Report<'_> {
                     bad += 1;
                     let first = (block.ledger, block.first);
                     self.findings
-                        .push(format!("{name}: the block at {} from {first:?} does not check", block.offset));
+                        .push(format!("{name}: corrupt block at offset {}, first entry {first:?}", block.offset));
                 }
             }
         }

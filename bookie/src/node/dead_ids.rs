@@ -22,7 +22,7 @@ pub fn obey_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie,
                 match watermark::current(&*meta, &keys).await {
                     Ok(Some(to)) if obeyed < Some(to) => match bookie.raise_watermark(to).await {
                         Ok(()) => obeyed = Some(to),
-                        Err(error) => tracing::debug!(%error, "the dead-id watermark is not obeyed yet"),
+                        Err(error) => tracing::debug!(%error, "cannot apply the dead-id watermark yet"),
                     },
                     Ok(_) => {}
                     Err(error) => tracing::debug!(%error, "the dead-id watermark cannot be read"),

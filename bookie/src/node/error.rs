@@ -21,12 +21,13 @@ pub enum NodeError {
         error: std::io::Error,
     },
     /// Another live process has this name and a different store.
-    #[error("another bookie named {0} is alive, with another store; give this one a name of its own")]
+    #[error("another bookie named {0} is running with a different store; give this bookie a unique name")]
     NameTaken(String),
     /// Another live process has this name and a clone of this store.
     #[error(
-        "bookie {id} is alive at {address} with this very store: was its machine or its directory copied? Nothing was \
-         registered. A copy wants an empty data directory and a name of its own; if nothing runs there, start this one again"
+        "bookie {id} is already running at {address} with the same store; its machine or directory may have \
+         been cloned. Nothing was registered. Give a clone an empty data directory and a unique name; if \
+         nothing runs at that address, start this bookie again"
     )]
     TwinLives {
         /// The name that both use.
@@ -36,8 +37,9 @@ pub enum NodeError {
     },
     /// A clone of this store was started while this node was running.
     #[error(
-        "a copy of the store of bookie {id} was started at {address}: neither has all that was acknowledged, so both count as damaged, and \
-         the other bookies' copies heal what stays. Run only one of the two"
+        "a copy of the store of bookie {id} was started at {address}: neither has all acknowledged entries, \
+         so both are marked as having lost data. Run only one of the two; it is repaired from the other \
+         bookies"
     )]
     TwinStarted {
         /// The name that both use.
@@ -47,7 +49,8 @@ pub enum NodeError {
     },
     /// The bookie's record says that the store has lost data. The node restarts in the data-loss state.
     #[error(
-        "a copy of the store of bookie {0} ran beside this one, which therefore lacks what that acknowledged"
+        "a copy of the store of bookie {0} ran at the same time, so this store lacks the entries that the \
+         copy acknowledged"
     )]
     Condemned(String),
     /// Another store has registered under this name. The node restarts, and is refused if the other one is
@@ -56,9 +59,9 @@ pub enum NodeError {
     Replaced(String),
     /// The store belongs to another cluster with the same name.
     #[error(
-        "the store has served cluster {store:016x}, these metadata are those of {metadata:016x}, of the same name; nothing was changed. \
-         Correct --metadata or --data-dir. Only if they took the place of this store's own metadata, which were lost: remove the file CLUSTER \
-         from its directory"
+        "the store belongs to cluster {store:016x}, but the metadata belongs to cluster {metadata:016x} of \
+         the same name; nothing was changed. Correct --metadata or --data-dir. Only if this metadata \
+         replaces the cluster's lost metadata, remove the file CLUSTER from the store's directory"
     )]
     OtherCluster {
         /// The id on the disk.
@@ -68,8 +71,9 @@ pub enum NodeError {
     },
     /// The store's `CLUSTER` file is unreadable, and this cluster has no record of the store.
     #[error(
-        "the file CLUSTER cannot be read, and these metadata do not know the store: it may be another cluster's; nothing was registered. \
-         Correct --metadata or --data-dir. Only if it is this cluster's: remove that file"
+        "the file CLUSTER cannot be read and the metadata has no record of this store, so it may belong to \
+         another cluster; nothing was registered. Correct --metadata or --data-dir. Only if the store \
+         belongs to this cluster, remove that file"
     )]
     ClusterUnknown,
     /// The store is known to the cluster under another name.
@@ -84,7 +88,7 @@ pub enum NodeError {
         other: String,
     },
     /// The cluster has decommissioned this store: no ledger depends on it any more.
-    #[error("the cluster has given up the store of bookie {0}; start it with an empty data directory")]
+    #[error("the cluster has decommissioned the store of bookie {0}; start it with an empty data directory")]
     Retired(String),
     /// The record in metadata cannot be read.
     #[error("the record of bookie {0} in metadata cannot be read; it may be of a newer version")]
@@ -99,10 +103,10 @@ pub enum NodeError {
     #[error("the store has failed; see the log, repair the volume, start again")]
     Failed,
     /// The store lost data, and no ledger depends on its incarnation any more. It can be promoted.
-    #[error("the cluster has let go of the damaged store; it becomes a new one")]
+    #[error("the cluster no longer depends on the damaged store; it gets a new incarnation")]
     Released,
     /// The metadata was rolled back while the node was running. The node restarts and waits.
-    #[error("the cluster's metadata are older than what bookie {0} has seen of them")]
+    #[error("metadata rollback detected: bookie {0} has seen newer metadata")]
     MetadataOlder(String),
     /// Shutdown was requested before the node was ready.
     #[error("stopped before it was ready")]

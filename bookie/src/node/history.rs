@@ -47,7 +47,7 @@ pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result
     let Some(bytes) = read_file(disk, &data_dir.join(FILE))? else { return Ok(0) };
     let seen = format::decode(&bytes);
     if seen.is_none() {
-        tracing::warn!(file = %data_dir.join(FILE).display(), "cannot be read: this store cannot tell whether the metadata went back in time, nor show that it did not itself");
+        tracing::warn!(file = %data_dir.join(FILE).display(), "file is unreadable: cannot check for a rollback of the metadata or of this store");
     }
     let own = seen.filter(|(_, name)| name == id.as_str() && !active(Mutant::OlderMetadataTrusted));
     Ok(own.map_or(0, |(count, _)| count))
@@ -116,7 +116,7 @@ impl Memory {
         });
         current.await?;
         if reminders.has_spoken() {
-            tracing::info!(bookie = %self.bookie.id(), "the metadata are taken as they are: the bookie goes on");
+            tracing::info!(bookie = %self.bookie.id(), "metadata rollback resolved: the bookie resumes");
         }
         Ok(count)
     }
@@ -129,7 +129,8 @@ impl Memory {
         if went_back {
             tracing::error!(
                 code = %Code::DATA_LOSS, file = %self.data_dir.join(FILE).display(),
-                "is older than this store has left it, lost or damaged: the store is taken for an older copy of itself, and is healed from other bookies"
+                "file is outdated, missing or corrupt: the store is treated as an older copy of itself and \
+                 will be repaired from other bookies"
             );
         }
         Ok(went_back)
@@ -138,8 +139,8 @@ impl Memory {
     fn tell_older(&self, who: &BookieId) {
         tracing::error!(
             code = %Code::METADATA_OLDER, bookie = %self.bookie.id(), %who,
-            "the cluster's metadata are older than what a bookie has seen of them: nothing is served until newer ones are put back. \
-             `geminga admin accept-metadata` says what it means to go on with these"
+            "metadata rollback detected: a bookie has seen newer metadata, so nothing is served. Restore \
+             newer metadata, or run `geminga admin accept-metadata` to see the consequences of continuing"
         );
     }
 
@@ -215,7 +216,7 @@ impl Memory {
                     Ok(Counted::As(counted)) => break counted,
                     Ok(Counted::Behind) => return,
                     Ok(Counted::Raced) => {}
-                    Err(error) => tracing::debug!(%error, "the metadata cannot be looked at yet"),
+                    Err(error) => tracing::debug!(%error, "cannot check the metadata for a rollback; will retry"),
                 }
                 failures += 1;
                 tokio::time::sleep(BACKOFF.delay(failures, &mut rng)).await;
@@ -247,7 +248,7 @@ impl Memory {
             Ok(record.count == count && seen::write(&*self.meta, &key, &told, unchanged).await?)
         };
         kept.await.unwrap_or_else(|error: NodeError| {
-            tracing::warn!(%error, bookie = %self.bookie.id(), "what was seen of the metadata cannot be written down; tried again later");
+            tracing::warn!(%error, bookie = %self.bookie.id(), "cannot persist the rollback detection counter; will retry");
             false
         })
     }

@@ -75,7 +75,7 @@ impl Liveness {
         self.end.cancel();
         let mut ended = self.ended.clone();
         if tokio::time::timeout(deadline, ended.wait_for(|ended| *ended)).await.is_err() {
-            tracing::warn!("the liveness key was not taken away in time; it goes with its lease");
+            tracing::warn!("timed out removing the liveness key; it will expire with its lease");
         }
     }
 }
@@ -120,7 +120,7 @@ impl Keeper {
         if let Some(lease) = lease {
             let revoked = tokio::time::timeout(self.ttl, self.meta.lease_revoke(lease)).await;
             if !matches!(revoked, Ok(Ok(()))) {
-                tracing::warn!(key = self.key, "lease not revoked; it runs out by itself");
+                tracing::warn!(key = self.key, "cannot revoke the lease; it will expire");
             }
         }
     }

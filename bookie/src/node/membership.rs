@@ -73,7 +73,7 @@ impl<'a> Membership<'a> {
         if record.is_none_or(|record| record.incarnation != bookie.incarnation()) {
             return Err(NodeError::ClusterUnknown);
         }
-        tracing::warn!(file = %self.data_dir.join(FILE).display(), "cannot be read; the cluster knows this store, so it is written anew");
+        tracing::warn!(file = %self.data_dir.join(FILE).display(), "file is unreadable; rewriting it, because the store is registered in this cluster");
         Ok(())
     }
 
@@ -97,7 +97,7 @@ impl<'a> Membership<'a> {
         let write = move || Ok(replace_file(&*disk, &dir, FILE, &format::encode(id))?);
         // A store must start on a full disk, because only deletions free space.
         if let Err(error) = on_thread(self.tasks, "bookie-cluster", write).await {
-            tracing::warn!(%error, "the cluster's id cannot be written down; tried again at the next start");
+            tracing::warn!(%error, "cannot write the CLUSTER file; will retry at the next start");
         }
         Ok(())
     }

@@ -159,7 +159,7 @@ pub async fn run(
         match end {
             Err(NodeError::Released) => renew(&config.store, &parts).await?,
             Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_) | NodeError::Replaced(_))) => {
-                tracing::error!(code = %error.code(), "{error}: it starts again");
+                tracing::error!(code = %error.code(), "{error}; restarting the bookie");
                 if matches!(error, NodeError::Replaced(_)) {
                     // The liveness key may have been deleted with this node's lease. Wait for the other node
                     // to rewrite it.
@@ -190,7 +190,7 @@ async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
             }
             renewed => {
                 let incarnation = renewed?;
-                tracing::warn!(%incarnation, "the store starts again as a new one, with what can be read of the old one");
+                tracing::warn!(%incarnation, "the store restarts under a new incarnation with its readable entries");
                 return Ok(());
             }
         }

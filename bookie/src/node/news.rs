@@ -50,7 +50,7 @@ async fn patiently(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, news:
             Ok(Some(())) => return,
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(%error, ?news, "the cluster cannot be told of this yet");
+                tracing::warn!(%error, ?news, "cannot publish the bookie's status; will retry");
                 failures += 1;
             }
         }

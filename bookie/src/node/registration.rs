@@ -113,7 +113,8 @@ async fn attempt(
             bookie = %id,
             starts = mine.record.boot,
             starts_known = known.as_ref().map(|known| known.boot),
-            "the store has lost data: it serves what it has, proves no absence and takes nothing"
+            "the store has lost data: it serves its remaining entries and rejects writes until it is \
+             repaired"
         );
     }
     let compare = match &stored {
@@ -164,8 +165,9 @@ fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
         tracing::warn!(
             code = %Code::DATA_DIRECTORY_FOREIGN, bookie = %id,
             known = %known.incarnation, found = %mine.record.incarnation,
-            "another store serves under this bookie's name from now on: what the cluster counted on in the one before is copied from \
-             other bookies. If the data directory was emptied or mistaken, stop this bookie and put the former one back"
+            "a different store now serves under this bookie's name; the previous store's ledgers will be \
+             copied from other bookies. If the data directory is empty or wrong by mistake, stop this \
+             bookie and restore the previous one"
         );
     }
 }

@@ -57,7 +57,7 @@ pub(super) async fn wait_for_name(
         if !std::mem::replace(&mut told, true) {
             tracing::info!(
                 bookie = %id, address = other.as_ref().map(|other| other.address.as_str()),
-                "another process has this name; unless it lives, its lease ends within seconds: waiting for that"
+                "another process holds this bookie's name; waiting for its lease to expire"
             );
         }
         Ok(None)

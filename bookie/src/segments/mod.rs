@@ -261,7 +261,8 @@ impl Segment {
             let file = self.path.display();
             tracing::warn!(
                 code = %Code::DATA_LOSS, %file, offset, %ledger, entry = %first,
-                "a block does not check: what it holds cannot be read here until repair or a copy brings it back"
+                "corrupt block: its entries are unreadable here until they are repaired or the file is \
+                 restored"
             );
         }
     }
@@ -300,8 +301,8 @@ impl Segment {
         let file = self.path.display();
         match self.wanting {
             Some(Wanting::Missing) => return Some(format!("{file} is missing")),
-            Some(_) => return Some(format!("{file} is not as long as it was, or cannot be opened")),
-            None if self.footer_is_bad() => return Some(format!("the footer of {file} does not check")),
+            Some(_) => return Some(format!("{file} has the wrong length or cannot be opened")),
+            None if self.footer_is_bad() => return Some(format!("the footer of {file} is corrupt")),
             None => {}
         }
         // Do not load a footer just for a message. If it is not cached, report nothing.
@@ -316,7 +317,7 @@ impl Segment {
         let ids = expected(&footer, block).into_iter().find(|(owner, _)| *owner == ledger)?.1;
         let (first, last, offset) = (ids.first, ids.last, footer.blocks[block].offset);
         Some(format!(
-            "{file} does not check at offset {offset}, where entries {ledger}:{first} to {ledger}:{last} lie"
+            "{file} is corrupt at offset {offset}, in entries {ledger}:{first} to {ledger}:{last}"
         ))
     }
 
@@ -367,7 +368,7 @@ impl Segment {
         let again = |why| if why == Damaged { self.load() } else { Err(why) };
         let footer = self.load().or_else(again).inspect_err(|unread| {
             if *unread == Damaged && !self.footer_bad.swap(true, Ordering::AcqRel) {
-                tracing::warn!(code = %Code::DATA_LOSS, file = %self.path.display(), "a segment's footer does not check: nothing in it can be read");
+                tracing::warn!(code = %Code::DATA_LOSS, file = %self.path.display(), "corrupt segment footer: the segment is unreadable");
             }
         })?;
         self.keep_ledgers(&footer);

@@ -40,9 +40,9 @@ pub(super) async fn open<S: Serves>(
 ) -> Answered<Answers<wire::AddAnswers>> {
     let place = shared.place()?;
     let first = tokio::time::timeout(HELLO, incoming.message()).await;
-    let first = first.map_err(|_| refused(Code::TIMED_OUT, "no hello in time"))??;
+    let first = first.map_err(|_| refused(Code::TIMED_OUT, "timed out waiting for the hello message"))??;
     let Some(Kind::Hello(hello)) = first.and_then(|request| request.kind) else {
-        return Err(refused(Code::BAD_REQUEST, "the first message of a stream is a hello"));
+        return Err(refused(Code::BAD_REQUEST, "the first message of a stream must be a hello"));
     };
     shared.welcome(&hello, 0)?;
     let share = share(&shared)?;

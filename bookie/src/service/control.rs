@@ -32,7 +32,7 @@ fn admit<'s, S: Serves>(
         return Ok(Err(ControlError::WrongIncarnation));
     }
     let place = shared.control.try_acquire();
-    let place = place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many control calls are at work"))?;
+    let place = place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many concurrent control calls"))?;
     let ledger = LedgerId(target.map_or(0, |target| target.ledger));
     Ok(Ok(Admitted { ledger, _place: place }))
 }
@@ -111,7 +111,7 @@ pub(super) async fn replicate<S: Serves>(
     let kind = match admit(&shared, request.target.as_ref())? {
         Ok(call) => {
             let wanted = replicate_in(call.ledger, &request)
-                .ok_or_else(|| refused(Code::BAD_REQUEST, "the replication names no slot of an ensemble"))?;
+                .ok_or_else(|| refused(Code::BAD_REQUEST, "invalid ensemble slot in the replication request"))?;
             match pull(&*shared.peers, &shared.bookie, &wanted).await {
                 Ok(done) => Kind::Done(wire::Replicated {
                     next_plus_one: plus_one(done.next),
@@ -137,7 +137,7 @@ pub(super) async fn presence<S: Serves>(
     let result = match admit(&shared, request.target.as_ref())? {
         Ok(call) => {
             let ids = range_in(request.ids.as_ref())
-                .ok_or_else(|| refused(Code::BAD_REQUEST, "the ids are no range"))?;
+                .ok_or_else(|| refused(Code::BAD_REQUEST, "invalid entry id range"))?;
             shared.bookie.presence(call.ledger, ids).await
         }
         Err(error) => Err(error),

@@ -24,7 +24,7 @@ impl<S: Serves> Shared<S> {
             let ours = &self.cluster;
             return Err(refused(
                 Code::WRONG_CLUSTER,
-                &format!("this bookie is of cluster {ours}, not {cluster}"),
+                &format!("this bookie belongs to cluster {ours}, not {cluster}"),
             ));
         }
         let me = &self.me.id;
@@ -57,7 +57,7 @@ impl<S: Serves> Shared<S> {
     /// Takes a stream permit, which is held until the stream ends.
     pub(super) fn place(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
         let place = self.streams.clone().try_acquire_owned();
-        place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "as many streams are open as this bookie allows"))
+        place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many open streams on this bookie"))
     }
 
     /// Validates the target of a control call. Returns false if it names another incarnation.

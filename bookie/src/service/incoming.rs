@@ -126,12 +126,12 @@ impl Pieces {
             None => {
                 self.close();
                 if self.get_u8() != 0 {
-                    return Err(Status::unimplemented("compressed messages are not taken"));
+                    return Err(Status::unimplemented("compressed messages are not supported"));
                 }
                 let wanted = self.get_u32() as usize;
                 if wanted > message_max {
                     let text = format!(
-                        "a message of {wanted} bytes is larger than the {message_max} that are taken"
+                        "message of {wanted} bytes exceeds the limit of {message_max}"
                     );
                     return Err(Status::out_of_range(text));
                 }

@@ -39,9 +39,9 @@ pub(super) async fn open<S: Serves>(
 ) -> Answered<Answers<wire::ReadAnswers>> {
     let place = shared.place()?;
     let first = tokio::time::timeout(HELLO, incoming.message()).await;
-    let first = first.map_err(|_| refused(Code::TIMED_OUT, "no hello in time"))??;
+    let first = first.map_err(|_| refused(Code::TIMED_OUT, "timed out waiting for the hello message"))??;
     let Some(Kind::Hello(hello)) = first.and_then(|request| request.kind) else {
-        return Err(refused(Code::BAD_REQUEST, "the first message of a stream is a hello"));
+        return Err(refused(Code::BAD_REQUEST, "the first message of a stream must be a hello"));
     };
     let welcome = wire::ReadAnswers { kind: Some(Sent::Welcome(shared.welcome(&hello, 0)?)) };
     let class = class_in(hello.read_class());
@@ -89,7 +89,7 @@ async fn answer<S: Serves>(
                 let Some(request) = request? else { break };
                 let reads = match request.kind {
                     Some(Kind::Reads(reads)) if reads.reads.len() <= MESSAGE_READS => reads.reads,
-                    _ => return Err(refused(Code::BAD_REQUEST, "up to 1024 reads were expected")),
+                    _ => return Err(refused(Code::BAD_REQUEST, "expected a message with at most 1024 reads")),
                 };
                 at_work.extend(reads.into_iter().map(|read| one(shared, class, budget, read)));
             }

@@ -157,7 +157,7 @@ impl Store {
             // A transient I/O error or a lack of file descriptors must not enlarge the loss that was
             // accepted.
             if count(&kept) < count(&damage.kept) {
-                let text = format!("{} gives back less than when it was looked at", segment.path().display());
+                let text = format!("{} has fewer readable entries than during the scan", segment.path().display());
                 return Err(io::Error::other(text));
             }
         }

@@ -109,7 +109,7 @@ impl Store {
         match self.leave(&change.forget, &before.all) {
             // The change is committed, so do not report a failure. The next start finishes the deletion.
             Err(error) if is_full(&error) => {
-                tracing::warn!(%error, "no room to let files of segments go; they go at the next start");
+                tracing::warn!(%error, "disk full: cannot delete segment files until the next start");
                 Ok(())
             }
             other => other,

@@ -70,7 +70,7 @@ impl Store {
             }
             Err(Stopped::Unread(at, Damaged)) => {
                 self.discard(id);
-                tracing::warn!(code = %Code::DATA_LOSS, segment = inputs[at].row.id, "a segment does not check and is left as it is");
+                tracing::warn!(code = %Code::DATA_LOSS, segment = inputs[at].row.id, "merge abandoned: an input segment is corrupt");
                 inputs[at].unmergeable.store(true, Ordering::Relaxed);
                 let footer = inputs[at].footer();
                 let blocks = footer.iter().flat_map(|footer| &footer.blocks);

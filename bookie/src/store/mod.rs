@@ -164,12 +164,12 @@ impl Store {
                 (true, Vec::new())
             }
             Err(error) if is_full(&error) => {
-                tracing::error!(code = %Code::DISK_FULL, %error, "no room for a journal file");
+                tracing::error!(code = %Code::DISK_FULL, %error, "disk full: cannot create a journal file");
                 self.shard.lock().disk_full();
                 (false, Vec::new())
             }
             Err(error) => {
-                tracing::error!(code = %Code::DISK_FAILED, %error, "journal file cannot be made");
+                tracing::error!(code = %Code::DISK_FAILED, %error, "cannot create a journal file");
                 (false, self.shard.lock().fail())
             }
         }
@@ -207,7 +207,7 @@ impl Store {
                 (Flushed::Done, Vec::new())
             }
             Err(error) if is_full(&error) => {
-                tracing::error!(code = %Code::DISK_FULL, %error, "no room to flush");
+                tracing::error!(code = %Code::DISK_FULL, %error, "disk full: cannot flush the write cache");
                 self.shard.lock().undo_flush(plan, self.clock.mono());
                 (Flushed::DiskFull, Vec::new())
             }
@@ -283,7 +283,7 @@ impl Store {
                 }
                 other => other,
             }
-            .map_err(|_| io::Error::other("manifest does not reopen"))?;
+            .map_err(|_| io::Error::other("cannot reopen the manifest"))?;
             *slot = Some(manifest);
             if is_in {
                 return Ok(());

@@ -78,7 +78,7 @@ impl Store {
             _ => {}
         }
         let made = Manifest::open(&*self.disk, &new);
-        let (manifest, _) = made.map_err(|_| io::Error::other("no manifest can be made"))?;
+        let (manifest, _) = made.map_err(|_| io::Error::other("cannot create a new manifest"))?;
         let (put, plan) = {
             let shard = self.shard.lock();
             let put: Vec<SegmentRow> = shard.segments.all.iter().map(|s| s.row()).collect();

@@ -46,7 +46,7 @@ impl Store {
             Ok(()) => ballast.held = true,
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 tracing::warn!(
-                    "the file system holds no room in advance: a full disk may keep deletions waiting"
+                    "the file system cannot preallocate the ballast: a full disk may block deletions"
                 );
                 ballast.unsupported = true;
             }
@@ -86,7 +86,7 @@ impl Store {
         let cut = |file: &Arc<dyn DiskFile>| file.set_len(0).and_then(|()| file.sync_data()).is_ok();
         let freed = held && ballast.file.as_ref().is_some_and(cut);
         if freed {
-            tracing::warn!(dir = %self.place.data_dir.display(), "the disk is full: the room held in reserve is given up");
+            tracing::warn!(dir = %self.place.data_dir.display(), "the disk is full: releasing the ballast");
         }
         freed
     }
@@ -104,16 +104,16 @@ impl Store {
         if space.available >= self.config.ballast.saturating_mul(2)
             && let Err(error) = self.hold_ballast()
         {
-            tracing::warn!(%error, "room in reserve cannot be held");
+            tracing::warn!(%error, "cannot allocate the ballast");
         }
         let mut shard = self.shard.lock();
         let room = self.config.watermarks.next(shard.room, space);
         let changed = shard.set_room(room);
         drop(shard);
         if changed && room > Room::Open {
-            tracing::warn!(?room, free = space.available, total = space.total, "the disk fills up");
+            tracing::warn!(?room, free = space.available, total = space.total, "disk usage is above a watermark");
         } else if changed {
-            tracing::info!(free = space.available, "the disk has room again");
+            tracing::info!(free = space.available, "disk usage is back below the watermarks");
         }
         changed
     }

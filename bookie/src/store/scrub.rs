@@ -170,7 +170,7 @@ impl Store {
                 code = %Code::DATA_LOSS,
                 file = %segment.path().display(),
                 offset = block.offset,
-                "a block does not check any more: its entries are lost here"
+                "corrupt block confirmed: its entries are lost on this bookie"
             );
             segment.mark_bad(block.offset);
         }

@@ -179,7 +179,7 @@ impl Store {
                     self.goes_on_leaving(&name);
                 }
                 _ => {
-                    tracing::warn!(name, "a file in the segment directory that nothing speaks of stays there")
+                    tracing::warn!(name, "ignoring a file in the segment directory that the manifest does not list")
                 }
             }
         }

@@ -25,8 +25,8 @@ pub enum OpenError {
     OtherCluster(String),
     /// One of the directories belongs to another store; nothing was changed.
     #[error(
-        "{dir} belongs to another store than {first}. Nothing was changed; give each bookie its own volumes back, and \
-         move away what is left of a store that is gone for good"
+        "{dir} belongs to another store than {first}. Nothing was changed; mount each bookie's own volumes, \
+         and move away the remains of any store that was removed"
     )]
     OtherStore {
         /// The directory of the other store.
@@ -36,9 +36,9 @@ pub enum OpenError {
     },
     /// The directories are in a different order than when the store was created; nothing was changed.
     #[error(
-        "{found} holds what is looked for in {belongs}. Nothing was changed; give data and journal directories in the order \
-         that the store was made with, and see that each volume is mounted where it was. Bookies that share a volume need \
-         a subdirectory each"
+        "{found} holds the data expected in {belongs}. Nothing was changed; list data and journal \
+         directories in their original order, and check that each volume is mounted where it was. Bookies \
+         that share a volume need a subdirectory each"
     )]
     Misplaced {
         /// Where the data is.
@@ -48,7 +48,8 @@ pub enum OpenError {
     },
     /// `FORMAT` is corrupt, or is missing although data exists; nothing was changed.
     #[error(
-        "the file FORMAT is damaged, or missing beside data; put it back from a copy, nothing was changed"
+        "the file FORMAT is corrupt, or missing although data exists. Nothing was changed; restore it from \
+         a backup"
     )]
     Format,
     /// The store was created with a different number of shards or directories; nothing was changed.
@@ -66,7 +67,8 @@ pub enum OpenError {
     },
     /// Data is missing and `refuse_losses` is set; nothing was changed.
     #[error(
-        "{0}. Nothing was changed; put back what is missing, from a copy as new as the rest, and start again"
+        "{0}. Nothing was changed; restore the missing files from a backup as recent as the other files, \
+         and start again"
     )]
     Lost(Losses),
     /// The store has lost nothing, so there is nothing to promote or accept.
@@ -83,22 +85,24 @@ fn describe(error: &io::Error) -> String {
             format!("the file system is mounted read-only ({error}); mount it for writing and start again")
         }
         io::ErrorKind::StorageFull => {
-            format!("the file system is full ({error}); make room and start again")
+            format!("the file system is full ({error}); free some space and start again")
         }
         io::ErrorKind::PermissionDenied => {
-            format!("permission is denied ({error}); look at owner, mode and attributes (lsattr)")
+            format!("permission is denied ({error}); check owner, mode and attributes (lsattr)")
         }
         io::ErrorKind::IsADirectory => {
             format!(
-                "a directory lies where a file belongs ({error}); move it away and put the file back from a copy"
+                "expected a file but found a directory ({error}); move it away and restore the file from a \
+                 backup"
             )
         }
         io::ErrorKind::NotADirectory => {
             format!(
-                "a file lies where a directory belongs ({error}); move it away and put the directory back from a copy"
+                "expected a directory but found a file ({error}); move it away and restore the directory \
+                 from a backup"
             )
         }
-        _ => format!("the disk failed ({error}); look at that file and its disk, and at the system's log"),
+        _ => format!("the disk failed ({error}); check that file, its disk and the system log"),
     }
 }
 

@@ -165,16 +165,17 @@ impl Opening<'_> {
             return Err(OpenError::Lost(Losses(lost)));
         }
         let until = if self.config.only_copy {
-            "it is put back from a copy while the server is stopped"
+            "it is restored from a backup while the server is stopped"
         } else {
-            "repair has copied it back from other bookies, or the file is put back while this one is stopped. If this was told at \
-             an earlier start, that may be done: `whole` of GET /admin/v2/bookies/repair says so"
+            "repair has copied them from other bookies, or the file is restored while this bookie is \
+             stopped. If an earlier start logged this too, repair may have finished: check `whole` in GET \
+             /admin/v2/bookies/repair"
         };
         for Lost { path, what, .. } in lost {
             let path = path.display();
             tracing::error!(
                 code = %Code::DATA_LOSS, %path,
-                "{path} {what}. What was in it cannot be read here until {until}"
+                "{path} {what}. Its entries cannot be read here until {until}"
             );
         }
         Ok(())
