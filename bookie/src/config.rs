@@ -215,7 +215,7 @@ impl Config {
             (self.readers >= 1, "readers must be at least 1"),
             (self.write_cache >= 4096, "write_cache must be at least 4096"),
             (
-                self.watermarks.sound(),
+                self.watermarks.is_valid(),
                 "disk watermarks must ascend, and each reopen threshold must be below its watermark",
             ),
             (

@@ -44,7 +44,7 @@ fn records(body: &[u8], count: u32) {
     let head = BatchHead { generation: GENERATION, seq: 5, durable: 4 };
     let mut out = vec![0xEE; journal::batch_len(body.len())];
     journal::encode_batch(&mut out, STORE, head, &records, body.len());
-    let found = journal::decode_batch(&out, STORE, GENERATION).expect("a batch just written is sound");
+    let found = journal::decode_batch(&out, STORE, GENERATION).expect("a batch just written is valid");
     assert_eq!((found.head, found.records_len, found.count as usize), (head, body.len(), records.len()));
     assert_eq!(&out[BATCH_HEADER..BATCH_HEADER + body.len()], body);
 }

@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(dead(&[3]), [false, false, false, true, true]);
         assert_eq!(live_bytes(&footer(), &dead(&[1])), 30_000);
         let orphan = Footer { runs: Vec::new(), ..footer() };
-        assert_eq!(dead_blocks(&orphan, |_| true), [false; 5], "no run speaks for them");
+        assert_eq!(dead_blocks(&orphan, |_| true), [false; 5], "blocks without a run are kept");
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn small_segments_of_one_size_are_merged_and_worn_ones_rewritten() {
+    fn similar_small_segments_are_merged_and_mostly_dead_ones_rewritten() {
         let small = |id, live| Candidate { id, body: live, live, small: true };
         let mut all = vec![small(1, 1000), small(2, 1100), small(3, 90_000), small(4, 1001)];
         assert_eq!(pick(&all, 3, (0, 1 << 20)), [1, 2, 4]);

@@ -10,7 +10,7 @@ use crate::format::journal::{self as format, Owner, Record};
 use crate::manifest::JournalRow;
 use crate::mutant::{Mutant, active};
 use crate::shard::JournalFile;
-use crate::store::Place;
+use crate::store::ShardPaths;
 use geminga_common::disk::{AlignedBuf, Disk, OpenMode};
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 mod scan;
 
-pub(crate) use scan::{Range, Scanned, Survey, Surveyed, Unsound, survey};
+pub(crate) use scan::{InvalidBatch, Range, ScannedBatch, Survey, SurveyedFile, survey};
 
 const PAGE: usize = 4096;
 /// Chunk size for zero-filling a new file with direct I/O. Journal writes queue behind each chunk on the
@@ -38,7 +38,7 @@ pub(crate) struct Size<'a> {
 /// one.
 pub(crate) fn prepare(
     disk: &dyn Disk,
-    place: &Place,
+    place: &ShardPaths,
     store: u64,
     generation: u64,
     recycled: Option<JournalFile>,
@@ -56,7 +56,7 @@ pub(crate) fn prepare(
 }
 
 /// The journal's identity, as stored in file headers.
-pub(crate) fn owner(place: &Place, store: u64) -> Owner {
+pub(crate) fn owner(place: &ShardPaths, store: u64) -> Owner {
     Owner { store, shard: place.shard, shards: place.shards }
 }
 
@@ -96,10 +96,10 @@ fn create(disk: &dyn Disk, dir: &Path, generation: u64, size: Size<'_>) -> io::R
 }
 
 /// The result of reading a journal, before anything is modified.
-pub(crate) struct Looked {
-    found: Vec<Surveyed>,
-    chain: BTreeMap<u64, Scanned>,
-    unsound: Vec<Unsound>,
+pub(crate) struct JournalScan {
+    found: Vec<SurveyedFile>,
+    chain: BTreeMap<u64, ScannedBatch>,
+    invalid: Vec<InvalidBatch>,
     /// File index and offset of the first unreadable page that may have held the missing batch.
     unreadable: Option<(usize, u64)>,
     replay: Replay,
@@ -123,7 +123,7 @@ pub(crate) struct Replay {
 
 /// Batches by sequence number, and the end of their contiguous sequence.
 pub(crate) struct Chain {
-    batches: BTreeMap<u64, Scanned>,
+    batches: BTreeMap<u64, ScannedBatch>,
     /// The first missing sequence number.
     pub(crate) stopped: u64,
     /// The highest sequence number known to have been durable. A sequence that ends earlier has lost data.
@@ -131,10 +131,10 @@ pub(crate) struct Chain {
 }
 
 /// Follows the sequence from `mark` on.
-pub(crate) fn follow(mut batches: Vec<Scanned>, mark: u64, durable: u64) -> Chain {
-    void_left_behind(&mut batches);
+pub(crate) fn follow(mut batches: Vec<ScannedBatch>, mark: u64, durable: u64) -> Chain {
+    drop_discarded_batches(&mut batches);
     batches.sort_by_key(|b| b.found.head.generation);
-    let batches: BTreeMap<u64, Scanned> = batches.into_iter().map(|b| (b.found.head.seq, b)).collect();
+    let batches: BTreeMap<u64, ScannedBatch> = batches.into_iter().map(|b| (b.found.head.seq, b)).collect();
     let known = batches.values().map(|b| b.found.head.durable).max().unwrap_or(0).max(durable);
     let mut stopped = mark;
     while batches.contains_key(&stopped) {
@@ -147,30 +147,30 @@ pub(crate) fn follow(mut batches: Vec<Scanned>, mark: u64, durable: u64) -> Chai
 /// written. If data is missing, the files are reread in full to salvage everything intact.
 pub(crate) fn look(
     disk: &dyn Disk,
-    place: &Place,
+    place: &ShardPaths,
     store: u64,
     (range, durable): (Range, u64),
-) -> io::Result<Looked> {
+) -> io::Result<JournalScan> {
     let mark = range.mark;
-    let looked = interpret(survey(disk, place, store, range)?, mark, durable);
-    if looked.damaged() && (range.reach.is_some() || range.mark_at.is_some()) {
+    let scanned = interpret(survey(disk, place, store, range)?, mark, durable);
+    if scanned.damaged() && (range.reach.is_some() || range.mark_at.is_some()) {
         return Ok(interpret(survey(disk, place, store, Range::whole(mark))?, mark, durable));
     }
-    Ok(looked)
+    Ok(scanned)
 }
 
 /// Decides which batches to replay and whether data was lost.
-fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
-    let Survey { files: found, batches, mut unsound, unreadable } = survey;
+fn interpret(survey: Survey, mark: u64, durable: u64) -> JournalScan {
+    let Survey { files: found, batches, mut invalid, unreadable } = survey;
     let highest = batches.iter().map(|b| b.found.head.seq).max().unwrap_or(0).max(durable).max(mark);
     let Chain { batches: chain, stopped, known } = follow(batches, mark, durable);
-    let headers_sound = found.iter().all(|file| file.generation.is_some() || file.blank);
+    let headers_valid = found.iter().all(|file| file.generation.is_some() || file.blank);
     let unreadable = unreadable.into_iter().find(|(file, at)| {
         let place = (found[*file].generation, *at);
         chain.range(..stopped).all(|(_, batch)| (Some(batch.found.head.generation), batch.end) <= place)
     });
     // A torn tail is still readable. An unreadable page may have held a complete, acknowledged batch.
-    let damaged = known >= stopped || !headers_sound || unreadable.is_some();
+    let damaged = known >= stopped || !headers_valid || unreadable.is_some();
     let resume_at = highest + 2;
     let mut replay =
         Replay { records: Vec::new(), stopped, resume_at, damaged, files: Vec::new(), end: None };
@@ -180,7 +180,7 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
     }
     let beyond = replay.damaged || skip;
     // Replace each corrupt durable batch with its intact entries.
-    let lost = unsound.iter_mut().filter(|u| replay.damaged && u.seq >= mark && !chain.contains_key(&u.seq));
+    let lost = invalid.iter_mut().filter(|u| replay.damaged && u.seq >= mark && !chain.contains_key(&u.seq));
     let mut intact: BTreeMap<u64, Vec<Record>> = lost.map(|u| (u.seq, std::mem::take(&mut u.adds))).collect();
     for (seq, batch) in chain.range(mark..).filter(|(seq, _)| **seq < stopped || beyond) {
         while let Some(before) = intact.first_entry().filter(|first| first.key() < seq) {
@@ -195,24 +195,27 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> Looked {
     if skip && let Some(last) = chain.keys().last() {
         replay.stopped = stopped.max(last + 1);
     }
-    Looked { found, chain, unsound, unreadable, replay }
+    JournalScan { found, chain, invalid, unreadable, replay }
 }
 
-impl Looked {
+impl JournalScan {
     /// Whether a durable batch is missing or a file header is corrupt.
     pub(crate) fn damaged(&self) -> bool {
         self.replay.damaged
     }
 
     /// Logs the torn tail that replay drops. Corruption of durable batches is reported as a loss instead.
-    pub(crate) fn tell_dropped(&self, place: &Place) {
+    pub(crate) fn log_torn_tail(&self, place: &ShardPaths) {
         if self.damaged() {
             return;
         }
-        for tail in self.unsound.iter().filter(|tail| tail.seq >= self.replay.stopped) {
+        for tail in self.invalid.iter().filter(|tail| tail.seq >= self.replay.stopped) {
             let file = self.found.get(tail.file).map(|file| place.journal_dir.join(&file.name));
             tracing::warn!(
-                file = %file.unwrap_or_default().display(), offset = tail.at, bytes = tail.len, batch = tail.seq,
+                file = %file.unwrap_or_default().display(),
+                offset = tail.at,
+                bytes = tail.len,
+                batch = tail.seq,
                 "dropping an invalid batch at the end of the journal. After a crash, this is a torn write \
                  that was never acknowledged; otherwise the disk has corrupted it",
             );
@@ -221,7 +224,7 @@ impl Looked {
 
     /// File, offset and sequence number of the first missing batch, if a corrupt copy of it was found.
     pub(crate) fn damaged_batch(&self) -> Option<(&str, u64, u64)> {
-        let first = self.unsound.iter().find(|batch| batch.seq == self.replay.stopped)?;
+        let first = self.invalid.iter().find(|batch| batch.seq == self.replay.stopped)?;
         Some((&self.found.get(first.file)?.name, first.at, first.seq))
     }
 
@@ -247,7 +250,7 @@ impl Looked {
     }
 
     /// Opens the files for writing and returns the records to replay.
-    pub(crate) fn replay(self, disk: &dyn Disk, place: &Place) -> io::Result<Replay> {
+    pub(crate) fn replay(self, disk: &dyn Disk, place: &ShardPaths) -> io::Result<Replay> {
         let Self { found, chain, mut replay, .. } = self;
         // Maps file indexes in the survey to indexes in `replay.files`.
         let mut numbers = BTreeMap::new();
@@ -266,7 +269,7 @@ impl Looked {
 }
 
 /// Opens a scanned file for reuse. Removes a blank file, and leaves one with a corrupt header alone.
-fn take_over(disk: &dyn Disk, path: &Path, found: &Surveyed) -> io::Result<Option<JournalFile>> {
+fn take_over(disk: &dyn Disk, path: &Path, found: &SurveyedFile) -> io::Result<Option<JournalFile>> {
     let Some(generation) = found.generation else {
         if found.blank {
             disk.remove(path)?;
@@ -283,16 +286,16 @@ fn take_over(disk: &dyn Disk, path: &Path, found: &Surveyed) -> io::Result<Optio
 
 /// Drops batches that an earlier replay discarded: those of an older generation, at or after its stop
 /// position.
-fn void_left_behind(batches: &mut Vec<Scanned>) {
+fn drop_discarded_batches(batches: &mut Vec<ScannedBatch>) {
     let stops: Vec<(u64, u64)> = batches
         .iter()
-        .filter(|b| format::tells_of_replay(&b.records))
+        .filter(|b| format::starts_with_replay_stop(&b.records))
         .filter_map(|b| {
             let seq = b.records.get(1..9)?.try_into().ok().map(u64::from_le_bytes)?;
             Some((b.found.head.generation, seq))
         })
         .collect();
-    let void = |b: &Scanned| {
+    let void = |b: &ScannedBatch| {
         let head = b.found.head;
         stops.iter().any(|(generation, seq)| head.generation < *generation && head.seq >= *seq)
     };

@@ -26,7 +26,6 @@
 
 mod config;
 mod engine;
-mod figures;
 mod format;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
@@ -45,15 +44,16 @@ mod segments;
 pub mod service;
 mod shard;
 mod space;
+mod stats;
 #[cfg(any(test, feature = "test-util"))]
 pub mod steps;
 mod store;
 
 pub use config::{Config, ConfigError};
 pub use engine::{Bookie, Health, accept_loss, promote, view_loss};
-pub use figures::Figures;
 pub use format::losses::AcceptedLoss;
 pub use in_process::InProcess;
 pub use metrics::add_metrics;
 pub use space::{Room, Watermarks};
+pub use stats::Figures;
 pub use store::{Accepted, Losses, Lost, OpenError, Progress, Seen, View, Whose, whose};

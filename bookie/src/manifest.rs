@@ -49,7 +49,7 @@ const STORE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
 const SEGMENTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("segments");
 const FORGOTTEN: TableDefinition<'_, u64, ()> = TableDefinition::new("forgotten");
 const BAD: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("bad");
-const LET_GO: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("let_go");
+const DROPPED: TableDefinition<'_, (u64, u64), u64> = TableDefinition::new("let_go");
 const LEDGERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("ledgers");
 const JOURNAL: TableDefinition<'_, u64, (u64, u64)> = TableDefinition::new("journal");
 
@@ -95,7 +95,7 @@ pub(crate) struct Content {
     pub(crate) forgotten: Vec<u64>,
     pub(crate) bad: Vec<BadBlock>,
     /// Blocks whose loss was accepted.
-    pub(crate) let_go: Vec<BadBlock>,
+    pub(crate) dropped: Vec<BadBlock>,
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow)>,
     /// The boot count for which `journal` is valid.
     pub(crate) files_of: u64,
@@ -136,7 +136,7 @@ pub(crate) struct Change {
     pub(crate) ledgers: Vec<LedgerId>,
     pub(crate) bad: Vec<BadBlock>,
     /// Corrupt blocks whose loss is accepted. They move out of the `bad` table.
-    pub(crate) let_go: Vec<BadBlock>,
+    pub(crate) dropped: Vec<BadBlock>,
     pub(crate) segment_ids: SegmentNumbers,
     pub(crate) scrub: Option<u64>,
     /// Journal files that are ready to be written.
@@ -155,7 +155,7 @@ pub(crate) struct Change {
 #[derive(Debug)]
 pub(crate) enum ManifestError {
     Io(io::Error),
-    Damaged,
+    Corrupt,
 }
 
 pub(crate) fn io_error(error: impl Into<redb::Error>) -> io::Error {
@@ -173,7 +173,7 @@ fn open_error(error: impl Into<redb::Error>) -> ManifestError {
         {
             ManifestError::Io(error)
         }
-        _ => ManifestError::Damaged,
+        _ => ManifestError::Corrupt,
     }
 }
 
@@ -198,7 +198,7 @@ impl Manifest {
         let doubts = file.doubts();
         let (mut manifest, content) = Self::over(file).map_err(|error| match error {
             // Treat an unreadable page like a corrupt one.
-            ManifestError::Io(_) if doubts.unreadable() => ManifestError::Damaged,
+            ManifestError::Io(_) if doubts.unreadable() => ManifestError::Corrupt,
             other => other,
         })?;
         manifest.history.doubts = doubts;
@@ -214,7 +214,7 @@ impl Manifest {
             .set_check_integrity_on_open(true)
             .create_with_backend(backend)
             .map_err(open_error)?;
-        let content = Self::read(&database).map_err(open_error)?.ok_or(ManifestError::Damaged)?;
+        let content = Self::read(&database).map_err(open_error)?.ok_or(ManifestError::Corrupt)?;
         let history = History { commits: Cell::new(content.commits), ..History::default() };
         Ok((Self { database, history }, content))
     }
@@ -283,7 +283,7 @@ impl Manifest {
             table.iter()?.map(block).collect()
         };
         content.bad = blocks(txn.open_table(BAD)?)?;
-        content.let_go = match txn.open_table(LET_GO) {
+        content.dropped = match txn.open_table(DROPPED) {
             // Earlier versions lack this table.
             Err(redb::TableError::TableDoesNotExist(_)) => Vec::new(),
             table => blocks(table?)?,
@@ -386,16 +386,16 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
     }
     let mut segments = txn.open_table(SEGMENTS)?;
     let mut forgotten = txn.open_table(FORGOTTEN)?;
-    let (mut bad, mut let_go) = (txn.open_table(BAD)?, txn.open_table(LET_GO)?);
+    let (mut bad, mut dropped) = (txn.open_table(BAD)?, txn.open_table(DROPPED)?);
     for row in &change.put {
         segments.insert(row.id, encode_segment(row).as_slice())?;
     }
     for block in &change.bad {
         bad.insert((block.segment, block.offset), block.len)?;
     }
-    for block in &change.let_go {
+    for block in &change.dropped {
         bad.remove((block.segment, block.offset))?;
-        let_go.insert((block.segment, block.offset), block.len)?;
+        dropped.insert((block.segment, block.offset), block.len)?;
     }
     for id in &change.forget {
         segments.remove(id)?;
@@ -406,7 +406,7 @@ fn apply(txn: &WriteTransaction, change: &Change) -> Result<(), redb::Error> {
     }
     for id in change.forget.iter().chain(&change.lost) {
         bad.retain_in((*id, 0)..(*id + 1, 0), |_, _| false)?;
-        let_go.retain_in((*id, 0)..(*id + 1, 0), |_, _| false)?;
+        dropped.retain_in((*id, 0)..(*id + 1, 0), |_, _| false)?;
     }
     for id in &change.removed {
         forgotten.remove(id)?;
@@ -444,7 +444,7 @@ mod tests {
     /// Corrupts each written sector of a cleanly closed manifest in turn. Opening must report corruption or
     /// return the stored content, and must not panic.
     #[test]
-    fn a_damaged_sector_is_named_and_ends_nothing() {
+    fn a_corrupt_sector_is_reported_without_a_panic() {
         let path = Path::new("/manifest.redb");
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/")).unwrap();
@@ -481,8 +481,8 @@ mod tests {
                         assert_eq!((content.mark, content.ledgers), (5, rows.clone()));
                         assert_eq!(content.mark_at, Some((1 << 32, 8192)));
                     }
-                    Err(ManifestError::Damaged) => refused += 1,
-                    Err(ManifestError::Io(error)) => panic!("the disk is sound: {error}"),
+                    Err(ManifestError::Corrupt) => refused += 1,
+                    Err(ManifestError::Io(error)) => panic!("unexpected I/O error: {error}"),
                 }
             }
         }

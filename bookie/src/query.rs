@@ -54,11 +54,11 @@ impl Store {
             Lookup::Found(entries) => ReadAnswer::Found(entries),
             Lookup::Absent if self.intact() => ReadAnswer::NotFound(Proof::from_intact_index()),
             Lookup::Absent => ReadAnswer::Unknown(Doubt::DataLoss),
-            Lookup::Damaged if active(Mutant::UnreadableNotFound) => {
+            Lookup::Corrupt if active(Mutant::UnreadableNotFound) => {
                 ReadAnswer::NotFound(Proof::from_intact_index())
             }
-            Lookup::Damaged => ReadAnswer::Unknown(Doubt::Damaged),
-            Lookup::NotNow => ReadAnswer::Unknown(Doubt::Unreachable),
+            Lookup::Corrupt => ReadAnswer::Unknown(Doubt::Damaged),
+            Lookup::Transient => ReadAnswer::Unknown(Doubt::Unreachable),
         }
     }
 
@@ -90,10 +90,10 @@ impl Store {
                 // Repair copies and recovery write-backs come from other replicas, so they may replace
                 // unreadable entries. Rejecting them would block a recovery that needs this store for its
                 // quorum.
-                Lookup::Damaged if copies || add.term > Term(1) => {}
+                Lookup::Corrupt if copies || add.term > Term(1) => {}
                 // A writer's add is rejected, because it cannot be compared with the unreadable entry.
-                Lookup::Damaged => checked = Err(AddError::Unknown("segment is damaged")),
-                Lookup::NotNow => checked = Err(AddError::Unknown("segment cannot be opened now")),
+                Lookup::Corrupt => checked = Err(AddError::Unknown("segment is damaged")),
+                Lookup::Transient => checked = Err(AddError::Unknown("segment cannot be opened now")),
             }
         }
         Op::Add { add, copies, checked, stored: Some(Stored { flushes, crcs }), done }

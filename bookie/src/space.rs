@@ -41,7 +41,7 @@ impl Default for Watermarks {
 
 impl Watermarks {
     /// Whether the thresholds ascend and each level is left below the usage at which it is entered.
-    pub(crate) fn sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let enter = [self.no_new_ledgers, self.recovery_only, self.nothing];
         let leave = [self.reopen_new_ledgers, self.reopen_adds, self.reopen_recovery];
         enter.is_sorted()
@@ -113,7 +113,7 @@ mod tests {
                 Open
             ]
         );
-        assert_eq!(story(&[99, 10]), [Nothing, Open], "a great deletion needs no steps between");
+        assert_eq!(story(&[99, 10]), [Nothing, Open], "levels can be skipped");
     }
 
     #[test]
@@ -121,7 +121,7 @@ mod tests {
         let marks = Watermarks { enough_free: 100, ..Watermarks::default() };
         assert_eq!(marks.next(Room::Nothing, Space { total: 10_000, available: 100 }), Room::Open);
         assert_eq!(marks.next(Room::Open, Space { total: 10_000, available: 99 }), Room::Nothing);
-        assert!(marks.sound());
-        assert!(!Watermarks { reopen_adds: 92, ..marks }.sound());
+        assert!(marks.is_valid());
+        assert!(!Watermarks { reopen_adds: 92, ..marks }.is_valid());
     }
 }

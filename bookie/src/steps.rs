@@ -159,7 +159,7 @@ impl Steps {
             let shared = others.filter(|_| active(Mutant::MarkShared));
             shared.for_each(|(_, store)| store.adopt_mark());
         }
-        self.stores[at].look();
+        self.stores[at].check_disk_space();
         matches!(flushed, Flushed::Done | Flushed::Nothing)
     }
 
@@ -175,10 +175,10 @@ impl Steps {
     /// Collects garbage, punches holes, removes deleted files and drops state below the watermark. Returns
     /// false on failure.
     pub fn collect(&mut self) -> bool {
-        self.keep_house(u32::MAX)
+        self.maintain_all(u32::MAX)
     }
 
-    fn keep_house(&mut self, pieces: u32) -> bool {
+    fn maintain_all(&mut self, pieces: u32) -> bool {
         self.keep(|store| {
             store.collect()?;
             store.punch_some(u32::MAX)?;
@@ -199,7 +199,7 @@ impl Steps {
 
     fn keep(&mut self, step: impl Fn(&Store) -> std::io::Result<()>) -> bool {
         let mut good = true;
-        for store in self.stores.iter().filter(|store| store.may_keep()) {
+        for store in self.stores.iter().filter(|store| store.may_maintain()) {
             if let Err(error) = step(store) {
                 good = false;
                 if error.kind() != std::io::ErrorKind::StorageFull {
@@ -207,7 +207,7 @@ impl Steps {
                     answers.into_iter().for_each(answer);
                 }
             }
-            store.look();
+            store.check_disk_space();
         }
         good
     }
@@ -296,7 +296,7 @@ impl Steps {
     /// Like [`Steps::collect`], but with at most `pieces` truncation steps of deleted files.
     #[cfg(test)]
     pub(crate) fn collect_slowly(&mut self, pieces: u32) -> bool {
-        self.keep_house(pieces)
+        self.maintain_all(pieces)
     }
 
     #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Background threads of a shard: the flusher, the journal file preparer and the maintenance thread.
 
 use super::Core;
-use super::far::Told;
-use super::spread::Spread;
+use super::flush_pacer::FlushPacer;
+use super::low_priority::Completion;
 use crate::Room;
 use crate::segments::{BlockCache, SegmentSet};
 use crate::shard::{Answer, Status};
@@ -39,7 +39,7 @@ pub(super) struct Background {
     /// Flush regardless of size and age.
     pub(super) flush: bool,
     pub(super) prepare: bool,
-    pub(super) keep: bool,
+    pub(super) maintain: bool,
     pub(super) stop: bool,
 }
 
@@ -102,12 +102,12 @@ impl Core {
     }
 
     /// If a read hit corruption, wakes the maintenance thread to verify it without waiting for the scrubber.
-    pub(super) fn judge_soon(&self, answer: &ReadAnswer, segments: &SegmentSet) {
-        let news =
+    pub(super) fn verify_suspects_soon(&self, answer: &ReadAnswer, segments: &SegmentSet) {
+        let is_new =
             || Store::has_suspects(segments) || self.store.damage() != self.node.damage_of(self.number);
-        if matches!(answer, ReadAnswer::Unknown(Doubt::Damaged)) && news() {
-            self.background.lock().keep = true;
-            self.keeper.notify_one();
+        if matches!(answer, ReadAnswer::Unknown(Doubt::Damaged)) && is_new() {
+            self.background.lock().maintain = true;
+            self.maintainer.notify_one();
         }
     }
 
@@ -119,7 +119,7 @@ impl Core {
             reminded |= std::mem::take(&mut background.flush_due);
             let (due, full) = MutexGuard::unlocked(&mut background, || {
                 let shard = self.store.shard.lock();
-                (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_room())
+                (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_space())
             });
             // A signal sent while the lock was released did not wake this thread.
             if background.stop || background.flush_armed || background.flush_due {
@@ -136,15 +136,15 @@ impl Core {
                 background.prepare |= full;
                 self.preparer.notify_one();
                 MutexGuard::unlocked(&mut background, || {
-                    let (flushed, answers) = self.flush_spread();
-                    self.give(answers);
+                    let (flushed, answers) = self.flush_paced();
+                    self.deliver(answers);
                     if flushed == Flushed::Failed {
                         self.node.fail();
                     }
                     self.unblock();
                 });
-                background.keep = true;
-                self.keeper.notify_one();
+                background.maintain = true;
+                self.maintainer.notify_one();
                 retry_at = None;
                 continue;
             }
@@ -156,15 +156,15 @@ impl Core {
     }
 
     /// Runs one flush, paced by [`FlushPacer`].
-    fn flush_spread(&self) -> (Flushed, Vec<Answer>) {
+    fn flush_paced(&self) -> (Flushed, Vec<Answer>) {
         let clock = &self.store.clock;
-        let spread = RefCell::new(Spread::new(clock.mono()));
+        let pacer = RefCell::new(FlushPacer::new(clock.mono()));
         self.store.flush_once(&|bytes| {
-            let mut spread = spread.borrow_mut();
-            spread.wrote(bytes, clock.mono());
+            let mut pacer = pacer.borrow_mut();
+            pacer.wrote(bytes, clock.mono());
             loop {
                 let Some((bytes, taken, room)) = self.store.shard.lock().flushing() else { return };
-                let Some(wait) = spread.wait(bytes, taken, room, clock.mono()) else { return };
+                let Some(wait) = pacer.wait(bytes, taken, room, clock.mono()) else { return };
                 // A blocked add does not count as cache usage, but it blocks every add behind it: stop
                 // pacing.
                 if self.inbox.lock().blocked {
@@ -189,7 +189,7 @@ impl Core {
             background.prepare = false;
             MutexGuard::unlocked(&mut background, || {
                 let (made, answers) = self.store.prepare_once();
-                self.give(answers);
+                self.deliver(answers);
                 let status = self.store.shard.lock().status;
                 if status == Status::Failed {
                     self.node.fail();
@@ -206,48 +206,55 @@ impl Core {
         }
     }
 
-    pub(super) fn keep_loop(&self) {
+    pub(super) fn maintenance_loop(&self) {
         let mut due = Due::default();
         let mut background = self.background.lock();
-        background.keep = true;
+        background.maintain = true;
         while !background.stop {
             let now = self.store.clock.mono();
-            if background.keep || due.first().is_some_and(|at| at <= now) {
-                let asked = std::mem::take(&mut background.keep);
-                MutexGuard::unlocked(&mut background, || self.keep_turn(asked, &mut due));
+            if background.maintain || due.first().is_some_and(|at| at <= now) {
+                let asked = std::mem::take(&mut background.maintain);
+                MutexGuard::unlocked(&mut background, || self.maintenance_round(asked, &mut due));
                 continue;
             }
             match due.first() {
-                Some(at) => drop(self.keeper.wait_for(&mut background, at.saturating_sub(now))),
-                None => self.keeper.wait(&mut background),
+                Some(at) => drop(self.maintainer.wait_for(&mut background, at.saturating_sub(now))),
+                None => self.maintainer.wait(&mut background),
             }
         }
     }
 
-    fn keep_turn(&self, asked: bool, due: &mut Due) {
-        if !self.store.may_keep() {
+    fn maintenance_round(&self, asked: bool, due: &mut Due) {
+        if !self.store.may_maintain() {
             *due = Due::default();
             return;
         }
         let before = self.store.freed();
-        match self.keep(asked, due) {
+        match self.maintain(asked, due) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull || exhausted(&error) => {
-                tracing::warn!(%error, "background maintenance postponed: out of disk space or other resources");
+                tracing::warn!(
+                    %error,
+                    "background maintenance postponed: out of disk space or other resources"
+                );
             }
             Err(error) => {
-                tracing::error!(code = %Code::DISK_FAILED, %error, "background maintenance failed: the store stops");
+                tracing::error!(
+                    code = %Code::DISK_FAILED,
+                    %error,
+                    "background maintenance failed: the store stops"
+                );
                 let answers = self.store.shard.lock().fail();
-                self.give(answers);
+                self.deliver(answers);
                 return self.node.fail();
             }
             Ok(()) => {}
         }
         self.node.damage(self.number, self.store.damage());
         let now = self.store.clock.mono();
-        let changed = self.store.look();
+        let changed = self.store.check_disk_space();
         let (room, full) = {
             let shard = self.store.shard.lock();
-            (shard.room, shard.waits_for_room())
+            (shard.room, shard.waits_for_space())
         };
         due.look = (room > Room::Open || full).then_some(now + FULL_RETRY);
         if changed {
@@ -267,13 +274,13 @@ impl Core {
         }
         let mut look = self.store.scrub_next(STEP);
         let pause = self.store.scrub_pause(look.bytes);
-        let errand = move |_: &Core, _: &BlockCache| -> (Told, u64) {
+        let job = move |_: &Core, _: &BlockCache| -> (Completion, u64) {
             look.check();
             let bytes = look.bytes;
             let told = move |core: &Core| {
                 if look.suspect() {
-                    core.background.lock().keep = true;
-                    core.keeper.notify_one();
+                    core.background.lock().maintain = true;
+                    core.maintainer.notify_one();
                 } else {
                     core.store.scrubbed();
                 }
@@ -281,8 +288,8 @@ impl Core {
             };
             (Box::new(told), bytes)
         };
-        if let Err(errand) = self.far.send(ReadClass::Repair, Box::new(errand)) {
-            errand(self, &BlockCache::new(0)).0(self);
+        if let Err(job) = self.low_priority.send(ReadClass::Repair, Box::new(job)) {
+            job(self, &BlockCache::new(0)).0(self);
         }
         pause
     }
@@ -297,11 +304,11 @@ impl Core {
             // Speed up when merges pile up under heavy write load.
             let rate = MERGE_RATE * (1 + self.store.merges_waiting() / 8) as f64;
             let wait = Duration::from_secs_f64(bytes as f64 / rate);
-            self.keeper.wait_for(&mut background, wait);
+            self.maintainer.wait_for(&mut background, wait);
         }
     }
 
-    fn keep(&self, asked: bool, due: &mut Due) -> io::Result<()> {
+    fn maintain(&self, asked: bool, due: &mut Due) -> io::Result<()> {
         let now = self.store.clock.mono();
         let mut more = false;
         // Truncate deleted files first: that needs no space and frees some for the other steps.
@@ -310,7 +317,7 @@ impl Core {
         }
         if asked {
             due.shrink.get_or_insert(now);
-            self.store.judge_suspects()?;
+            self.store.verify_suspects()?;
             self.store.collect()?;
             due.punch.get_or_insert(now);
             more = self.store.merge_once(&|bytes| self.merge_pause(bytes))?;
@@ -330,7 +337,7 @@ impl Core {
         if take_due(&mut due.scrub, now) {
             due.scrub = self.scrub().map(|pause| now + pause);
         }
-        self.background.lock().keep |= more;
+        self.background.lock().maintain |= more;
         Ok(())
     }
 }

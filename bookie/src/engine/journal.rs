@@ -44,10 +44,10 @@ impl Core {
 
     /// Rejects from another thread, because the caller may hold locks that its callback takes.
     fn refuse(&self, op: Op, why: &'static str) {
-        self.tell(op.refuse(AddError::Unknown(why)));
+        self.respond_async(op.refuse(AddError::Unknown(why)));
     }
 
-    pub(super) fn tell(&self, told: Answer) {
+    pub(super) fn respond_async(&self, told: Answer) {
         let mut jobs = self.jobs.lock();
         jobs.waiting.push_back(Box::new(move |_| answer(told)));
         self.readers.notify_one();
@@ -77,7 +77,7 @@ impl Core {
                 if inbox.stop {
                     drop(inbox);
                     let answers = self.store.shard.lock().abandon();
-                    return self.give(answers);
+                    return self.deliver(answers);
                 }
                 let now = self.store.clock.mono();
                 if self.ready(&inbox, now) {
@@ -133,7 +133,7 @@ impl Core {
             }
             shard.next_batch()
         };
-        self.give(early);
+        self.deliver(early);
         if let Some(batch) = batch {
             let before = self.store.clock.mono();
             let result = self.store.write(&batch, buf);
@@ -148,7 +148,7 @@ impl Core {
                 tracing::error!(code = %Code::DISK_FAILED, %error, "journal write failed: the store stops");
             }
             let answers = self.store.shard.lock().written(batch.head.seq, result.is_ok());
-            self.give(answers);
+            self.deliver(answers);
         }
         self.after_turn();
     }
@@ -197,7 +197,7 @@ impl Core {
         self.readers.notify_one();
     }
 
-    pub(super) fn give(&self, answers: Vec<Answer>) {
+    pub(super) fn deliver(&self, answers: Vec<Answer>) {
         answers.into_iter().for_each(answer);
     }
 

@@ -8,11 +8,11 @@
 //! Each shard also has a flusher, a journal file preparer, a maintenance thread and reader threads.
 
 mod background;
-mod far;
+mod flush_pacer;
 mod journal;
-mod pace;
+mod low_priority;
+mod read_throttle;
 mod reads;
-mod spread;
 
 use crate::config::Config;
 use crate::format::losses::{AcceptedLoss, may_lack};
@@ -22,7 +22,6 @@ use crate::shard::{ControlDone, Op, Status};
 use crate::store::{Accepted, OpenError, Progress, Seen, Store, View, open_all};
 use crate::{Figures, Room};
 use background::Background;
-use far::Far;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{
     Add, AddDone, AddError, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, ReadClass, Tail,
@@ -31,8 +30,9 @@ use geminga_common::clock::{Clock, Mono};
 use geminga_common::disk::Disk;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use geminga_common::tasks::{OnFailure, TaskGroup};
-use pace::Latency;
+use low_priority::LowPriorityReaders;
 use parking_lot::{Condvar, Mutex};
+use read_throttle::Latency;
 use reads::Jobs;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ struct Inbox {
 }
 
 /// Status aggregated over all shards.
-struct Node {
+struct SharedStatus {
     health: watch::Sender<Health>,
     rooms: Mutex<Vec<Room>>,
     room: watch::Sender<Room>,
@@ -77,7 +77,7 @@ struct Node {
     histograms: Histograms,
 }
 
-impl Node {
+impl SharedStatus {
     fn fail(&self) {
         self.health.send_if_modified(|health| std::mem::replace(health, Health::Failed) != Health::Failed);
     }
@@ -111,13 +111,13 @@ struct Core {
     preparer: Condvar,
     jobs: Mutex<Jobs>,
     readers: Condvar,
-    keeper: Condvar,
-    far: Far,
+    maintainer: Condvar,
+    low_priority: LowPriorityReaders,
     /// A scrub step is running.
     scrubbing: AtomicBool,
     latency: Latency,
     number: usize,
-    node: Arc<Node>,
+    node: Arc<SharedStatus>,
 }
 
 /// A running store. Cloning shares it; it stops with its task group.
@@ -125,7 +125,7 @@ struct Core {
 pub struct Bookie {
     /// A ledger belongs to shard `ledger id % shards`.
     shards: Arc<[Arc<Core>]>,
-    node: Arc<Node>,
+    node: Arc<SharedStatus>,
 }
 
 impl std::fmt::Debug for Bookie {
@@ -155,7 +155,7 @@ impl Bookie {
         let health = if losses.contains(&true) { Health::DataLoss } else { Health::Serving };
         let fullest = rooms.iter().copied().max().unwrap_or_default();
         let damages: Vec<u64> = stores.iter().map(Store::damage).collect();
-        let node = Arc::new(Node {
+        let node = Arc::new(SharedStatus {
             damage: watch::Sender::new(damages.iter().sum()),
             damages: Mutex::new(damages),
             health: watch::Sender::new(health),
@@ -251,9 +251,9 @@ impl Bookie {
     /// The same as for an add, except for a stale term.
     pub async fn store_copies(&self, ledger: LedgerId, entries: Vec<Entry>) -> Result<(), AddError> {
         let add = Add { ledger, term: Term(0), lac: None, lafr: None, attributes: None, entries };
-        let (tell, told) = tokio::sync::oneshot::channel();
-        self.of(ledger).store_far(add, Box::new(move |result| drop(tell.send(result))));
-        told.await.unwrap_or(Err(AddError::Unknown("shut down")))
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.of(ledger).store_low_priority(add, Box::new(move |result| drop(sender.send(result))));
+        receiver.await.unwrap_or(Err(AddError::Unknown("shut down")))
     }
 
     /// See [`geminga_bookie_client::rpc::BookieRpc::presence`].
@@ -263,7 +263,7 @@ impl Bookie {
     pub async fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
         // Visible entries may not be durable yet.
         self.control(ledger, |done| Op::Barrier { done }).await?;
-        let presence = self.of(ledger).ask(move |core| core.store.presence(ledger, ids)).await;
+        let presence = self.of(ledger).on_reader_thread(move |core| core.store.presence(ledger, ids)).await;
         presence.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
@@ -287,23 +287,23 @@ impl Bookie {
         if read.class != ReadClass::Tail {
             // Retry once after loading footers. If they were evicted again, fall back to a normal reader.
             for _ in 0..2 {
-                match core.read_far(segments.clone(), read).await {
+                match core.read_low_priority(segments.clone(), read).await {
                     Some(Some(entries)) => return ReadAnswer::Found(entries),
                     Some(None) => {}
                     None => return unreachable,
                 }
                 let set = segments.clone();
-                if core.ask(move |_| set.load(read.ledger)).await != Some(true) {
+                if core.on_reader_thread(move |_| set.load(read.ledger)).await != Some(true) {
                     break;
                 }
             }
         }
         let job = move |core: &Core| {
             let answer = core.store.read_segments(&segments, &read);
-            core.judge_soon(&answer, &segments);
+            core.verify_suspects_soon(&answer, &segments);
             answer
         };
-        core.ask(job).await.unwrap_or(unreachable)
+        core.on_reader_thread(job).await.unwrap_or(unreachable)
     }
 
     /// See [`geminga_bookie_client::rpc::BookieRpc::fence_tail`].
@@ -317,7 +317,7 @@ impl Bookie {
         from: EntryId,
     ) -> Result<Tail, ControlError> {
         self.control(ledger, |done| Op::Fence { ledger, term, done }).await?;
-        let tail = self.of(ledger).ask(move |core| core.store.tail(ledger, from)).await;
+        let tail = self.of(ledger).on_reader_thread(move |core| core.store.tail(ledger, from)).await;
         tail.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
@@ -347,7 +347,7 @@ impl Bookie {
     /// # Errors
     /// A deleted ledger or a failed store.
     pub async fn stat(&self, ledger: LedgerId) -> Result<LedgerStat, ControlError> {
-        let stat = self.of(ledger).ask(move |core| core.store.stat(ledger)).await;
+        let stat = self.of(ledger).on_reader_thread(move |core| core.store.stat(ledger)).await;
         let stat = stat.unwrap_or(Err(ControlError::Unknown("shut down")))?;
         // Visible entries may not be durable yet. Repair must not count a copy that a crash could lose.
         self.control(ledger, |done| Op::Barrier { done }).await?;
@@ -400,17 +400,17 @@ impl Bookie {
     /// # Errors
     /// A failed store.
     pub async fn raise_watermark(&self, to: LedgerId) -> Result<(), ControlError> {
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let done: ControlDone = Box::new(move |result| drop(tell.send(result)));
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let done: ControlDone = Box::new(move |result| drop(sender.send(result)));
         for (core, done) in self.shards.iter().zip(split(done, self.shards.len())) {
             core.push(Op::Watermark { to, done });
         }
-        told.await.unwrap_or(Err(ControlError::Unknown("shut down")))
+        receiver.await.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
     /// Rejects an add from another thread.
     pub(crate) fn refuse(&self, done: AddDone, error: AddError) {
-        self.shards[0].tell((crate::shard::Done::Add(done), Err(error)));
+        self.shards[0].respond_async((crate::shard::Done::Add(done), Err(error)));
     }
 
     async fn control(
@@ -418,29 +418,29 @@ impl Bookie {
         ledger: LedgerId,
         op: impl FnOnce(ControlDone) -> Op,
     ) -> Result<(), ControlError> {
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         self.of(ledger).push(op(Box::new(move |result| {
             // The caller may have gone away.
-            let _gone = tell.send(result);
+            let _gone = sender.send(result);
         })));
-        told.await.unwrap_or(Err(ControlError::Unknown("shut down")))
+        receiver.await.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 }
 
 impl Core {
     /// Starts the threads of one shard in `tasks`.
-    fn start(store: Store, number: usize, node: &Arc<Node>, tasks: &TaskGroup) -> Arc<Self> {
-        let (far, ends) = Far::new(store.config.readers.saturating_sub(1).max(1));
+    fn start(store: Store, number: usize, node: &Arc<SharedStatus>, tasks: &TaskGroup) -> Arc<Self> {
+        let (low_priority, ends) = LowPriorityReaders::new(store.config.readers.saturating_sub(1).max(1));
         let core = Arc::new(Core {
             store,
-            far,
+            low_priority,
             scrubbing: AtomicBool::new(false),
             inbox: Mutex::default(),
             work: Condvar::new(),
             background: Mutex::default(),
             flusher: Condvar::new(),
             preparer: Condvar::new(),
-            keeper: Condvar::new(),
+            maintainer: Condvar::new(),
             jobs: Mutex::default(),
             readers: Condvar::new(),
             latency: Latency::default(),
@@ -457,10 +457,10 @@ impl Core {
         for n in 0..core.store.config.readers {
             spawn(format!("read-{number}-{n}"), Core::read_loop);
         }
-        far::start(&core, ends, tasks);
+        low_priority::start(&core, ends, tasks);
         spawn(format!("flush-{number}"), Core::flush_loop);
         spawn(format!("files-{number}"), Core::prepare_loop);
-        spawn(format!("keep-{number}"), Core::keep_loop);
+        spawn(format!("keep-{number}"), Core::maintenance_loop);
         let (token, stopped) = (tasks.token(), core.clone());
         tasks.thread(format!("bookie-stop-{number}"), OnFailure::Log, move || {
             futures::executor::block_on(token.cancelled());

@@ -20,21 +20,21 @@ pub(super) struct Jobs {
 }
 
 impl Core {
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(super) async fn on_reader_thread<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Option<T> {
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         {
             let mut jobs = self.jobs.lock();
             if jobs.stop || jobs.waiting.len() >= READS_WAITING {
                 return None;
             }
             // The caller may have gone away.
-            jobs.waiting.push_back(Box::new(move |core| drop(tell.send(job(core)))));
+            jobs.waiting.push_back(Box::new(move |core| drop(sender.send(job(core)))));
             self.readers.notify_one();
         }
-        told.await.ok()
+        receiver.await.ok()
     }
 
     pub(super) fn read_loop(&self) {
@@ -63,9 +63,9 @@ impl Core {
         self.background.lock().stop = true;
         self.flusher.notify_all();
         self.preparer.notify_all();
-        self.keeper.notify_all();
+        self.maintainer.notify_all();
         self.jobs.lock().stop = true;
         self.readers.notify_all();
-        self.far.stop();
+        self.low_priority.stop();
     }
 }

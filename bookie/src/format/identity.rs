@@ -32,7 +32,7 @@ pub(crate) struct Format {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FormatError {
     Newer(u32),
-    Damaged,
+    Corrupt,
 }
 
 impl Format {
@@ -53,12 +53,12 @@ impl Format {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut f = Fields(bytes);
         if f.take(8) != Some(FORMAT_MAGIC) {
-            return Err(FormatError::Damaged);
+            return Err(FormatError::Corrupt);
         }
         match f.u32() {
-            Some(version @ 1..=VERSION) => Self::rest(f, bytes, version).ok_or(FormatError::Damaged),
+            Some(version @ 1..=VERSION) => Self::rest(f, bytes, version).ok_or(FormatError::Corrupt),
             Some(version) => Err(FormatError::Newer(version)),
-            None => Err(FormatError::Damaged),
+            None => Err(FormatError::Corrupt),
         }
     }
 
@@ -115,8 +115,8 @@ impl Identity {
         let crc = f.u32()?;
         f.end()?;
         // The boot count must fit the upper 32 bits of a journal generation.
-        let sound = crc == crc32c(&bytes[..bytes.len() - 4]) && state <= states && boot < u64::from(u32::MAX);
+        let valid = crc == crc32c(&bytes[..bytes.len() - 4]) && state <= states && boot < u64::from(u32::MAX);
         let (data_loss, journaled) = (state & 1 != 0, state & 2 != 0);
-        sound.then_some(Self { store, incarnation, boot, data_loss, journaled, shard })
+        valid.then_some(Self { store, incarnation, boot, data_loss, journaled, shard })
     }
 }

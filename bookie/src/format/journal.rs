@@ -220,7 +220,7 @@ pub(crate) fn encode_batch(
             super::sum_up_to(fill.buf, fill.at, (*ledger, entry), (&mut sum, &mut summed));
         }
     }
-    assert_eq!(fill.at, end, "records are as long as they said");
+    assert_eq!(fill.at, end, "encoded length must match Record::len");
     out[end..total].fill(0);
     let crc = sum.update(&out[summed..end]).value();
     out[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -284,7 +284,7 @@ pub(crate) fn intact_adds(batch: &Bytes) -> Vec<Record> {
 }
 
 /// Whether the first record of a batch is [`Record::ReplayStopped`].
-pub(crate) fn tells_of_replay(records: &[u8]) -> bool {
+pub(crate) fn starts_with_replay_stop(records: &[u8]) -> bool {
     records.first() == Some(&REPLAY_STOPPED)
 }
 

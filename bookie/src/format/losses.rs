@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn round_trips_and_rejects_corruption() {
         let all = vec![loss(1, &[(0, u64::MAX)]), loss(2, &[(3, 5), (9, 9)])];
         let bytes = encode(77, &all);
         assert_eq!(decode(&bytes, 77), Some(all));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_loss_is_one_of_every_incarnation_before() {
+    fn a_loss_also_affects_earlier_incarnations() {
         let all = [loss(1, &[(5, 5)]), loss(2, &[(8, 9)])];
         let lack = |incarnation, ledger| may_lack(&all, Incarnation(incarnation), LedgerId(ledger));
         assert_eq!((lack(1, 5), lack(1, 8), lack(1, 6)), (Some(true), Some(true), Some(false)));

@@ -1,10 +1,10 @@
 //! Encoding of ledger state and attributes, for manifest rows and journal records.
 //!
-//! Attributes: version u8 = 1, kind u8 (1 topic data, 2 cursor log), topic u64, ordinal u64, predecessor u64 + 1 or 0,
-//! owner epoch u64, first index u64, owner: length u32 + UTF-8.
+//! Attributes: version u8 = 1, kind u8 (1 topic data, 2 cursor log), topic u64, ordinal u64, predecessor
+//! (optional id), owner epoch u64, first index u64, owner (length u32 + UTF-8).
 //!
-//! State: version u8 = 1, flags u8 (1 tombstone, 2 sealed, 4 attributes), term u64, sealed last, LAC, LAFR, last flushed id
-//! (each id + 1 or 0), attributes.
+//! State: version u8 = 1, flags u8 (1 tombstone, 2 sealed, 4 attributes), term u64, four optional ids (last
+//! entry of the seal, LAC, LAFR, last flushed entry), attributes.
 
 use super::{Fields, id_word};
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};

@@ -135,8 +135,8 @@ pub(crate) struct Entries {
 pub(crate) fn open_block(block: &Bytes, segment: u64, offset: u64) -> Option<Entries> {
     let mut f = Fields(block);
     let (magic, crc, len, count) = (f.take(4)?, f.u32()?, f.u32()? as usize, f.u32()?);
-    let sound = magic == BLOCK_MAGIC && f.0.len() == len && crc == block_crc(segment, offset, &block[8..]);
-    sound.then(|| Entries { bytes: block.slice(BLOCK_HEADER..), left: count })
+    let valid = magic == BLOCK_MAGIC && f.0.len() == len && crc == block_crc(segment, offset, &block[8..]);
+    valid.then(|| Entries { bytes: block.slice(BLOCK_HEADER..), left: count })
 }
 
 impl Iterator for Entries {
@@ -223,19 +223,19 @@ impl Footer {
                 Some(Block { offset: f.u64()?, len: f.u64()?, ledger: LedgerId(f.u64()?), first: f.u64()? })
             })
             .collect::<Option<Vec<_>>>()?;
-        Some(Self { runs, blocks }).filter(Self::orderly)
+        Some(Self { runs, blocks }).filter(Self::is_ordered)
     }
 
     /// Whether runs ascend without overlap and blocks ascend contiguously. Lookups and reads rely on this,
     /// and a matching checksum does not prove it.
-    fn orderly(&self) -> bool {
-        let sound = |run: &Run| run.count > 0 && run.first.checked_add(run.count).is_some();
+    fn is_ordered(&self) -> bool {
+        let valid = |run: &Run| run.count > 0 && run.first.checked_add(run.count).is_some();
         let rises =
             |a: &Run, b: &Run| a.ledger < b.ledger || a.ledger == b.ledger && a.first + a.count <= b.first;
         let follows = |a: &Block, b: &Block| {
             a.offset.checked_add(a.len) == Some(b.offset) && (a.ledger, a.first) < (b.ledger, b.first)
         };
-        self.runs.iter().all(sound)
+        self.runs.iter().all(valid)
             && self.runs.windows(2).all(|pair| rises(&pair[0], &pair[1]))
             && self.blocks.windows(2).all(|pair| follows(&pair[0], &pair[1]))
     }

@@ -129,11 +129,11 @@ fn every_format_keeps_its_bytes() {
 
 /// Found by fuzzing: startup continued from such a sequence number and overflowed.
 #[test]
-fn a_batch_with_a_number_that_no_journal_reaches_is_none_though_it_checks() {
-    for (seq, durable, sound) in [(1 << 62, 6, true), (u64::MAX, 6, false), (8, u64::MAX - 1, false)] {
+fn an_impossible_sequence_number_is_rejected_despite_a_valid_checksum() {
+    for (seq, durable, valid) in [(1 << 62, 6, true), (u64::MAX, 6, false), (8, u64::MAX - 1, false)] {
         let mut out = vec![0; 4096];
         journal::encode_batch(&mut out, 0x1122, BatchHead { generation: 7, seq, durable }, &[], 0);
-        assert_eq!(journal::decode_batch(&out, 0x1122, 7).is_some(), sound, "{seq}, {durable}");
+        assert_eq!(journal::decode_batch(&out, 0x1122, 7).is_some(), valid, "{seq}, {durable}");
     }
 }
 
@@ -190,7 +190,7 @@ fn no_flipped_bit_passes() {
 }
 
 #[test]
-fn a_footer_in_disorder_is_refused_although_its_checksum_holds() {
+fn an_unordered_footer_is_rejected_despite_a_valid_checksum() {
     let refused = |change: fn(&mut Footer)| {
         let mut footer = footer();
         footer.blocks.push(Block { offset: 4226, len: 10, ledger: LedgerId(2), first: 5 });
@@ -262,7 +262,7 @@ fn checksums_of_long_payloads_are_those_of_their_bytes() {
 }
 
 #[test]
-fn the_highest_number_is_no_id() {
+fn u64_max_is_not_a_valid_entry_id() {
     for (id, read) in [(u64::MAX - 1, true), (u64::MAX, false)] {
         let record = Record::Add { ledger: LedgerId(7), entry: entry(7, id, b"x") };
         let mut out = vec![0; journal::batch_len(record.len())];

@@ -2,14 +2,14 @@
 
 use super::{Part, Report};
 use crate::format::journal::Record;
-use crate::journal::{self, Range, Scanned, Survey, Unsound};
+use crate::journal::{self, InvalidBatch, Range, ScannedBatch, Survey};
 use crate::manifest::Content;
-use crate::store::Place;
+use crate::store::ShardPaths;
 use geminga_common::ids::LedgerId;
 use std::io;
 
 impl Report<'_> {
-    pub(super) fn journal(&mut self, place: &Place, id: u64, content: &Content) -> io::Result<()> {
+    pub(super) fn journal(&mut self, place: &ShardPaths, id: u64, content: &Content) -> io::Result<()> {
         let survey = match journal::survey(self.disk, place, id, Range::whole(0)) {
             Ok(survey) => survey,
             Err(error) => {
@@ -17,7 +17,7 @@ impl Report<'_> {
                 return Ok(());
             }
         };
-        let Survey { files, batches, unsound, unreadable } = survey;
+        let Survey { files, batches, invalid, unreadable } = survey;
         for (number, file) in files.iter().enumerate() {
             let own = batches.iter().filter(|b| b.file == number);
             let seqs = own.clone().map(|b| b.found.head.seq);
@@ -52,9 +52,9 @@ impl Report<'_> {
             content.mark,
             chain.stopped.saturating_sub(1)
         )?;
-        for tail in unsound.iter().filter(|tail| tail.seq >= chain.stopped) {
+        for tail in invalid.iter().filter(|tail| tail.seq >= chain.stopped) {
             let name = files.get(tail.file).map_or("", |file| &file.name);
-            let Unsound { seq, at, len, .. } = tail;
+            let InvalidBatch { seq, at, len, .. } = tail;
             writeln!(
                 self.out,
                 "  journal/{name}: batch {seq} at {at}, {len} B, checksum mismatch: replay ends before it"
@@ -67,12 +67,9 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn batch(&mut self, batch: &Scanned) -> io::Result<()> {
+    fn batch(&mut self, batch: &ScannedBatch) -> io::Result<()> {
         let Some(records) = crate::format::journal::decode_records(&batch.records, batch.found.count) else {
-            self.findings.push(format!(
-                "batch {} contains an unknown record type",
-                batch.found.head.seq
-            ));
+            self.findings.push(format!("batch {} contains an unknown record type", batch.found.head.seq));
             return Ok(());
         };
         let part = self.part;

@@ -4,7 +4,7 @@
 use super::{Part, Report};
 use crate::manifest::{Content, Manifest};
 use crate::segments::rebuild;
-use crate::store::Place;
+use crate::store::ShardPaths;
 use geminga_common::disk::OpenMode;
 use parking_lot::Mutex;
 use redb::StorageBackend;
@@ -53,7 +53,7 @@ impl StorageBackend for Copied {
 
 impl Report<'_> {
     /// Returns the manifest's content, or rebuilds it from the segment footers if the manifest is unreadable.
-    pub(super) fn manifest(&mut self, place: &Place) -> io::Result<Content> {
+    pub(super) fn manifest(&mut self, place: &ShardPaths) -> io::Result<Content> {
         let path = place.data_dir.join("manifest.redb");
         let read = || -> io::Result<Vec<u8>> {
             let file = self.disk.open(&path, OpenMode::Read)?;
@@ -86,7 +86,8 @@ impl Report<'_> {
         let dead = dead_below.map_or_else(|| "none".to_owned(), |to| to.to_string());
         writeln!(
             self.out,
-            "  manifest: replay from batch {mark}, durable to {durable}, next segment {next:x}, start {boot}, dead ledgers to \
+            "  manifest: replay from batch {mark}, durable to {durable}, next segment {next:x}, \
+             start {boot}, dead ledgers to \
              {dead}, {} segments, {} ledgers, {} bad blocks",
             content.segments.len(),
             content.ledgers.len(),
@@ -103,7 +104,7 @@ impl Report<'_> {
             for block in &content.bad {
                 writeln!(self.out, "    bad block {block:?}")?;
             }
-            for block in &content.let_go {
+            for block in &content.dropped {
                 writeln!(self.out, "    block whose loss was accepted {block:?}")?;
             }
         }

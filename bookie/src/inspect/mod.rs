@@ -12,8 +12,8 @@ mod tests;
 
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::manifest::Content;
-use crate::segments::Held;
-use crate::store::{OpenError, Place, accepted_losses, check_directories, places, read_file};
+use crate::segments::HandleCache;
+use crate::store::{OpenError, ShardPaths, accepted_losses, check_directories, read_file, shard_paths};
 use geminga_common::disk::Disk;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{BookieId, LedgerId};
@@ -60,7 +60,7 @@ pub type Findings = Vec<String>;
 
 struct Report<'a> {
     disk: &'a dyn Disk,
-    held: Arc<Held>,
+    held: Arc<HandleCache>,
     part: Part,
     out: &'a mut dyn Write,
     findings: Findings,
@@ -71,14 +71,17 @@ struct Report<'a> {
 pub enum InspectError {
     /// A running process has the store open.
     #[error(
-        "a running process uses the store in {0}; stop it first, or inspect a copy (snapshot) of the directory"
+        "a running process uses the store in {0}; stop it first, or inspect a copy (snapshot) of \
+         the directory"
     )]
     InUse(String),
     /// A newer version wrote it.
     #[error("the store has format version {0}, newer than this program; use the version that wrote it")]
     Newer(u32),
     /// The directory holds no store.
-    #[error("no store in {0}: FORMAT is missing; the store of a standalone or a bookie is in DATA-DIR/bookie")]
+    #[error(
+        "no store in {0}: FORMAT is missing; the store of a standalone or a bookie is in DATA-DIR/bookie"
+    )]
     NoStore(String),
     /// The directories are from different stores or in the wrong order, so all data would appear lost.
     #[error(transparent)]
@@ -116,10 +119,8 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
             // The file belongs to another user, whose process may hold the lock.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let lock = dir.join("LOCK");
-                let why = format!(
-                    "cannot open {} to check whether the store is in use: {error}",
-                    lock.display()
-                );
+                let why =
+                    format!("cannot open {} to check whether the store is in use: {error}", lock.display());
                 return Err(io::Error::new(error.kind(), why).into());
             }
             Err(_) => {}
@@ -139,12 +140,12 @@ pub fn inspect(
     out: &mut dyn Write,
 ) -> Result<Findings, InspectError> {
     let mut config = store_in(dirs);
-    let held = Held::new(disk.clone(), &config);
+    let held = HandleCache::new(disk.clone(), &config);
     let disk = &**disk;
     let _locks = lock(disk, &config)?;
     let format = match read_file(disk, &dirs.data.join("FORMAT"))?.map(|bytes| Format::decode(&bytes)) {
         Some(Ok(format)) => Some(format),
-        Some(Err(FormatError::Damaged)) => None,
+        Some(Err(FormatError::Corrupt)) => None,
         Some(Err(FormatError::Newer(version))) => return Err(InspectError::Newer(version)),
         None => return Err(InspectError::NoStore(dirs.data.display().to_string())),
     };
@@ -165,7 +166,7 @@ pub fn inspect(
             first_identity(disk, dirs).map_or(0, |identity| identity.store)
         }
     };
-    for place in places(&config) {
+    for place in shard_paths(&config) {
         let other = |ledger: LedgerId| ledger.0 % u64::from(place.shards) != u64::from(place.shard);
         if !matches!(part, Part::Ledger(ledger) if other(ledger)) {
             report.place(&place, id)?;
@@ -189,7 +190,7 @@ fn first_identity(disk: &dyn Disk, dirs: &Dirs) -> Option<Identity> {
 }
 
 impl Report<'_> {
-    fn place(&mut self, place: &Place, id: u64) -> io::Result<()> {
+    fn place(&mut self, place: &ShardPaths, id: u64) -> io::Result<()> {
         writeln!(self.out, "shard {} in {}", place.shard, place.data_dir.display())?;
         for dir in [&place.data_dir, &place.journal_dir] {
             self.identity(dir, place, id)?;
@@ -201,7 +202,7 @@ impl Report<'_> {
     }
 
     /// Lists the accepted losses. They are not findings.
-    fn losses(&mut self, place: &Place, id: u64) -> io::Result<()> {
+    fn losses(&mut self, place: &ShardPaths, id: u64) -> io::Result<()> {
         for loss in accepted_losses(self.disk, std::slice::from_ref(place), id)? {
             let (incarnation, at) = (loss.incarnation, loss.at_ms);
             writeln!(self.out, "  data loss of incarnation {incarnation}, accepted at {at} ms")?;
@@ -218,7 +219,7 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn identity(&mut self, dir: &Path, place: &Place, id: u64) -> io::Result<()> {
+    fn identity(&mut self, dir: &Path, place: &ShardPaths, id: u64) -> io::Result<()> {
         let path = dir.join("IDENTITY");
         let found = read_file(self.disk, &path).ok().flatten().and_then(|bytes| Identity::decode(&bytes));
         match found {
@@ -227,7 +228,8 @@ impl Report<'_> {
                 let (incarnation, boot) = (i.incarnation, i.boot);
                 writeln!(self.out, "  {}: incarnation {incarnation}, start {boot}, {state}", path.display())?;
                 if i.data_loss {
-                    self.findings.push(format!("{}: the store is marked as having lost data", path.display()));
+                    self.findings
+                        .push(format!("{}: the store is marked as having lost data", path.display()));
                 }
             }
             Some(_) => self.findings.push(format!("{} belongs to another store or shard", path.display())),

@@ -3,12 +3,12 @@
 use super::{Part, Report, gone};
 use crate::gc;
 use crate::manifest::Content;
-use crate::segments::{Segment, SegmentRow, Wanting, gone_id};
-use crate::store::Place;
+use crate::segments::{FileProblem, Segment, SegmentRow, deleted_id};
+use crate::store::ShardPaths;
 use std::io;
 
 impl Report<'_> {
-    pub(super) fn segments(&mut self, place: &Place, content: &Content) -> io::Result<()> {
+    pub(super) fn segments(&mut self, place: &ShardPaths, content: &Content) -> io::Result<()> {
         let dir = place.data_dir.join("segments");
         let mut known = Vec::new();
         for row in &content.segments {
@@ -19,7 +19,8 @@ impl Report<'_> {
         match self.disk.list(&dir) {
             Ok(names) => {
                 for name in names.iter().filter(|name| !known.contains(name)) {
-                    let what = if gone_id(name).is_some() { "being deleted" } else { "not in the manifest" };
+                    let what =
+                        if deleted_id(name).is_some() { "being deleted" } else { "not in the manifest" };
                     writeln!(self.out, "  segments/{name}: {what}")?;
                 }
             }
@@ -31,10 +32,10 @@ impl Report<'_> {
     fn segment(&mut self, row: &SegmentRow, segment: &Segment, content: &Content) -> io::Result<()> {
         let name = format!("segments/{:016x}.seg", row.id);
         let Ok(footer) = segment.footer() else {
-            let what = match segment.wanting() {
-                Some(Wanting::Missing) => "the file is missing".to_owned(),
-                Some(Wanting::Unreadable(kind)) => format!("the file cannot be opened ({kind})"),
-                Some(Wanting::Length(len)) => format!("the file has {len} bytes instead of {}", row.len),
+            let what = match segment.file_problem() {
+                Some(FileProblem::Missing) => "the file is missing".to_owned(),
+                Some(FileProblem::Unreadable(kind)) => format!("the file cannot be opened ({kind})"),
+                Some(FileProblem::Length(len)) => format!("the file has {len} bytes instead of {}", row.len),
                 None => "corrupt footer".to_owned(),
             };
             self.findings.push(format!("{name}: {what}"));
@@ -42,9 +43,9 @@ impl Report<'_> {
         };
         let dead = gc::dead_blocks(&footer, |ledger| gone(content, ledger));
         let (mut entries, mut bytes, mut bad, mut accepted) = (0, 0, 0, 0);
-        let let_go = |offset| content.let_go.iter().any(|b| (b.segment, b.offset) == (row.id, offset));
+        let dropped = |offset| content.dropped.iter().any(|b| (b.segment, b.offset) == (row.id, offset));
         for (block, _) in footer.blocks.iter().zip(&dead).filter(|(_, dead)| !**dead) {
-            if let_go(block.offset) {
+            if dropped(block.offset) {
                 accepted += 1;
                 continue;
             }
@@ -56,15 +57,18 @@ impl Report<'_> {
                 Err(_) => {
                     bad += 1;
                     let first = (block.ledger, block.first);
-                    self.findings
-                        .push(format!("{name}: corrupt block at offset {}, first entry {first:?}", block.offset));
+                    self.findings.push(format!(
+                        "{name}: corrupt block at offset {}, first entry {first:?}",
+                        block.offset
+                    ));
                 }
             }
         }
         let dead = dead.iter().filter(|dead| **dead).count();
         writeln!(
             self.out,
-            "  {name}: {} B, ledgers {} to {}, {} runs, {} blocks ({dead} dead, {bad} bad, {accepted} accepted as lost), {entries} entries with {bytes} B",
+            "  {name}: {} B, ledgers {} to {}, {} runs, {} blocks ({dead} dead, {bad} bad, \
+             {accepted} accepted as lost), {entries} entries with {bytes} B",
             row.len,
             row.ledgers.start(),
             row.ledgers.end(),

@@ -40,7 +40,7 @@ fn look(disk: &SimDisk, part: Part) -> (String, Findings) {
 }
 
 #[test]
-fn a_whole_store_shows_its_files_and_no_findings() {
+fn a_healthy_store_shows_its_files_and_no_findings() {
     for shards in [1, 2] {
         let disk = store(shards);
         for part in [Part::Summary, Part::Journal, Part::Segments, Part::Manifest] {
@@ -82,7 +82,7 @@ fn every_flipped_bit_that_counts_is_found() {
 }
 
 #[test]
-fn a_lost_manifest_is_made_up_for_by_the_segments() {
+fn a_lost_manifest_is_rebuilt_from_the_segments() {
     let disk = store(1);
     geminga_common::disk::Disk::remove(&disk, Path::new("/d/manifest.redb")).unwrap();
     let (text, findings) = look(&disk, Part::Ledger(LedgerId(5)));
@@ -95,7 +95,7 @@ fn a_lost_manifest_is_made_up_for_by_the_segments() {
 }
 
 #[test]
-fn other_directories_than_the_stores_are_no_damage() {
+fn a_wrong_directory_layout_is_an_error_not_a_finding() {
     let disk = store(2);
     disk.create_dir_all(Path::new("/j")).unwrap();
     let dirs = Dirs { data: "/d".into(), more_data: Vec::new(), journals: vec!["/j".into()] };

@@ -12,7 +12,7 @@
 
 use super::{PAGE, PIECE, owner};
 use crate::format::journal::{self as format, Found, Record};
-use crate::store::Place;
+use crate::store::ShardPaths;
 use bytes::Bytes;
 use geminga_common::disk::{AlignedBuf, Disk, DiskFile, OpenMode, unreadable};
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 const SALVAGED_MAX: usize = 256 << 20;
 
 /// A valid batch and its position.
-pub(crate) struct Scanned {
+pub(crate) struct ScannedBatch {
     pub(crate) found: Found,
     /// Index of its file in the survey.
     pub(crate) file: usize,
@@ -53,7 +53,7 @@ impl Range {
 }
 
 /// A journal file found on disk.
-pub(crate) struct Surveyed {
+pub(crate) struct SurveyedFile {
     pub(crate) name: String,
     pub(crate) len: u64,
     /// `None` if the header is not a valid header of this journal.
@@ -65,7 +65,7 @@ pub(crate) struct Surveyed {
 }
 
 /// A batch that has a plausible header but fails verification: a torn write, or corruption.
-pub(crate) struct Unsound {
+pub(crate) struct InvalidBatch {
     /// The sequence number in its header.
     pub(crate) seq: u64,
     /// Index of its file in the survey.
@@ -81,15 +81,15 @@ pub(crate) struct Unsound {
 /// The content of a journal directory.
 #[derive(Default)]
 pub(crate) struct Survey {
-    pub(crate) files: Vec<Surveyed>,
-    pub(crate) batches: Vec<Scanned>,
-    pub(crate) unsound: Vec<Unsound>,
+    pub(crate) files: Vec<SurveyedFile>,
+    pub(crate) batches: Vec<ScannedBatch>,
+    pub(crate) invalid: Vec<InvalidBatch>,
     /// File index and offset of each unreadable page where a batch may have been.
     pub(crate) unreadable: Vec<(usize, u64)>,
 }
 
 /// Scans all files of a journal.
-pub(crate) fn survey(disk: &dyn Disk, place: &Place, store: u64, range: Range) -> io::Result<Survey> {
+pub(crate) fn survey(disk: &dyn Disk, place: &ShardPaths, store: u64, range: Range) -> io::Result<Survey> {
     let mark = range.mark;
     let mut survey = Survey::default();
     let mut opened = Vec::new();
@@ -98,7 +98,7 @@ pub(crate) fn survey(disk: &dyn Disk, place: &Place, store: u64, range: Range) -
             let mut file = Window::open(disk, &place.journal_dir.join(&name))?;
             let generation = format::decode_header(file.at(0, PAGE)?, owner(place, store));
             let blank = generation.is_none() && file.blank()?;
-            survey.files.push(Surveyed { name, len: file.len as u64, generation, blank, highest: 0 });
+            survey.files.push(SurveyedFile { name, len: file.len as u64, generation, blank, highest: 0 });
             let first = match generation {
                 Some(generation) => {
                     batch(&mut file, PAGE, store, generation)?.ok().map(|found| found.head.seq)
@@ -161,7 +161,13 @@ fn scan(
                     let known = seq >= range.mark && len <= SALVAGED_MAX;
                     let bytes = if known { Bytes::copy_from_slice(file.at(at, len)?) } else { Bytes::new() };
                     let adds = format::intact_adds(&bytes);
-                    out.unsound.push(Unsound { seq, file: number, at: at as u64, len: len as u64, adds });
+                    out.invalid.push(InvalidBatch {
+                        seq,
+                        file: number,
+                        at: at as u64,
+                        len: len as u64,
+                        adds,
+                    });
                 }
                 at += PAGE;
             }
@@ -178,12 +184,17 @@ fn begins_at(file: &Window, generation: u64, range: Range) -> Option<usize> {
 }
 
 /// Reads a valid batch, keeping its records only if replay needs them.
-fn take(file: &mut Window, at: usize, (found, number): (Found, usize), mark: u64) -> io::Result<Scanned> {
+fn take(
+    file: &mut Window,
+    at: usize,
+    (found, number): (Found, usize),
+    mark: u64,
+) -> io::Result<ScannedBatch> {
     let total = format::batch_len(found.records_len);
     let records = &file.at(at, total)?[format::BATCH_HEADER..][..found.records_len];
-    let kept = found.head.seq >= mark || format::tells_of_replay(records);
+    let kept = found.head.seq >= mark || format::starts_with_replay_stop(records);
     let records = if kept { Bytes::copy_from_slice(records) } else { Bytes::new() };
-    Ok(Scanned { found, file: number, records, end: (at + total) as u64 })
+    Ok(ScannedBatch { found, file: number, records, end: (at + total) as u64 })
 }
 
 /// Returns the valid batch at `at`. Otherwise returns the sequence number and length in its header, if it has
@@ -273,8 +284,8 @@ mod tests {
 
     const STORE: u64 = 0x5107;
 
-    fn place() -> Place {
-        Place { data_dir: "/d".into(), journal_dir: "/d/journal".into(), shard: 0, shards: 1 }
+    fn place() -> ShardPaths {
+        ShardPaths { data_dir: "/d".into(), journal_dir: "/d/journal".into(), shard: 0, shards: 1 }
     }
 
     /// Builds journal files from (sequence number, stop position) pairs. A batch holds a `ReplayStopped`
@@ -329,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_without_a_sound_batch_proves_nothing() {
+    fn a_successor_without_a_valid_batch_does_not_allow_skipping() {
         let disk = journal(&[&[(1, None), (2, None)], &[(3, None)], &[]]);
         assert_eq!(found(&disk, 9), (vec![(3, false)], vec![2, 0, 0]));
         disk.flip(&place().journal_dir.join("0000000000000002.jnl"), PAGE as u64 + 30, 1);
@@ -337,11 +348,11 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_does_not_check_is_told() {
+    fn a_corrupt_batch_is_reported() {
         let disk = journal(&[&[(1, None), (2, None)]]);
         let told = || {
             let survey = survey(&disk, &place(), STORE, Range::whole(0)).expect("survey");
-            survey.unsound.iter().map(|u| (u.seq, u.file, u.at, u.len)).collect::<Vec<_>>()
+            survey.invalid.iter().map(|u| (u.seq, u.file, u.at, u.len)).collect::<Vec<_>>()
         };
         assert_eq!(told(), []);
         disk.flip(&place().journal_dir.join("0000000000000001.jnl"), 2 * PAGE as u64 + 44, 1);
@@ -354,13 +365,13 @@ mod tests {
     }
 
     #[test]
-    fn of_a_page_that_cannot_be_read_the_place_is_told_and_all_else_is_read() {
+    fn an_unreadable_page_is_reported_and_the_rest_is_read() {
         let disk = journal(&[&[(1, None), (2, None), (3, None)], &[(4, None)]]);
         let look = || super::super::look(&disk, &place(), STORE, (Range::whole(1), 0)).expect("look");
         assert!(!look().damaged());
         let path = |generation| place().journal_dir.join(format!("{generation:016x}.jnl"));
         disk.spoil(&path(1), 9 * PAGE as u64);
-        assert!(!look().damaged(), "what was acknowledged later lies behind it");
+        assert!(!look().damaged(), "later batches are in the next file");
         disk.spoil(&path(2), 3 * PAGE as u64);
         assert!(!look().damaged(), "nothing was written there");
         disk.spoil(&path(1), 2 * PAGE as u64);
@@ -383,24 +394,28 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_read_whole() {
+    fn a_corrupt_journal_is_read_in_full() {
         let disk = journal(&[&[(1, None), (2, None), (3, None), (4, None), (5, None)]]);
         let range = Range { mark: 2, mark_at: Some((1, 2 * PAGE as u64)), reach: Some(PAGE as u64) };
         let look = |durable| super::super::look(&disk, &place(), STORE, (range, durable)).expect("look");
-        let found = |looked: &super::super::Looked| looked.chain.keys().copied().collect::<Vec<_>>();
+        let found = |scanned: &super::super::JournalScan| scanned.chain.keys().copied().collect::<Vec<_>>();
         assert_eq!((found(&look(0)), look(0).damaged()), (vec![2, 3, 4, 5], false));
         spoil(&disk, 3);
         spoil(&disk, 4);
         assert_eq!(
             (found(&look(2)), look(2).damaged()),
             (vec![2], false),
-            "nothing tells that more was durable"
+            "no evidence of later durable batches"
         );
-        assert_eq!((found(&look(5)), look(5).damaged()), (vec![1, 2, 5], true), "the manifest does");
+        assert_eq!(
+            (found(&look(5)), look(5).damaged()),
+            (vec![1, 2, 5], true),
+            "the manifest has the evidence"
+        );
     }
 
     #[test]
-    fn what_stands_before_the_mark_is_not_read() {
+    fn batches_before_the_mark_are_skipped() {
         let disk = journal(&[&[(1, None)], &[(2, Some(2)), (3, None), (4, None), (5, None)]]);
         let at = |generation, page: usize| Range {
             mark: 4,

@@ -10,24 +10,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Polling interval. The watermark rises about once an hour, and nothing waits for it.
-const EVERY: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Polls the watermark and applies it to `bookie` until `tasks` stop.
 pub fn obey_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("dead-id watermark", OnFailure::Log, async move {
-        let mut obeyed = None;
+        let mut applied = None;
         let looking = async {
             loop {
                 match watermark::current(&*meta, &keys).await {
-                    Ok(Some(to)) if obeyed < Some(to) => match bookie.raise_watermark(to).await {
-                        Ok(()) => obeyed = Some(to),
+                    Ok(Some(to)) if applied < Some(to) => match bookie.raise_watermark(to).await {
+                        Ok(()) => applied = Some(to),
                         Err(error) => tracing::debug!(%error, "cannot apply the dead-id watermark yet"),
                     },
                     Ok(_) => {}
                     Err(error) => tracing::debug!(%error, "the dead-id watermark cannot be read"),
                 }
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {

@@ -78,7 +78,8 @@ pub enum NodeError {
     ClusterUnknown,
     /// The store is known to the cluster under another name.
     #[error(
-        "the data directory holds the store of bookie {other}, not of {id}: were directories swapped, or was the name changed? \
+        "the data directory holds the store of bookie {other}, not of {id}: were directories \
+         swapped, or was the name changed? \
          Put this bookie's own directory back, or start it as {other}; nothing was registered"
     )]
     OtherBookie {

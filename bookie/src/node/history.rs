@@ -6,7 +6,7 @@
 //! The counter is committed in metadata before it is written to the disk. If the disk write is lost, only the
 //! most recent period goes undetected. An idle store does not count, so its disk stays idle.
 
-use super::registration::{BACKOFF, patiently};
+use super::registration::{BACKOFF, with_retries};
 use super::{NodeError, Parts};
 use crate::Bookie;
 use crate::format::seen as format;
@@ -34,9 +34,9 @@ use tokio_util::sync::CancellationToken;
 
 const FILE: &str = "SEEN";
 /// Interval for checking whether the store has written anything. The check is a few atomic loads.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the final counter update at shutdown.
-const LAST: Duration = Duration::from_secs(1);
+const FINAL_UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the counter from `SEEN`. Returns 0 if the file is missing, corrupt or written under another bookie
 /// name.
@@ -47,7 +47,10 @@ pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result
     let Some(bytes) = read_file(disk, &data_dir.join(FILE))? else { return Ok(0) };
     let seen = format::decode(&bytes);
     if seen.is_none() {
-        tracing::warn!(file = %data_dir.join(FILE).display(), "file is unreadable: cannot check for a rollback of the metadata or of this store");
+        tracing::warn!(
+            file = %data_dir.join(FILE).display(),
+            "file is unreadable: cannot check for a rollback of the metadata or of this store"
+        );
     }
     let own = seen.filter(|(_, name)| name == id.as_str() && !active(Mutant::OlderMetadataTrusted));
     Ok(own.map_or(0, |(count, _)| count))
@@ -63,7 +66,7 @@ pub fn remember(disk: &dyn Disk, data_dir: &Path, id: &BookieId, count: u64) -> 
 
 /// Compares a store's counter with the metadata and advances it.
 #[derive(Clone)]
-pub(super) struct Memory {
+pub(super) struct RollbackDetector {
     pub(super) meta: Arc<dyn MetadataStore>,
     pub(super) keys: Keys,
     pub(super) bookie: Bookie,
@@ -76,7 +79,7 @@ pub(super) struct Memory {
     pub(super) highest: Arc<Mutex<u64>>,
 }
 
-impl Memory {
+impl RollbackDetector {
     pub(super) fn new(config: &crate::Config, parts: &Parts, bookie: &Bookie, tasks: &TaskGroup) -> Self {
         Self {
             meta: parts.metadata.clone(),
@@ -96,7 +99,7 @@ impl Memory {
         let count = self.on_disk(remembered).await?;
         let begun = Instant::now();
         let mut reminders = Reminders::default();
-        let current = patiently(async || {
+        let current = with_retries(async || {
             let who = match self.count(count, false).await? {
                 Counted::Raced => return Ok(None),
                 Counted::Behind => self.bookie.id().clone(),
@@ -108,7 +111,7 @@ impl Memory {
                 },
             };
             if reminders.due(begun.elapsed()) {
-                self.tell_older(&who);
+                self.log_rollback(&who);
             }
             // Poll slowly: this needs an operator's decision.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -122,21 +125,21 @@ impl Memory {
     }
 
     /// Whether the volume, whose `SEEN` file holds `count`, has been rolled back.
-    pub(super) async fn went_back(&self, count: u64) -> Result<bool, NodeError> {
+    pub(super) async fn volume_rolled_back(&self, count: u64) -> Result<bool, NodeError> {
         let key = self.keys.seen(self.bookie.id());
-        let (record, _) = patiently(async || Ok(Some(seen::read(&*self.meta, &key).await?))).await?;
-        let went_back = record.is_ahead(self.bookie.incarnation(), count);
-        if went_back {
+        let (record, _) = with_retries(async || Ok(Some(seen::read(&*self.meta, &key).await?))).await?;
+        let volume_rolled_back = record.is_ahead(self.bookie.incarnation(), count);
+        if volume_rolled_back {
             tracing::error!(
                 code = %Code::DATA_LOSS, file = %self.data_dir.join(FILE).display(),
                 "file is outdated, missing or corrupt: the store is treated as an older copy of itself and \
                  will be repaired from other bookies"
             );
         }
-        Ok(went_back)
+        Ok(volume_rolled_back)
     }
 
-    fn tell_older(&self, who: &BookieId) {
+    fn log_rollback(&self, who: &BookieId) {
         tracing::error!(
             code = %Code::METADATA_OLDER, bookie = %self.bookie.id(), %who,
             "metadata rollback detected: a bookie has seen newer metadata, so nothing is served. Restore \
@@ -177,11 +180,11 @@ impl Memory {
 
     /// Increments the counter after the store's first write, periodically while it writes, and at shutdown.
     pub(super) fn keep_counting(self, count: u64) -> Counting {
-        let (tell, ended) = watch::channel(Ended::No);
+        let (sender, ended) = watch::channel(Ended::No);
         let end = self.tasks.token().child_token();
         let until = end.clone();
         self.tasks.clone().spawn("seen metadata", OnFailure::Log, async move {
-            let mut progress = Progress { count, writes: 0, counted: None, looked: Instant::now() };
+            let mut progress = Progress { count, writes: 0, counted: None, scanned: Instant::now() };
             let how = tokio::select! {
                 () = until.cancelled() => Ended::Stopped,
                 () = self.follow(&mut progress) => Ended::Behind,
@@ -192,9 +195,9 @@ impl Memory {
                         self.keep(count).await;
                     }
                 };
-                let _in_time = tokio::time::timeout(LAST, last).await;
+                let _in_time = tokio::time::timeout(FINAL_UPDATE_TIMEOUT, last).await;
             }
-            tell.send_replace(how);
+            sender.send_replace(how);
         });
         Counting { end, ended }
     }
@@ -203,11 +206,11 @@ impl Memory {
     async fn follow(&self, progress: &mut Progress) {
         let mut rng = Rng::from_system();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let writes = self.bookie.journal_writes();
             let long_ago = |at: Instant| at.elapsed() >= COUNTED_EVERY;
             let counts = writes != progress.writes && progress.counted.is_none_or(long_ago);
-            if !counts && !long_ago(progress.looked) {
+            if !counts && !long_ago(progress.scanned) {
                 continue;
             }
             let mut failures = 0;
@@ -216,14 +219,16 @@ impl Memory {
                     Ok(Counted::As(counted)) => break counted,
                     Ok(Counted::Behind) => return,
                     Ok(Counted::Raced) => {}
-                    Err(error) => tracing::debug!(%error, "cannot check the metadata for a rollback; will retry"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot check the metadata for a rollback; will retry")
+                    }
                 }
                 failures += 1;
                 tokio::time::sleep(BACKOFF.delay(failures, &mut rng)).await;
             };
-            progress.looked = Instant::now();
+            progress.scanned = Instant::now();
             if counts {
-                progress.counted = Some(progress.looked);
+                progress.counted = Some(progress.scanned);
                 if self.keep(progress.count).await {
                     progress.writes = writes;
                 }
@@ -248,7 +253,11 @@ impl Memory {
             Ok(record.count == count && seen::write(&*self.meta, &key, &told, unchanged).await?)
         };
         kept.await.unwrap_or_else(|error: NodeError| {
-            tracing::warn!(%error, bookie = %self.bookie.id(), "cannot persist the rollback detection counter; will retry");
+            tracing::warn!(
+                %error,
+                bookie = %self.bookie.id(),
+                "cannot persist the rollback detection counter; will retry"
+            );
             false
         })
     }
@@ -268,7 +277,7 @@ struct Progress {
     /// Journal writes at the last increment.
     writes: u64,
     counted: Option<Instant>,
-    looked: Instant,
+    scanned: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -37,7 +37,7 @@ impl LeaseStatus {
     }
 }
 
-struct Keeper {
+struct LeaseRenewer {
     meta: Arc<dyn MetadataStore>,
     key: String,
     value: Bytes,
@@ -54,14 +54,14 @@ impl Liveness {
         ttl: Duration,
         tasks: &TaskGroup,
     ) -> Self {
-        let (end, (tell, ended)) = (tasks.token().child_token(), watch::channel(false));
+        let (end, (sender, ended)) = (tasks.token().child_token(), watch::channel(false));
         let (renewals, expires) = watch::channel(None);
-        let (keeper, until) = (Keeper { meta, key, value, ttl, expires: renewals }, end.clone());
+        let (renewer, until) = (LeaseRenewer { meta, key, value, ttl, expires: renewals }, end.clone());
         tasks.thread("bookie-lease", OnFailure::StopProcess, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("the system grants a small runtime at start-up");
-            runtime.block_on(keeper.keep(&until));
-            tell.send_replace(true);
+            runtime.block_on(renewer.keep(&until));
+            sender.send_replace(true);
         });
         Self { end, ended, expires }
     }
@@ -80,7 +80,7 @@ impl Liveness {
     }
 }
 
-impl Keeper {
+impl LeaseRenewer {
     async fn keep(&self, end: &CancellationToken) {
         let mut lease = None;
         let mut trouble: Option<(Instant, Reminders)> = None;
@@ -103,7 +103,12 @@ impl Keeper {
                     let (since, reminders) =
                         trouble.get_or_insert_with(|| (Instant::now(), Reminders::default()));
                     if reminders.due(since.elapsed()) {
-                        tracing::warn!(key = self.key, %error, since = ?since.elapsed(), "lease not renewed, trying again");
+                        tracing::warn!(
+                            key = self.key,
+                            %error,
+                            since = ?since.elapsed(),
+                            "lease not renewed, trying again"
+                        );
                     }
                     if matches!(error, MetaError::LeaseGone(_)) {
                         lease = None;

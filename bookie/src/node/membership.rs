@@ -15,7 +15,7 @@
 //! The metadata is written first, so a disk never holds an id that lost the race for the key. Copies of one
 //! cluster's metadata count as the same cluster.
 
-use super::registration::patiently;
+use super::registration::with_retries;
 use super::{NodeError, Parts, on_thread};
 use crate::Bookie;
 use crate::format::cluster as format;
@@ -53,7 +53,7 @@ impl<'a> Membership<'a> {
         let unreadable = bytes.is_some() && on_disk.is_none();
         let key = Keys::new(&config.cluster).cluster_id();
         let membership = Self { parts, tasks, data_dir: &config.data_dir, key, on_disk, unreadable };
-        patiently(async || membership.compare().await.map(Some)).await?;
+        with_retries(async || membership.compare().await.map(Some)).await?;
         Ok(membership)
     }
 
@@ -63,23 +63,26 @@ impl<'a> Membership<'a> {
     }
 
     /// Fails if `CLUSTER` is unreadable and the store is not registered in this cluster. Read-only.
-    pub(super) async fn vouch(&self, keys: &Keys, bookie: &Bookie) -> Result<(), NodeError> {
+    pub(super) async fn check_registered(&self, keys: &Keys, bookie: &Bookie) -> Result<(), NodeError> {
         if !self.unreadable {
             return Ok(());
         }
         let key = keys.bookie(bookie.id());
-        let stored = patiently(async || Ok(Some(self.parts.metadata.get(&key).await?))).await?;
+        let stored = with_retries(async || Ok(Some(self.parts.metadata.get(&key).await?))).await?;
         let record = stored.and_then(|stored| BookieRecord::decode(&stored.value).ok());
         if record.is_none_or(|record| record.incarnation != bookie.incarnation()) {
             return Err(NodeError::ClusterUnknown);
         }
-        tracing::warn!(file = %self.data_dir.join(FILE).display(), "file is unreadable; rewriting it, because the store is registered in this cluster");
+        tracing::warn!(
+            file = %self.data_dir.join(FILE).display(),
+            "file is unreadable; rewriting it, because the store is registered in this cluster"
+        );
         Ok(())
     }
 
     /// Writes the cluster id to the metadata and the disk, wherever it is missing.
     pub(super) async fn join(self) -> Result<(), NodeError> {
-        let id = patiently(async || {
+        let id = with_retries(async || {
             if let Some(id) = self.compare().await? {
                 return Ok(Some(id));
             }

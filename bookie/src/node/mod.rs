@@ -20,14 +20,14 @@
 //! | `liveness` | the leased key `live/b/{id}` |
 
 mod dead_ids;
+mod duplicate;
 mod error;
 pub mod history;
 mod http;
 mod liveness;
 mod membership;
-mod news;
 pub mod registration;
-mod twin;
+mod status_report;
 
 pub use dead_ids::obey_watermark;
 pub use error::NodeError;
@@ -35,6 +35,7 @@ pub use http::HttpServer;
 
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, Whose};
+use duplicate::Conflict;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
@@ -46,14 +47,13 @@ use geminga_common::metadata::{MetadataStore, level};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use membership::Membership;
-use registration::patiently;
+use registration::with_retries;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use twin::Doubt;
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
@@ -103,11 +103,11 @@ pub struct Parts {
 }
 
 /// Timeout for pending calls at shutdown.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay while the previous node in this process still holds the store's lock.
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for the store's threads at shutdown.
-const STOP: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
@@ -138,7 +138,7 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
     // After a restart, the previous node may hold the store's lock for a moment.
-    let mut patience = 0;
+    let mut retries_left = 0;
     loop {
         let started = tokio::select! {
             node = Node::start(config.clone(), parts.clone()) => node,
@@ -165,10 +165,10 @@ pub async fn run(
                     // to rewrite it.
                     shutdown.run_until_cancelled(tokio::time::sleep(config.lease_ttl)).await;
                 }
-                patience = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
+                retries_left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
             }
-            Err(NodeError::Open(OpenError::InUse(_))) if patience > 0 => {
-                patience -= 1;
+            Err(NodeError::Open(OpenError::InUse(_))) if retries_left > 0 => {
+                retries_left -= 1;
                 tokio::time::sleep(RENEW_PAUSE).await;
             }
             end => return end,
@@ -179,7 +179,7 @@ pub async fn run(
 /// Promotes a store that lost data to a new incarnation, keeping its readable entries.
 async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
     // The previous node may hold the store's lock for a moment.
-    let mut left = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
+    let mut left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
     loop {
         let (tasks, config) = (TaskGroup::new(), config.clone());
         let (disk, clock) = (parts.disk.clone(), parts.clock.clone());
@@ -190,7 +190,10 @@ async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
             }
             renewed => {
                 let incarnation = renewed?;
-                tracing::warn!(%incarnation, "the store restarts under a new incarnation with its readable entries");
+                tracing::warn!(
+                    %incarnation,
+                    "the store restarts under a new incarnation with its readable entries"
+                );
                 return Ok(());
             }
         }
@@ -209,7 +212,7 @@ impl Node {
         if started.is_err() {
             service_tasks.stop();
             storage_tasks.stop();
-            storage_tasks.join(STOP).await;
+            storage_tasks.join(STOP_TIMEOUT).await;
         }
         started
     }
@@ -228,18 +231,19 @@ impl Node {
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
         let advertised = config.advertised.clone().unwrap_or_else(|| address.to_string());
-        membership.vouch(&keys, &bookie).await?;
-        let mine = own_word(&config, &bookie, &advertised);
+        membership.check_registered(&keys, &bookie).await?;
+        let mine = own_registration(&config, &bookie, &advertised);
         let live = LiveRecord {
             incarnation: bookie.incarnation(),
             address: advertised,
             process: Rng::from_system().next_u64(),
         };
-        let memory = history::Memory::new(&config.store, &parts, &bookie, &storage_tasks);
-        let seen = memory.current().await?;
-        twin::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
+        let detector = history::RollbackDetector::new(&config.store, &parts, &bookie, &storage_tasks);
+        let seen = detector.current().await?;
+        duplicate::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         membership.join().await?;
-        let registered = BookieRecord { state: register(&memory, mine.clone(), seen).await?, ..mine.record };
+        let registered =
+            BookieRecord { state: register(&detector, mine.clone(), seen).await?, ..mine.record };
         // Copies for repair come from the other bookies.
         let registry = Registry::start(parts.metadata.clone(), keys.clone(), &service_tasks).await?;
         let calls = grpc::Config::new(&config.store.cluster, bookie.id().as_str());
@@ -251,13 +255,13 @@ impl Node {
             Arc::new(peers),
             service_tasks.clone(),
         );
-        let (tell, ended) = watch::channel(None);
+        let (sender, ended) = watch::channel(None);
         service_tasks.spawn("bookie-service", OnFailure::StopProcess, async move {
             let why = service.serve(listener).await.err().map(|error| error.to_string());
-            tell.send_replace(Some(why.unwrap_or_else(|| "stopped".to_owned())));
+            sender.send_replace(Some(why.unwrap_or_else(|| "stopped".to_owned())));
         });
-        let counting = memory.keep_counting(seen);
-        news::keep_told(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
+        let counting = detector.keep_counting(seen);
+        status_report::spawn_reporter(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         obey_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
         let liveness =
@@ -304,18 +308,18 @@ impl Node {
     pub async fn failure(&self) -> NodeError {
         let (mut health, mut ended) = (self.bookie.health(), self.ended.clone());
         let (id, incarnation) = (self.bookie.id(), self.bookie.incarnation());
-        let let_go = |view: &View| {
+        let is_released = |view: &View| {
             let record = view.bookies.get(id).and_then(|known| known.record.as_ref());
             record.is_some_and(|r| r.incarnation == incarnation && r.state == NodeState::Lost)
         };
         let released = async {
-            if self.state() != NodeState::DataLoss || self.registry.until(let_go).await.is_none() {
+            if self.state() != NodeState::DataLoss || self.registry.until(is_released).await.is_none() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
             () = released => NodeError::Released,
-            error = self.doubted() => error,
+            error = self.conflicted() => error,
             _ = health.wait_for(|health| *health == Health::Failed) => NodeError::Failed,
             () = self.counting.behind() => NodeError::MetadataOlder(id.to_string()),
             ended = ended.wait_for(Option::is_some) => {
@@ -325,33 +329,36 @@ impl Node {
     }
 
     /// Completes when the bookie's record conflicts with this running store.
-    async fn doubted(&self) -> NodeError {
+    async fn conflicted(&self) -> NodeError {
         let id = self.bookie.id();
-        let doubt = |view: &View| twin::doubt(view.bookies.get(id)?.record.as_ref()?, &self.registered);
-        match self.registry.until(|view| doubt(view).is_some()).await.and_then(|view| doubt(&view)) {
+        let conflict =
+            |view: &View| duplicate::conflict(view.bookies.get(id)?.record.as_ref()?, &self.registered);
+        match self.registry.until(|view| conflict(view).is_some()).await.and_then(|view| conflict(&view)) {
             None => std::future::pending().await,
-            Some(Doubt::Replaced) => NodeError::Replaced(id.to_string()),
-            Some(Doubt::DataLoss) => NodeError::Condemned(id.to_string()),
-            Some(Doubt::Twin(address)) => {
+            Some(Conflict::Replaced) => NodeError::Replaced(id.to_string()),
+            Some(Conflict::DataLoss) => NodeError::Condemned(id.to_string()),
+            Some(Conflict::Twin(address)) => {
                 // Mark the local store first: that needs no metadata, and takes effect even if the write
                 // fails.
                 let declared = declare_data_loss(&self.bookie, &self.storage_tasks).await;
-                let told = twin::condemn(&*self.metadata, &self.keys, id, self.bookie.incarnation()).await;
-                declared.and(told).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
+                let receiver =
+                    duplicate::mark_data_loss(&*self.metadata, &self.keys, id, self.bookie.incarnation())
+                        .await;
+                declared.and(receiver).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
             }
         }
     }
 
     /// Shuts down gracefully. Each phase has a deadline, and tasks that miss it are logged.
     pub async fn stop(self) {
-        self.liveness.end(DRAIN).await;
+        self.liveness.end(DRAIN_TIMEOUT).await;
         self.service_tasks.stop();
-        for late in self.service_tasks.join(DRAIN).await {
+        for late in self.service_tasks.join(DRAIN_TIMEOUT).await {
             tracing::warn!(task = %late, "still running at the deadline");
         }
         self.counting.end().await;
         self.storage_tasks.stop();
-        for late in self.storage_tasks.join(STOP).await {
+        for late in self.storage_tasks.join(STOP_TIMEOUT).await {
             tracing::warn!(task = %late, "still running at the deadline");
         }
     }
@@ -366,7 +373,7 @@ impl Drop for Node {
 }
 
 /// Builds the registration of a store that has just opened.
-fn own_word(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
+fn own_registration(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
     let record = BookieRecord {
         incarnation: bookie.incarnation(),
         boot: bookie.boot(),
@@ -389,20 +396,20 @@ async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), Nod
 /// Registers a store whose `SEEN` counter is `seen`. A loss that only the cluster can detect is persisted in
 /// the store.
 async fn register(
-    memory: &history::Memory,
+    detector: &history::RollbackDetector,
     mut mine: registration::Mine,
     seen: u64,
 ) -> Result<NodeState, NodeError> {
-    let declare = || declare_data_loss(&memory.bookie, &memory.tasks);
-    if !mine.data_loss && memory.went_back(seen).await? {
+    let declare = || declare_data_loss(&detector.bookie, &detector.tasks);
+    if !mine.data_loss && detector.volume_rolled_back(seen).await? {
         declare().await?;
         mine.data_loss = true;
     }
-    let state = registration::register(&*memory.meta, &memory.keys, memory.bookie.id(), &mine).await?;
+    let state = registration::register(&*detector.meta, &detector.keys, detector.bookie.id(), &mine).await?;
     if state == NodeState::DataLoss && !mine.data_loss {
         declare().await?;
     }
-    patiently(async || Ok(Some(level::confirm(&*memory.meta, &memory.keys).await?))).await?;
+    with_retries(async || Ok(Some(level::confirm(&*detector.meta, &detector.keys).await?))).await?;
     Ok(state)
 }
 
@@ -410,7 +417,7 @@ async fn register(
 /// empty cluster sets the level. A store that has joined before does not: there, empty metadata means lost or
 /// wrong metadata.
 async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Result<(), NodeError> {
-    patiently(async || {
+    with_retries(async || {
         if is_new {
             level::initialize(meta, keys).await?;
         }
@@ -422,18 +429,19 @@ async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Res
 /// Opens the store unless it belongs to another bookie. Uses a thread, because journal replay blocks.
 async fn open(config: &crate::Config, parts: &Parts, tasks: &TaskGroup) -> Result<Bookie, NodeError> {
     let keys = Keys::new(&config.cluster);
-    let refuse_another = |store| registration::refuse_another(&*parts.metadata, &keys, &config.id, store);
+    let check_not_another_bookie =
+        |store| registration::check_not_another_bookie(&*parts.metadata, &keys, &config.id, store);
     // Check before opening: a store opened with the wrong directories would record them as lost.
     let (looked_at, disk) = (config.clone(), parts.disk.clone());
     let whose = on_thread(tasks, "bookie-whose", move || Ok(crate::whose(&looked_at, &*disk)?)).await;
     if let Ok(Whose::Store { incarnation, .. }) = whose {
-        refuse_another(incarnation).await?;
+        check_not_another_bookie(incarnation).await?;
     }
     let (opened, disk, clock, group) =
         (config.clone(), parts.disk.clone(), parts.clock.clone(), tasks.clone());
     let bookie = on_thread(tasks, "bookie-open", move || Bookie::open(opened, disk, clock, &group)).await?;
     // Check again: the incarnation of a corrupt store may be known only after opening.
-    refuse_another(bookie.incarnation()).await?;
+    check_not_another_bookie(bookie.incarnation()).await?;
     Ok(bookie)
 }
 
@@ -443,7 +451,7 @@ async fn on_thread<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> Result<T, OpenError> + Send + 'static,
 ) -> Result<T, OpenError> {
-    let (tell, told) = oneshot::channel();
-    tasks.thread(name, OnFailure::StopProcess, move || drop(tell.send(work())));
-    told.await.unwrap_or_else(|_| Err(OpenError::Disk(std::io::Error::other("the thread ended"))))
+    let (sender, receiver) = oneshot::channel();
+    tasks.thread(name, OnFailure::StopProcess, move || drop(sender.send(work())));
+    receiver.await.unwrap_or_else(|_| Err(OpenError::Disk(std::io::Error::other("the thread ended"))))
 }

@@ -66,13 +66,13 @@ pub fn decide(known: Option<&BookieRecord>, mine: &Mine) -> Start {
 }
 
 /// Fails if the store is registered under another name.
-pub(super) async fn refuse_another(
+pub(super) async fn check_not_another_bookie(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
     store: Incarnation,
 ) -> Result<(), NodeError> {
-    patiently(async || match namesake(meta, keys, id, store).await? {
+    with_retries(async || match other_name_of(meta, keys, id, store).await? {
         Some(other) => Err(NodeError::OtherBookie { id: id.to_string(), other: other.to_string() }),
         None => Ok(Some(())),
     })
@@ -86,7 +86,7 @@ pub(super) async fn register(
     id: &BookieId,
     mine: &Mine,
 ) -> Result<NodeState, NodeError> {
-    patiently(async || attempt(meta, keys, id, mine).await).await
+    with_retries(async || attempt(meta, keys, id, mine).await).await
 }
 
 async fn attempt(
@@ -99,7 +99,12 @@ async fn attempt(
     let stored = meta.get(&key).await?;
     let known = stored.as_ref().map(|stored| BookieRecord::decode(&stored.value)).transpose();
     let known = known.map_err(|error| {
-        tracing::error!(code = %Code::RECORD_UNREADABLE, bookie = %id, %error, "bookie record cannot be read");
+        tracing::error!(
+            code = %Code::RECORD_UNREADABLE,
+            bookie = %id,
+            %error,
+            "bookie record cannot be read"
+        );
         NodeError::Record(id.to_string())
     })?;
     let record = match decide(known.as_ref(), mine) {
@@ -125,7 +130,7 @@ async fn attempt(
     match meta.txn(txn).await? {
         TxnOutcome::Committed(_) => {
             if let Some(known) = known {
-                tell_replaced(id, &known, mine);
+                warn_if_replaced(id, &known, mine);
             }
             Ok(Some(record.state))
         }
@@ -140,7 +145,7 @@ fn put_record(keys: &Keys, id: &BookieId, record: &BookieRecord) -> Vec<Op> {
 }
 
 /// Finds another bookie name under which this store is registered, ignoring decommissioned bookies.
-async fn namesake(
+async fn other_name_of(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
@@ -151,17 +156,17 @@ async fn namesake(
     let other = all.iter().filter(|stored| stored.key != own).find(|stored| {
         // An unreadable record is no evidence of a conflict.
         BookieRecord::decode(&stored.value).is_ok_and(|other| {
-            let given_up = matches!(other.state, NodeState::Gone | NodeState::Lost);
-            other.incarnation == store && !given_up
+            let decommissioned = matches!(other.state, NodeState::Gone | NodeState::Lost);
+            other.incarnation == store && !decommissioned
         })
     });
     Ok(other.and_then(|stored| keys.bookie_of_key(&stored.key)))
 }
 
 /// Warns if this store replaces another one under the same name, unless the old one was decommissioned.
-fn tell_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
-    let given_up = matches!(known.state, NodeState::Gone | NodeState::Lost);
-    if known.incarnation != mine.record.incarnation && !given_up {
+fn warn_if_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
+    let decommissioned = matches!(known.state, NodeState::Gone | NodeState::Lost);
+    if known.incarnation != mine.record.incarnation && !decommissioned {
         tracing::warn!(
             code = %Code::DATA_DIRECTORY_FOREIGN, bookie = %id,
             known = %known.incarnation, found = %mine.record.incarnation,
@@ -192,7 +197,7 @@ pub(super) async fn amend(
 }
 
 /// Retries with backoff while the metadata store is unavailable or `ask` returns `None`.
-pub(super) async fn patiently<T>(
+pub(super) async fn with_retries<T>(
     mut ask: impl AsyncFnMut() -> Result<Option<T>, NodeError>,
 ) -> Result<T, NodeError> {
     let (mut rng, mut failures) = (Rng::from_system(), 0);
@@ -254,26 +259,30 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_went_back_in_time_is_data_loss_and_stays_it() {
+    fn a_rolled_back_volume_stays_in_data_loss() {
         use NodeState::*;
         assert_eq!(after(Some((1, 9, ReadWrite)), &mine(1, 7)), Some((1, 9, DataLoss)));
         assert_eq!(
             after(Some((1, 9, DataLoss)), &mine(1, 10)),
             Some((1, 10, DataLoss)),
-            "counting up is no proof"
+            "a higher boot count does not clear it"
         );
         let damaged = Mine { data_loss: true, ..mine(1, 8) };
         assert_eq!(after(Some((1, 7, Draining)), &damaged), Some((1, 8, DataLoss)));
     }
 
     #[test]
-    fn another_store_starts_afresh_and_one_given_up_does_not_come_back() {
+    fn a_new_incarnation_registers_and_a_decommissioned_one_is_refused() {
         use NodeState::*;
         for state in [ReadWrite, DataLoss, Gone, Lost] {
             assert_eq!(after(Some((1, 9, state)), &mine(2, 1)), Some((2, 1, ReadWrite)));
         }
         let damaged = Mine { data_loss: true, ..mine(1, 10) };
-        assert_eq!(decide(Some(&record(1, 9, Lost)), &damaged), Start::Released, "what it was is let go of");
+        assert_eq!(
+            decide(Some(&record(1, 9, Lost)), &damaged),
+            Start::Released,
+            "the old incarnation is released"
+        );
         assert_eq!(decide(Some(&record(1, 9, Gone)), &damaged), Start::Refused);
         for state in [Gone, Lost] {
             assert_eq!(after(Some((1, 9, state)), &mine(1, 10)), None);

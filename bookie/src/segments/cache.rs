@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scan_does_not_drive_out_what_is_asked_for_again() {
+    fn a_scan_does_not_evict_hot_blocks() {
         let cache = BlockCache::new(10_000);
         let block = Bytes::from(vec![0; 1000]);
         for hot in 0..5 {
@@ -108,16 +108,16 @@ mod tests {
         for cold in 0..1000 {
             cache.put((2, cold), &block);
         }
-        assert!((0..5).all(|hot| cache.get((1, hot)).is_some()), "asked for twice");
+        assert!((0..5).all(|hot| cache.get((1, hot)).is_some()), "protected blocks stay");
         assert!(cache.get((2, 0)).is_none() && cache.get((2, 999)).is_some());
         let state = cache.state.lock();
-        let held: usize = state.blocks.values().map(|slot| slot.block.len()).sum();
-        assert_eq!(held, state.probation.bytes + state.protected.bytes);
-        assert!(held <= 10_000, "{held}");
+        let handles: usize = state.blocks.values().map(|slot| slot.block.len()).sum();
+        assert_eq!(handles, state.probation.bytes + state.protected.bytes);
+        assert!(handles <= 10_000, "{handles}");
     }
 
     #[test]
-    fn what_was_hot_once_gives_way_in_the_end() {
+    fn formerly_hot_blocks_are_eventually_evicted() {
         let cache = BlockCache::new(10_000);
         let block = Bytes::from(vec![0; 1000]);
         for n in 0..50 {

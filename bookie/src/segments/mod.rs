@@ -7,7 +7,7 @@
 //! Invariant: a corrupt footer or block is reported as `Corrupt`, never as an absent entry.
 
 mod cache;
-mod held;
+mod handle_cache;
 mod rebuild;
 mod salvage;
 mod set;
@@ -15,7 +15,7 @@ mod write;
 
 use crate::format::segment::{self as format, Block, Footer, Run, TRAILER};
 use crate::shard::cache::range;
-pub(crate) use Unread::{Damaged, NotNow};
+pub(crate) use ReadFailure::{Corrupt, Transient};
 use bytes::Bytes;
 pub(crate) use cache::BlockCache;
 use geminga_bookie_client::entry::Entry;
@@ -23,8 +23,8 @@ use geminga_bookie_client::rpc::IdRange;
 use geminga_common::disk::exhausted;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId};
-pub(crate) use held::Held;
-use held::{File, Slot, weight};
+pub(crate) use handle_cache::HandleCache;
+use handle_cache::{File, Slot, weight};
 use parking_lot::Mutex;
 pub(crate) use rebuild::rebuild;
 use roaring::RoaringBitmap;
@@ -58,22 +58,22 @@ pub(crate) struct SegmentRow {
 
 /// Why a read from a segment failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Unread {
+pub(crate) enum ReadFailure {
     /// Checksum mismatch or I/O error.
-    Damaged,
+    Corrupt,
     /// The process is out of file descriptors or memory. This says nothing about the stored data.
-    NotNow,
+    Transient,
 }
 
-impl From<io::Error> for Unread {
+impl From<io::Error> for ReadFailure {
     fn from(error: io::Error) -> Self {
-        if exhausted(&error) { Self::NotNow } else { Self::Damaged }
+        if exhausted(&error) { Self::Transient } else { Self::Corrupt }
     }
 }
 
 /// How a segment file differs from its manifest row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wanting {
+pub(crate) enum FileProblem {
     Missing,
     Unreadable(io::ErrorKind),
     /// The file has this length instead.
@@ -83,11 +83,11 @@ pub(crate) enum Wanting {
 pub(crate) struct Segment {
     pub(crate) row: SegmentRow,
     path: PathBuf,
-    held: Arc<Held>,
+    handles: Arc<HandleCache>,
     file: Arc<Slot<File>>,
     /// Keeps the file open for remaining readers after it is unlinked.
     kept_open: OnceLock<File>,
-    wanting: Option<Wanting>,
+    file_problem: Option<FileProblem>,
     footer: Arc<Slot<Footer>>,
     /// The footer is corrupt.
     footer_bad: AtomicBool,
@@ -98,10 +98,10 @@ pub(crate) struct Segment {
     bad: Mutex<BTreeSet<u64>>,
     has_bad: AtomicBool,
     /// Offsets of corrupt blocks whose loss was accepted. Their entries count as absent.
-    let_go: Mutex<BTreeSet<u64>>,
-    has_let_go: AtomicBool,
+    dropped: Mutex<BTreeSet<u64>>,
+    has_dropped: AtomicBool,
     /// Offsets of corrupt blocks that readers have already logged.
-    named: Mutex<BTreeSet<u64>>,
+    logged: Mutex<BTreeSet<u64>>,
     /// Offsets of blocks that failed a read and await verification.
     suspects: Mutex<BTreeSet<u64>>,
     /// The current value of `row.live`.
@@ -118,12 +118,12 @@ pub(crate) fn path(dir: &Path, id: u64) -> PathBuf {
 }
 
 /// The path of a segment file during deferred deletion.
-pub(crate) fn gone(dir: &Path, id: u64) -> PathBuf {
+pub(crate) fn deleted_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.gone"))
 }
 
 /// Parses the segment id from the name of a `.gone` file.
-pub(crate) fn gone_id(name: &str) -> Option<u64> {
+pub(crate) fn deleted_id(name: &str) -> Option<u64> {
     name.strip_suffix(".gone").and_then(|id| u64::from_str_radix(id, 16).ok())
 }
 
@@ -135,15 +135,15 @@ pub(crate) fn id_of(name: &str) -> Option<u64> {
 impl Segment {
     /// Opens a segment. A missing file or a wrong length marks it corrupt immediately. The footer is verified
     /// on first use.
-    pub(crate) fn open(held: &Arc<Held>, dir: &Path, row: SegmentRow) -> Self {
+    pub(crate) fn open(handles: &Arc<HandleCache>, dir: &Path, row: SegmentRow) -> Self {
         let path = path(dir, row.id);
-        let (file, wanting) = held.first(&path, row.len);
-        let mut segment = Self::of(held.clone(), path, row);
+        let (file, file_problem) = handles.open(&path, row.len);
+        let mut segment = Self::of(handles.clone(), path, row);
         if let Some(file) = file {
-            held.files.put(&segment.file, file, 1);
+            handles.files.put(&segment.file, file, 1);
         }
-        if wanting.is_some() {
-            segment.wanting = wanting;
+        if file_problem.is_some() {
+            segment.file_problem = file_problem;
             segment.footer_bad = AtomicBool::new(true);
             segment.unmergeable = AtomicBool::new(true);
         }
@@ -151,22 +151,22 @@ impl Segment {
     }
 
     /// Returns the open file. With `lock_free`, a cache miss opens the file without caching it.
-    fn file(&self, plain: bool) -> Result<File, Unread> {
+    fn file(&self, lock_free: bool) -> Result<File, ReadFailure> {
         if let Some(file) = self.kept_open.get() {
             return Ok(file.clone());
         }
         if let Some(file) = self.file.get() {
             return Ok(File::clone(&file));
         }
-        if self.wanting == Some(Wanting::Missing) {
-            return Err(Damaged);
+        if self.file_problem == Some(FileProblem::Missing) {
+            return Err(Corrupt);
         }
-        let file = match self.held.again(&self.path, plain) {
+        let file = match self.handles.reopen(&self.path, lock_free) {
             Ok(file) => file,
             // The file may have just been unlinked.
             Err(error) => return self.kept_open.get().cloned().ok_or_else(|| error.into()),
         };
-        Ok(if plain { file } else { File::clone(&self.held.files.put(&self.file, file, 1)) })
+        Ok(if lock_free { file } else { File::clone(&self.handles.files.put(&self.file, file, 1)) })
     }
 
     #[cfg(test)]
@@ -182,28 +182,28 @@ impl Segment {
     }
 
     /// The problem found when the file was first opened, if any.
-    pub(crate) fn wanting(&self) -> Option<Wanting> {
-        self.wanting
+    pub(crate) fn file_problem(&self) -> Option<FileProblem> {
+        self.file_problem
     }
 
-    fn of(held: Arc<Held>, path: PathBuf, row: SegmentRow) -> Self {
+    fn of(handles: Arc<HandleCache>, path: PathBuf, row: SegmentRow) -> Self {
         Self {
             path,
             live: AtomicU64::new(row.live),
             punch_due: AtomicBool::new(row.punch_due),
             row,
-            held,
+            handles,
             file: Arc::default(),
             kept_open: OnceLock::new(),
-            wanting: None,
+            file_problem: None,
             footer: Arc::default(),
             footer_bad: AtomicBool::new(false),
             ledgers: OnceLock::new(),
             bad: Mutex::default(),
             has_bad: AtomicBool::new(false),
-            let_go: Mutex::default(),
-            has_let_go: AtomicBool::new(false),
-            named: Mutex::default(),
+            dropped: Mutex::default(),
+            has_dropped: AtomicBool::new(false),
+            logged: Mutex::default(),
             suspects: Mutex::default(),
             punched_to: AtomicU64::new(0),
             unmergeable: AtomicBool::new(false),
@@ -231,21 +231,21 @@ impl Segment {
 
     /// Drops a block from the index, so that its entries count as absent. Its bytes stay in the file, so the
     /// segment is never merged.
-    pub(crate) fn let_go(&self, offset: u64) {
+    pub(crate) fn drop_corrupt(&self, offset: u64) {
         self.bad.lock().remove(&offset);
         self.suspects.lock().remove(&offset);
-        self.let_go.lock().insert(offset);
-        self.has_let_go.store(true, Ordering::Release);
+        self.dropped.lock().insert(offset);
+        self.has_dropped.store(true, Ordering::Release);
         self.unmergeable.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_let_go(&self, offset: u64) -> bool {
-        self.has_let_go.load(Ordering::Acquire) && self.let_go.lock().contains(&offset)
+    pub(crate) fn is_dropped(&self, offset: u64) -> bool {
+        self.has_dropped.load(Ordering::Acquire) && self.dropped.lock().contains(&offset)
     }
 
     /// Whether a block is neither marked corrupt nor dropped.
     pub(crate) fn counts(&self, offset: u64) -> bool {
-        !self.is_bad(offset) && !self.is_let_go(offset)
+        !self.is_bad(offset) && !self.is_dropped(offset)
     }
 
     /// The path of the file.
@@ -255,9 +255,9 @@ impl Segment {
 
     /// Records that a read of a block failed, and logs it once. The failure may be transient, so the block is
     /// only a suspect.
-    fn met(&self, offset: u64, ledger: LedgerId, first: EntryId) {
+    fn report_corrupt(&self, offset: u64, ledger: LedgerId, first: EntryId) {
         self.suspect(offset);
-        if self.named.lock().insert(offset) {
+        if self.logged.lock().insert(offset) {
             let file = self.path.display();
             tracing::warn!(
                 code = %Code::DATA_LOSS, %file, offset, %ledger, entry = %first,
@@ -280,7 +280,7 @@ impl Segment {
 
     /// Clears verified suspects. Corrupt ones must be marked first, so that they are always in one of the two
     /// sets.
-    pub(crate) fn judged(&self, offsets: &BTreeSet<u64>) {
+    pub(crate) fn clear_suspects(&self, offsets: &BTreeSet<u64>) {
         self.suspects.lock().retain(|offset| !offsets.contains(offset));
     }
 
@@ -299,8 +299,8 @@ impl Segment {
             return None;
         }
         let file = self.path.display();
-        match self.wanting {
-            Some(Wanting::Missing) => return Some(format!("{file} is missing")),
+        match self.file_problem {
+            Some(FileProblem::Missing) => return Some(format!("{file} is missing")),
             Some(_) => return Some(format!("{file} has the wrong length or cannot be opened")),
             None if self.footer_is_bad() => return Some(format!("the footer of {file} is corrupt")),
             None => {}
@@ -308,72 +308,74 @@ impl Segment {
         // Do not load a footer just for a message. If it is not cached, report nothing.
         let footer = self.footer.get()?;
         // Read `suspects` first: a block is added to `bad` before it leaves `suspects`.
-        let met: Vec<u64> =
+        let report_corrupt: Vec<u64> =
             [&self.suspects, &self.bad].iter().flat_map(|known| known.lock().clone()).collect();
         let block = (0..footer.blocks.len()).find(|at| {
-            met.contains(&footer.blocks[*at].offset)
+            report_corrupt.contains(&footer.blocks[*at].offset)
                 && expected(&footer, *at).iter().any(|(owner, _)| *owner == ledger)
         })?;
         let ids = expected(&footer, block).into_iter().find(|(owner, _)| *owner == ledger)?.1;
         let (first, last, offset) = (ids.first, ids.last, footer.blocks[block].offset);
-        Some(format!(
-            "{file} is corrupt at offset {offset}, in entries {ledger}:{first} to {ledger}:{last}"
-        ))
+        Some(format!("{file} is corrupt at offset {offset}, in entries {ledger}:{first} to {ledger}:{last}"))
     }
 
     /// Reads a block and verifies its checksum and those of its entries.
-    pub(crate) fn verified(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, Unread> {
-        if self.counts(block.offset) { self.sound_in(&self.file(false)?, block) } else { Err(Damaged) }
+    pub(crate) fn verified(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, ReadFailure> {
+        if self.counts(block.offset) { self.verify_in(&self.file(false)?, block) } else { Err(Corrupt) }
     }
 
     /// Like [`Self::verified`], but ignores the block's marks and takes no lock.
-    pub(crate) fn sound(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, Unread> {
-        self.sound_in(&self.file(true)?, block)
+    pub(crate) fn verify_lock_free(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, ReadFailure> {
+        self.verify_in(&self.file(true)?, block)
     }
 
-    fn sound_in(&self, file: &File, block: &Block) -> Result<Vec<(LedgerId, Entry)>, Unread> {
+    fn verify_in(&self, file: &File, block: &Block) -> Result<Vec<(LedgerId, Entry)>, ReadFailure> {
         let body = self.row.len - self.row.footer;
         if block.offset.checked_add(block.len).is_none_or(|end| end > body) {
-            return Err(Damaged);
+            return Err(Corrupt);
         }
         let mut bytes = vec![0; block.len as usize];
         file.read_exact_at(&mut bytes, block.offset)?;
-        let entries = format::open_block(&Bytes::from(bytes), self.row.id, block.offset).ok_or(Damaged)?;
+        let entries = format::open_block(&Bytes::from(bytes), self.row.id, block.offset).ok_or(Corrupt)?;
         let sound = |item: Option<(LedgerId, Entry)>| {
-            item.filter(|(ledger, entry)| entry.verify(*ledger)).ok_or(Damaged)
+            item.filter(|(ledger, entry)| entry.verify(*ledger)).ok_or(Corrupt)
         };
         entries.map(sound).collect()
     }
 
     /// Returns a ledger's id ranges in corrupt blocks, and those in dropped blocks.
-    fn doubt(&self, ledger: LedgerId, footer: &Footer) -> (Vec<IdRange>, Vec<IdRange>) {
+    fn marked_ranges(&self, ledger: LedgerId, footer: &Footer) -> (Vec<IdRange>, Vec<IdRange>) {
         let within = |offsets: &BTreeSet<u64>| {
             let blocks = (0..footer.blocks.len()).filter(|at| offsets.contains(&footer.blocks[*at].offset));
             blocks.filter_map(|at| ids_within(footer, at, ledger)).collect()
         };
         let bad = if self.has_bad.load(Ordering::Acquire) { within(&self.bad.lock()) } else { Vec::new() };
         let gone =
-            if self.has_let_go.load(Ordering::Acquire) { within(&self.let_go.lock()) } else { Vec::new() };
+            if self.has_dropped.load(Ordering::Acquire) { within(&self.dropped.lock()) } else { Vec::new() };
         (bad, gone)
     }
 
-    pub(crate) fn footer(&self) -> Result<Arc<Footer>, Unread> {
+    pub(crate) fn footer(&self) -> Result<Arc<Footer>, ReadFailure> {
         if let Some(footer) = self.footer.get() {
             return Ok(footer);
         }
         if self.footer_is_bad() {
-            return Err(Damaged);
+            return Err(Corrupt);
         }
         // An I/O error may be transient, so read twice before declaring corruption, as for blocks.
-        let again = |why| if why == Damaged { self.load() } else { Err(why) };
-        let footer = self.load().or_else(again).inspect_err(|unread| {
-            if *unread == Damaged && !self.footer_bad.swap(true, Ordering::AcqRel) {
-                tracing::warn!(code = %Code::DATA_LOSS, file = %self.path.display(), "corrupt segment footer: the segment is unreadable");
+        let retry = |why| if why == Corrupt { self.load() } else { Err(why) };
+        let footer = self.load().or_else(retry).inspect_err(|unread| {
+            if *unread == Corrupt && !self.footer_bad.swap(true, Ordering::AcqRel) {
+                tracing::warn!(
+                    code = %Code::DATA_LOSS,
+                    file = %self.path.display(),
+                    "corrupt segment footer: the segment is unreadable"
+                );
             }
         })?;
         self.keep_ledgers(&footer);
         let weight = weight(&footer);
-        Ok(self.held.footers.put(&self.footer, footer, weight))
+        Ok(self.handles.footers.put(&self.footer, footer, weight))
     }
 
     /// Whether the footer is known to be corrupt.
@@ -381,17 +383,17 @@ impl Segment {
         self.footer_bad.load(Ordering::Acquire)
     }
 
-    fn load(&self) -> Result<Footer, Unread> {
+    fn load(&self) -> Result<Footer, ReadFailure> {
         let file = self.file(false)?;
-        let len = usize::try_from(self.row.footer).map_err(|_| Damaged)?;
+        let len = usize::try_from(self.row.footer).map_err(|_| Corrupt)?;
         // Validate the footer length from the manifest before allocating.
-        let start = self.row.len.checked_sub(self.row.footer).ok_or(Damaged)?;
+        let start = self.row.len.checked_sub(self.row.footer).ok_or(Corrupt)?;
         if file.len()? != self.row.len || len < TRAILER {
-            return Err(Damaged);
+            return Err(Corrupt);
         }
         let mut bytes = vec![0; len];
         file.read_exact_at(&mut bytes, start)?;
-        Footer::decode(&bytes, self.row.id).ok_or(Damaged)
+        Footer::decode(&bytes, self.row.id).ok_or(Corrupt)
     }
 
     fn keep_ledgers(&self, footer: &Footer) {
@@ -412,22 +414,24 @@ impl Segment {
         }
     }
 
-    fn run(&self, ledger: LedgerId, id: EntryId) -> Result<Option<Run>, Unread> {
+    fn run(&self, ledger: LedgerId, id: EntryId) -> Result<Option<Run>, ReadFailure> {
         if !self.may_have(ledger) {
             return Ok(None);
         }
         let footer = self.footer()?;
         let (run, blocks) = (run_in(&footer, ledger, id), &footer.blocks);
-        if run.is_some() && self.has_let_go.load(Ordering::Acquire) {
+        if run.is_some() && self.has_dropped.load(Ordering::Acquire) {
             let at = blocks.partition_point(|b| (b.ledger, b.first) <= (ledger, id.0));
-            return Ok(run.filter(|_| at.checked_sub(1).is_some_and(|at| !self.is_let_go(blocks[at].offset))));
+            return Ok(
+                run.filter(|_| at.checked_sub(1).is_some_and(|at| !self.is_dropped(blocks[at].offset)))
+            );
         }
         Ok(run)
     }
 
     /// Whether any block is marked corrupt or dropped.
     fn is_marked(&self) -> bool {
-        self.has_bad.load(Ordering::Acquire) || self.has_let_go.load(Ordering::Acquire)
+        self.has_bad.load(Ordering::Acquire) || self.has_dropped.load(Ordering::Acquire)
     }
 
     /// Reads entries from `first` to `last`, which must be in one run. With `lock_free`, the caller has
@@ -436,34 +440,37 @@ impl Segment {
         &self,
         blocks: &[Block],
         (ledger, first, last): (LedgerId, EntryId, EntryId),
-        (bytes_max, plain): (usize, bool),
+        (bytes_max, lock_free): (usize, bool),
         cache: &BlockCache,
-    ) -> Result<Vec<Entry>, Unread> {
-        let met = |offset| {
-            if !plain {
-                self.met(offset, ledger, first);
+    ) -> Result<Vec<Entry>, ReadFailure> {
+        let report_corrupt = |offset| {
+            if !lock_free {
+                self.report_corrupt(offset, ledger, first);
             }
         };
         let at = blocks.partition_point(|b| (b.ledger, b.first) <= (ledger, first.0));
-        let mut at = at.checked_sub(1).ok_or(Damaged)?;
+        let mut at = at.checked_sub(1).ok_or(Corrupt)?;
         let (mut out, mut bytes) = (Vec::new(), 0);
         while at < blocks.len() {
             let mut end = blocks[at..].partition_point(|b| (b.ledger, b.first) <= (ledger, last.0)) + at;
-            if !plain && self.has_let_go.load(Ordering::Acquire) {
+            if !lock_free && self.has_dropped.load(Ordering::Acquire) {
                 // A dropped block ends the read like the end of a run.
-                let gone = (at..end.max(at + 1)).find(|at| self.is_let_go(blocks[*at].offset));
+                let gone = (at..end.max(at + 1)).find(|at| self.is_dropped(blocks[*at].offset));
                 end = gone.unwrap_or(end);
                 if gone == Some(at) {
                     break;
                 }
             }
-            let piece =
-                self.fetch(&blocks[at..end.max(at + 1)], (bytes_max - bytes.min(bytes_max), plain), cache);
+            let piece = self.fetch(
+                &blocks[at..end.max(at + 1)],
+                (bytes_max - bytes.min(bytes_max), lock_free),
+                cache,
+            );
             let piece = match piece {
                 Ok(piece) => piece,
                 Err(why) => {
-                    if why == Damaged {
-                        met(blocks[at].offset);
+                    if why == Corrupt {
+                        report_corrupt(blocks[at].offset);
                     }
                     return if out.is_empty() { Err(why) } else { Ok(out) };
                 }
@@ -471,19 +478,19 @@ impl Segment {
             for (number, block) in piece.iter().enumerate() {
                 let place = &blocks[at + number];
                 let opened = format::open_block(block, self.row.id, place.offset);
-                let Some(entries) = opened.filter(|_| plain || !self.is_bad(place.offset)) else {
-                    met(place.offset);
-                    return if out.is_empty() { Err(Damaged) } else { Ok(out) };
+                let Some(entries) = opened.filter(|_| lock_free || !self.is_bad(place.offset)) else {
+                    report_corrupt(place.offset);
+                    return if out.is_empty() { Err(Corrupt) } else { Ok(out) };
                 };
                 for item in entries {
-                    let (owner, entry) = item.ok_or(Damaged)?;
+                    let (owner, entry) = item.ok_or(Corrupt)?;
                     if owner != ledger || entry.id < first {
                         continue;
                     }
                     let full = bytes + entry.payload.len() > bytes_max && !out.is_empty();
                     if full || entry.id > last {
                         cache.put((self.row.id, place.offset), block);
-                        return if out.is_empty() { Err(Damaged) } else { Ok(out) };
+                        return if out.is_empty() { Err(Corrupt) } else { Ok(out) };
                     }
                     bytes += entry.payload.len();
                     out.push(entry);
@@ -494,16 +501,16 @@ impl Segment {
                 break;
             }
         }
-        if out.is_empty() { Err(Damaged) } else { Ok(out) }
+        if out.is_empty() { Err(Corrupt) } else { Ok(out) }
     }
 
     /// Fetches one or more leading blocks of `blocks` in one read.
     fn fetch(
         &self,
         blocks: &[Block],
-        (bytes_max, plain): (usize, bool),
+        (bytes_max, lock_free): (usize, bool),
         cache: &BlockCache,
-    ) -> Result<Vec<Bytes>, Unread> {
+    ) -> Result<Vec<Bytes>, ReadFailure> {
         if let Some(block) = cache.get((self.row.id, blocks[0].offset)) {
             return Ok(vec![block]);
         }
@@ -516,10 +523,10 @@ impl Segment {
         let start = blocks[0].offset;
         let body = self.row.len - self.row.footer;
         if start.checked_add(len).is_none_or(|end| end > body) {
-            return Err(Damaged);
+            return Err(Corrupt);
         }
         let mut bytes = vec![0; len as usize];
-        self.file(plain)?.read_exact_at(&mut bytes, start)?;
+        self.file(lock_free)?.read_exact_at(&mut bytes, start)?;
         let bytes = Bytes::from(bytes);
         let cut = |b: &Block| bytes.slice((b.offset - start) as usize..(b.offset - start + b.len) as usize);
         Ok(blocks[..count].iter().map(cut).collect())

@@ -19,7 +19,11 @@ pub(crate) fn rebuild(disk: &dyn Disk, dir: &Path) -> io::Result<Content> {
         let Some(id) = id_of(&name) else { continue };
         content.segment_ids.next = content.segment_ids.next.max(id + 2);
         let Some((row, footer)) = read(disk, dir, id) else {
-            tracing::warn!(code = %Code::DATA_LOSS, name, "corrupt segment footer: its entries cannot be listed");
+            tracing::warn!(
+                code = %Code::DATA_LOSS,
+                name,
+                "corrupt segment footer: its entries cannot be listed"
+            );
             continue;
         };
         for run in &footer.runs {

@@ -1,6 +1,6 @@
 //! The segments of a store, as readers see them. The newest segment that holds an entry serves it.
 
-use super::{BlockCache, Damaged, NotNow, Segment, Unread, run_in};
+use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient, run_in};
 use crate::shard::cache::{join, range, without};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::IdRange;
@@ -19,9 +19,9 @@ pub(crate) struct SegmentSet {
 pub(crate) enum Lookup {
     Found(Vec<Entry>),
     Absent,
-    Damaged,
+    Corrupt,
     /// Unknown for now: the process is out of file descriptors or memory.
-    NotNow,
+    Transient,
 }
 
 impl SegmentSet {
@@ -33,8 +33,8 @@ impl SegmentSet {
         bytes_max: usize,
         cache: &BlockCache,
     ) -> Lookup {
-        let mut unread: Option<Unread> = None;
-        let mut not_read = |why| unread = unread.filter(|known| *known == NotNow).or(Some(why));
+        let mut unread: Option<ReadFailure> = None;
+        let mut not_read = |why| unread = unread.filter(|known| *known == Transient).or(Some(why));
         for segment in self.all.iter().rev() {
             match segment.run(ledger, *ids.start()) {
                 Ok(None) => {}
@@ -51,15 +51,15 @@ impl SegmentSet {
         }
         match unread {
             // A transient failure takes precedence: the entry may be intact.
-            Some(NotNow) => Lookup::NotNow,
-            Some(Damaged) => Lookup::Damaged,
+            Some(Transient) => Lookup::Transient,
+            Some(Corrupt) => Lookup::Corrupt,
             None => Lookup::Absent,
         }
     }
 
     /// Like [`Self::read`], but takes no lock except that of `cache`. `None` does not mean absent: retry with
     /// [`Self::read`].
-    pub(crate) fn read_plain(
+    pub(crate) fn read_lock_free(
         &self,
         ledger: LedgerId,
         ids: RangeInclusive<EntryId>,
@@ -116,12 +116,12 @@ impl SegmentSet {
             let from = footer.runs.partition_point(|run| run.ledger < ledger);
             let runs = footer.runs[from..].iter().take_while(|run| run.ledger == ledger);
             let runs: Vec<IdRange> = runs.map(|run| range(run.first, run.last().0)).collect();
-            let (doubt, gone) = segment.doubt(ledger, &footer);
+            let (marked_ranges, gone) = segment.marked_ranges(ledger, &footer);
             let runs = if gone.is_empty() { runs } else { without(&runs, &gone) };
-            if doubt.is_empty() {
+            if marked_ranges.is_empty() {
                 sound.extend(runs);
             } else {
-                let kept = without(&runs, &doubt);
+                let kept = without(&runs, &marked_ranges);
                 doubtful.extend(without(&runs, &kept));
                 sound.extend(kept);
             }
@@ -143,14 +143,14 @@ impl SegmentSet {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Held, SegmentRow};
+    use super::super::{HandleCache, SegmentRow};
     use super::*;
     use crate::format::segment::{Block, Footer, Run};
     use geminga_common::disk::sim::SimDisk;
     use std::path::PathBuf;
 
     #[test]
-    fn what_cannot_be_read_with_an_id_ends_with_its_block_or_run() {
+    fn an_unreadable_range_ends_with_its_block_or_run() {
         let run = |ledger, first, count| Run { ledger: LedgerId(ledger), first, count };
         let block = |offset, ledger, first| Block { offset, len: 10, ledger: LedgerId(ledger), first };
         let footer = Footer {
@@ -160,9 +160,9 @@ mod tests {
         let ledgers = LedgerId(1)..=LedgerId(2);
         let row = SegmentRow { id: 1, len: 0, footer: 0, ledgers, live: 0, punch_due: false, small: false };
         let config = crate::samples::config(false);
-        let held = Held::new(Arc::new(SimDisk::new()), &config);
-        let segment = Segment::of(held.clone(), PathBuf::new(), row);
-        held.footers.put(&segment.footer, footer, 1);
+        let handles = HandleCache::new(Arc::new(SimDisk::new()), &config);
+        let segment = Segment::of(handles.clone(), PathBuf::new(), row);
+        handles.footers.put(&segment.footer, footer, 1);
         let set = SegmentSet { all: vec![Arc::new(segment)] };
         let to = |ledger, id| set.unreadable_to(LedgerId(ledger), EntryId(id)).0;
         assert_eq!((to(1, 0), to(1, 3), to(1, 4), to(1, 9)), (3, 3, 9, 9));

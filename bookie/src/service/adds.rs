@@ -7,7 +7,7 @@
 //! outcomes. A client that exceeds its credit or sends a malformed batch loses its stream. Its adds may or
 //! may not be stored, as after any broken connection.
 
-use super::hello::{HELLO, refused};
+use super::hello::{HELLO_TIMEOUT, refused};
 use super::incoming::Incoming;
 use super::{Answered, Answers, Serves, Shared};
 use futures::Stream;
@@ -31,15 +31,15 @@ use tonic::{Response, Status};
 pub(super) const SHARE_MIN: u64 = 256 << 10;
 /// Maximum accumulated outcomes (ranges and refusals). At the limit, the stream pauses until the client
 /// reads.
-const GATHERED_MAX: usize = 16_384;
+const PENDING_OUTCOMES_MAX: usize = 16_384;
 
 /// Opens a stream.
 pub(super) async fn open<S: Serves>(
     shared: Arc<Shared<S>>,
     mut incoming: Incoming<wire::AddRequest>,
 ) -> Answered<Answers<wire::AddAnswers>> {
-    let place = shared.place()?;
-    let first = tokio::time::timeout(HELLO, incoming.message()).await;
+    let permit = shared.permit()?;
+    let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await;
     let first = first.map_err(|_| refused(Code::TIMED_OUT, "timed out waiting for the hello message"))??;
     let Some(Kind::Hello(hello)) = first.and_then(|request| request.kind) else {
         return Err(refused(Code::BAD_REQUEST, "the first message of a stream must be a hello"));
@@ -49,17 +49,17 @@ pub(super) async fn open<S: Serves>(
     let welcome = shared.welcome(&hello, share.bytes())?;
     tracing::debug!(client = hello.client, credit = share.bytes(), "add stream opened");
     let outcomes = Arc::new(Outcomes::new(welcome, share));
-    let told = outcomes.clone();
+    let report = outcomes.clone();
     shared.clone().tasks.spawn("add-stream", OnFailure::Log, async move {
         let stop = shared.tasks.token();
         let end = tokio::select! {
             () = stop.cancelled() => Some(refused(Code::SHUTTING_DOWN, "the bookie is shutting down")),
-            end = take(&shared, &mut incoming, &told) => end.err(),
+            end = take(&shared, &mut incoming, &report) => end.err(),
         };
-        told.end(end);
-        drop(place);
+        report.end(end);
+        drop(permit);
     });
-    Ok(Response::new(Box::pin(Told(outcomes))))
+    Ok(Response::new(Box::pin(Responses(outcomes))))
 }
 
 /// Takes an eighth of the remaining budget as credit, so that streams opened later also get a share.
@@ -105,18 +105,18 @@ fn offer<S: Serves>(
     let size = add.as_ref().map_or(0, wire_size);
     match add {
         Ok(_) if to != shared.me.incarnation => {
-            outcomes.told(number, size, Err(AddError::WrongIncarnation));
+            outcomes.report(number, size, Err(AddError::WrongIncarnation));
         }
         Ok(add) => {
             let outcomes = outcomes.clone();
-            shared.bookie.add(add, Box::new(move |result| outcomes.told(number, size, result)));
+            shared.bookie.add(add, Box::new(move |result| outcomes.report(number, size, result)));
         }
-        Err(error) => outcomes.told(number, size, Err(error)),
+        Err(error) => outcomes.report(number, size, Err(error)),
     }
 }
 
 #[derive(Default)]
-struct Gathered {
+struct PendingOutcomes {
     welcome: Option<wire::Welcome>,
     durable: Vec<wire::NumberRange>,
     refused: Vec<wire::AddRefusal>,
@@ -125,12 +125,12 @@ struct Gathered {
     open_bytes: usize,
     ended: bool,
     status: Option<Status>,
-    sleeper: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 /// Outcomes that the store has reported and the transport has not yet sent.
 struct Outcomes {
-    gathered: Mutex<Gathered>,
+    pending: Mutex<PendingOutcomes>,
     room: Notify,
     credit: usize,
     /// The stream's credit, held until the last outcome is reported.
@@ -140,42 +140,42 @@ struct Outcomes {
 impl Outcomes {
     fn new(welcome: wire::Welcome, share: Permit) -> Self {
         let credit = usize::try_from(share.bytes()).unwrap_or(usize::MAX);
-        let gathered = Mutex::new(Gathered { welcome: Some(welcome), ..Gathered::default() });
-        Self { gathered, room: Notify::new(), credit, _share: share }
+        let pending = Mutex::new(PendingOutcomes { welcome: Some(welcome), ..PendingOutcomes::default() });
+        Self { pending, room: Notify::new(), credit, _share: share }
     }
 
     /// Charges a batch against the credit, or fails. A single add may exceed the credit if no other is
     /// pending.
     fn charge(&self, adds: &[ReceivedAdd]) -> Result<(), Status> {
         let bytes: usize = adds.iter().flatten().map(wire_size).sum();
-        let mut gathered = self.gathered.lock();
-        let alone = gathered.open == 0 && adds.len() == 1;
-        if gathered.open_bytes.saturating_add(bytes) > self.credit && !alone {
+        let mut pending = self.pending.lock();
+        let alone = pending.open == 0 && adds.len() == 1;
+        if pending.open_bytes.saturating_add(bytes) > self.credit && !alone {
             return Err(refused(Code::BAD_REQUEST, "more adds than the credit allows"));
         }
-        gathered.open += adds.len();
-        gathered.open_bytes += bytes;
+        pending.open += adds.len();
+        pending.open_bytes += bytes;
         Ok(())
     }
 
-    fn told(&self, number: u64, size: usize, result: Result<(), AddError>) {
-        let mut gathered = self.gathered.lock();
-        gathered.open -= 1;
-        gathered.open_bytes -= size;
+    fn report(&self, number: u64, size: usize, result: Result<(), AddError>) {
+        let mut pending = self.pending.lock();
+        pending.open -= 1;
+        pending.open_bytes -= size;
         match result {
-            Ok(()) => match gathered.durable.last_mut() {
+            Ok(()) => match pending.durable.last_mut() {
                 Some(last) if last.first + last.count == number => last.count += 1,
-                _ => gathered.durable.push(wire::NumberRange { first: number, count: 1 }),
+                _ => pending.durable.push(wire::NumberRange { first: number, count: 1 }),
             },
             Err(error) => {
                 let refusal = Some(add_refusal(&error));
-                gathered.refused.push(wire::AddRefusal { number, refusal });
+                pending.refused.push(wire::AddRefusal { number, refusal });
             }
         }
-        let sleeper = gathered.sleeper.take();
-        drop(gathered);
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        let waker = pending.waker.take();
+        drop(pending);
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
@@ -183,8 +183,8 @@ impl Outcomes {
         loop {
             let freed = self.room.notified();
             {
-                let gathered = self.gathered.lock();
-                if gathered.durable.len() + gathered.refused.len() < GATHERED_MAX {
+                let pending = self.pending.lock();
+                if pending.durable.len() + pending.refused.len() < PENDING_OUTCOMES_MAX {
                     return;
                 }
             }
@@ -194,22 +194,22 @@ impl Outcomes {
 
     /// Marks the end of the request stream.
     fn end(&self, status: Option<Status>) {
-        let mut gathered = self.gathered.lock();
-        gathered.ended = true;
-        gathered.status = status;
-        let sleeper = gathered.sleeper.take();
-        drop(gathered);
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        let mut pending = self.pending.lock();
+        pending.ended = true;
+        pending.status = status;
+        let waker = pending.waker.take();
+        drop(pending);
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
     fn poll(&self, context: &mut Context<'_>) -> Poll<Option<Result<wire::AddAnswers, Status>>> {
-        let mut gathered = self.gathered.lock();
-        let full = gathered.durable.len() + gathered.refused.len() >= GATHERED_MAX;
-        let welcome = gathered.welcome.take();
-        let durable = std::mem::take(&mut gathered.durable);
-        let refusals = std::mem::take(&mut gathered.refused);
+        let mut pending = self.pending.lock();
+        let full = pending.durable.len() + pending.refused.len() >= PENDING_OUTCOMES_MAX;
+        let welcome = pending.welcome.take();
+        let durable = std::mem::take(&mut pending.durable);
+        let refusals = std::mem::take(&mut pending.refused);
         if welcome.is_some() || !durable.is_empty() || !refusals.is_empty() {
             if full {
                 self.room.notify_one();
@@ -217,18 +217,18 @@ impl Outcomes {
             return Poll::Ready(Some(Ok(wire::AddAnswers { welcome, durable, refused: refusals })));
         }
         // Answer all pending adds before ending the stream, whatever ended it.
-        if gathered.ended && gathered.open == 0 {
-            return Poll::Ready(gathered.status.take().map(Err));
+        if pending.ended && pending.open == 0 {
+            return Poll::Ready(pending.status.take().map(Err));
         }
-        gathered.sleeper = Some(context.waker().clone());
+        pending.waker = Some(context.waker().clone());
         Poll::Pending
     }
 }
 
 /// The response stream.
-struct Told(Arc<Outcomes>);
+struct Responses(Arc<Outcomes>);
 
-impl Stream for Told {
+impl Stream for Responses {
     type Item = Result<wire::AddAnswers, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -273,25 +273,25 @@ mod tests {
         let outcomes = outcomes(1 << 20);
         outcomes.charge(&adds(6)).unwrap();
         for number in [0, 1, 2, 5] {
-            outcomes.told(number, 48, Ok(()));
+            outcomes.report(number, 48, Ok(()));
         }
-        outcomes.told(3, 48, Err(AddError::DiskFull));
+        outcomes.report(3, 48, Err(AddError::DiskFull));
         let answers = next(&outcomes).unwrap();
         let ranges: Vec<_> = answers.durable.iter().map(|range| (range.first, range.count)).collect();
         assert_eq!(ranges, [(0, 3), (5, 1)]);
         assert_eq!(answers.refused[0].number, 3);
-        assert_eq!(next(&outcomes), None, "told once");
+        assert_eq!(next(&outcomes), None, "reported once");
         outcomes.end(None);
-        outcomes.told(4, 48, Ok(()));
-        assert_eq!(next(&outcomes).unwrap().durable[0].first, 4, "what is open is answered before the end");
+        outcomes.report(4, 48, Ok(()));
+        assert_eq!(next(&outcomes).unwrap().durable[0].first, 4, "pending adds are answered first");
     }
 
     #[test]
-    fn credit_bounds_what_is_open() {
+    fn credit_bounds_unanswered_adds() {
         let outcomes = outcomes(100);
         outcomes.charge(&adds(2)).unwrap();
         assert!(outcomes.charge(&adds(1)).is_err());
-        outcomes.told(0, 48, Ok(()));
+        outcomes.report(0, 48, Ok(()));
         outcomes.charge(&adds(1)).unwrap();
         let small = self::outcomes(10);
         small.charge(&adds(1)).expect("one that alone is larger");

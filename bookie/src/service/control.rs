@@ -21,7 +21,7 @@ use tonic::{Response, Status};
 /// An admitted call and its ledger.
 struct Admitted<'s> {
     ledger: LedgerId,
-    _place: SemaphorePermit<'s>,
+    _permit: SemaphorePermit<'s>,
 }
 
 fn admit<'s, S: Serves>(
@@ -31,10 +31,10 @@ fn admit<'s, S: Serves>(
     if !shared.target(target)? {
         return Ok(Err(ControlError::WrongIncarnation));
     }
-    let place = shared.control.try_acquire();
-    let place = place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many concurrent control calls"))?;
+    let permit = shared.control.try_acquire();
+    let permit = permit.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many concurrent control calls"))?;
     let ledger = LedgerId(target.map_or(0, |target| target.ledger));
-    Ok(Ok(Admitted { ledger, _place: place }))
+    Ok(Ok(Admitted { ledger, _permit: permit }))
 }
 
 fn bytes(attributes: Option<&LedgerAttributes>) -> bytes::Bytes {
@@ -110,8 +110,9 @@ pub(super) async fn replicate<S: Serves>(
     use wire::replicate_answer::Kind;
     let kind = match admit(&shared, request.target.as_ref())? {
         Ok(call) => {
-            let wanted = replicate_in(call.ledger, &request)
-                .ok_or_else(|| refused(Code::BAD_REQUEST, "invalid ensemble slot in the replication request"))?;
+            let wanted = replicate_in(call.ledger, &request).ok_or_else(|| {
+                refused(Code::BAD_REQUEST, "invalid ensemble slot in the replication request")
+            })?;
             match pull(&*shared.peers, &shared.bookie, &wanted).await {
                 Ok(done) => Kind::Done(wire::Replicated {
                     next_plus_one: plus_one(done.next),

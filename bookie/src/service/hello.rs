@@ -11,7 +11,7 @@ use std::time::Duration;
 use tonic::Status;
 
 /// Timeout for a stream's hello message.
-pub(super) const HELLO: Duration = Duration::from_secs(10);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A gRPC status whose message begins with a code.
 pub(super) fn refused(code: Code, what: &str) -> Status {
@@ -55,9 +55,9 @@ impl<S: Serves> Shared<S> {
     }
 
     /// Takes a stream permit, which is held until the stream ends.
-    pub(super) fn place(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
-        let place = self.streams.clone().try_acquire_owned();
-        place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many open streams on this bookie"))
+    pub(super) fn permit(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
+        let permit = self.streams.clone().try_acquire_owned();
+        permit.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many open streams on this bookie"))
     }
 
     /// Validates the target of a control call. Returns false if it names another incarnation.

@@ -19,7 +19,7 @@ use tonic::server::NamedService;
 use tonic::{Code, Request, Status};
 
 /// Frames below this size are copied and coalesced, because keeping a frame pins its whole read buffer.
-const GATHERED: usize = 16 << 10;
+const COALESCE_BELOW: usize = 16 << 10;
 /// Size of the gRPC message prefix: a compression flag (u8) and the length (u32).
 const PREFIX: usize = 5;
 
@@ -31,7 +31,7 @@ pub(super) struct Direct<S> {
 }
 
 #[derive(Clone)]
-struct Unread(Arc<Mutex<Option<Body>>>);
+struct RawBody(Arc<Mutex<Option<Body>>>);
 
 impl<S: NamedService> NamedService for Direct<S> {
     const NAME: &'static str = S::NAME;
@@ -49,7 +49,7 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for Direct<S>
     fn call(&mut self, mut request: http::Request<Body>) -> S::Future {
         if request.uri().path() == self.path {
             let body = std::mem::take(request.body_mut());
-            request.extensions_mut().insert(Unread(Arc::new(Mutex::new(Some(body)))));
+            request.extensions_mut().insert(RawBody(Arc::new(Mutex::new(Some(body)))));
         }
         self.service.call(request)
     }
@@ -67,7 +67,7 @@ impl<M: Message + Default> Incoming<M> {
     /// Takes the body of a call that came through [`Direct`]. Messages above `message_max` bytes are
     /// rejected.
     pub(super) fn of<T>(request: &mut Request<T>, message_max: usize) -> Self {
-        let unread = request.extensions_mut().remove::<Unread>();
+        let unread = request.extensions_mut().remove::<RawBody>();
         let body = unread.and_then(|unread| unread.0.lock().take()).unwrap_or_default();
         Self { body, read: Pieces::default(), message_max, message: PhantomData }
     }
@@ -104,7 +104,7 @@ struct Pieces {
 impl Pieces {
     fn push(&mut self, frame: Bytes) {
         self.len += frame.len();
-        if frame.len() < GATHERED {
+        if frame.len() < COALESCE_BELOW {
             self.small.put(frame);
         } else {
             self.close();
@@ -130,9 +130,7 @@ impl Pieces {
                 }
                 let wanted = self.get_u32() as usize;
                 if wanted > message_max {
-                    let text = format!(
-                        "message of {wanted} bytes exceeds the limit of {message_max}"
-                    );
+                    let text = format!("message of {wanted} bytes exceeds the limit of {message_max}");
                     return Err(Status::out_of_range(text));
                 }
                 *self.wanted.insert(wanted)
@@ -227,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_whole_is_not_copied_and_what_came_in_crumbs_is_gathered() {
+    fn large_frames_are_not_copied_and_small_ones_are_coalesced() {
         let bytes = Bytes::from(framed(&[packed(100_000)]));
         let mut pieces = Pieces::default();
         pieces.push(bytes.clone());

@@ -13,13 +13,13 @@
 //! of streams and control calls, a shared credit budget for adds, and a budget per read stream.
 
 mod adds;
+mod backend;
 mod control;
 mod hello;
 mod incoming;
 mod reads;
-mod serves;
 
-pub use serves::Serves;
+pub use backend::Serves;
 
 use futures::Stream;
 use geminga_bookie_client::grpc::{CONNECTION_WINDOW, STREAM_WINDOW};
@@ -95,7 +95,7 @@ struct Shared<S> {
 }
 
 impl<S: Serves> Service<S> {
-    /// A service over a store; its streams run in `tasks` and end with it. Copies for repair come from `peers`.
+    /// Creates the service. Its streams run in `tasks`, and repair copies are fetched from `peers`.
     #[must_use]
     pub fn new(
         bookie: S,

@@ -4,7 +4,7 @@
 //! number of concurrent reads, and the bytes from the start of a read until the transport takes its response.
 //! A client that does not consume responses stalls only its own stream.
 
-use super::hello::{HELLO, refused};
+use super::hello::{HELLO_TIMEOUT, refused};
 use super::{Answered, Answers, Serves, Shared};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
 /// Maximum concurrent reads per stream. Further reads wait in the transport.
-const AT_WORK: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 /// Maximum reads per message.
 const MESSAGE_READS: usize = 1024;
 /// Minimum bytes charged to the budget per read.
@@ -37,8 +37,8 @@ pub(super) async fn open<S: Serves>(
     shared: Arc<Shared<S>>,
     mut incoming: Streaming<wire::ReadRequest>,
 ) -> Answered<Answers<wire::ReadAnswers>> {
-    let place = shared.place()?;
-    let first = tokio::time::timeout(HELLO, incoming.message()).await;
+    let permit = shared.permit()?;
+    let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await;
     let first = first.map_err(|_| refused(Code::TIMED_OUT, "timed out waiting for the hello message"))??;
     let Some(Kind::Hello(hello)) = first.and_then(|request| request.kind) else {
         return Err(refused(Code::BAD_REQUEST, "the first message of a stream must be a hello"));
@@ -59,7 +59,7 @@ pub(super) async fn open<S: Serves>(
             // The client may have gone away.
             let _gone = out.try_send(Err(status));
         }
-        drop(place);
+        drop(permit);
     });
     // The permit is released when the response is handed to the transport.
     let stream = futures::stream::unfold(answers, |mut answers| async {
@@ -76,27 +76,27 @@ async fn answer<S: Serves>(
     incoming: &mut Streaming<wire::ReadRequest>,
     out: &mpsc::Sender<Result<Out, Status>>,
 ) -> Result<(), Status> {
-    let mut at_work = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
-            Some(answer) = at_work.next(), if !at_work.is_empty() => {
+            Some(answer) = in_flight.next(), if !in_flight.is_empty() => {
                 if out.send(Ok(answer)).await.is_err() {
                     return Ok(());
                 }
             }
-            request = incoming.message(), if at_work.len() < AT_WORK => {
+            request = incoming.message(), if in_flight.len() < IN_FLIGHT_MAX => {
                 let Some(request) = request? else { break };
                 let reads = match request.kind {
                     Some(Kind::Reads(reads)) if reads.reads.len() <= MESSAGE_READS => reads.reads,
                     _ => return Err(refused(Code::BAD_REQUEST, "expected a message with at most 1024 reads")),
                 };
-                at_work.extend(reads.into_iter().map(|read| one(shared, class, budget, read)));
+                in_flight.extend(reads.into_iter().map(|read| one(shared, class, budget, read)));
             }
         }
     }
     // The client has finished sending, but may still be waiting for these responses.
-    while let Some(answer) = at_work.next().await {
+    while let Some(answer) = in_flight.next().await {
         if out.send(Ok(answer)).await.is_err() {
             return Ok(());
         }

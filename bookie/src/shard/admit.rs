@@ -96,7 +96,7 @@ impl Shard {
         }
     }
 
-    fn has_place(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         let cache_full = self.cache_bytes + bytes > self.config.write_cache && self.cache_bytes > 0;
         let Some(current) = &self.current else { return false };
         let batches = (self.pending_bytes + bytes) / self.config.batch_bytes_max() + 3;
@@ -114,7 +114,7 @@ impl Shard {
         if let Err(error) = refusal {
             return Admitted::Answered((Done::Add(done), Err(error)));
         }
-        if !self.has_place(bytes) {
+        if !self.has_capacity(bytes) {
             self.starved = true;
             return Admitted::Blocked(Op::Add { add, copies, checked: Ok(()), stored, done });
         }
@@ -147,7 +147,7 @@ impl Shard {
     /// Whether messages are rejected for lack of disk space, or soon will be because no journal file can be
     /// created.
     pub(crate) fn refuses_messages(&self) -> bool {
-        self.waits_for_room() || self.room >= Room::RecoveryOnly
+        self.waits_for_space() || self.room >= Room::RecoveryOnly
     }
 
     /// Above the second watermark, admits only recovery write-backs (term above 1), repair copies and cursor

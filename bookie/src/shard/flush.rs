@@ -27,13 +27,13 @@ pub(crate) struct FlushPlan {
 
 /// Maximum journal files from earlier starts before a flush is forced. Each start adds a file, so a crash
 /// loop would otherwise make every replay longer.
-const FILES_LEFT: usize = 4;
+const OLD_FILES_MAX: usize = 4;
 
 impl Shard {
     /// Requests an immediate flush if earlier starts left too many journal files.
-    pub(super) fn look_at_files_left(&mut self) {
-        self.much_left = self.retired.len() > FILES_LEFT;
-        if self.much_left {
+    pub(super) fn check_old_files(&mut self) {
+        self.too_many_old_files = self.retired.len() > OLD_FILES_MAX;
+        if self.too_many_old_files {
             self.dirty_since.get_or_insert(Mono::ZERO);
         }
     }
@@ -44,7 +44,7 @@ impl Shard {
         let half = self.cache_bytes > self.config.write_cache / 2;
         // Replay reads both the cached entries and the page padding of small batches.
         let padding = self.journal_bytes.saturating_sub(self.cache_bytes as u64);
-        if half || self.much_left || padding > self.config.journal_file_size / 2 {
+        if half || self.too_many_old_files || padding > self.config.journal_file_size / 2 {
             Some(Mono::ZERO)
         } else {
             Some(since + self.config.flush_interval)
@@ -71,7 +71,7 @@ impl Shard {
     pub(crate) fn plan(&mut self, mark: u64) -> FlushPlan {
         self.flushing = true;
         self.dirty_since = None;
-        self.much_left = false;
+        self.too_many_old_files = false;
         self.journal_bytes = 0;
         self.frozen_bytes = self.cache_bytes;
         let mut changed = std::mem::take(&mut self.changed);
@@ -108,9 +108,9 @@ impl Shard {
         for (id, row, _) in plan.ledgers {
             self.covered_due |= Some(id) <= plan.dead_below;
             let ledger = self.ledgers.entry(id).or_default();
-            if row.tombstone && !ledger.buried {
-                ledger.buried = true;
-                self.buried.push(id);
+            if row.tombstone && !ledger.deleted {
+                ledger.deleted = true;
+                self.deleted.push(id);
             }
             let frozen = ledger.frozen.take();
             let freed: usize = frozen.iter().flat_map(|f| f.iter()).map(cost).sum();
@@ -158,7 +158,7 @@ impl Shard {
 
     /// Whether a flush or a journal file creation hit a full disk and must be retried. The two are tracked
     /// separately, because one can succeed while the other still fails.
-    pub(crate) fn waits_for_room(&self) -> bool {
+    pub(crate) fn waits_for_space(&self) -> bool {
         self.status == Status::DiskFull || (self.status == Status::Serving && self.file_refused)
     }
 

@@ -155,7 +155,7 @@ pub(crate) struct Ledger {
     /// Whether the ledger is listed for the next flush.
     pub(crate) changed: bool,
     /// The tombstone is committed in the manifest, so the ledger's data may be removed.
-    pub(crate) buried: bool,
+    pub(crate) deleted: bool,
 }
 
 impl Ledger {
@@ -235,7 +235,7 @@ pub(crate) struct Shard {
     pub(crate) flushes: u64,
     dirty_since: Option<Mono>,
     /// Earlier starts left too many journal files, so a flush is due.
-    much_left: bool,
+    too_many_old_files: bool,
     journal_bytes: u64,
     idle_marked: bool,
     /// A spare journal file is needed now: an add had to wait, or creating one failed.
@@ -243,7 +243,7 @@ pub(crate) struct Shard {
     /// The last attempt to create a journal file hit a full disk.
     file_refused: bool,
     /// Ledgers whose tombstones were committed since the last collection.
-    pub(crate) buried: Vec<LedgerId>,
+    pub(crate) deleted: Vec<LedgerId>,
     /// The dead-id watermark. Writers' adds to ledgers up to this id are rejected, whatever their term.
     pub(crate) dead_below: Option<LedgerId>,
     /// The watermark as committed in the manifest. Ledger state up to it may be dropped.
@@ -285,12 +285,12 @@ impl Shard {
             flushing: false,
             flushes: 0,
             dirty_since: None,
-            much_left: false,
+            too_many_old_files: false,
             journal_bytes: 0,
             idle_marked: true,
             starved: false,
             file_refused: false,
-            buried: Vec::new(),
+            deleted: Vec::new(),
             dead_below: None,
             dead_below_durable: None,
             covered_due: false,
@@ -312,7 +312,7 @@ impl Shard {
         self.used = 4096;
         self.current = Some(current);
         self.retired = retired;
-        self.look_at_files_left();
+        self.check_old_files();
         self.push(Record::ReplayStopped { seq });
     }
 

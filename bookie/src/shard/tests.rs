@@ -137,7 +137,7 @@ fn a_barrier_waits_for_what_was_admitted_before_it() {
 }
 
 #[test]
-fn a_failed_write_ends_everything() {
+fn a_failed_write_fails_the_shard() {
     let mut story = Story::new();
     story.add(1, 1, vec![entry(0, b"a")]);
     let first = story.shard.next_batch().unwrap();
@@ -168,7 +168,7 @@ fn a_full_cache_makes_adds_wait_for_a_flush() {
 }
 
 #[test]
-fn a_flush_is_due_when_a_start_would_read_much_for_little() {
+fn journal_padding_triggers_a_flush() {
     let mut story = Story::new();
     let mut config = (*story.shard.config).clone();
     (config.journal_file_size, config.write_cache) = (40 << 10, 1 << 20);

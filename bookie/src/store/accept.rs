@@ -27,9 +27,9 @@
 //! - `LOSSES` keeps every accepted loss, and the manifest records how many it must hold.
 //! - A store with replicas must be repaired instead. This module cannot check that; the caller must.
 
-use super::damage::{Damage, Progress};
+use super::corruption::{Corruption, Progress};
 use super::files::{read_file, replace_file};
-use super::open::{Place, Purpose, open_for};
+use super::open::{Purpose, ShardPaths, open_for};
 use super::promote::rename;
 use super::{Lost, OpenError, Store};
 use crate::Config;
@@ -57,7 +57,7 @@ pub struct Accepted {
 /// The losses that were shown to the operator and are to be accepted.
 #[derive(Clone, Default)]
 pub struct Seen {
-    damage: Vec<Damage>,
+    damage: Vec<Corruption>,
     lacking: Vec<Lost>,
 }
 
@@ -66,7 +66,7 @@ pub struct View {
     /// Missing files and corrupt data. A journal tail that the disk lost after syncing it is not listed,
     /// because the store cannot detect that.
     pub lost: Vec<Lost>,
-    damage: Vec<Damage>,
+    damage: Vec<Corruption>,
     stores: Vec<Store>,
 }
 
@@ -145,20 +145,20 @@ pub(crate) fn view(
             progress(done, all);
         }));
     }
-    told_once(&mut lost, &damage);
+    merge_findings(&mut lost, &damage);
     Ok(View { lost, damage, stores })
 }
 
 /// Adds the corruption findings to `lost`. They replace the less detailed finding for a truncated file.
-fn told_once(lost: &mut Vec<Lost>, damage: &[Damage]) {
+fn merge_findings(lost: &mut Vec<Lost>, damage: &[Corruption]) {
     lost.retain(|lost| damage.iter().all(|damage| damage.lost.path != lost.path));
     lost.extend(damage.iter().map(|damage| damage.lost.clone()));
 }
 
 /// Reads the accepted losses from the copy of `LOSSES` that has the most.
-pub(crate) fn read(disk: &dyn Disk, places: &[Place], store: u64) -> io::Result<Vec<AcceptedLoss>> {
+pub(crate) fn read(disk: &dyn Disk, shard_paths: &[ShardPaths], store: u64) -> io::Result<Vec<AcceptedLoss>> {
     let mut best = Vec::new();
-    for place in places {
+    for place in shard_paths {
         for dir in [&place.data_dir, &place.journal_dir] {
             let found = read_file(disk, &dir.join("LOSSES"))?;
             let told = found.and_then(|bytes| losses::decode(&bytes, store)).unwrap_or_default();
@@ -192,19 +192,19 @@ pub(crate) fn accept(
     };
     let purpose = Purpose::Accept { seen: !(damage.is_empty() && lacking.is_empty()) };
     let (stores, mut lost) = open_for(purpose, config, disk, clock)?;
-    told_once(&mut lost, &damage);
+    merge_findings(&mut lost, &damage);
     lost.extend(lacking);
     let all = record(&stores, &lost, known);
     for store in &stores {
         store.write_losses(&all)?;
     }
     for (shard, store) in stores.iter().enumerate() {
-        let here: Vec<&Damage> = damage.iter().filter(|damage| damage.shard == shard).collect();
-        let mut lost = store.wanting();
+        let here: Vec<&Corruption> = damage.iter().filter(|damage| damage.shard == shard).collect();
+        let mut lost = store.file_problem();
         // Keep corrupt segments in the manifest until their intact entries are salvaged.
         lost.retain(|id| here.iter().all(|damage| damage.segment != *id));
         store.settle(Change { lost, losses: Some(all.len() as u64), ..Change::default() })?;
-        store.let_go(&here)?;
+        store.drop_corrupt(&here)?;
     }
     let incarnation = rename(&stores, &mut rng)?;
     Ok(Accepted { incarnation, lost })
@@ -241,8 +241,8 @@ impl Store {
     }
 
     /// Ids of segments whose file is missing, cannot be opened or has the wrong length.
-    fn wanting(&self) -> Vec<u64> {
+    fn file_problem(&self) -> Vec<u64> {
         let shard = self.shard.lock();
-        shard.segments.all.iter().filter(|s| s.wanting().is_some()).map(|s| s.row.id).collect()
+        shard.segments.all.iter().filter(|s| s.file_problem().is_some()).map(|s| s.row.id).collect()
     }
 }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_still_being_written_is_uncommitted_whatever_was_committed_after_it() {
+    fn an_unfinished_segment_stays_uncommitted_after_later_commits() {
         let ids = SegmentIds::new(5);
         let (merge, flush) = (ids.take(), ids.take());
         assert_eq!((merge, flush), (5, 7));

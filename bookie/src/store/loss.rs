@@ -8,12 +8,12 @@
 mod tests;
 
 use super::files::read_file;
-use super::open::Place;
+use super::open::ShardPaths;
 use crate::format::identity::Identity;
 use crate::format::losses::EVERY_LEDGER;
-use crate::journal::{self, Looked};
+use crate::journal::{self, JournalScan};
 use crate::manifest::Content;
-use crate::segments::{Segment, Wanting};
+use crate::segments::{FileProblem, Segment};
 use geminga_common::disk::Disk;
 use geminga_common::ids::LedgerId;
 use std::fmt::{self, Display};
@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Maximum losses listed in a message.
-const NAMED: usize = 4;
+const LISTED_MAX: usize = 4;
 
 /// A missing, truncated or corrupt file or directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,11 +55,11 @@ pub struct Losses(pub Vec<Lost>);
 
 impl Display for Losses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, lost) in self.0.iter().take(NAMED).enumerate() {
+        for (number, lost) in self.0.iter().take(LISTED_MAX).enumerate() {
             let between = if number == 0 { "" } else { "; " };
             write!(f, "{between}{} {}", lost.path.display(), lost.what)?;
         }
-        match self.0.len().saturating_sub(NAMED) {
+        match self.0.len().saturating_sub(LISTED_MAX) {
             0 => Ok(()),
             more => write!(f, "; and {more} more"),
         }
@@ -67,9 +67,9 @@ impl Display for Losses {
 }
 
 /// Finds missing directories of a formatted store.
-pub(super) fn directories(disk: &dyn Disk, places: &[Place]) -> io::Result<Vec<Lost>> {
+pub(super) fn directories(disk: &dyn Disk, shard_paths: &[ShardPaths]) -> io::Result<Vec<Lost>> {
     let mut lost = Vec::new();
-    for place in places {
+    for place in shard_paths {
         for (path, held) in [
             (place.data_dir.join("segments"), "what was stored"),
             (place.journal_dir.clone(), "what was acknowledged last"),
@@ -86,7 +86,7 @@ pub(super) fn directories(disk: &dyn Disk, places: &[Place]) -> io::Result<Vec<L
 }
 
 /// Explains an identity's data-loss flag: either one of its two files is unreadable, or they record the loss.
-pub(super) fn identity(disk: &dyn Disk, place: &Place) -> io::Result<Lost> {
+pub(super) fn identity(disk: &dyn Disk, place: &ShardPaths) -> io::Result<Lost> {
     for dir in [&place.data_dir, &place.journal_dir] {
         let path = dir.join("IDENTITY");
         if read_file(disk, &path)?.and_then(|bytes| Identity::decode(&bytes)).is_none() {
@@ -100,12 +100,12 @@ pub(super) fn identity(disk: &dyn Disk, place: &Place) -> io::Result<Lost> {
 }
 
 /// The record of accepted losses is itself lost.
-pub(super) fn record(place: &Place) -> Lost {
+pub(super) fn record(place: &ShardPaths) -> Lost {
     let what = "is missing or damaged here and beside the journal: it says which losses were accepted";
     Lost::of_all(place.data_dir.join("LOSSES"), what)
 }
 
-pub(super) fn manifest(place: &Place, what: &str) -> Lost {
+pub(super) fn manifest(place: &ShardPaths, what: &str) -> Lost {
     let means = "it says which segments there are and what is deleted";
     Lost::of_all(place.data_dir.join("manifest.redb"), format!("{what}: {means}"))
 }
@@ -115,10 +115,10 @@ pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
     let lost = |segment: &Arc<Segment>| {
         let (low, high) = (segment.row.ledgers.start(), segment.row.ledgers.end());
         let held = format!("it held entries of ledgers {low} to {high}");
-        let what = match segment.wanting()? {
-            Wanting::Missing => format!("is missing: {held}"),
-            Wanting::Unreadable(kind) => format!("cannot be opened ({kind}): {held}"),
-            Wanting::Length(len) => format!("has {len} bytes instead of {}: {held}", segment.row.len),
+        let what = match segment.file_problem()? {
+            FileProblem::Missing => format!("is missing: {held}"),
+            FileProblem::Unreadable(kind) => format!("cannot be opened ({kind}): {held}"),
+            FileProblem::Length(len) => format!("has {len} bytes instead of {}: {held}", segment.row.len),
         };
         Some(Lost { path: segment.path().to_owned(), what, ledgers: vec![(*low, *high)] })
     };
@@ -128,38 +128,39 @@ pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
 /// Finds missing journal data. `start` is the previous boot count, for which the manifest may list files.
 /// Without a manifest (`known` is false), the first needed batch is unknown.
 pub(super) fn journal(
-    place: &Place,
+    place: &ShardPaths,
     (content, known): (&Content, bool),
-    looked: &Looked,
+    scanned: &JournalScan,
     start: u64,
 ) -> Vec<Lost> {
     let listed = if content.files_of == start { &content.journal[..] } else { &[] };
-    let missing = listed.iter().filter(|row| !looked.has(row));
+    let missing = listed.iter().filter(|row| !scanned.has(row));
     let lost: Vec<Lost> = missing
         .map(|row| {
             let what = "is missing or shorter than it was: it may hold what was acknowledged last";
             Lost::of_all(journal::path(&place.journal_dir, row.made), what)
         })
         .collect();
-    if lost.is_empty() && known && looked.damaged() {
-        if let Some((name, at)) = looked.unreadable() {
+    if lost.is_empty() && known && scanned.damaged() {
+        if let Some((name, at)) = scanned.unreadable() {
             let what = format!("cannot be read at offset {at}: it may hold what was acknowledged last");
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
-        if let Some((name, at, seq)) = looked.damaged_batch() {
+        if let Some((name, at, seq)) = scanned.damaged_batch() {
             let what = format!(
-                "does not check at offset {at}, where batch {seq} begins, which was durable: what is not intact in it is lost"
+                "does not check at offset {at}, where batch {seq} begins, which was durable: what \
+                 is not intact in it is lost"
             );
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
-        let what = format!("lacks batch {}, which was durable: a file is gone or damaged", looked.stopped());
+        let what = format!("lacks batch {}, which was durable: a file is gone or damaged", scanned.stopped());
         return vec![Lost::of_all(place.journal_dir.clone(), what)];
     }
     lost
 }
 
 /// A journal was created, but none of its files exists.
-pub(super) fn no_journal(place: &Place) -> Lost {
+pub(super) fn no_journal(place: &ShardPaths) -> Lost {
     let what = "holds no journal file, and one was begun: what was acknowledged last is gone";
     Lost::of_all(place.journal_dir.clone(), what)
 }

@@ -11,7 +11,7 @@ use super::{Store, is_full};
 use crate::format::segment::Footer;
 use crate::gc::{self, Candidate};
 use crate::manifest::Change;
-use crate::segments::{Damaged, NotNow, Pause, Segment, SegmentRow, Unread, Writer, finish};
+use crate::segments::{Corrupt, Pause, ReadFailure, Segment, SegmentRow, Transient, Writer, finish};
 use crate::shard::cost;
 use geminga_common::disk::exhausted;
 use geminga_common::error::Code;
@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 /// Why a merge ended without a result.
 enum Stopped {
     /// Reading the input at this index failed.
-    Unread(usize, Unread),
+    ReadFailure(usize, ReadFailure),
     Disk(io::Error),
 }
 
@@ -39,7 +39,7 @@ impl Store {
     /// Runs one merge if one is due and the disk has space. Returns whether to look for another. `pause` is
     /// called between written chunks.
     pub(crate) fn merge_once(&self, pause: Pause<'_>) -> io::Result<bool> {
-        let _tidy = self.tidy.lock();
+        let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
         let usable = set.all.iter().filter(|s| !s.unmergeable.load(Ordering::Relaxed));
         let candidates: Vec<Candidate> = usable
@@ -58,19 +58,23 @@ impl Store {
         let chosen = gc::pick(&candidates, self.config.merge_count, (little, self.config.merge_bytes));
         let inputs: Vec<Arc<Segment>> =
             set.all.iter().filter(|s| chosen.contains(&s.row.id)).cloned().collect();
-        if inputs.is_empty() || !self.has_room_for(&inputs) {
+        if inputs.is_empty() || !self.has_space_for(&inputs) {
             return Ok(false);
         }
         let id = self.segment_ids.take();
         let (rows, ledgers) = match self.rewrite(&inputs, id, pause) {
             Ok(done) => done,
-            Err(Stopped::Unread(_, NotNow)) => {
+            Err(Stopped::ReadFailure(_, Transient)) => {
                 self.discard(id);
                 return Ok(false);
             }
-            Err(Stopped::Unread(at, Damaged)) => {
+            Err(Stopped::ReadFailure(at, Corrupt)) => {
                 self.discard(id);
-                tracing::warn!(code = %Code::DATA_LOSS, segment = inputs[at].row.id, "merge abandoned: an input segment is corrupt");
+                tracing::warn!(
+                    code = %Code::DATA_LOSS,
+                    segment = inputs[at].row.id,
+                    "merge abandoned: an input segment is corrupt"
+                );
                 inputs[at].unmergeable.store(true, Ordering::Relaxed);
                 let footer = inputs[at].footer();
                 let blocks = footer.iter().flat_map(|footer| &footer.blocks);
@@ -97,7 +101,7 @@ impl Store {
         self.counts.merged_segments.fetch_add(inputs.len() as u64, Ordering::Relaxed);
         // Tombstones committed during the merge were applied to the inputs. Apply them to the output too.
         let gone = self.gone(&ledgers);
-        self.shard.lock().buried.extend(gone);
+        self.shard.lock().deleted.extend(gone);
         Ok(true)
     }
 
@@ -113,7 +117,7 @@ impl Store {
 
     /// A merge must leave enough space for flushes and journal files. Rewriting a single segment is always
     /// allowed, because it frees more than it uses.
-    fn has_room_for(&self, inputs: &[Arc<Segment>]) -> bool {
+    fn has_space_for(&self, inputs: &[Arc<Segment>]) -> bool {
         let live: u64 = inputs.iter().map(|segment| segment.live.load(Ordering::Relaxed)).sum();
         let kept = self.config.write_cache as u64 + self.config.ballast + 2 * self.config.journal_file_size;
         let fits = || self.disk.space(&self.segment_dir).is_ok_and(|space| space.available >= live + kept);
@@ -128,7 +132,7 @@ impl Store {
         pause: Pause<'_>,
     ) -> Result<(Vec<SegmentRow>, BTreeSet<LedgerId>), Stopped> {
         let footers =
-            inputs.iter().enumerate().map(|(at, s)| s.footer().map_err(|why| Stopped::Unread(at, why)));
+            inputs.iter().enumerate().map(|(at, s)| s.footer().map_err(|why| Stopped::ReadFailure(at, why)));
         let footers: Vec<Arc<Footer>> = footers.collect::<Result<_, _>>()?;
         let mut ledgers: BTreeSet<LedgerId> =
             footers.iter().flat_map(|f| &f.runs).map(|run| run.ledger).collect();
@@ -141,7 +145,7 @@ impl Store {
         let mut goes_on = None;
         while let Some((ledger, entries)) = inputs.next(self.config.small_run)? {
             if self.ending.load(Ordering::Relaxed) {
-                return Err(Stopped::Unread(0, NotNow));
+                return Err(Stopped::ReadFailure(0, Transient));
             }
             if gone.contains(&ledger) {
                 continue;

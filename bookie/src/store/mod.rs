@@ -4,16 +4,16 @@
 //! shard. The shard lock is held only for admission and bookkeeping, never across disk I/O.
 
 mod accept;
-mod damage;
+mod corruption;
+mod deferred_deletion;
+mod disk_space;
 mod files;
+mod garbage_collection;
 mod ids;
-mod keep;
-mod leaving;
 mod loss;
 mod merge;
 mod open;
 mod promote;
-mod room;
 mod scrub;
 #[cfg(test)]
 mod tests;
@@ -24,13 +24,14 @@ use crate::format::losses::AcceptedLoss;
 use crate::journal;
 use crate::manifest::{Change, JournalRow, Manifest, ManifestError};
 use crate::mutant::{Mutant, active};
-use crate::segments::{self, BlockCache, Held, Pause, Segment, SegmentRow};
+use crate::segments::{self, BlockCache, HandleCache, Pause, Segment, SegmentRow};
 #[cfg(any(test, feature = "test-util"))]
 use crate::shard::{Admitted, Op};
 use crate::shard::{Answer, Batch, FlushPlan, JournalFile, Shard};
 pub use accept::{Accepted, Seen, View};
 pub(crate) use accept::{accept, read as accepted_losses, view};
-pub use damage::Progress;
+pub use corruption::Progress;
+use disk_space::Ballast;
 pub(crate) use files::{read_file, replace_file};
 use geminga_common::clock::Clock;
 use geminga_common::disk::{AlignedBuf, Disk, exhausted};
@@ -39,10 +40,9 @@ use geminga_common::ids::Incarnation;
 use ids::SegmentIds;
 pub use loss::{Losses, Lost};
 pub use open::{OpenError, Whose, whose};
-pub(crate) use open::{Place, check_directories, open_all, places};
+pub(crate) use open::{ShardPaths, check_directories, open_all, shard_paths};
 use parking_lot::Mutex;
 pub(crate) use promote::promote;
-use room::Ballast;
 pub(crate) use scrub::STEP;
 use scrub::Scrub;
 use std::any::Any;
@@ -64,7 +64,7 @@ pub(crate) struct Store {
     pub(crate) shard: Mutex<Shard>,
     pub(crate) blocks: BlockCache,
     pub(crate) counts: Counts,
-    place: Place,
+    place: ShardPaths,
     id: u64,
     boot: u64,
     /// The sequence number at which the journal resumes if its current files are discarded.
@@ -72,16 +72,16 @@ pub(crate) struct Store {
     manifest: Mutex<Option<Manifest>>,
     next_generation: AtomicU64,
     segment_ids: SegmentIds,
-    held: Arc<Held>,
+    held: Arc<HandleCache>,
     /// Number of merge candidates.
     mergeable: AtomicUsize,
     ending: AtomicBool,
     segment_dir: PathBuf,
     ballast: Mutex<Ballast>,
-    tidy: Mutex<()>,
+    maintenance: Mutex<()>,
     /// Segments whose files were renamed or removed, but which the manifest's `forgotten` table still lists.
     unlinked: Mutex<Vec<u64>>,
-    leaving: Mutex<VecDeque<leaving::Leaving>>,
+    pending_deletions: Mutex<VecDeque<deferred_deletion::PendingDeletion>>,
     scrub: Mutex<Scrub>,
     _locks: Locks,
 }
@@ -155,7 +155,7 @@ impl Store {
         let Some(recycled) = self.shard.lock().wants_file() else { return (false, Vec::new()) };
         let size = self.config.journal_file_size;
         let made = match self.prepare(recycled.clone(), size) {
-            Err(error) if self.makes_room(&error) => self.prepare(recycled, size),
+            Err(error) if self.frees_resources(&error) => self.prepare(recycled, size),
             other => other,
         };
         match made.and_then(|file| self.list_file(file)) {
@@ -187,7 +187,7 @@ impl Store {
 
     /// Tries to free the resource that `error` lacked (disk space or file descriptors). Returns whether to
     /// retry.
-    fn makes_room(&self, error: &io::Error) -> bool {
+    fn frees_resources(&self, error: &io::Error) -> bool {
         (is_full(error) && self.release_ballast()) || (exhausted(error) && self.held.close_files())
     }
 
@@ -195,7 +195,7 @@ impl Store {
     pub(crate) fn flush_once(&self, pause: Pause<'_>) -> (Flushed, Vec<Answer>) {
         let Some(plan) = self.shard.lock().begin_flush() else { return (Flushed::Nothing, Vec::new()) };
         let result = match self.flush(&plan, pause) {
-            Err(error) if self.makes_room(&error) => self.flush(&plan, pause),
+            Err(error) if self.frees_resources(&error) => self.flush(&plan, pause),
             other => other,
         };
         match result {
@@ -301,7 +301,7 @@ impl Store {
     }
 
     /// Whether segments and manifest may be changed.
-    pub(crate) fn may_keep(&self) -> bool {
+    pub(crate) fn may_maintain(&self) -> bool {
         self.shard.lock().intact()
     }
 

@@ -12,7 +12,7 @@ use super::Store;
 use crate::format::segment::Block;
 use crate::gc;
 use crate::manifest::{BadBlock, Change};
-use crate::segments::{Damaged, NotNow, Segment, SegmentSet};
+use crate::segments::{Corrupt, Segment, SegmentSet, Transient};
 use geminga_common::error::Code;
 use std::io;
 use std::sync::Arc;
@@ -43,15 +43,17 @@ pub(crate) const STEP: u64 = 4 << 20;
 /// The blocks of one scrub step, each with whether it failed. Verification takes no lock and drops no
 /// segment, because dropping the last reference can make the file system free the file.
 #[derive(Default)]
-pub(crate) struct Look {
+pub(crate) struct ScrubStep {
     blocks: Vec<(Arc<Segment>, Block, bool)>,
     /// Bytes to be read.
     pub(crate) bytes: u64,
 }
 
-impl Look {
+impl ScrubStep {
     pub(crate) fn check(&mut self) {
-        self.blocks.iter_mut().for_each(|(segment, block, bad)| *bad = segment.sound(block).is_err());
+        self.blocks
+            .iter_mut()
+            .for_each(|(segment, block, bad)| *bad = segment.verify_lock_free(block).is_err());
     }
 
     /// Marks the failed blocks as suspects. Returns whether there were any.
@@ -65,10 +67,10 @@ impl Store {
     /// Runs all three steps for up to `bytes_max` bytes.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn scrub_some(&self, bytes_max: u64) -> io::Result<()> {
-        let mut look = self.scrub_next(bytes_max);
-        look.check();
-        if look.suspect() {
-            self.judge_suspects()?;
+        let mut step = self.scrub_next(bytes_max);
+        step.check();
+        if step.suspect() {
+            self.verify_suspects()?;
         }
         self.scrubbed();
         Ok(())
@@ -80,13 +82,13 @@ impl Store {
     }
 
     /// Chooses the next blocks, up to `bytes_max` bytes or the end of a pass.
-    pub(crate) fn scrub_next(&self, bytes_max: u64) -> Look {
-        let _tidy = self.tidy.lock();
+    pub(crate) fn scrub_next(&self, bytes_max: u64) -> ScrubStep {
+        let _maintenance = self.maintenance.lock();
         let mut scrub = self.scrub.lock();
         let set = self.shard.lock().segments.clone();
         scrub.checking = Some(scrub.segment);
-        let mut look = Look::default();
-        while look.bytes < bytes_max {
+        let mut step = ScrubStep::default();
+        while step.bytes < bytes_max {
             // The set is in commit order, not in id order.
             let next = set.all.iter().filter(|s| s.row.id >= scrub.segment).min_by_key(|s| s.row.id);
             let Some(segment) = next else {
@@ -97,24 +99,24 @@ impl Store {
             if segment.row.id > scrub.segment {
                 scrub.go_to(segment.row.id);
             }
-            if self.choose(segment, &mut scrub.block, bytes_max, &mut look) {
+            if self.choose(segment, &mut scrub.block, bytes_max, &mut step) {
                 scrub.go_to(segment.row.id + 1);
             }
         }
-        self.counts.scrubbed_bytes.fetch_add(look.bytes, Ordering::Relaxed);
-        look
+        self.counts.scrubbed_bytes.fetch_add(step.bytes, Ordering::Relaxed);
+        step
     }
 
     /// Chooses blocks from one segment. Returns whether it reached the segment's end.
-    fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, look: &mut Look) -> bool {
+    fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, step: &mut ScrubStep) -> bool {
         let Ok(footer) = segment.footer() else { return true };
         let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
         let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
-        while *at < footer.blocks.len() && look.bytes < bytes_max {
+        while *at < footer.blocks.len() && step.bytes < bytes_max {
             let block = footer.blocks[*at];
             if !dead[*at] && segment.counts(block.offset) {
-                look.bytes += block.len;
-                look.blocks.push((segment.clone(), block, false));
+                step.bytes += block.len;
+                step.blocks.push((segment.clone(), block, false));
             }
             *at += 1;
         }
@@ -122,8 +124,8 @@ impl Store {
     }
 
     /// Verifies the suspect blocks again and records those that are corrupt.
-    pub(crate) fn judge_suspects(&self) -> io::Result<()> {
-        let _tidy = self.tidy.lock();
+    pub(crate) fn verify_suspects(&self) -> io::Result<()> {
+        let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
         for segment in &set.all {
             let mut suspects = segment.suspects();
@@ -133,8 +135,8 @@ impl Store {
             let footer = match segment.footer() {
                 Ok(footer) => footer,
                 Err(why) => {
-                    if why != NotNow {
-                        segment.judged(&suspects);
+                    if why != Transient {
+                        segment.clear_suspects(&suspects);
                     }
                     continue;
                 }
@@ -146,22 +148,22 @@ impl Store {
             for (block, dead) in blocks {
                 let fresh = suspects.contains(&block.offset) && segment.counts(block.offset);
                 match (!dead && fresh).then(|| segment.verified(block).err()).flatten() {
-                    Some(Damaged) => {
+                    Some(Corrupt) => {
                         bad.push(BadBlock { segment: segment.row.id, offset: block.offset, len: block.len });
                     }
                     // Keep it as a suspect for the next attempt.
-                    Some(NotNow) => drop(suspects.remove(&block.offset)),
+                    Some(Transient) => drop(suspects.remove(&block.offset)),
                     None => {}
                 }
             }
-            self.condemn(segment, bad)?;
-            segment.judged(&suspects);
+            self.record_corrupt(segment, bad)?;
+            segment.clear_suspects(&suspects);
         }
         Ok(())
     }
 
     /// Records corrupt blocks in the manifest. They read as `Unknown` from now on.
-    fn condemn(&self, segment: &Segment, bad: Vec<BadBlock>) -> io::Result<()> {
+    fn record_corrupt(&self, segment: &Segment, bad: Vec<BadBlock>) -> io::Result<()> {
         if bad.is_empty() {
             return Ok(());
         }

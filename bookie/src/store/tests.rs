@@ -46,7 +46,7 @@ fn fences_lost(steps: &Steps) -> usize {
 /// The page cache still holds writes that never reached the disk. A manifest read from it would look
 /// committed, and later transactions would build on missing pages.
 #[test]
-fn a_manifest_whose_sync_found_no_room_is_written_again_before_it_is_believed() {
+fn a_manifest_is_rewritten_after_its_sync_hit_a_full_disk() {
     for n in 0.. {
         let disk = SimDisk::new();
         let mut steps = open(&disk);

@@ -103,7 +103,7 @@ fn while_older_files_stay_the_largest_batch_of_all_is_remembered() {
     let large = reach();
     assert!(large > 32 << 10, "{large}");
     let mut steps = begin(1024);
-    assert_eq!(reach(), large, "what was acknowledged last lies in a file of the start before");
+    assert_eq!(reach(), large, "the newest entries are in the previous start's file");
     assert!(steps.flush());
     drop(steps);
     drop(begin(1024));
@@ -170,7 +170,7 @@ fn data_without_a_format_file_is_never_formatted_over() {
 
 /// A bad sector in any file except a segment; segments are only read on demand.
 #[test]
-fn a_page_that_cannot_be_read_is_a_loss_like_any_other_and_keeps_no_store_shut() {
+fn an_unreadable_page_counts_as_a_loss_and_the_store_still_opens() {
     let all = LEDGERS.len() as u64 * ENTRIES;
     let (mut refused, mut spared) = (0, 0);
     for sound in [killed_at_rest(true), killed_at_rest(false)] {

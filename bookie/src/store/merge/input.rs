@@ -5,7 +5,7 @@ use super::Stopped;
 use crate::format::segment::Footer;
 use crate::gc;
 use crate::mutant::{Mutant, active};
-use crate::segments::{Damaged, Segment, Unread};
+use crate::segments::{Corrupt, ReadFailure, Segment};
 use crate::shard::cost;
 use geminga_bookie_client::entry::Entry;
 use geminga_common::ids::{EntryId, LedgerId};
@@ -23,14 +23,14 @@ struct Input<'a> {
 
 impl Input<'_> {
     /// Ledger and id of the next entry.
-    fn head(&mut self) -> Result<Option<(LedgerId, EntryId)>, Unread> {
+    fn head(&mut self) -> Result<Option<(LedgerId, EntryId)>, ReadFailure> {
         while self.ready.is_empty() && self.block < self.footer.blocks.len() {
             let at = self.block;
             self.block += 1;
             if !self.dead[at] {
                 match self.segment.verified(&self.footer.blocks[at]) {
                     Ok(entries) => self.ready.extend(entries),
-                    Err(Damaged) if active(Mutant::MergeSkipsBad) => {}
+                    Err(Corrupt) if active(Mutant::MergeSkipsBad) => {}
                     Err(why) => return Err(why),
                 }
             }
@@ -69,7 +69,7 @@ impl<'a> Inputs<'a> {
             let Some((_, entry)) = self.0[at].ready.pop_front() else { break };
             if copy.is_some_and(|copy| copy.crc != entry.crc) {
                 // Two different entries have the same id. A merge must not choose between them.
-                return Err(Stopped::Unread(0, Damaged));
+                return Err(Stopped::ReadFailure(0, Corrupt));
             }
             if copy.is_none() {
                 bytes += cost(&entry);
@@ -84,7 +84,7 @@ impl<'a> Inputs<'a> {
     fn lowest(&mut self) -> Result<Option<(usize, (LedgerId, EntryId))>, Stopped> {
         let mut lowest: Option<(usize, (LedgerId, EntryId))> = None;
         for (at, input) in self.0.iter_mut().enumerate() {
-            let Some(head) = input.head().map_err(|why| Stopped::Unread(at, why))? else { continue };
+            let Some(head) = input.head().map_err(|why| Stopped::ReadFailure(at, why))? else { continue };
             if lowest.is_none_or(|(_, first)| head < first) {
                 lowest = Some((at, head));
             }

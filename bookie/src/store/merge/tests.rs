@@ -79,7 +79,7 @@ fn a_process_that_can_open_no_more_files_loses_nothing() {
 
 /// A flush that lacks a file descriptor closes cached segment files and continues.
 #[test]
-fn a_flush_without_files_closes_some_of_the_readers() {
+fn a_flush_without_file_descriptors_closes_cached_files() {
     let disk = SimDisk::new();
     let mut steps = open(&disk);
     (0..4).for_each(|flush| add(&mut steps, flush, 1000));
@@ -90,7 +90,7 @@ fn a_flush_without_files_closes_some_of_the_readers() {
 }
 
 #[test]
-fn a_merge_leaves_room_to_what_cannot_wait() {
+fn a_merge_leaves_space_for_flushes_and_the_journal() {
     let disk = SimDisk::new();
     let mut steps = open(&disk);
     (0..8).for_each(|flush| add(&mut steps, flush, 1000));

@@ -6,7 +6,7 @@
 //!   at a time. A crash thus leaves a copy at most one start behind; a larger gap means a rollback.
 
 use super::misplaced::{check_blank, check_directories};
-use super::{OpenError, Opening, Place};
+use super::{OpenError, Opening, ShardPaths};
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::mutant::{Mutant, active};
 use crate::store::files::{read_file, replace_file};
@@ -27,7 +27,7 @@ impl Opening<'_> {
                 Err(OpenError::OtherCluster(format.cluster))
             }
             Some(Ok(format)) => check_directories(self.disk, self.config, &format),
-            Some(Err(FormatError::Damaged)) => Ok(()),
+            Some(Err(FormatError::Corrupt)) => Ok(()),
             None => check_blank(self.disk, self.config),
         }
     }
@@ -36,7 +36,7 @@ impl Opening<'_> {
         let config = self.config;
         let Some(bytes) = read_file(self.disk, &config.data_dir.join("FORMAT"))? else {
             // An interrupted formatting creates none of these files.
-            for place in &self.places {
+            for place in &self.shard_paths {
                 for dir in [&place.data_dir, &place.data_dir.join("segments"), &place.journal_dir] {
                     let data = |name: &String| {
                         name == "manifest.redb" || name.ends_with(".seg") || name.ends_with(".jnl")
@@ -50,7 +50,7 @@ impl Opening<'_> {
         };
         let format = match Format::decode(&bytes) {
             Err(FormatError::Newer(version)) => return Err(OpenError::Newer(version)),
-            Err(FormatError::Damaged) => return Err(OpenError::Format),
+            Err(FormatError::Corrupt) => return Err(OpenError::Format),
             Ok(format) => format,
         };
         if format.encode() != bytes {
@@ -66,7 +66,7 @@ impl Opening<'_> {
         let (store, cluster) = (rng.next_u64(), self.config.cluster.clone());
         let format = Format { store, cluster, shards, data_dirs, journal_dirs };
         let incarnation = Incarnation(rng.next_u64() >> 1 | 1);
-        for place in &self.places {
+        for place in &self.shard_paths {
             let identity = Identity {
                 store,
                 incarnation,
@@ -85,7 +85,7 @@ impl Opening<'_> {
     /// inconsistent.
     pub(super) fn identities(&self, format: &Format) -> io::Result<Vec<Identity>> {
         let found: Vec<Option<Identity>> =
-            self.places.iter().map(|place| self.identity(place, format)).collect::<io::Result<_>>()?;
+            self.shard_paths.iter().map(|place| self.identity(place, format)).collect::<io::Result<_>>()?;
         let incarnation = found
             .iter()
             .flatten()
@@ -101,7 +101,7 @@ impl Opening<'_> {
             });
         // A shard that is more than one start behind was rolled back.
         let latest = found.iter().flatten().map(|identity| identity.boot).max().unwrap_or(0);
-        let all = self.places.iter().zip(found).map(|(place, identity)| match identity {
+        let all = self.shard_paths.iter().zip(found).map(|(place, identity)| match identity {
             Some(identity) => {
                 let back = identity.boot + 1 < latest;
                 let lost = identity.data_loss || identity.incarnation != incarnation || back;
@@ -123,7 +123,7 @@ impl Opening<'_> {
     /// than one start behind. Every shard has a manifest by now, so a started shard without one has lost it.
     pub(super) fn catch_up(&self, identities: &mut [Identity]) -> io::Result<()> {
         let latest = identities.iter().map(|identity| identity.boot).max().unwrap_or(0);
-        for (place, identity) in self.places.iter().zip(identities) {
+        for (place, identity) in self.shard_paths.iter().zip(identities) {
             if identity.boot < latest {
                 identity.boot = latest;
                 write_identity(self.disk, place, identity)?;
@@ -132,7 +132,7 @@ impl Opening<'_> {
         Ok(())
     }
 
-    fn identity(&self, place: &Place, format: &Format) -> io::Result<Option<Identity>> {
+    fn identity(&self, place: &ShardPaths, format: &Format) -> io::Result<Option<Identity>> {
         let read = |dir: &Path| -> io::Result<Option<Identity>> {
             let bytes = read_file(self.disk, &dir.join("IDENTITY"))?;
             let identity = bytes.and_then(|bytes| Identity::decode(&bytes));
@@ -162,7 +162,7 @@ impl Opening<'_> {
 
 pub(in crate::store) fn write_identity(
     disk: &dyn Disk,
-    place: &Place,
+    place: &ShardPaths,
     identity: &Identity,
 ) -> io::Result<()> {
     replace_file(disk, &place.data_dir, "IDENTITY", &identity.encode())?;

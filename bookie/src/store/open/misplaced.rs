@@ -3,7 +3,7 @@
 //! No data is missing in these cases, but starting would record a loss in every directory, including the
 //! other store's. The same mistake is often made on several bookies at once.
 
-use super::{OpenError, places};
+use super::{OpenError, shard_paths};
 use crate::Config;
 use crate::format::identity::{Format, Identity};
 use crate::store::files::{names, read_file};
@@ -26,7 +26,7 @@ pub(crate) fn check_directories(disk: &dyn Disk, config: &Config, format: &Forma
     let misplaced = |found: &Path, belongs: &Path| {
         Err(OpenError::Misplaced { found: found.to_owned(), belongs: belongs.to_owned() })
     };
-    for place in places(config) {
+    for place in shard_paths(config) {
         let dirs = [&place.data_dir, &place.journal_dir];
         for dir in dirs {
             if own(dir)? == Some(place.shard) {

@@ -16,32 +16,32 @@
 //! | `inventory` | reads a shard's state and finds missing data |
 //! | `start` | replay, a new journal file, removal of orphaned files |
 
-mod begin;
 mod error;
-mod found;
 mod identity;
+mod inventory;
 mod misplaced;
-mod place;
+mod paths;
+mod start;
 #[cfg(test)]
 mod tests;
 
 use crate::Config;
 use crate::format::losses::AcceptedLoss;
-use crate::segments::Held;
+use crate::segments::HandleCache;
 use crate::shard::Status;
+use crate::store::disk_space::cut_ballast;
 use crate::store::files::read_file;
 use crate::store::loss::{self, Losses, Lost};
-use crate::store::room::cut_ballast;
 use crate::store::{Locks, Store, accept, is_full};
 pub use error::OpenError;
-use found::Found;
 use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Code;
 pub(super) use identity::write_identity;
+use inventory::Found;
 pub(crate) use misplaced::check_directories;
-pub(crate) use place::{Place, places};
-pub use place::{Whose, whose};
+pub(crate) use paths::{ShardPaths, shard_paths};
+pub use paths::{Whose, whose};
 use std::io;
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ pub(crate) fn open_for(
     let config = Arc::new(config);
     match try_open(purpose, &config, &disk, &clock) {
         // A store must start on a full disk, so that it can process deletions.
-        Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &places(&config)) => {
+        Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &shard_paths(&config)) => {
             try_open(purpose, &config, &disk, &clock)
         }
         other => other,
@@ -90,8 +90,12 @@ fn try_open(
     disk: &Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(Vec<Store>, Vec<Lost>), OpenError> {
-    let opening =
-        Opening { places: places(config), config, disk: &**disk, held: Held::new(disk.clone(), config) };
+    let opening = Opening {
+        shard_paths: shard_paths(config),
+        config,
+        disk: &**disk,
+        held: HandleCache::new(disk.clone(), config),
+    };
     let locks = opening.lock()?;
     opening.refuse_others()?;
     let mut lost = opening.lost_directories()?;
@@ -102,7 +106,7 @@ fn try_open(
     if purpose == Purpose::Serve {
         opening.refuse(std::mem::take(&mut lost))?;
     }
-    for place in &opening.places {
+    for place in &opening.shard_paths {
         disk.create_dir_all(&place.journal_dir)?;
         disk.create_dir_all(&place.data_dir.join("segments"))?;
         for dir in [&place.data_dir, &place.journal_dir] {
@@ -112,13 +116,13 @@ fn try_open(
     }
     let format = opening.format()?;
     let mut identities = opening.identities(&format)?;
-    let accepted: Arc<[AcceptedLoss]> = accept::read(&**disk, &opening.places, format.store)?.into();
-    let each = opening.places.iter().zip(&mut identities);
+    let accepted: Arc<[AcceptedLoss]> = accept::read(&**disk, &opening.shard_paths, format.store)?.into();
+    let each = opening.shard_paths.iter().zip(&mut identities);
     let found: Vec<Found> = each
         .map(|(place, identity)| opening.look((place, format.store), identity, &mut lost))
         .collect::<Result<_, _>>()?;
     if let Some(place) = found.iter().position(|found| found.content.losses > accepted.len() as u64) {
-        lost.push(loss::record(&opening.places[place]));
+        lost.push(loss::record(&opening.shard_paths[place]));
         identities.iter_mut().for_each(|identity| identity.data_loss = true);
     }
     match purpose {
@@ -132,7 +136,7 @@ fn try_open(
         opening.catch_up(&mut identities)?;
     }
     let mut stores = Vec::new();
-    for ((place, identity), found) in opening.places.iter().zip(identities).zip(found) {
+    for ((place, identity), found) in opening.shard_paths.iter().zip(identities).zip(found) {
         let context = (config.share(), disk.clone(), clock.clone());
         let named = (place.clone(), format.store, identity, accepted.clone());
         stores.push(Store::open(purpose, context, named, found, locks.clone())?);
@@ -144,17 +148,17 @@ fn try_open(
 }
 
 struct Opening<'a> {
-    places: Vec<Place>,
+    shard_paths: Vec<ShardPaths>,
     config: &'a Config,
     disk: &'a dyn Disk,
-    held: Arc<Held>,
+    held: Arc<HandleCache>,
 }
 
 impl Opening<'_> {
     /// Finds missing directories. A blank store has none to miss.
     fn lost_directories(&self) -> io::Result<Vec<Lost>> {
         match read_file(self.disk, &self.config.data_dir.join("FORMAT"))? {
-            Some(_) => loss::directories(self.disk, &self.places),
+            Some(_) => loss::directories(self.disk, &self.shard_paths),
             None => Ok(Vec::new()),
         }
     }

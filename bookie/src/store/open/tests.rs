@@ -95,7 +95,7 @@ fn volumes_that_are_given_as_something_else_are_not_taken_for_blank() {
     let disk = SimDisk::new();
     drop(open(&disk, on("/x", "/y")).unwrap());
     let refused = open(&disk, on("/y", "/x")).map(drop).unwrap_err().to_string();
-    assert!(refused.starts_with("/x/bookie holds what is looked for in /y/bookie"), "{refused}");
+    assert!(refused.starts_with("/x/bookie holds the data expected in /y/bookie"), "{refused}");
     let within = open(&disk, on("/x/bookie", "/z")).map(drop);
     assert!(matches!(within, Err(OpenError::Misplaced { .. })), "{within:?}");
     let beside = open(&disk, Config { shards: 2, ..on("/z", "/y") }).map(drop);

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// A renamed file that awaits deletion.
-pub(super) struct Leaving {
+pub(super) struct PendingDeletion {
     path: PathBuf,
     /// Remaining length, or `None` before the first truncation.
     len: Option<u64>,
@@ -27,7 +27,7 @@ pub(super) struct Leaving {
     read: Option<Arc<Segment>>,
 }
 
-impl Leaving {
+impl PendingDeletion {
     fn is_read(&self) -> bool {
         self.read.as_ref().is_some_and(|segment| Arc::strong_count(segment) > 1)
     }
@@ -40,17 +40,17 @@ impl Leaving {
 
 impl Store {
     /// Resumes a deletion that a restart interrupted.
-    pub(super) fn goes_on_leaving(&self, name: &str) {
+    pub(super) fn resume_deletion(&self, name: &str) {
         let path = self.segment_dir.join(name);
-        self.leaving.lock().push_back(Leaving { path, len: None, read: None });
+        self.pending_deletions.lock().push_back(PendingDeletion { path, len: None, read: None });
     }
 
     /// Renames the files of segments that the manifest has dropped, or removes them if the disk is nearly
     /// full. `segments` includes those that may still have readers.
-    pub(super) fn leave(&self, ids: &[u64], segments: &[Arc<Segment>]) -> io::Result<()> {
-        let short = self.is_short();
+    pub(super) fn start_deletion(&self, ids: &[u64], segments: &[Arc<Segment>]) -> io::Result<()> {
+        let short = self.is_low_on_space();
         for id in ids {
-            let (path, gone) = (self.segment_path(*id), segments::gone(&self.segment_dir, *id));
+            let (path, gone) = (self.segment_path(*id), segments::deleted_path(&self.segment_dir, *id));
             let read = segments.iter().find(|segment| segment.row.id == *id);
             let drop_now = || {
                 read.into_iter().for_each(|segment| segment.keep_open());
@@ -62,7 +62,11 @@ impl Store {
             }
             match self.disk.rename(&path, &gone) {
                 Ok(()) => {
-                    self.leaving.lock().push_back(Leaving { path: gone, len: None, read: read.cloned() });
+                    self.pending_deletions.lock().push_back(PendingDeletion {
+                        path: gone,
+                        len: None,
+                        read: read.cloned(),
+                    });
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 // The disk is too full even for a rename.
@@ -79,16 +83,16 @@ impl Store {
 
     /// Runs up to `most` truncation steps. Returns whether files remain.
     pub(crate) fn shrink_some(&self, most: u32) -> io::Result<bool> {
-        let short = self.is_short();
-        let mut files = std::mem::take(&mut *self.leaving.lock());
+        let short = self.is_low_on_space();
+        let mut files = std::mem::take(&mut *self.pending_deletions.lock());
         let result = self.shrink_each(&mut files, most, short);
         // Requeue the remaining files even after an error.
-        let mut leaving = self.leaving.lock();
-        leaving.extend(files);
-        result.map(|()| !leaving.is_empty())
+        let mut pending_deletions = self.pending_deletions.lock();
+        pending_deletions.extend(files);
+        result.map(|()| !pending_deletions.is_empty())
     }
 
-    fn shrink_each(&self, files: &mut VecDeque<Leaving>, most: u32, short: bool) -> io::Result<()> {
+    fn shrink_each(&self, files: &mut VecDeque<PendingDeletion>, most: u32, short: bool) -> io::Result<()> {
         let (mut left, mut at) = (most, 0);
         while let Some(file) = files.get_mut(at) {
             if !short && (left == 0 || file.is_read()) {
@@ -104,13 +108,13 @@ impl Store {
     }
 
     /// Whether the disk is so full that files should be removed immediately.
-    fn is_short(&self) -> bool {
+    fn is_low_on_space(&self) -> bool {
         let shard = self.shard.lock();
         shard.room > Room::Open || shard.status == Status::DiskFull
     }
 
     /// Truncates or removes a file. Returns whether it was removed.
-    fn shrink(&self, file: &mut Leaving, at_once: bool) -> io::Result<bool> {
+    fn shrink(&self, file: &mut PendingDeletion, at_once: bool) -> io::Result<bool> {
         let step = self.config.shrink_bytes;
         if !at_once && let Some(len) = self.shorter(file, step) {
             file.len = Some(len);
@@ -123,7 +127,7 @@ impl Store {
 
     /// Truncates by `step` and returns the new length. Returns `None` if at most one step remains or
     /// truncation fails.
-    fn shorter(&self, file: &Leaving, step: u64) -> Option<u64> {
+    fn shorter(&self, file: &PendingDeletion, step: u64) -> Option<u64> {
         let open = self.disk.open(&file.path, OpenMode::ReadWrite).ok()?;
         let len = file.len.map_or_else(|| open.len(), Ok).ok()?;
         let rest = len.checked_sub(step).filter(|rest| *rest > 0)?;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// The directories and number of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ShardPaths {
     pub(crate) data_dir: PathBuf,
     pub(crate) journal_dir: PathBuf,
     pub(crate) shard: u16,
@@ -22,7 +22,7 @@ pub(crate) struct Place {
 }
 
 /// Returns the paths of all shards.
-pub(crate) fn places(config: &Config) -> Vec<Place> {
+pub(crate) fn shard_paths(config: &Config) -> Vec<ShardPaths> {
     let data: Vec<&PathBuf> = std::iter::once(&config.data_dir).chain(&config.more_data_dirs).collect();
     let within = |dir: &Path, shard: u16| match config.shards {
         1 => dir.to_owned(),
@@ -34,7 +34,7 @@ pub(crate) fn places(config: &Config) -> Vec<Place> {
             [] => data_dir.join("journal"),
             dirs => within(&dirs[usize::from(shard) % dirs.len()], shard),
         };
-        Place { data_dir, journal_dir, shard, shards: config.shards }
+        ShardPaths { data_dir, journal_dir, shard, shards: config.shards }
     };
     (0..config.shards).map(place).collect()
 }
@@ -62,20 +62,20 @@ pub enum Whose {
 /// # Errors
 /// Disk errors. A missing directory is not an error.
 pub fn whose(config: &Config, disk: &dyn Disk) -> io::Result<Whose> {
-    let places = places(config);
+    let shard_paths = shard_paths(config);
     let mut there = names(disk, &config.data_dir)?.iter().any(|name| name == "FORMAT");
-    for place in &places {
+    for place in &shard_paths {
         there |= names(disk, &place.data_dir)?.iter().any(|name| name == "manifest.redb");
     }
     if !there {
         return Ok(Whose::Nothing);
     }
     // Prefer the data directory's identity: it is written first, so it is the newer one.
-    for dir in [&places[0].data_dir, &places[0].journal_dir] {
+    for dir in [&shard_paths[0].data_dir, &shard_paths[0].journal_dir] {
         let bytes = read_file(disk, &dir.join("IDENTITY"))?;
         let identity = bytes.and_then(|bytes| Identity::decode(&bytes));
         if let Some(Identity { store, incarnation, boot, .. }) = identity {
-            let accepted = accept::read(disk, &places, store)?;
+            let accepted = accept::read(disk, &shard_paths, store)?;
             let former = accepted.iter().map(|loss| loss.incarnation).filter(|was| *was != incarnation);
             return Ok(Whose::Store { incarnation, boot, former: former.collect() });
         }

@@ -4,7 +4,7 @@
 //! manifest transaction hits a full disk, so that deletions can still be committed and carried out. It is
 //! allocated again once twice its size is free.
 
-use super::{Place, Store};
+use super::{ShardPaths, Store};
 use crate::space::Room;
 use geminga_common::disk::{Disk, DiskFile, OpenMode};
 use std::io;
@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Truncates the ballast files of a closed store. Returns whether that freed any space.
-pub(super) fn cut_ballast(disk: &dyn Disk, places: &[Place]) -> bool {
-    let cut = |place: &Place| -> io::Result<u64> {
+pub(super) fn cut_ballast(disk: &dyn Disk, shard_paths: &[ShardPaths]) -> bool {
+    let cut = |place: &ShardPaths| -> io::Result<u64> {
         let file = disk.open(&place.data_dir.join("BALLAST"), OpenMode::ReadWrite)?;
         let len = file.len()?;
         file.set_len(0)?;
         file.sync_data()?;
         Ok(len)
     };
-    places.iter().filter(|place| cut(place).is_ok_and(|len| len > 0)).count() > 0
+    shard_paths.iter().filter(|place| cut(place).is_ok_and(|len| len > 0)).count() > 0
 }
 
 #[derive(Default)]
@@ -99,7 +99,7 @@ impl Store {
 
     /// Updates the disk usage level and restores the ballast if there is space. Returns whether the level
     /// changed.
-    pub(crate) fn look(&self) -> bool {
+    pub(crate) fn check_disk_space(&self) -> bool {
         let Ok(space) = self.disk.space(&self.place.data_dir) else { return false };
         if space.available >= self.config.ballast.saturating_mul(2)
             && let Err(error) = self.hold_ballast()
@@ -111,7 +111,12 @@ impl Store {
         let changed = shard.set_room(room);
         drop(shard);
         if changed && room > Room::Open {
-            tracing::warn!(?room, free = space.available, total = space.total, "disk usage is above a watermark");
+            tracing::warn!(
+                ?room,
+                free = space.available,
+                total = space.total,
+                "disk usage is above a watermark"
+            );
         } else if changed {
             tracing::info!(free = space.available, "disk usage is back below the watermarks");
         }

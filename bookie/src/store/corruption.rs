@@ -9,7 +9,7 @@
 use super::{Lost, Store};
 use crate::gc;
 use crate::manifest::{BadBlock, Change};
-use crate::segments::{self, Segment, Wanting, Writer, expected, ids_of};
+use crate::segments::{self, FileProblem, Segment, Writer, expected, ids_of};
 use crate::shard::cache::{join, without};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{IdRange, Presence};
@@ -19,7 +19,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Maximum id ranges listed in a message.
-const NAMED: usize = 4;
+const LISTED_MAX: usize = 4;
 
 type Ids = Vec<(LedgerId, IdRange)>;
 
@@ -28,7 +28,7 @@ pub type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
 /// A corrupt block or footer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     pub(super) shard: usize,
     pub(super) segment: u64,
     /// Offset and length of the block, or `None` for the footer.
@@ -49,24 +49,24 @@ impl Store {
     }
 
     /// Scans all segment files, including truncated ones. Skips dead blocks.
-    pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Damage> {
+    pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Corruption> {
         let set = self.shard.lock().segments.clone();
         let mut found = Vec::new();
         for segment in &set.all {
             let from = found.len();
-            if matches!(segment.wanting(), None | Some(Wanting::Length(_))) {
-                look_at(segment, &|ledgers| self.gone(ledgers), &mut found);
+            if matches!(segment.file_problem(), None | Some(FileProblem::Length(_))) {
+                scan_segment(segment, &|ledgers| self.gone(ledgers), &mut found);
             }
             found[from..].iter_mut().for_each(|damage| damage.shard = shard);
             read(segment.row.len);
         }
         found.iter().for_each(|damage| self.mark(damage));
-        found.iter_mut().for_each(|damage| self.tell(damage));
+        found.iter_mut().for_each(|damage| self.describe(damage));
         found
     }
 
     /// Marks a block as corrupt, in memory only.
-    fn mark(&self, damage: &Damage) {
+    fn mark(&self, damage: &Corruption) {
         let set = self.shard.lock().segments.clone();
         if let (Some(segment), Some((offset, _))) = (find(&set.all, damage.segment), damage.block) {
             segment.mark_bad(offset);
@@ -75,7 +75,7 @@ impl Store {
 
     /// Works out which entries are lost: those in the block that are neither intact nor stored elsewhere in
     /// this shard.
-    fn tell(&self, damage: &mut Damage) {
+    fn describe(&self, damage: &mut Corruption) {
         let set = self.shard.lock().segments.clone();
         let Some(segment) = find(&set.all, damage.segment) else { return };
         let Some((offset, len)) = damage.block else { return };
@@ -89,7 +89,8 @@ impl Store {
             let there = join(kept.chain(here).collect());
             lost.extend(without(&[ids], &there).into_iter().map(|ids| (ledger, ids)));
         }
-        damage.lost.what = format!("does not check at offset {offset}, {len} bytes: {}", in_words(&lost));
+        damage.lost.what =
+            format!("does not check at offset {offset}, {len} bytes: {}", describe_lost(&lost));
         damage.lost.ledgers = lost.iter().map(|(ledger, _)| (*ledger, *ledger)).collect();
         damage.lost.ledgers.dedup();
         damage.gone = lost;
@@ -97,9 +98,9 @@ impl Store {
 
     /// Durably rewrites the intact entries and drops the corrupt blocks from the index. Can be repeated after
     /// a crash.
-    pub(super) fn let_go(&self, damages: &[&Damage]) -> io::Result<()> {
+    pub(super) fn drop_corrupt(&self, damages: &[&Corruption]) -> io::Result<()> {
         let set = self.shard.lock().segments.clone();
-        let mut by_segment: BTreeMap<u64, Vec<&Damage>> = BTreeMap::new();
+        let mut by_segment: BTreeMap<u64, Vec<&Corruption>> = BTreeMap::new();
         damages.iter().for_each(|damage| by_segment.entry(damage.segment).or_default().push(damage));
         for (id, mut damages) in by_segment {
             let Some(segment) = find(&set.all, id) else { continue };
@@ -112,7 +113,7 @@ impl Store {
             let mut change = Change { put: rows, segment_ids, ..Change::default() };
             for damage in damages {
                 match damage.block {
-                    Some((offset, len)) => change.let_go.push(BadBlock { segment: id, offset, len }),
+                    Some((offset, len)) => change.dropped.push(BadBlock { segment: id, offset, len }),
                     None => change.lost.push(id),
                 }
             }
@@ -126,7 +127,7 @@ impl Store {
     fn rewrite_intact(
         &self,
         segment: &Segment,
-        damages: &[&Damage],
+        damages: &[&Corruption],
         id: u64,
     ) -> io::Result<Vec<segments::SegmentRow>> {
         let (disk, dir) = (&*self.disk, self.segment_dir.as_path());
@@ -157,7 +158,8 @@ impl Store {
             // A transient I/O error or a lack of file descriptors must not enlarge the loss that was
             // accepted.
             if count(&kept) < count(&damage.kept) {
-                let text = format!("{} has fewer readable entries than during the scan", segment.path().display());
+                let text =
+                    format!("{} has fewer readable entries than during the scan", segment.path().display());
                 return Err(io::Error::other(text));
             }
         }
@@ -174,12 +176,12 @@ fn find(all: &[Arc<Segment>], id: u64) -> Option<&Arc<Segment>> {
     all.iter().find(|segment| segment.row.id == id)
 }
 
-fn look_at(
+fn scan_segment(
     segment: &Segment,
     gone: &dyn Fn(&BTreeSet<LedgerId>) -> BTreeSet<LedgerId>,
-    found: &mut Vec<Damage>,
+    found: &mut Vec<Corruption>,
 ) {
-    let damage = |block, kept, what: String, ledgers| Damage {
+    let damage = |block, kept, what: String, ledgers| Corruption {
         shard: 0,
         segment: segment.row.id,
         block,
@@ -195,8 +197,8 @@ fn look_at(
         });
         let (low, high) = (*segment.row.ledgers.start(), *segment.row.ledgers.end());
         let entries = count(&kept);
-        let place = match segment.wanting() {
-            Some(Wanting::Length(len)) => format!("has {len} bytes instead of {}", segment.row.len),
+        let place = match segment.file_problem() {
+            Some(FileProblem::Length(len)) => format!("has {len} bytes instead of {}", segment.row.len),
             _ => {
                 let footer = segment.row.len.saturating_sub(segment.row.footer);
                 format!("does not check at offset {footer}, where the table of its entries begins")
@@ -211,7 +213,7 @@ fn look_at(
     let gone = gone(&footer.runs.iter().map(|run| run.ledger).collect());
     let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
     for (at, block) in footer.blocks.iter().enumerate() {
-        if dead[at] || segment.is_let_go(block.offset) || segment.verified(block).is_ok() {
+        if dead[at] || segment.is_dropped(block.offset) || segment.verified(block).is_ok() {
             continue;
         }
         let kept = ids_of(&segment.salvage_block(&footer, at));
@@ -219,20 +221,20 @@ fn look_at(
     }
 }
 
-fn in_words(lost: &Ids) -> String {
+fn describe_lost(lost: &Ids) -> String {
     if lost.is_empty() {
         return "no entry in it is lost".to_owned();
     }
     let mut named: Vec<String> = lost
         .iter()
-        .take(NAMED)
+        .take(LISTED_MAX)
         .map(|(ledger, ids)| match ids.first == ids.last {
             true => format!("{ledger}:{}", ids.first),
             false => format!("{ledger}:{} to {ledger}:{}", ids.first, ids.last),
         })
         .collect();
-    if lost.len() > NAMED {
-        named.push(format!("and {} runs more", lost.len() - NAMED));
+    if lost.len() > LISTED_MAX {
+        named.push(format!("and {} runs more", lost.len() - LISTED_MAX));
     }
     let entries = count(lost);
     format!("{entries} entries in it are lost: {}", named.join(", "))

@@ -1,11 +1,11 @@
 //! Reads a shard's manifest, segment list and journal before it starts, and reports missing data.
 
-use super::{OpenError, Opening, Place};
+use super::{OpenError, Opening, ShardPaths};
 use crate::format::identity::Identity;
-use crate::journal::{self, Looked, Range};
+use crate::journal::{self, JournalScan, Range};
 use crate::manifest::{Content, Manifest, ManifestError};
 use crate::mutant::{Mutant, active};
-use crate::segments::{Held, Segment, SegmentRow, rebuild};
+use crate::segments::{HandleCache, Segment, SegmentRow, rebuild};
 use crate::store::loss::{self, Lost};
 use geminga_common::disk::{Disk, OpenMode};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ pub(super) struct Found {
     pub(super) manifest: Option<Manifest>,
     pub(super) content: Content,
     pub(super) segments: Vec<Arc<Segment>>,
-    pub(super) held: Arc<Held>,
-    pub(super) journal: Looked,
+    pub(super) held: Arc<HandleCache>,
+    pub(super) journal: JournalScan,
 }
 
 impl Opening<'_> {
@@ -24,7 +24,7 @@ impl Opening<'_> {
     /// data-loss flag in `identity`. A missing segment only counts as corruption.
     pub(super) fn look(
         &self,
-        (place, store): (&Place, u64),
+        (place, store): (&ShardPaths, u64),
         identity: &mut Identity,
         lost: &mut Vec<Lost>,
     ) -> Result<Found, OpenError> {
@@ -37,28 +37,28 @@ impl Opening<'_> {
         let segments: Vec<_> = content.segments.iter().map(open).collect();
         lost.extend(loss::segments(&segments));
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
-        let looked = journal::look(self.disk, place, store, (range, content.durable))?;
+        let scanned = journal::look(self.disk, place, store, (range, content.durable))?;
         // With this injected bug, a directory without an identity is treated as new.
         let taken_back = active(Mutant::IdentityMissingOk) && !identity.journaled;
         let unnoticed = active(Mutant::JournalLossUnnoticed) || taken_back;
         let mut missing = if unnoticed {
             Vec::new()
         } else {
-            loss::journal(place, (&content, manifest.is_some()), &looked, identity.boot)
+            loss::journal(place, (&content, manifest.is_some()), &scanned, identity.boot)
         };
-        if identity.journaled && looked.is_empty() && !unnoticed {
+        if identity.journaled && scanned.is_empty() && !unnoticed {
             missing = vec![loss::no_journal(place)];
         }
-        identity.data_loss |= looked.damaged() || !missing.is_empty();
+        identity.data_loss |= scanned.damaged() || !missing.is_empty();
         lost.extend(missing);
-        Ok(Found { manifest, content, segments, held: self.held.clone(), journal: looked })
+        Ok(Found { manifest, content, segments, held: self.held.clone(), journal: scanned })
     }
 }
 
 /// Opens the manifest. If it is lost, rebuilds its content from the segment footers.
 fn manifest(
     disk: &dyn Disk,
-    place: &Place,
+    place: &ShardPaths,
     identity: &mut Identity,
     losses: &mut Vec<Lost>,
 ) -> Result<(Option<Manifest>, Content), OpenError> {
@@ -87,7 +87,7 @@ fn manifest(
             Ok((Some(manifest), content))
         }
         Err(ManifestError::Io(error)) => Err(error.into()),
-        Err(ManifestError::Damaged) => {
+        Err(ManifestError::Corrupt) => {
             losses.push(loss::manifest(place, "is damaged"));
             identity.data_loss = true;
             Ok((None, lost()?))

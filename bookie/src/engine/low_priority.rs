@@ -1,4 +1,5 @@
-//! Low-priority threads. They serve catch-up and repair reads, and verify repair copies and scrubbed blocks.
+//! Low-priority threads (named `far-*`). They serve catch-up and repair reads, and verify repair copies and
+//! scrubbed blocks.
 //!
 //! These threads run only when a core is otherwise idle, so they can be descheduled anywhere for a long time.
 //! To avoid priority inversion, adds and tailing reads must never wait for them:
@@ -9,7 +10,7 @@
 //!   wakes the caller, because waking a task takes a lock in the async runtime.
 
 use super::Core;
-use super::pace::{Latency, Pacer};
+use super::read_throttle::{Latency, ReadThrottle};
 use crate::segments::{BlockCache, SegmentSet};
 use crate::shard::Op;
 use futures::FutureExt as _;
@@ -27,37 +28,37 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 
 /// Queue capacity per thread.
-const WAITING: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 /// One in this many jobs is a repair job, if any is waiting.
 const REPAIR_SHARE: u64 = 4;
 /// Maximum sleep while throttled, so that shutdown is not delayed.
-const NAP: Duration = Duration::from_millis(50);
+const SLEEP: Duration = Duration::from_millis(50);
 
 /// Delivers a job's result. Runs on the completion thread.
-pub(super) type Told = Box<dyn FnOnce(&Core) + Send>;
+pub(super) type Completion = Box<dyn FnOnce(&Core) + Send>;
 /// Work that takes no shared lock. Returns its completion and the number of bytes read.
-pub(super) type Errand = Box<dyn FnOnce(&Core, &BlockCache) -> (Told, u64) + Send>;
+pub(super) type BackgroundJob = Box<dyn FnOnce(&Core, &BlockCache) -> (Completion, u64) + Send>;
 
 /// Handle to the low-priority threads.
-pub(super) struct Far {
-    queues: Vec<Sender<(ReadClass, Errand)>>,
+pub(super) struct LowPriorityReaders {
+    queues: Vec<Sender<(ReadClass, BackgroundJob)>>,
     next: AtomicUsize,
     stop: AtomicBool,
 }
 
 /// The receiving ends of the queues, one per thread.
-pub(super) type Ends = Vec<Receiver<(ReadClass, Errand)>>;
+pub(super) type Receivers = Vec<Receiver<(ReadClass, BackgroundJob)>>;
 
-impl Far {
-    pub(super) fn new(threads: usize) -> (Self, Ends) {
-        let (queues, ends) = (0..threads).map(|_| channel(WAITING)).unzip();
+impl LowPriorityReaders {
+    pub(super) fn new(threads: usize) -> (Self, Receivers) {
+        let (queues, ends) = (0..threads).map(|_| channel(QUEUE_CAPACITY)).unzip();
         (Self { queues, next: AtomicUsize::new(0), stop: AtomicBool::new(false) }, ends)
     }
 
     /// Queues a job. Returns the job if the queue is full or the store is stopping.
-    pub(super) fn send(&self, class: ReadClass, errand: Errand) -> Result<(), Errand> {
+    pub(super) fn send(&self, class: ReadClass, job: BackgroundJob) -> Result<(), BackgroundJob> {
         let at = self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len();
-        self.queues[at].try_send((class, errand)).map_err(|refused| refused.into_inner().1)
+        self.queues[at].try_send((class, job)).map_err(|refused| refused.into_inner().1)
     }
 
     /// Stops the threads and drops queued jobs.
@@ -73,22 +74,22 @@ impl Far {
 /// Jobs that one thread has received, by class.
 #[derive(Default)]
 struct Waiting {
-    catch_up: VecDeque<Errand>,
-    repair: VecDeque<Errand>,
+    catch_up: VecDeque<BackgroundJob>,
+    repair: VecDeque<BackgroundJob>,
     served: u64,
 }
 
 impl Waiting {
-    fn push(&mut self, (class, errand): (ReadClass, Errand)) {
+    fn push(&mut self, (class, job): (ReadClass, BackgroundJob)) {
         let queue = if class == ReadClass::Repair { &mut self.repair } else { &mut self.catch_up };
-        queue.push_back(errand);
+        queue.push_back(job);
     }
 
     fn len(&self) -> usize {
         self.catch_up.len() + self.repair.len()
     }
 
-    fn pop(&mut self) -> Option<Errand> {
+    fn pop(&mut self) -> Option<BackgroundJob> {
         self.served += 1;
         let (first, second) = if self.served.is_multiple_of(REPAIR_SHARE) {
             (&mut self.repair, &mut self.catch_up)
@@ -100,13 +101,13 @@ impl Waiting {
 }
 
 /// Starts the threads of a shard.
-pub(super) fn start(core: &Arc<Core>, ends: Ends, tasks: &TaskGroup) {
-    let (tell, mut told) = channel::<Told>(WAITING);
+pub(super) fn start(core: &Arc<Core>, ends: Receivers, tasks: &TaskGroup) {
+    let (sender, mut told) = channel::<Completion>(QUEUE_CAPACITY);
     for (n, queue) in ends.into_iter().enumerate() {
-        let (core, tell) = (core.clone(), tell.clone());
+        let (core, sender) = (core.clone(), sender.clone());
         tasks.thread(format!("far-{}-{n}", core.number), OnFailure::StopProcess, move || {
             step_aside();
-            run(&core, queue, &tell);
+            run(&core, queue, &sender);
         });
     }
     let core = core.clone();
@@ -118,74 +119,78 @@ pub(super) fn start(core: &Arc<Core>, ends: Ends, tasks: &TaskGroup) {
 }
 
 /// Body of one low-priority thread.
-fn run(core: &Core, mut queue: Receiver<(ReadClass, Errand)>, tell: &Sender<Told>) {
-    serve(core, &mut queue, tell);
+fn run(core: &Core, mut queue: Receiver<(ReadClass, BackgroundJob)>, sender: &Sender<Completion>) {
+    serve(core, &mut queue, sender);
     // Drain jobs that were being queued concurrently. Dropping a job notifies its sender.
     queue.close();
     while block_on(queue.recv()).is_some() {}
 }
 
-fn serve(core: &Core, queue: &mut Receiver<(ReadClass, Errand)>, tell: &Sender<Told>) {
-    let (mut waiting, mut pacer) = (Waiting::default(), Pacer::default());
+fn serve(core: &Core, queue: &mut Receiver<(ReadClass, BackgroundJob)>, sender: &Sender<Completion>) {
+    let (mut waiting, mut pacer) = (Waiting::default(), ReadThrottle::default());
     let cache = BlockCache::new(core.store.config.block_cache / 4);
-    while !core.far.stop.load(Ordering::Relaxed) {
+    while !core.low_priority.stop.load(Ordering::Relaxed) {
         if waiting.len() == 0 {
             match block_on(queue.recv()) {
-                Some(errand) => waiting.push(errand),
+                Some(job) => waiting.push(job),
                 None => return,
             }
         }
-        if let Some(wait) = nap(&mut pacer, &*core.store.clock, &core.latency) {
+        if let Some(wait) = throttle_delay(&mut pacer, &*core.store.clock, &core.latency) {
             std::thread::park_timeout(wait);
             continue;
         }
-        while waiting.len() < WAITING
-            && let Some(Some(errand)) = queue.recv().now_or_never()
+        while waiting.len() < QUEUE_CAPACITY
+            && let Some(Some(job)) = queue.recv().now_or_never()
         {
-            waiting.push(errand);
+            waiting.push(job);
         }
-        let Some(errand) = waiting.pop() else { continue };
-        let (told, bytes) = errand(core, &cache);
+        let Some(job) = waiting.pop() else { continue };
+        let (told, bytes) = job(core, &cache);
         pacer.spend(bytes);
         // Blocking here delays only low-priority reads.
-        let _stopping = block_on(tell.send(told));
+        let _stopping = block_on(sender.send(told));
     }
 }
 
-fn nap(pacer: &mut Pacer, clock: &dyn Clock, latency: &Latency) -> Option<Duration> {
-    pacer.wait(clock.mono(), latency).map(|wait| wait.min(NAP))
+fn throttle_delay(pacer: &mut ReadThrottle, clock: &dyn Clock, latency: &Latency) -> Option<Duration> {
+    pacer.wait(clock.mono(), latency).map(|wait| wait.min(SLEEP))
 }
 
 impl Core {
     /// Reads on a low-priority thread. Returns `Some(None)` if a normal reader must handle the read, and
     /// `None` if the queue is full or the store is stopping.
-    pub(super) async fn read_far(&self, segments: Arc<SegmentSet>, read: Read) -> Option<Option<Vec<Entry>>> {
-        let (tell, told) = oneshot::channel();
-        let errand: Errand = Box::new(move |_, cache| {
-            let found = segments.read_plain(read.ledger, read.first..=read.last, read.bytes_max, cache);
+    pub(super) async fn read_low_priority(
+        &self,
+        segments: Arc<SegmentSet>,
+        read: Read,
+    ) -> Option<Option<Vec<Entry>>> {
+        let (sender, told) = oneshot::channel();
+        let job: BackgroundJob = Box::new(move |_, cache| {
+            let found = segments.read_lock_free(read.ledger, read.first..=read.last, read.bytes_max, cache);
             let bytes = found.iter().flatten().map(|entry| entry.size() as u64).sum();
             // The set may hold the last reference to a file, so drop it on the completion thread.
-            let told: Told = Box::new(move |_| {
+            let told: Completion = Box::new(move |_| {
                 drop(segments);
                 // The caller may have gone away.
-                let _gone = tell.send(found);
+                let _gone = sender.send(found);
             });
             (told, bytes)
         });
-        self.far.send(read.class, errand).ok()?;
+        self.low_priority.send(read.class, job).ok()?;
         told.await.ok()
     }
 
     /// Verifies the checksums of repair copies on a low-priority thread, then queues them for admission.
-    pub(super) fn store_far(&self, add: Add, done: AddDone) {
-        let errand: Errand = Box::new(move |core, _| {
+    pub(super) fn store_low_priority(&self, add: Add, done: AddDone) {
+        let job: BackgroundJob = Box::new(move |core, _| {
             let checked = core.store.check(&add);
             let bytes = add.entries.iter().map(|entry| entry.size() as u64).sum();
-            let told: Told =
+            let told: Completion =
                 Box::new(move |core| core.push(Op::Add { add, copies: true, checked, stored: None, done }));
             (told, bytes)
         });
         // On failure `done` is dropped, which closes the caller's channel.
-        let _refused = self.far.send(ReadClass::Repair, errand);
+        let _refused = self.low_priority.send(ReadClass::Repair, job);
     }
 }

@@ -9,7 +9,7 @@ use super::{Store, is_full};
 use crate::gc;
 use crate::manifest::{Change, Manifest};
 use crate::mutant::{Mutant, active};
-use crate::segments::{NotNow, Segment, SegmentSet};
+use crate::segments::{Segment, SegmentSet, Transient};
 use crate::shard::Ledger;
 use geminga_common::disk::OpenMode;
 use geminga_common::ids::LedgerId;
@@ -28,7 +28,7 @@ impl Store {
         let mut out = BTreeSet::new();
         for slice in all.chunks(SLICE) {
             let shard = self.shard.lock();
-            out.extend(slice.iter().filter(|id| shard.ledgers.get(id).is_some_and(|l| l.buried)));
+            out.extend(slice.iter().filter(|id| shard.ledgers.get(id).is_some_and(|l| l.deleted)));
         }
         out
     }
@@ -36,21 +36,21 @@ impl Store {
     /// Recounts the live bytes of the segments affected by newly committed tombstones, and drops segments
     /// without live data.
     pub(crate) fn collect(&self) -> io::Result<()> {
-        let _tidy = self.tidy.lock();
+        let _maintenance = self.maintenance.lock();
         let (fresh, set) = {
             let mut shard = self.shard.lock();
-            (std::mem::take(&mut shard.buried), shard.segments.clone())
+            (std::mem::take(&mut shard.deleted), shard.segments.clone())
         };
         if fresh.is_empty() {
             return Ok(());
         }
         let touched = |s: &&Arc<Segment>| fresh.iter().any(|l| s.may_have(*l));
-        let (mut change, mut not_now) = (Change::default(), false);
+        let (mut change, mut transient) = (Change::default(), false);
         for segment in set.all.iter().filter(touched) {
             let footer = match segment.footer() {
                 Ok(footer) => footer,
                 Err(why) => {
-                    not_now |= why == NotNow;
+                    transient |= why == Transient;
                     if active(Mutant::UnparsedCollected) {
                         change.forget.push(segment.row.id);
                     }
@@ -74,9 +74,9 @@ impl Store {
             change.put.push(segment.row());
         }
         let result = self.replace(&set, change, Vec::new());
-        if result.is_err() || not_now {
+        if result.is_err() || transient {
             // The next collection retries the same tombstones.
-            self.shard.lock().buried.extend(fresh);
+            self.shard.lock().deleted.extend(fresh);
         }
         result
     }
@@ -106,7 +106,7 @@ impl Store {
             shard.covered_due |= !change.forget.is_empty();
         }
         debug_assert!(change.forget.iter().all(|id| before.all.iter().any(|s| s.row.id == *id)));
-        match self.leave(&change.forget, &before.all) {
+        match self.start_deletion(&change.forget, &before.all) {
             // The change is committed, so do not report a failure. The next start finishes the deletion.
             Err(error) if is_full(&error) => {
                 tracing::warn!(%error, "disk full: cannot delete segment files until the next start");
@@ -118,7 +118,7 @@ impl Store {
 
     /// Punches up to `most` holes. Returns whether more are due.
     pub(crate) fn punch_some(&self, most: u32) -> io::Result<bool> {
-        let _tidy = self.tidy.lock();
+        let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
         let mut left = most;
         for segment in set.all.iter().filter(|s| s.punch_due.load(Ordering::Relaxed)) {
@@ -138,7 +138,7 @@ impl Store {
     fn punch(&self, segment: &Segment, left: &mut u32) -> io::Result<bool> {
         let footer = match segment.footer() {
             Ok(footer) => footer,
-            Err(why) => return Ok(why != NotNow),
+            Err(why) => return Ok(why != Transient),
         };
         let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
         let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
@@ -165,7 +165,7 @@ impl Store {
     /// state of ledgers without entries. This is safe because the committed watermark rejects writers' adds
     /// even after a restart.
     pub(crate) fn forget_covered(&self) -> io::Result<()> {
-        let _tidy = self.tidy.lock();
+        let _maintenance = self.maintenance.lock();
         let (ids, set) = {
             let mut shard = self.shard.lock();
             if !std::mem::take(&mut shard.covered_due) {
@@ -214,5 +214,5 @@ impl Store {
 /// entries.
 fn is_free(ledger: &Ledger) -> bool {
     let any = active(Mutant::TombstoneForgotten);
-    ledger.settled() && (ledger.buried || (ledger.row.flushed.is_none() && !any))
+    ledger.settled() && (ledger.deleted || (ledger.row.flushed.is_none() && !any))
 }

@@ -49,7 +49,7 @@ fn reads(steps: &Steps, ledger: u64) -> bool {
 }
 
 #[test]
-fn a_segment_leaves_piece_by_piece() {
+fn a_deleted_segment_is_truncated_in_steps() {
     let disk = SimDisk::new();
     let mut steps = filled(&disk);
     delete(&mut steps);
@@ -65,7 +65,7 @@ fn a_segment_leaves_piece_by_piece() {
 }
 
 #[test]
-fn what_was_leaving_when_the_store_stopped_goes_on_leaving() {
+fn deletion_resumes_after_a_restart() {
     for crash in [Crash::Kept, Crash::Lost] {
         let disk = SimDisk::new();
         let mut steps = filled(&disk);
@@ -83,7 +83,7 @@ fn what_was_leaving_when_the_store_stopped_goes_on_leaving() {
 }
 
 #[test]
-fn whoever_reads_a_segment_holds_it_back() {
+fn a_reader_delays_deletion() {
     let disk = SimDisk::new();
     let mut steps = filled(&disk);
     let reading = steps.first().shard.lock().segments.clone();
@@ -97,7 +97,7 @@ fn whoever_reads_a_segment_holds_it_back() {
 }
 
 #[test]
-fn where_room_is_short_a_segment_goes_at_once() {
+fn low_disk_space_finishes_deletion_immediately() {
     let disk = SimDisk::new();
     let mut steps = filled(&disk);
     let reading = steps.first().shard.lock().segments.clone();
@@ -105,7 +105,7 @@ fn where_room_is_short_a_segment_goes_at_once() {
     assert!(steps.collect_slowly(0));
     assert_eq!(with(&disk, "gone").len(), 1);
     disk.capacity(Some(disk.used() + 1));
-    steps.first().look();
+    steps.first().check_disk_space();
     assert!(steps.collect_slowly(0));
     assert!(with(&disk, "gone").is_empty(), "nobody holds it back either");
     assert_eq!(steps.figures().removed_segments, 1);
@@ -113,11 +113,11 @@ fn where_room_is_short_a_segment_goes_at_once() {
 }
 
 #[test]
-fn where_room_is_short_already_a_segment_never_takes_another_name() {
+fn low_disk_space_skips_the_rename() {
     let disk = SimDisk::new();
     let mut steps = filled(&disk);
     disk.capacity(Some(disk.used() + (1 << 20)));
-    steps.first().look();
+    steps.first().check_disk_space();
     assert!(steps.first().shard.lock().room > crate::Room::Open);
     delete(&mut steps);
     assert!(steps.collect_slowly(0));

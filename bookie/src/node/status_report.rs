@@ -12,21 +12,22 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct News {
+struct StatusReport {
     damage: u64,
     room: Room,
 }
 
 /// Keeps the record up to date until the group stops.
-pub(super) fn keep_told(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
+pub(super) fn spawn_reporter(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
     let (mut damage, mut room) = (bookie.damage(), bookie.room());
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("bookie-news", OnFailure::Log, async move {
-        let telling = async {
+        let reporting = async {
             // Report before waiting for a change: the status may have changed since registration.
             loop {
-                let news = News { damage: *damage.borrow_and_update(), room: *room.borrow_and_update() };
-                patiently(&*meta, &keys, &bookie, news).await;
+                let report =
+                    StatusReport { damage: *damage.borrow_and_update(), room: *room.borrow_and_update() };
+                with_retries(&*meta, &keys, &bookie, report).await;
                 let over = tokio::select! {
                     changed = damage.changed() => changed.is_err(),
                     changed = room.changed() => changed.is_err(),
@@ -38,19 +39,19 @@ pub(super) fn keep_told(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Booki
         };
         tokio::select! {
             () = stop.cancelled() => {}
-            () = telling => {}
+            () = reporting => {}
         }
     });
 }
 
-async fn patiently(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, news: News) {
+async fn with_retries(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, report: StatusReport) {
     let (mut rng, mut failures) = (Rng::from_system(), 0);
     loop {
-        match tell(meta, keys, bookie, news).await {
+        match publish(meta, keys, bookie, report).await {
             Ok(Some(())) => return,
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(%error, ?news, "cannot publish the bookie's status; will retry");
+                tracing::warn!(%error, news = ?report, "cannot publish the bookie's status; will retry");
                 failures += 1;
             }
         }
@@ -59,15 +60,15 @@ async fn patiently(meta: &dyn MetadataStore, keys: &Keys, bookie: &Bookie, news:
 }
 
 /// Returns `None` if the record was changed concurrently.
-async fn tell(
+async fn publish(
     meta: &dyn MetadataStore,
     keys: &Keys,
     bookie: &Bookie,
-    news: News,
+    report: StatusReport,
 ) -> Result<Option<()>, NodeError> {
     let change = |record: BookieRecord| {
-        let known = News { damage: record.damage, room: record.room };
-        (known != news).then_some(BookieRecord { damage: news.damage, room: news.room, ..record })
+        let known = StatusReport { damage: record.damage, room: record.room };
+        (known != report).then_some(BookieRecord { damage: report.damage, room: report.room, ..record })
     };
     amend(meta, keys, (bookie.id(), bookie.incarnation()), change).await
 }

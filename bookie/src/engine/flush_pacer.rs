@@ -10,9 +10,9 @@ use std::time::Duration;
 /// Maximum duration to which a flush is stretched.
 const LONGEST: Duration = Duration::from_secs(1);
 /// Length of one pause.
-const NAP: Duration = Duration::from_millis(5);
+const SLEEP: Duration = Duration::from_millis(5);
 
-pub(super) struct Spread {
+pub(super) struct FlushPacer {
     begun: Mono,
     /// Time spent writing, excluding pauses.
     busy: Duration,
@@ -20,7 +20,7 @@ pub(super) struct Spread {
     written: usize,
 }
 
-impl Spread {
+impl FlushPacer {
     pub(super) fn new(now: Mono) -> Self {
         Self { begun: now, busy: Duration::ZERO, resumed: now, written: 0 }
     }
@@ -42,7 +42,7 @@ impl Spread {
         let wanted = (2.0 * taken as f64 / room.max(1) as f64).max(elapsed / LONGEST.as_secs_f64());
         let (speed, arrival) =
             (self.written as f64 / self.busy.as_secs_f64().max(1e-6), taken as f64 / elapsed.max(1e-6));
-        (done > wanted && arrival * 2.0 < speed).then_some(NAP)
+        (done > wanted && arrival * 2.0 < speed).then_some(SLEEP)
     }
 }
 
@@ -56,14 +56,14 @@ mod tests {
     /// the fraction of the free cache that was used.
     fn flush(rate: f64) -> (Duration, f64) {
         let (mut now, mut written) = (Mono::ZERO, 0);
-        let mut spread = Spread::new(now);
+        let mut pacer = FlushPacer::new(now);
         let taken = |now: Mono| (now.saturating_sub(Mono::ZERO).as_secs_f64() * rate * MB as f64) as usize;
         while written < 32 * MB {
             now += Duration::from_millis(2);
             written += 2 * MB;
-            spread.wrote(2 * MB, now);
+            pacer.wrote(2 * MB, now);
             while written < 32 * MB
-                && let Some(wait) = spread.wait(32 * MB, taken(now), 32 * MB, now)
+                && let Some(wait) = pacer.wait(32 * MB, taken(now), 32 * MB, now)
             {
                 now += wait;
             }
@@ -72,12 +72,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_is_done_before_its_room_is_taken_and_does_not_hurry() {
+    fn a_paced_flush_finishes_before_the_cache_fills() {
         let (idle, _) = flush(0.0);
         assert!((Duration::from_millis(800)..=LONGEST).contains(&idle), "{idle:?}");
         let (calm, taken) = flush(100.0);
         assert!(calm > Duration::from_millis(120) && taken < 0.6, "{calm:?}, {taken}");
         let (busy, _) = flush(600.0);
-        assert_eq!(busy, Duration::from_millis(32), "nothing is left to be spread");
+        assert_eq!(busy, Duration::from_millis(32), "no pauses at this add rate");
     }
 }

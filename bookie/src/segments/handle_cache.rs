@@ -3,7 +3,7 @@
 //! Lookups are lock-free, because low-priority threads use them. On a miss, those threads open the file
 //! without caching it.
 
-use super::Wanting;
+use super::FileProblem;
 use crate::Config;
 use crate::format::segment::{Block, Footer, Run};
 use arc_swap::ArcSwapOption;
@@ -46,7 +46,7 @@ impl<T> Slot<T> {
 
 /// A cache of one kind of value, bounded by total weight.
 pub(super) struct Pool<T> {
-    held: Mutex<Ring<T>>,
+    handles: Mutex<Ring<T>>,
     most: usize,
 }
 
@@ -58,12 +58,12 @@ struct Ring<T> {
 
 impl<T> Pool<T> {
     pub(super) fn new(most: usize) -> Self {
-        Self { held: Mutex::new(Ring { slots: VecDeque::new(), weight: 0 }), most }
+        Self { handles: Mutex::new(Ring { slots: VecDeque::new(), weight: 0 }), most }
     }
 
     /// Caches a value and returns it. If the slot is already filled, returns the existing value.
     pub(super) fn put(&self, slot: &Arc<Slot<T>>, value: T, weight: usize) -> Arc<T> {
-        let mut ring = self.held.lock();
+        let mut ring = self.handles.lock();
         if let Some(there) = slot.get() {
             return there;
         }
@@ -81,7 +81,7 @@ impl<T> Pool<T> {
     }
 
     fn clear(&self) -> usize {
-        let gone = self.held.lock().shrink(0);
+        let gone = self.handles.lock().shrink(0);
         gone.len()
     }
 }
@@ -108,46 +108,53 @@ impl<T> Ring<T> {
 }
 
 /// The file and footer caches of one store.
-pub(crate) struct Held {
+pub(crate) struct HandleCache {
     disk: Arc<dyn Disk>,
     pub(super) files: Pool<File>,
     pub(super) footers: Pool<Footer>,
 }
 
-impl Held {
+impl HandleCache {
     pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config) -> Arc<Self> {
         let (files, footers) = (Pool::new(config.segment_files), Pool::new(config.footer_cache));
         Arc::new(Self { disk, files, footers })
     }
 
     /// Opens a segment file and compares its length with `len` from the manifest.
-    pub(super) fn first(&self, path: &Path, len: u64) -> (Option<File>, Option<Wanting>) {
+    pub(super) fn open(&self, path: &Path, len: u64) -> (Option<File>, Option<FileProblem>) {
         let open = || self.disk.open(path, OpenMode::Read);
-        let found = open().or_else(|error| self.once_more(error, open)).and_then(|f| Ok((f.len()?, f)));
+        let found = open()
+            .or_else(|error| self.retry_after_closing_files(error, open))
+            .and_then(|f| Ok((f.len()?, f)));
         match found {
             Ok((found, file)) if found == len => (Some(file), None),
-            Ok((found, file)) => (Some(file), Some(Wanting::Length(found))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Some(Wanting::Missing)),
+            Ok((found, file)) => (Some(file), Some(FileProblem::Length(found))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Some(FileProblem::Missing)),
             // Open it on first use instead. The length is checked when the footer is loaded.
             Err(error) if exhausted(&error) => (None, None),
-            Err(error) => (None, Some(Wanting::Unreadable(error.kind()))),
+            Err(error) => (None, Some(FileProblem::Unreadable(error.kind()))),
         }
     }
 
     /// Reopens a segment file, which may have been renamed for deferred deletion. Takes no lock if
     /// `lock_free` is set.
-    pub(super) fn again(&self, path: &Path, plain: bool) -> io::Result<File> {
+    pub(super) fn reopen(&self, path: &Path, lock_free: bool) -> io::Result<File> {
         let open = || match self.disk.open(path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.open(&path.with_extension("gone"), OpenMode::Read)
             }
             other => other,
         };
-        open().or_else(|error| if plain { Err(error) } else { self.once_more(error, open) })
+        open()
+            .or_else(|error| if lock_free { Err(error) } else { self.retry_after_closing_files(error, open) })
     }
 
     /// If the process is out of file descriptors, closes the cached files and retries.
-    fn once_more(&self, error: io::Error, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
+    fn retry_after_closing_files(
+        &self,
+        error: io::Error,
+        open: impl Fn() -> io::Result<File>,
+    ) -> io::Result<File> {
         if !exhausted(&error) {
             return Err(error);
         }
@@ -171,29 +178,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_held_than_fits_and_what_is_used_stays() {
+    fn the_pool_is_bounded_and_keeps_used_values() {
         let pool = Pool::new(3);
         let slots: Vec<Arc<Slot<usize>>> = (0..10).map(|_| Arc::default()).collect();
         for (n, slot) in slots.iter().enumerate() {
             assert_eq!(*pool.put(slot, n, 1), n);
-            assert_eq!(slots[0].get().as_deref(), Some(&0), "asked for each time");
+            assert_eq!(slots[0].get().as_deref(), Some(&0), "kept because it is in use");
             assert!(slots.iter().filter(|slot| !slot.is_empty()).count() <= 3);
         }
-        assert_eq!(*pool.put(&slots[0], 77, 1), 0, "who came first is the answer");
+        assert_eq!(*pool.put(&slots[0], 77, 1), 0, "the existing value wins");
         pool.clear();
         assert!(slots.iter().all(|slot| slot.is_empty()));
-        assert_eq!(pool.held.lock().weight, 0);
+        assert_eq!(pool.handles.lock().weight, 0);
     }
 
     #[test]
-    fn what_went_with_its_segment_takes_no_room() {
+    fn slots_of_dropped_segments_do_not_accumulate() {
         let pool = Pool::new(2);
         let stays: Arc<Slot<usize>> = Arc::default();
         pool.put(&stays, 1, 1);
         for n in 0..100 {
             pool.put(&Arc::default(), n, 1);
         }
-        let ring = pool.held.lock();
+        let ring = pool.handles.lock();
         assert!((ring.slots.len(), ring.weight) <= (2, 2));
     }
 }

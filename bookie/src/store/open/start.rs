@@ -4,7 +4,7 @@
 //! to. A segment file is removed only if the manifest has dropped it or it was never committed.
 
 use super::identity::write_identity;
-use super::{Found, OpenError, Place, Purpose};
+use super::{Found, OpenError, Purpose, ShardPaths};
 use crate::Config;
 use crate::format::identity::Identity;
 use crate::format::losses::AcceptedLoss;
@@ -12,9 +12,9 @@ use crate::manifest::{Change, Content, JournalRow, SegmentNumbers};
 use crate::mutant::{Mutant, active};
 use crate::segments::{self, BlockCache, Segment, SegmentSet};
 use crate::shard::{JournalFile, Ledger, Shard, Status};
+use crate::store::disk_space::Ballast;
 use crate::store::files::replace_file;
 use crate::store::ids::SegmentIds;
-use crate::store::room::Ballast;
 use crate::store::scrub::Scrub;
 use crate::store::{Counts, Locks, Store};
 use geminga_common::clock::Clock;
@@ -31,7 +31,7 @@ impl Store {
     pub(super) fn open(
         purpose: Purpose,
         (config, disk, clock): Context,
-        (place, id, mut identity, accepted): (Place, u64, Identity, Arc<[AcceptedLoss]>),
+        (place, id, mut identity, accepted): (ShardPaths, u64, Identity, Arc<[AcceptedLoss]>),
         found: Found,
         locks: Locks,
     ) -> Result<Self, OpenError> {
@@ -41,7 +41,7 @@ impl Store {
         }
         let Found { manifest, content, segments, held, journal } = found;
         if purpose != Purpose::View {
-            journal.tell_dropped(&place);
+            journal.log_torn_tail(&place);
         }
         let replay = journal.replay(&*disk, &place)?;
         let status = if identity.data_loss { Status::DataLoss } else { Status::Serving };
@@ -62,9 +62,9 @@ impl Store {
             ending: AtomicBool::new(false),
             segment_dir: place.data_dir.join("segments"),
             ballast: Mutex::new(Ballast::default()),
-            tidy: Mutex::default(),
+            maintenance: Mutex::default(),
             unlinked: Mutex::default(),
-            leaving: Mutex::default(),
+            pending_deletions: Mutex::default(),
             scrub: Mutex::new(Scrub::at(content.scrub)),
             _locks: locks,
             place,
@@ -83,7 +83,7 @@ impl Store {
                 replace_file(&*store.disk, &store.place.data_dir, "IDENTITY", &identity.encode())?;
             }
             store.adopt_ballast();
-            store.look();
+            store.check_disk_space();
         }
         Ok(store)
     }
@@ -99,9 +99,9 @@ impl Store {
             let segment = segments.iter().find(|s| s.row.id == block.segment);
             segment.map(|segment| segment.mark_bad(block.offset));
         }
-        for block in &content.let_go {
+        for block in &content.dropped {
             if let Some(segment) = segments.iter().find(|s| s.row.id == block.segment) {
-                segment.let_go(block.offset);
+                segment.drop_corrupt(block.offset);
             }
         }
         let now = self.clock.mono();
@@ -110,11 +110,11 @@ impl Store {
         (shard.dead_below, shard.dead_below_durable) = (content.dead_below, content.dead_below);
         shard.covered_due = content.dead_below.is_some();
         for (id, row) in &content.ledgers {
-            let ledger = Ledger { row: row.clone(), buried: row.tombstone, ..Ledger::default() };
+            let ledger = Ledger { row: row.clone(), deleted: row.tombstone, ..Ledger::default() };
             shard.ledgers.insert(*id, ledger);
             if row.tombstone && row.flushed.is_some() {
                 // A crash may have occurred between the tombstone's commit and garbage collection.
-                shard.buried.push(*id);
+                shard.deleted.push(*id);
             }
         }
         records.into_iter().for_each(|record| shard.replay(record, now));
@@ -174,16 +174,19 @@ impl Store {
                 Some(id) if id >= from || active(Mutant::UnlistedRemoved) => {
                     uncommitted.push(id);
                 }
-                None if let Some(id) = segments::gone_id(&name) => {
+                None if let Some(id) = segments::deleted_id(&name) => {
                     self.segment_ids.skip_to(id + 1);
-                    self.goes_on_leaving(&name);
+                    self.resume_deletion(&name);
                 }
                 _ => {
-                    tracing::warn!(name, "ignoring a file in the segment directory that the manifest does not list")
+                    tracing::warn!(
+                        name,
+                        "ignoring a file in the segment directory that the manifest does not list"
+                    )
                 }
             }
         }
-        self.leave(&content.forgotten, &[])?;
+        self.start_deletion(&content.forgotten, &[])?;
         for id in &uncommitted {
             self.drop_file(&self.segment_path(*id))?;
         }

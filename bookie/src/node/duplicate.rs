@@ -13,7 +13,7 @@
 //! contains the keys of its own former processes.
 
 use super::NodeError;
-use super::registration::{amend, patiently};
+use super::registration::{amend, with_retries};
 use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord, NodeState};
 use geminga_common::ids::{BookieId, Incarnation};
 use geminga_common::metadata::MetadataStore;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Connect timeout for probing the other process. After a timeout, the process is assumed to be alive.
-const KNOCK: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until no other live process has this name.
 pub(super) async fn wait_for_name(
@@ -34,8 +34,8 @@ pub(super) async fn wait_for_name(
     ttl: Duration,
 ) -> Result<(), NodeError> {
     let mut since = None;
-    let mut told = false;
-    patiently(async || {
+    let mut logged = false;
+    with_retries(async || {
         // etcd restarts every lease after an outage, including those of dead processes, so restart the wait
         // too.
         let stored = meta.get(&keys.live_bookie(id)).await.inspect_err(|_| since = None)?;
@@ -54,7 +54,7 @@ pub(super) async fn wait_for_name(
                 None => NodeError::NameTaken(id.to_string()),
             });
         }
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut logged, true) {
             tracing::info!(
                 bookie = %id, address = other.as_ref().map(|other| other.address.as_str()),
                 "another process holds this bookie's name; waiting for its lease to expire"
@@ -75,13 +75,13 @@ async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
     if holder.address == mine.address {
         return false;
     }
-    let knock = tokio::time::timeout(KNOCK, TcpStream::connect(&holder.address)).await;
-    !matches!(knock, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    let probe = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(&holder.address)).await;
+    !matches!(probe, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// A conflict between the record and the running store.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Doubt {
+pub(super) enum Conflict {
     /// A clone of the store was started at this address.
     Twin(String),
     /// The record says DataLoss, but the store registered as healthy.
@@ -91,29 +91,29 @@ pub(super) enum Doubt {
 }
 
 /// Compares the current record with the one that this process `registered`.
-pub(super) fn doubt(now: &BookieRecord, registered: &BookieRecord) -> Option<Doubt> {
+pub(super) fn conflict(now: &BookieRecord, registered: &BookieRecord) -> Option<Conflict> {
     if now.incarnation != registered.incarnation {
-        Some(Doubt::Replaced)
+        Some(Conflict::Replaced)
     } else if registered.state == NodeState::DataLoss {
         None
     } else if now.boot > registered.boot || now.boot == registered.boot && now.address != registered.address {
-        Some(Doubt::Twin(now.address.clone()))
+        Some(Conflict::Twin(now.address.clone()))
     } else {
-        (now.state == NodeState::DataLoss).then_some(Doubt::DataLoss)
+        (now.state == NodeState::DataLoss).then_some(Conflict::DataLoss)
     }
 }
 
 /// Sets the record to DataLoss, which applies to every clone of the store. Retries while metadata is
 /// unavailable.
-pub(super) async fn condemn(
+pub(super) async fn mark_data_loss(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
     store: Incarnation,
 ) -> Result<(), NodeError> {
     let change = |record: BookieRecord| {
-        let given_up = matches!(record.state, NodeState::Gone | NodeState::Lost);
-        (!given_up).then_some(BookieRecord { state: NodeState::DataLoss, ..record })
+        let decommissioned = matches!(record.state, NodeState::Gone | NodeState::Lost);
+        (!decommissioned).then_some(BookieRecord { state: NodeState::DataLoss, ..record })
     };
-    patiently(async || amend(meta, keys, (id, store), change).await).await
+    with_retries(async || amend(meta, keys, (id, store), change).await).await
 }

@@ -10,13 +10,13 @@ use std::time::Duration;
 const RATE_MIN: f64 = (8 << 20) as f64;
 const RATE_MAX: f64 = (4_u64 << 30) as f64;
 /// Rate limit while journal latency is mildly elevated, in bytes per second.
-const RATE_FELT: f64 = (192 << 20) as f64;
+const RATE_ELEVATED: f64 = (192 << 20) as f64;
 /// Latency is mildly elevated above this multiple of the best latency.
-const FELT: f64 = 1.2;
+const ELEVATED: f64 = 1.2;
 /// The rate never drops below this multiple of the add rate, so that readers can catch up.
-const AHEAD: f64 = 2.0;
+const CATCH_UP_FACTOR: f64 = 2.0;
 /// Interval between rate adjustments.
-const EVERY: Duration = Duration::from_millis(100);
+const ADJUST_INTERVAL: Duration = Duration::from_millis(100);
 /// Bucket capacity, in seconds at the current rate.
 const BURST: f64 = 0.1;
 /// The journal counts as slow if latency is over twice the best latency and exceeds it by this many
@@ -41,7 +41,7 @@ impl Latency {
     }
 }
 
-pub(super) struct Pacer {
+pub(super) struct ReadThrottle {
     rate: f64,
     tokens: f64,
     at: Mono,
@@ -52,17 +52,17 @@ pub(super) struct Pacer {
     best_us: f64,
 }
 
-impl Default for Pacer {
+impl Default for ReadThrottle {
     fn default() -> Self {
         let tokens = RATE_MAX * BURST;
         Self { rate: RATE_MAX, tokens, at: Mono::ZERO, adjusted: Mono::ZERO, seen: (0, 0), best_us: f64::MAX }
     }
 }
 
-impl Pacer {
+impl ReadThrottle {
     /// Returns how long a reader must wait, or `None` if it may proceed.
     pub(super) fn wait(&mut self, now: Mono, latency: &Latency) -> Option<Duration> {
-        if now.saturating_sub(self.adjusted) >= EVERY {
+        if now.saturating_sub(self.adjusted) >= ADJUST_INTERVAL {
             let since = now.saturating_sub(self.adjusted);
             self.adjusted = now;
             self.adjust(latency, since.as_secs_f64());
@@ -88,13 +88,13 @@ impl Pacer {
         let mean_us = latency.mean_ns.load(Ordering::Relaxed) as f64 / 1000.0;
         self.best_us = (self.best_us * 1.01).min(mean_us);
         let slow = mean_us > self.best_us * 2.0 && mean_us > self.best_us + SLACK_US;
-        let ahead = (now.1 - before.1) as f64 / secs * AHEAD;
+        let ahead = (now.1 - before.1) as f64 / secs * CATCH_UP_FACTOR;
         // Decrease fast, increase slowly. A mild rise in latency may be disk noise, so it only caps the top
         // speed.
         self.rate = if slow {
             (self.rate.min(RATE_MAX / 8.0) * 0.7).max(RATE_MIN.max(ahead))
-        } else if mean_us > self.best_us * FELT {
-            (self.rate * 1.1).min(RATE_FELT.max(ahead))
+        } else if mean_us > self.best_us * ELEVATED {
+            (self.rate * 1.1).min(RATE_ELEVATED.max(ahead))
         } else {
             (self.rate * 1.1).min(RATE_MAX)
         };
@@ -107,7 +107,7 @@ mod tests {
 
     /// Returns the bytes read while one journal write of (latency in µs, bytes) completes every millisecond.
     fn run(
-        pacer: &mut Pacer,
+        pacer: &mut ReadThrottle,
         latency: &Latency,
         from_ms: u64,
         for_ms: u64,
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn readers_slow_down_while_the_journal_is_slow_and_never_stop() {
-        let (mut pacer, latency) = (Pacer::default(), Latency::default());
+        let (mut pacer, latency) = (ReadThrottle::default(), Latency::default());
         let calm = run(&mut pacer, &latency, 0, 1000, Some((200, 1000)));
         assert!(calm > 1 << 30, "{calm}");
         run(&mut pacer, &latency, 1000, 3000, Some((5000, 1000)));
@@ -136,15 +136,15 @@ mod tests {
         assert!(((7 << 20)..(64 << 20)).contains(&slow), "{slow}");
         run(&mut pacer, &latency, 5000, 1000, Some((5000, 100_000)));
         let more = run(&mut pacer, &latency, 6000, 1000, Some((5000, 100_000)));
-        assert!(more > 180_000_000, "{more}: they would never catch up");
+        assert!(more > 180_000_000, "{more}: readers must outpace the adds");
         let idle = run(&mut pacer, &latency, 7000, 2000, None);
-        assert!(idle > 1 << 30, "{idle}: nobody is disturbed");
+        assert!(idle > 1 << 30, "{idle}: no throttling without adds");
     }
 
     #[test]
-    fn readers_that_adds_only_feel_lose_their_top_speed_and_stay_ahead() {
+    fn mildly_elevated_latency_caps_the_rate_above_the_add_rate() {
         for (added, read) in [(1000, 180_000_000..230_000_000), (200_000, 380_000_000..460_000_000)] {
-            let (mut pacer, latency) = (Pacer::default(), Latency::default());
+            let (mut pacer, latency) = (ReadThrottle::default(), Latency::default());
             run(&mut pacer, &latency, 0, 500, Some((1000, added)));
             run(&mut pacer, &latency, 500, 500, Some((1500, added)));
             let felt = run(&mut pacer, &latency, 1000, 1000, Some((1500, added)));
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_large_read_is_paid_for_afterwards() {
-        let (mut pacer, latency) = (Pacer::default(), Latency::default());
+        let (mut pacer, latency) = (ReadThrottle::default(), Latency::default());
         pacer.rate = 1e6;
         pacer.adjusted = Mono::ZERO + Duration::from_secs(100);
         assert_eq!(pacer.wait(Mono::ZERO, &latency), None);
