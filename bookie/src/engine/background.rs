@@ -1,8 +1,8 @@
-//! Threads beside the journal's: one flushes, one makes journal files ready, one keeps house.
+//! Background threads of a shard: the flusher, the journal file preparer and the maintenance thread.
 
 use super::Core;
-use super::far::Told;
-use super::spread::Spread;
+use super::flush_pacer::FlushPacer;
+use super::low_priority::Completion;
 use crate::Room;
 use crate::segments::{BlockCache, SegmentSet};
 use crate::shard::{Answer, Status};
@@ -17,32 +17,33 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A flush that found no room is tried again, and a disk that fills up is looked at again, after this long.
+/// Interval for retrying a flush on a full disk, and for rechecking a nearly full disk.
 const FULL_RETRY: Duration = Duration::from_secs(5);
-/// Holes are punched this often, a tenth of a second's worth each time.
+/// Interval between rounds of hole punching. Each round uses a tenth of `punch_rate`.
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes a second that a merge writes.
+/// Base write rate of a merge, in bytes per second.
 const MERGE_RATE: f64 = (64 << 20) as f64;
-/// Files on their way out become shorter this often.
+/// Interval between truncation steps of deleted segment files.
 const SHRINK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The last blocks of the scrub are still being checked: it is looked again after this long.
+/// Retry delay while the previous scrub step is still running.
 const SCRUB_BUSY: Duration = Duration::from_millis(100);
 
-/// What was asked of them.
+/// Pending requests to the background threads.
 #[derive(Default)]
 pub(super) struct Background {
     pub(super) flush_armed: bool,
-    /// A turn has found a flush due. That may be the one which was under way, so the flusher looks for itself.
+    /// A journal thread saw that a flush is due. It may have meant the flush that was already running, so the
+    /// flusher checks again.
     pub(super) flush_due: bool,
-    /// A flush is wanted, however little there is.
+    /// Flush regardless of size and age.
     pub(super) flush: bool,
     pub(super) prepare: bool,
-    pub(super) keep: bool,
+    pub(super) maintain: bool,
     pub(super) stop: bool,
 }
 
-/// When the housekeeper has something to do without being asked.
+/// Deadlines of the maintenance thread's periodic work.
 #[derive(Default)]
 struct Due {
     punch: Option<Mono>,
@@ -62,7 +63,7 @@ fn take_due(at: &mut Option<Mono>, now: Mono) -> bool {
 }
 
 impl Core {
-    /// Wakes the background threads, the flusher only if it does not know the deadline yet.
+    /// Wakes the background threads. The flusher is woken only if it does not know the deadline yet.
     pub(super) fn signal_due(&self, flush: Option<Mono>, now: Mono, prepare: bool) {
         let mut background = self.background.lock();
         if prepare && !background.prepare {
@@ -88,7 +89,7 @@ impl Core {
     }
 
     fn unblock(&self) {
-        // Under both locks, as after a turn.
+        // Hold both locks, for the same reason as in `after_turn`.
         let shard = self.store.shard.lock();
         let mut inbox = self.inbox.lock();
         inbox.blocked = false;
@@ -100,13 +101,13 @@ impl Core {
         }
     }
 
-    /// A reader met damage: the housekeeper looks at it without waiting for the scrub.
-    pub(super) fn judge_soon(&self, answer: &ReadAnswer, segments: &SegmentSet) {
-        let news =
+    /// If a read hit corruption, wakes the maintenance thread to verify it without waiting for the scrubber.
+    pub(super) fn verify_suspects_soon(&self, answer: &ReadAnswer, segments: &SegmentSet) {
+        let is_new =
             || Store::has_suspects(segments) || self.store.damage() != self.node.damage_of(self.number);
-        if matches!(answer, ReadAnswer::Unknown(Doubt::Damaged)) && news() {
-            self.background.lock().keep = true;
-            self.keeper.notify_one();
+        if matches!(answer, ReadAnswer::Unknown(Doubt::Damaged)) && is_new() {
+            self.background.lock().maintain = true;
+            self.maintainer.notify_one();
         }
     }
 
@@ -118,15 +119,15 @@ impl Core {
             reminded |= std::mem::take(&mut background.flush_due);
             let (due, full) = MutexGuard::unlocked(&mut background, || {
                 let shard = self.store.shard.lock();
-                (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_room())
+                (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_space())
             });
-            // Whoever said so in between woke nobody.
+            // A signal sent while the lock was released did not wake this thread.
             if background.stop || background.flush_armed || background.flush_due {
                 continue;
             }
             let now = self.store.clock.mono();
             background.flush |= std::mem::take(&mut reminded) && due.is_some_and(|at| at <= now);
-            // A full disk is asked again now and then, whatever waits.
+            // On a full disk, retry periodically regardless of the flush deadline.
             let retry = full.then(|| *retry_at.get_or_insert(now + FULL_RETRY));
             let due = retry.or(due);
             background.flush_armed = due.is_some();
@@ -135,15 +136,15 @@ impl Core {
                 background.prepare |= full;
                 self.preparer.notify_one();
                 MutexGuard::unlocked(&mut background, || {
-                    let (flushed, answers) = self.flush_spread();
-                    self.give(answers);
+                    let (flushed, answers) = self.flush_paced();
+                    self.deliver(answers);
                     if flushed == Flushed::Failed {
                         self.node.fail();
                     }
                     self.unblock();
                 });
-                background.keep = true;
-                self.keeper.notify_one();
+                background.maintain = true;
+                self.maintainer.notify_one();
                 retry_at = None;
                 continue;
             }
@@ -154,17 +155,18 @@ impl Core {
         }
     }
 
-    /// Flushes, no faster than it has to.
-    fn flush_spread(&self) -> (Flushed, Vec<Answer>) {
+    /// Runs one flush, paced by [`FlushPacer`].
+    fn flush_paced(&self) -> (Flushed, Vec<Answer>) {
         let clock = &self.store.clock;
-        let spread = RefCell::new(Spread::new(clock.mono()));
+        let pacer = RefCell::new(FlushPacer::new(clock.mono()));
         self.store.flush_once(&|bytes| {
-            let mut spread = spread.borrow_mut();
-            spread.wrote(bytes, clock.mono());
+            let mut pacer = pacer.borrow_mut();
+            pacer.wrote(bytes, clock.mono());
             loop {
                 let Some((bytes, taken, room)) = self.store.shard.lock().flushing() else { return };
-                let Some(wait) = spread.wait(bytes, taken, room, clock.mono()) else { return };
-                // An add that does not fit takes no room, and everything behind it waits.
+                let Some(wait) = pacer.wait(bytes, taken, room, clock.mono()) else { return };
+                // A blocked add does not count as cache usage, but it blocks every add behind it: stop
+                // pacing.
                 if self.inbox.lock().blocked {
                     return;
                 }
@@ -187,89 +189,98 @@ impl Core {
             background.prepare = false;
             MutexGuard::unlocked(&mut background, || {
                 let (made, answers) = self.store.prepare_once();
-                self.give(answers);
+                self.deliver(answers);
                 let status = self.store.shard.lock().status;
                 if status == Status::Failed {
                     self.node.fail();
                 }
-                // Else nothing has changed for an add that waits: tried again it would ask again, and so on until the flush ends.
+                // Otherwise nothing has changed for a blocked add, and retrying it would spin until the flush
+                // ends.
                 if made || status != Status::Serving {
                     self.unblock();
                 }
             });
-            // The flusher keeps the time to ask again for room that was not there.
+            // The flusher owns the retry timer for a full disk.
             background.flush_armed = true;
             self.flusher.notify_one();
         }
     }
 
-    pub(super) fn keep_loop(&self) {
+    pub(super) fn maintenance_loop(&self) {
         let mut due = Due::default();
         let mut background = self.background.lock();
-        background.keep = true;
+        background.maintain = true;
         while !background.stop {
             let now = self.store.clock.mono();
-            if background.keep || due.first().is_some_and(|at| at <= now) {
-                let asked = std::mem::take(&mut background.keep);
-                MutexGuard::unlocked(&mut background, || self.keep_turn(asked, &mut due));
+            if background.maintain || due.first().is_some_and(|at| at <= now) {
+                let asked = std::mem::take(&mut background.maintain);
+                MutexGuard::unlocked(&mut background, || self.maintenance_round(asked, &mut due));
                 continue;
             }
             match due.first() {
-                Some(at) => drop(self.keeper.wait_for(&mut background, at.saturating_sub(now))),
-                None => self.keeper.wait(&mut background),
+                Some(at) => drop(self.maintainer.wait_for(&mut background, at.saturating_sub(now))),
+                None => self.maintainer.wait(&mut background),
             }
         }
     }
 
-    fn keep_turn(&self, asked: bool, due: &mut Due) {
-        if !self.store.may_keep() {
+    fn maintenance_round(&self, asked: bool, due: &mut Due) {
+        if !self.store.may_maintain() {
             *due = Due::default();
             return;
         }
         let before = self.store.freed();
-        match self.keep(asked, due) {
+        match self.maintain(asked, due) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull || exhausted(&error) => {
-                tracing::warn!(%error, "house cannot be kept now");
+                tracing::warn!(
+                    %error,
+                    "background maintenance postponed: out of disk space or other resources"
+                );
             }
             Err(error) => {
-                tracing::error!(code = %Code::DISK_FAILED, %error, "keeping house failed: the store stops");
+                tracing::error!(
+                    code = %Code::DISK_FAILED,
+                    %error,
+                    "background maintenance failed: the store stops"
+                );
                 let answers = self.store.shard.lock().fail();
-                self.give(answers);
+                self.deliver(answers);
                 return self.node.fail();
             }
             Ok(()) => {}
         }
         self.node.damage(self.number, self.store.damage());
         let now = self.store.clock.mono();
-        let changed = self.store.look();
+        let changed = self.store.check_disk_space();
         let (room, full) = {
             let shard = self.store.shard.lock();
-            (shard.room, shard.waits_for_room())
+            (shard.room, shard.waits_for_space())
         };
         due.look = (room > Room::Open || full).then_some(now + FULL_RETRY);
         if changed {
             self.node.room(self.number, room);
         }
         if full && (changed || self.store.freed() > before) {
-            // There may be room again: what waited for it need not wait longer.
+            // Space may have been freed: retry the flush and the journal file now.
             self.signal(true, true);
         }
     }
 
-    /// Has the next blocks checked by a thread that has time; answers when to go on.
+    /// Hands the next blocks to a low-priority thread for verification. Returns the delay until the next
+    /// step.
     fn scrub(&self) -> Option<Duration> {
         if self.scrubbing.swap(true, Ordering::Relaxed) {
             return Some(SCRUB_BUSY);
         }
         let mut look = self.store.scrub_next(STEP);
         let pause = self.store.scrub_pause(look.bytes);
-        let errand = move |_: &Core, _: &BlockCache| -> (Told, u64) {
+        let job = move |_: &Core, _: &BlockCache| -> (Completion, u64) {
             look.check();
             let bytes = look.bytes;
             let told = move |core: &Core| {
                 if look.suspect() {
-                    core.background.lock().keep = true;
-                    core.keeper.notify_one();
+                    core.background.lock().maintain = true;
+                    core.maintainer.notify_one();
                 } else {
                     core.store.scrubbed();
                 }
@@ -277,36 +288,36 @@ impl Core {
             };
             (Box::new(told), bytes)
         };
-        if let Err(errand) = self.far.send(ReadClass::Repair, Box::new(errand)) {
-            errand(self, &BlockCache::new(0)).0(self);
+        if let Err(job) = self.low_priority.send(ReadClass::Repair, Box::new(job)) {
+            job(self, &BlockCache::new(0)).0(self);
         }
         pause
     }
 
-    /// Nobody waits for a merge, so it leaves most of the disk to others; and files that are on their way out do not wait for it.
+    /// Throttles a merge, which is never urgent. Deferred deletion continues in the meantime.
     fn merge_pause(&self, bytes: usize) {
         if let Err(error) = self.store.shrink_some(1) {
-            tracing::warn!(%error, "a file of a segment that is out of use could not be made shorter; it is tried again");
+            tracing::warn!(%error, "cannot truncate a deleted segment file; will retry");
         }
         let mut background = self.background.lock();
         if !background.stop {
-            // They pile up where much is written: then there is less to be left to others.
+            // Speed up when merges pile up under heavy write load.
             let rate = MERGE_RATE * (1 + self.store.merges_waiting() / 8) as f64;
             let wait = Duration::from_secs_f64(bytes as f64 / rate);
-            self.keeper.wait_for(&mut background, wait);
+            self.maintainer.wait_for(&mut background, wait);
         }
     }
 
-    fn keep(&self, asked: bool, due: &mut Due) -> io::Result<()> {
+    fn maintain(&self, asked: bool, due: &mut Due) -> io::Result<()> {
         let now = self.store.clock.mono();
         let mut more = false;
-        // First: it needs no room, and gives some to whatever else is to be done.
+        // Truncate deleted files first: that needs no space and frees some for the other steps.
         if take_due(&mut due.shrink, now) && self.store.shrink_some(1)? {
             due.shrink = Some(now + SHRINK_PAUSE);
         }
         if asked {
             due.shrink.get_or_insert(now);
-            self.store.judge_suspects()?;
+            self.store.verify_suspects()?;
             self.store.collect()?;
             due.punch.get_or_insert(now);
             more = self.store.merge_once(&|bytes| self.merge_pause(bytes))?;
@@ -326,7 +337,7 @@ impl Core {
         if take_due(&mut due.scrub, now) {
             due.scrub = self.scrub().map(|pause| now + pause);
         }
-        self.background.lock().keep |= more;
+        self.background.lock().maintain |= more;
         Ok(())
     }
 }

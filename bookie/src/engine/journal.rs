@@ -1,4 +1,4 @@
-//! Journal threads: they take turns, and a turn is a batch from admission to its answers.
+//! Journal threads. In each turn, a thread admits requests, writes one batch and delivers the responses.
 
 use super::{Core, Inbox};
 use crate::format::journal::Record;
@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// An idle marker is written this long after the last answer.
+/// Delay between the last response and the idle marker.
 const MARKER_DELAY: Duration = Duration::from_millis(10);
 /// A journal thread keeps a buffer of at most this many bytes between batches.
 const BUFFER_KEPT: usize = 2 << 20;
@@ -23,7 +23,7 @@ impl Core {
         let refusal = if inbox.stop {
             Some("shut down")
         } else if inbox.bytes + bytes > self.store.config.inbox_bytes && matches!(op, Op::Add { .. }) {
-            Some("too much is waiting")
+            Some("admission queue is full")
         } else {
             None
         };
@@ -42,12 +42,12 @@ impl Core {
         }
     }
 
-    /// Answers from another thread: a caller may hold locks that its callback takes.
+    /// Rejects from another thread, because the caller may hold locks that its callback takes.
     fn refuse(&self, op: Op, why: &'static str) {
-        self.tell(op.refuse(AddError::Unknown(why)));
+        self.respond_async(op.refuse(AddError::Unknown(why)));
     }
 
-    pub(super) fn tell(&self, told: Answer) {
+    pub(super) fn respond_async(&self, told: Answer) {
         let mut jobs = self.jobs.lock();
         jobs.waiting.push_back(Box::new(move |_| answer(told)));
         self.readers.notify_one();
@@ -58,7 +58,8 @@ impl Core {
         }
     }
 
-    /// Whether a batch is worth a write. The more writes are under way, the less another small one gains, and each costs the same.
+    /// Whether to start another write. The thresholds grow with the writes in flight, because a small write
+    /// costs as much as a large one.
     fn ready(&self, inbox: &Inbox, now: Mono) -> bool {
         let config = &self.store.config;
         !inbox.ops.is_empty()
@@ -76,7 +77,7 @@ impl Core {
                 if inbox.stop {
                     drop(inbox);
                     let answers = self.store.shard.lock().abandon();
-                    return self.give(answers);
+                    return self.deliver(answers);
                 }
                 let now = self.store.clock.mono();
                 if self.ready(&inbox, now) {
@@ -120,7 +121,7 @@ impl Core {
         inbox.sleeping -= 1;
     }
 
-    /// One batch, from admission to answers.
+    /// Admits, writes and acknowledges one batch.
     fn turn(&self, marker: bool, buf: &mut AlignedBuf) {
         let mut early = Vec::new();
         let batch = {
@@ -132,7 +133,7 @@ impl Core {
             }
             shard.next_batch()
         };
-        self.give(early);
+        self.deliver(early);
         if let Some(batch) = batch {
             let before = self.store.clock.mono();
             let result = self.store.write(&batch, buf);
@@ -147,7 +148,7 @@ impl Core {
                 tracing::error!(code = %Code::DISK_FAILED, %error, "journal write failed: the store stops");
             }
             let answers = self.store.shard.lock().written(batch.head.seq, result.is_ok());
-            self.give(answers);
+            self.deliver(answers);
         }
         self.after_turn();
     }
@@ -196,7 +197,7 @@ impl Core {
         self.readers.notify_one();
     }
 
-    pub(super) fn give(&self, answers: Vec<Answer>) {
+    pub(super) fn deliver(&self, answers: Vec<Answer>) {
         answers.into_iter().for_each(answer);
     }
 
@@ -209,12 +210,12 @@ impl Core {
         let prepare = shard.needs_file();
         let failed = shard.status == Status::Failed;
         {
-            // Under both locks: what was seen of the shard must not be overtaken by another turn or by a new file, else records
-            // would wait for a wake-up that nobody owes them.
+            // Hold both locks. Otherwise another turn or a new journal file could change the shard state read
+            // above, and pending records would miss their wake-up.
             let mut inbox = self.inbox.lock();
             inbox.marker_at = owes.then(|| now + MARKER_DELAY);
             if more {
-                // Without a file the rest waits until one is there.
+                // If no journal file has space, the remaining records wait for the next file.
                 inbox.marker_at = shard.can_write().then_some(now);
             }
         }

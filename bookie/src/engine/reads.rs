@@ -1,5 +1,5 @@
-//! Reader threads of ordinary priority: whoever reads near the tail, and short jobs that others wait for. What lies far behind is
-//! [`super::far`]'s.
+//! Reader threads of normal priority, for tailing reads and short jobs that others wait for. Catch-up reads
+//! run in [`super::low_priority`].
 
 use super::Core;
 use crate::shard::answer;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// Reads waiting for a reader thread.
 const READS_WAITING: usize = 16_384;
 
-/// Something for a reader thread.
+/// Work for a reader thread.
 pub(super) type Job = Box<dyn FnOnce(&Core) + Send>;
 
 #[derive(Default)]
@@ -20,21 +20,21 @@ pub(super) struct Jobs {
 }
 
 impl Core {
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(super) async fn on_reader_thread<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Option<T> {
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         {
             let mut jobs = self.jobs.lock();
             if jobs.stop || jobs.waiting.len() >= READS_WAITING {
                 return None;
             }
-            // A caller that went away does not want to know.
-            jobs.waiting.push_back(Box::new(move |core| drop(tell.send(job(core)))));
+            // The caller may have gone away.
+            jobs.waiting.push_back(Box::new(move |core| drop(sender.send(job(core)))));
             self.readers.notify_one();
         }
-        told.await.ok()
+        receiver.await.ok()
     }
 
     pub(super) fn read_loop(&self) {
@@ -50,7 +50,7 @@ impl Core {
         }
     }
 
-    /// Ends all threads. What waits is answered `Unknown`; what was answered is in the journal.
+    /// Stops all threads. Queued requests fail with `Unknown`; acknowledged ones are already in the journal.
     pub(super) fn stop(&self) {
         let waiting = {
             let mut inbox = self.inbox.lock();
@@ -63,9 +63,9 @@ impl Core {
         self.background.lock().stop = true;
         self.flusher.notify_all();
         self.preparer.notify_all();
-        self.keeper.notify_all();
+        self.maintainer.notify_all();
         self.jobs.lock().stop = true;
         self.readers.notify_all();
-        self.far.stop();
+        self.low_priority.stop();
     }
 }

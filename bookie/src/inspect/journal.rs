@@ -1,15 +1,15 @@
-//! Journal files, read as replay reads them, without touching them.
+//! Inspects journal files with the replay code, read-only.
 
 use super::{Part, Report};
 use crate::format::journal::Record;
-use crate::journal::{self, Range, Scanned, Survey, Unsound};
+use crate::journal::{self, InvalidBatch, Range, ScannedBatch, Survey};
 use crate::manifest::Content;
-use crate::store::Place;
+use crate::store::ShardPaths;
 use geminga_common::ids::LedgerId;
 use std::io;
 
 impl Report<'_> {
-    pub(super) fn journal(&mut self, place: &Place, id: u64, content: &Content) -> io::Result<()> {
+    pub(super) fn journal(&mut self, place: &ShardPaths, id: u64, content: &Content) -> io::Result<()> {
         let survey = match journal::survey(self.disk, place, id, Range::whole(0)) {
             Ok(survey) => survey,
             Err(error) => {
@@ -17,7 +17,7 @@ impl Report<'_> {
                 return Ok(());
             }
         };
-        let Survey { files, batches, unsound, unreadable } = survey;
+        let Survey { files, batches, invalid, unreadable } = survey;
         for (number, file) in files.iter().enumerate() {
             let own = batches.iter().filter(|b| b.file == number);
             let seqs = own.clone().map(|b| b.found.head.seq);
@@ -32,7 +32,7 @@ impl Report<'_> {
                     high.unwrap_or(0)
                 )?,
                 None if file.blank => writeln!(self.out, "  journal/{}: never used", file.name)?,
-                None => self.findings.push(format!("journal/{}: its header does not check", file.name)),
+                None => self.findings.push(format!("journal/{}: corrupt header", file.name)),
             }
             for batch in own {
                 self.batch(batch)?;
@@ -40,7 +40,7 @@ impl Report<'_> {
         }
         for (file, at) in unreadable {
             let name = files.get(file).map_or("", |file| &file.name);
-            self.findings.push(format!("journal/{name}: the disk does not give back the page at {at}"));
+            self.findings.push(format!("journal/{name}: unreadable page at offset {at}"));
         }
         if files.is_empty() {
             self.findings.push(format!("{}: no journal file", place.journal_dir.display()));
@@ -48,16 +48,16 @@ impl Report<'_> {
         let chain = journal::follow(batches, content.mark, content.durable);
         writeln!(
             self.out,
-            "  journal: whole from batch {} to {}",
+            "  journal: complete from batch {} to {}",
             content.mark,
             chain.stopped.saturating_sub(1)
         )?;
-        for tail in unsound.iter().filter(|tail| tail.seq >= chain.stopped) {
+        for tail in invalid.iter().filter(|tail| tail.seq >= chain.stopped) {
             let name = files.get(tail.file).map_or("", |file| &file.name);
-            let Unsound { seq, at, len, .. } = tail;
+            let InvalidBatch { seq, at, len, .. } = tail;
             writeln!(
                 self.out,
-                "  journal/{name}: batch {seq} at {at}, {len} B, does not check: replay ends before it"
+                "  journal/{name}: batch {seq} at {at}, {len} B, checksum mismatch: replay ends before it"
             )?;
         }
         if chain.known >= chain.stopped {
@@ -67,12 +67,9 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn batch(&mut self, batch: &Scanned) -> io::Result<()> {
+    fn batch(&mut self, batch: &ScannedBatch) -> io::Result<()> {
         let Some(records) = crate::format::journal::decode_records(&batch.records, batch.found.count) else {
-            self.findings.push(format!(
-                "batch {} holds a record that this program does not know",
-                batch.found.head.seq
-            ));
+            self.findings.push(format!("batch {} contains an unknown record type", batch.found.head.seq));
             return Ok(());
         };
         let part = self.part;

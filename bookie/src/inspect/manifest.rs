@@ -1,9 +1,10 @@
-//! The manifest, read from a copy in memory: redb may want to mend a database that was not closed, and the file must stay as it is.
+//! Inspects the manifest through an in-memory copy, because redb may write to a database that was not closed
+//! cleanly.
 
 use super::{Part, Report};
 use crate::manifest::{Content, Manifest};
 use crate::segments::rebuild;
-use crate::store::Place;
+use crate::store::ShardPaths;
 use geminga_common::disk::OpenMode;
 use parking_lot::Mutex;
 use redb::StorageBackend;
@@ -51,8 +52,8 @@ impl StorageBackend for Copied {
 }
 
 impl Report<'_> {
-    /// What the manifest says; what segments say of themselves when it cannot be read.
-    pub(super) fn manifest(&mut self, place: &Place) -> io::Result<Content> {
+    /// Returns the manifest's content, or rebuilds it from the segment footers if the manifest is unreadable.
+    pub(super) fn manifest(&mut self, place: &ShardPaths) -> io::Result<Content> {
         let path = place.data_dir.join("manifest.redb");
         let read = || -> io::Result<Vec<u8>> {
             let file = self.disk.open(&path, OpenMode::Read)?;
@@ -68,13 +69,13 @@ impl Report<'_> {
             Ok(bytes) => match Manifest::over(Copied(Mutex::new(bytes))) {
                 Ok((_, content)) => Some(content),
                 Err(_) => {
-                    self.findings.push(format!("{} does not check", path.display()));
+                    self.findings.push(format!("{} is corrupt", path.display()));
                     None
                 }
             },
         };
         let Some(content) = content else {
-            writeln!(self.out, "  manifest: lost; segments speak for themselves")?;
+            writeln!(self.out, "  manifest: lost; using the segment footers instead")?;
             return rebuild(self.disk, &place.data_dir.join("segments")).or_else(|error| {
                 self.findings.push(format!("{}: {error}", place.data_dir.join("segments").display()));
                 Ok(Content { mark: 1, ..Content::default() })
@@ -85,7 +86,8 @@ impl Report<'_> {
         let dead = dead_below.map_or_else(|| "none".to_owned(), |to| to.to_string());
         writeln!(
             self.out,
-            "  manifest: replay from batch {mark}, durable to {durable}, next segment {next:x}, start {boot}, dead ledgers to \
+            "  manifest: replay from batch {mark}, durable to {durable}, next segment {next:x}, \
+             start {boot}, dead ledgers to \
              {dead}, {} segments, {} ledgers, {} bad blocks",
             content.segments.len(),
             content.ledgers.len(),
@@ -102,7 +104,7 @@ impl Report<'_> {
             for block in &content.bad {
                 writeln!(self.out, "    bad block {block:?}")?;
             }
-            for block in &content.let_go {
+            for block in &content.dropped {
                 writeln!(self.out, "    block whose loss was accepted {block:?}")?;
             }
         }

@@ -1,7 +1,8 @@
-//! Looking into a store offline: what its files hold, and whether all of it checks. Changes nothing, and works on a damaged store: what
-//! cannot be read is a finding, not an end.
+//! Offline inspection: lists the content of a store and verifies its checksums. Modifies nothing. Unreadable
+//! data is reported as a finding and does not end the inspection.
 //!
-//! The store must not be running: a file that is being written may look torn. Its locks are held meanwhile.
+//! The store must be stopped, because a file that is being written may look torn. Its locks are held during
+//! the inspection.
 
 mod journal;
 mod manifest;
@@ -11,8 +12,8 @@ mod tests;
 
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::manifest::Content;
-use crate::segments::Held;
-use crate::store::{OpenError, Place, accepted_losses, check_directories, places, read_file};
+use crate::segments::HandleCache;
+use crate::store::{OpenError, ShardPaths, accepted_losses, check_directories, read_file, shard_paths};
 use geminga_common::disk::Disk;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{BookieId, LedgerId};
@@ -24,20 +25,20 @@ use std::sync::Arc;
 /// What to show of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
-    /// A line or two per file, and whether everything checks.
+    /// A line or two per file, and the findings.
     Summary,
-    /// Every batch of the journal and what is in it.
+    /// Every journal batch with its records.
     Journal,
     /// Every segment with its runs.
     Segments,
     /// Every row of the manifest.
     Manifest,
-    /// What is known of one ledger, wherever it lies.
+    /// Everything about one ledger, from all files.
     Ledger(LedgerId),
 }
 
 impl Part {
-    /// Whether details of a ledger in such a file are to be shown.
+    /// Whether to show a ledger's details for this kind of file.
     fn shows(self, ledger: LedgerId, file: Part) -> bool {
         self == file || self == Part::Ledger(ledger)
     }
@@ -48,42 +49,45 @@ impl Part {
 pub struct Dirs {
     /// The first data directory, which holds `FORMAT`.
     pub data: PathBuf,
-    /// Further data directories.
+    /// Additional data directories.
     pub more_data: Vec<PathBuf>,
-    /// Journal directories of their own.
+    /// Separate journal directories.
     pub journals: Vec<PathBuf>,
 }
 
-/// What is wrong, in words; empty when all checks. A torn tail of the journal is nothing wrong.
+/// Descriptions of the problems found. A torn journal tail is not a problem.
 pub type Findings = Vec<String>;
 
 struct Report<'a> {
     disk: &'a dyn Disk,
-    held: Arc<Held>,
+    held: Arc<HandleCache>,
     part: Part,
     out: &'a mut dyn Write,
     findings: Findings,
 }
 
-/// Why a store could not be looked into.
+/// Why a store could not be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// A process serves from it.
+    /// A running process has the store open.
     #[error(
-        "a running process uses the store in {0}; stop it first, or inspect a copy (snapshot) of the directory"
+        "a running process uses the store in {0}; stop it first, or inspect a copy (snapshot) of \
+         the directory"
     )]
     InUse(String),
     /// A newer version wrote it.
     #[error("the store has format version {0}, newer than this program; use the version that wrote it")]
     Newer(u32),
-    /// No store lies there.
-    #[error("{0} holds no FORMAT: no store lies there; of a standalone or a bookie it is DATA-DIR/bookie")]
+    /// The directory holds no store.
+    #[error(
+        "no store in {0}: FORMAT is missing; the store of a standalone or a bookie is in DATA-DIR/bookie"
+    )]
     NoStore(String),
-    /// They are not the directories of one store, or not in its order: all would look lost.
+    /// The directories are from different stores or in the wrong order, so all data would appear lost.
     #[error(transparent)]
     Directories(OpenError),
-    /// The disk, or whoever takes the report, failed.
-    #[error("{0}; nothing was changed, look at owner, mode and disk")]
+    /// Reading the disk or writing the report failed.
+    #[error("{0}; nothing was changed. Check the owner, the permissions and the disk")]
     Io(#[from] io::Error),
 }
 
@@ -98,12 +102,12 @@ impl Coded for InspectError {
     }
 }
 
-/// Takes the store's locks as far as there are any: whoever runs has them, and whoever would start meanwhile is told. A lock that cannot
-/// be opened for writing (a snapshot, mounted read-only) is nobody's.
+/// Takes the store's existing locks, which detects a running process and blocks a new one. A lock file on a
+/// read-only snapshot cannot be opened for writing and is ignored.
 fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Send + Sync>>, InspectError> {
     let mut held = Vec::new();
     for dir in config.directories() {
-        // Made by none but a start: looking changes nothing.
+        // Do not create a lock file: inspection is read-only.
         if !disk.list(dir)?.iter().any(|name| name == "LOCK") {
             continue;
         }
@@ -112,13 +116,11 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(InspectError::InUse(dir.display().to_string()));
             }
-            // Another user's: a process may well have it.
+            // The file belongs to another user, whose process may hold the lock.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let lock = dir.join("LOCK");
-                let why = format!(
-                    "{} does not open, which tells whether a process uses the store: {error}",
-                    lock.display()
-                );
+                let why =
+                    format!("cannot open {} to check whether the store is in use: {error}", lock.display());
                 return Err(io::Error::new(error.kind(), why).into());
             }
             Err(_) => {}
@@ -127,10 +129,10 @@ fn lock(disk: &dyn Disk, config: &crate::Config) -> Result<Vec<Box<dyn Any + Sen
     Ok(held)
 }
 
-/// Writes what a store holds to `out` and verifies every checksum in it.
+/// Writes a description of the store to `out` and verifies every checksum.
 ///
 /// # Errors
-/// See [`InspectError`]. Damage is no error but a finding.
+/// See [`InspectError`]. Corruption is a finding, not an error.
 pub fn inspect(
     disk: &Arc<dyn Disk>,
     dirs: &Dirs,
@@ -138,12 +140,12 @@ pub fn inspect(
     out: &mut dyn Write,
 ) -> Result<Findings, InspectError> {
     let mut config = store_in(dirs);
-    let held = Held::new(disk.clone(), &config);
+    let held = HandleCache::new(disk.clone(), &config);
     let disk = &**disk;
     let _locks = lock(disk, &config)?;
     let format = match read_file(disk, &dirs.data.join("FORMAT"))?.map(|bytes| Format::decode(&bytes)) {
         Some(Ok(format)) => Some(format),
-        Some(Err(FormatError::Damaged)) => None,
+        Some(Err(FormatError::Corrupt)) => None,
         Some(Err(FormatError::Newer(version))) => return Err(InspectError::Newer(version)),
         None => return Err(InspectError::NoStore(dirs.data.display().to_string())),
     };
@@ -152,7 +154,7 @@ pub fn inspect(
         Some(f) => {
             config.shards = f.shards;
             match check_directories(disk, &config, f) {
-                // What cannot be read becomes a finding.
+                // Unreadable files become findings below.
                 Ok(()) | Err(OpenError::Disk(_)) => {}
                 Err(error) => return Err(InspectError::Directories(error)),
             }
@@ -160,11 +162,11 @@ pub fn inspect(
             f.store
         }
         None => {
-            report.findings.push("FORMAT does not check".to_owned());
+            report.findings.push("FORMAT is corrupt".to_owned());
             first_identity(disk, dirs).map_or(0, |identity| identity.store)
         }
     };
-    for place in places(&config) {
+    for place in shard_paths(&config) {
         let other = |ledger: LedgerId| ledger.0 % u64::from(place.shards) != u64::from(place.shard);
         if !matches!(part, Part::Ledger(ledger) if other(ledger)) {
             report.place(&place, id)?;
@@ -188,7 +190,7 @@ fn first_identity(disk: &dyn Disk, dirs: &Dirs) -> Option<Identity> {
 }
 
 impl Report<'_> {
-    fn place(&mut self, place: &Place, id: u64) -> io::Result<()> {
+    fn place(&mut self, place: &ShardPaths, id: u64) -> io::Result<()> {
         writeln!(self.out, "shard {} in {}", place.shard, place.data_dir.display())?;
         for dir in [&place.data_dir, &place.journal_dir] {
             self.identity(dir, place, id)?;
@@ -199,11 +201,11 @@ impl Report<'_> {
         self.segments(place, &content)
     }
 
-    /// Losses that were accepted: told, and nothing wrong.
-    fn losses(&mut self, place: &Place, id: u64) -> io::Result<()> {
+    /// Lists the accepted losses. They are not findings.
+    fn losses(&mut self, place: &ShardPaths, id: u64) -> io::Result<()> {
         for loss in accepted_losses(self.disk, std::slice::from_ref(place), id)? {
             let (incarnation, at) = (loss.incarnation, loss.at_ms);
-            writeln!(self.out, "  accepted at {at} ms: what incarnation {incarnation} lost")?;
+            writeln!(self.out, "  data loss of incarnation {incarnation}, accepted at {at} ms")?;
             for (first, last) in &loss.ledgers {
                 match last.0 {
                     u64::MAX => writeln!(self.out, "    of any ledger from {first} on")?,
@@ -217,7 +219,7 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn identity(&mut self, dir: &Path, place: &Place, id: u64) -> io::Result<()> {
+    fn identity(&mut self, dir: &Path, place: &ShardPaths, id: u64) -> io::Result<()> {
         let path = dir.join("IDENTITY");
         let found = read_file(self.disk, &path).ok().flatten().and_then(|bytes| Identity::decode(&bytes));
         match found {
@@ -226,17 +228,18 @@ impl Report<'_> {
                 let (incarnation, boot) = (i.incarnation, i.boot);
                 writeln!(self.out, "  {}: incarnation {incarnation}, start {boot}, {state}", path.display())?;
                 if i.data_loss {
-                    self.findings.push(format!("{}: the store knows that it lost data", path.display()));
+                    self.findings
+                        .push(format!("{}: the store is marked as having lost data", path.display()));
                 }
             }
-            Some(_) => self.findings.push(format!("{} is of another store or shard", path.display())),
-            None => self.findings.push(format!("{} is missing or does not check", path.display())),
+            Some(_) => self.findings.push(format!("{} belongs to another store or shard", path.display())),
+            None => self.findings.push(format!("{} is missing or corrupt", path.display())),
         }
         Ok(())
     }
 }
 
-/// Ledgers that are deleted by a committed tombstone.
+/// Whether a ledger has a committed tombstone.
 fn gone(content: &Content, ledger: LedgerId) -> bool {
     let at = content.ledgers.binary_search_by_key(&ledger, |(id, _)| *id);
     at.is_ok_and(|at| content.ledgers[at].1.tombstone)

@@ -1,6 +1,6 @@
-//! The liveness key: present while this process is, by a lease that a thread of its own renews, so that a busy runtime cannot let
-//! it run out. A lost lease is granted again and the key put again; until then others may take this node for dead, which costs
-//! copies of nothing: fencing gives safety, leases only liveness.
+//! The liveness key, which exists while this process runs. A dedicated thread renews its lease, so that a
+//! busy runtime cannot let it expire. After an expiry, the thread takes a new lease and writes the key again.
+//! Other nodes may consider this one dead in between. That is safe, because safety comes from fencing.
 
 use bytes::Bytes;
 use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn};
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A kept key.
+/// Handle to the thread that maintains the key.
 pub(super) struct Liveness {
     end: CancellationToken,
     ended: watch::Receiver<bool>,
@@ -37,7 +37,7 @@ impl LeaseStatus {
     }
 }
 
-struct Keeper {
+struct LeaseRenewer {
     meta: Arc<dyn MetadataStore>,
     key: String,
     value: Bytes,
@@ -46,7 +46,7 @@ struct Keeper {
 }
 
 impl Liveness {
-    /// Keeps the key until told to end. The thread belongs to `tasks`.
+    /// Maintains the key until [`Self::end`] is called or `tasks` stop.
     pub(super) fn start(
         meta: Arc<dyn MetadataStore>,
         key: String,
@@ -54,14 +54,14 @@ impl Liveness {
         ttl: Duration,
         tasks: &TaskGroup,
     ) -> Self {
-        let (end, (tell, ended)) = (tasks.token().child_token(), watch::channel(false));
+        let (end, (sender, ended)) = (tasks.token().child_token(), watch::channel(false));
         let (renewals, expires) = watch::channel(None);
-        let (keeper, until) = (Keeper { meta, key, value, ttl, expires: renewals }, end.clone());
+        let (renewer, until) = (LeaseRenewer { meta, key, value, ttl, expires: renewals }, end.clone());
         tasks.thread("bookie-lease", OnFailure::StopProcess, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.expect("the system grants a small runtime at start-up");
-            runtime.block_on(keeper.keep(&until));
-            tell.send_replace(true);
+            runtime.block_on(renewer.keep(&until));
+            sender.send_replace(true);
         });
         Self { end, ended, expires }
     }
@@ -70,17 +70,17 @@ impl Liveness {
         LeaseStatus { end: self.end.clone(), expires: self.expires.clone() }
     }
 
-    /// Takes the key away; waits at most this long.
+    /// Removes the key, waiting at most `deadline`.
     pub(super) async fn end(&self, deadline: Duration) {
         self.end.cancel();
         let mut ended = self.ended.clone();
         if tokio::time::timeout(deadline, ended.wait_for(|ended| *ended)).await.is_err() {
-            tracing::warn!("the liveness key was not taken away in time; it goes with its lease");
+            tracing::warn!("timed out removing the liveness key; it will expire with its lease");
         }
     }
 }
 
-impl Keeper {
+impl LeaseRenewer {
     async fn keep(&self, end: &CancellationToken) {
         let mut lease = None;
         let mut trouble: Option<(Instant, Reminders)> = None;
@@ -103,7 +103,12 @@ impl Keeper {
                     let (since, reminders) =
                         trouble.get_or_insert_with(|| (Instant::now(), Reminders::default()));
                     if reminders.due(since.elapsed()) {
-                        tracing::warn!(key = self.key, %error, since = ?since.elapsed(), "lease not renewed, trying again");
+                        tracing::warn!(
+                            key = self.key,
+                            %error,
+                            since = ?since.elapsed(),
+                            "lease not renewed, trying again"
+                        );
                     }
                     if matches!(error, MetaError::LeaseGone(_)) {
                         lease = None;
@@ -120,16 +125,16 @@ impl Keeper {
         if let Some(lease) = lease {
             let revoked = tokio::time::timeout(self.ttl, self.meta.lease_revoke(lease)).await;
             if !matches!(revoked, Ok(Ok(()))) {
-                tracing::warn!(key = self.key, "lease not revoked; it runs out by itself");
+                tracing::warn!(key = self.key, "cannot revoke the lease; it will expire");
             }
         }
     }
 
-    /// Renews a lease, or takes one and puts the key under it.
+    /// Renews the lease, or takes a new one and writes the key.
     async fn renew(&self, lease: Option<LeaseId>) -> Result<LeaseId, MetaError> {
         if let Some(lease) = lease {
             self.meta.lease_keep_alive(lease).await?;
-            // The lease may be alive and the key gone, or another's: what counts is read back.
+            // The key may be deleted or overwritten while the lease is alive, so read it back.
             let there = self.meta.get(&self.key).await?;
             if there.is_some_and(|there| there.value == self.value) {
                 return Ok(lease);

@@ -1,30 +1,33 @@
-//! A bookie as a process of a cluster: store, service, registration, liveness.
+//! A bookie as a cluster member: store, gRPC service, registration and liveness.
 //!
-//! Start: the store opens, unless it is another cluster's or bookie's; its address is bound; the metadata are compared with what the store has seen of them ([`history`]), and the
-//! cluster's record of it with what its disk says ([`registration`]); the service answers; the liveness key appears. Stop: the liveness key goes first, so that nobody places
-//! ledgers here; streams end once what is open has been answered; the store closes.
+//! Startup opens the store (unless it belongs to another cluster or bookie), binds the address, checks for a
+//! metadata rollback ([`history`]), registers ([`registration`]), starts the service and writes the liveness
+//! key.
 //!
-//! | file | what it holds |
+//! Shutdown removes the liveness key first, so that no new ledgers are placed here. Streams then end after
+//! their pending requests are answered, and the store closes.
+//!
+//! | File | Contents |
 //! |---|---|
-//! | `dead_ids` | forgetting what the cluster says is dead |
-//! | `error` | why it does not start, or ends |
+//! | `dead_ids` | applies the dead-id watermark |
+//! | `error` | [`NodeError`] |
 //! | `http` | the HTTP port: metrics, health and readiness |
-//! | `membership` | whether the store is this cluster's |
-//! | `twin` | whether another process runs under its name, or with a copy of its store |
-//! | `history` | whether the metadata are older than what this store has seen |
-//! | `registration` | the record `b/{id}`: what a start may find there and what follows (pure), and the transaction |
-//! | `news` | what is told in that record later: damage, room on the disk |
-//! | `liveness` | the leased key `live/b/{id}`, kept by a thread of its own |
+//! | `membership` | checks the cluster id |
+//! | `duplicate` | detects another process with the same name or a clone of the store |
+//! | `history` | metadata rollback detection |
+//! | `registration` | reconciles the store with its record `b/{id}` at startup |
+//! | `status_report` | publishes corruption and disk usage in that record |
+//! | `liveness` | the leased key `live/b/{id}` |
 
 mod dead_ids;
+mod duplicate;
 mod error;
 pub mod history;
 mod http;
 mod liveness;
 mod membership;
-mod news;
 pub mod registration;
-mod twin;
+mod status_report;
 
 pub use dead_ids::obey_watermark;
 pub use error::NodeError;
@@ -32,6 +35,7 @@ pub use http::HttpServer;
 
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, Whose};
+use duplicate::Conflict;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
@@ -43,31 +47,31 @@ use geminga_common::metadata::{MetadataStore, level};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use membership::Membership;
-use registration::patiently;
+use registration::with_retries;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use twin::Doubt;
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The store.
+    /// Settings of the store.
     pub store: crate::Config,
-    /// Its service.
+    /// Settings of the gRPC service.
     pub service: service::Config,
     /// Address to listen on; port 0 takes any free one.
     pub listen: SocketAddr,
-    /// `host:port` that others reach it by. `None`: the address it listens on.
+    /// The `host:port` that other nodes connect to. Defaults to the listen address.
     pub advertised: Option<String>,
-    /// Where it stands.
+    /// Placement labels, such as the zone.
     pub labels: Labels,
     /// Size of its data volume in bytes, 0 when not known.
     pub capacity_bytes: u64,
-    /// Life of its lease. Default 10 s, 1 s to 60 s. Shorter notices death sooner and stalls too.
+    /// Time to live of the liveness lease, 1 s to 60 s. Default 10 s. A shorter lease detects a dead node
+    /// sooner, but also expires during shorter stalls.
     pub lease_ttl: Duration,
 }
 
@@ -87,7 +91,7 @@ impl Config {
     }
 }
 
-/// What a node is given.
+/// The dependencies of a node.
 #[derive(Clone)]
 pub struct Parts {
     /// Cluster metadata.
@@ -98,18 +102,18 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
 }
 
-/// How long open calls may take to end.
-const DRAIN: Duration = Duration::from_secs(5);
-/// How long to wait for a store that somebody still holds.
+/// Timeout for pending calls at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Retry delay while the previous node in this process still holds the store's lock.
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
-/// How long threads may take to end.
-const STOP: Duration = Duration::from_secs(5);
+/// Timeout for the store's threads at shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
     bookie: Bookie,
     address: SocketAddr,
-    /// Its record as it wrote it.
+    /// The record that this node wrote at registration.
     registered: BookieRecord,
     metadata: Arc<dyn MetadataStore>,
     keys: Keys,
@@ -122,8 +126,8 @@ pub struct Node {
     probe: Arc<http::Probe>,
 }
 
-/// Runs a node until it is told to stop or fails; `ready` is called each time it serves: a store that lost something becomes another
-/// one once the cluster has let go of what it was.
+/// Runs a node until `shutdown` or a failure. The node can restart within this call, for example to promote a
+/// store that lost data. `ready` is called each time it starts serving.
 ///
 /// # Errors
 /// It did not start, or its store failed.
@@ -133,8 +137,8 @@ pub async fn run(
     ready: impl Fn(&Node),
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
-    // Whoever still holds the store of a node that ended lets go of it soon.
-    let mut patience = 0;
+    // After a restart, the previous node may hold the store's lock for a moment.
+    let mut retries_left = 0;
     loop {
         let started = tokio::select! {
             node = Node::start(config.clone(), parts.clone()) => node,
@@ -155,15 +159,16 @@ pub async fn run(
         match end {
             Err(NodeError::Released) => renew(&config.store, &parts).await?,
             Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_) | NodeError::Replaced(_))) => {
-                tracing::error!(code = %error.code(), "{error}: it starts again");
+                tracing::error!(code = %error.code(), "{error}; restarting the bookie");
                 if matches!(error, NodeError::Replaced(_)) {
-                    // The liveness key may have gone with this node's lease: the other puts it again with its next renewal.
+                    // The liveness key may have been deleted with this node's lease. Wait for the other node
+                    // to rewrite it.
                     shutdown.run_until_cancelled(tokio::time::sleep(config.lease_ttl)).await;
                 }
-                patience = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
+                retries_left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
             }
-            Err(NodeError::Open(OpenError::InUse(_))) if patience > 0 => {
-                patience -= 1;
+            Err(NodeError::Open(OpenError::InUse(_))) if retries_left > 0 => {
+                retries_left -= 1;
                 tokio::time::sleep(RENEW_PAUSE).await;
             }
             end => return end,
@@ -171,10 +176,10 @@ pub async fn run(
     }
 }
 
-/// Gives a store that lost something a new incarnation, with all of it that can be read.
+/// Promotes a store that lost data to a new incarnation, keeping its readable entries.
 async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
-    // Whoever still holds the store that was open lets go of it soon.
-    let mut left = DRAIN.as_millis() / RENEW_PAUSE.as_millis();
+    // The previous node may hold the store's lock for a moment.
+    let mut left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
     loop {
         let (tasks, config) = (TaskGroup::new(), config.clone());
         let (disk, clock) = (parts.disk.clone(), parts.clock.clone());
@@ -185,7 +190,10 @@ async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
             }
             renewed => {
                 let incarnation = renewed?;
-                tracing::warn!(%incarnation, "the store starts again as a new one, with what can be read of the old one");
+                tracing::warn!(
+                    %incarnation,
+                    "the store restarts under a new incarnation with its readable entries"
+                );
                 return Ok(());
             }
         }
@@ -193,7 +201,8 @@ async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
 }
 
 impl Node {
-    /// Starts a node; it serves and is registered when this answers. Waits for metadata for as long as that is away.
+    /// Starts a node and returns when it is registered and serving. Waits indefinitely for the metadata
+    /// store.
     ///
     /// # Errors
     /// See [`NodeError`].
@@ -203,7 +212,7 @@ impl Node {
         if started.is_err() {
             service_tasks.stop();
             storage_tasks.stop();
-            storage_tasks.join(STOP).await;
+            storage_tasks.join(STOP_TIMEOUT).await;
         }
         started
     }
@@ -222,18 +231,19 @@ impl Node {
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
         let advertised = config.advertised.clone().unwrap_or_else(|| address.to_string());
-        membership.vouch(&keys, &bookie).await?;
-        let mine = own_word(&config, &bookie, &advertised);
+        membership.check_registered(&keys, &bookie).await?;
+        let mine = own_registration(&config, &bookie, &advertised);
         let live = LiveRecord {
             incarnation: bookie.incarnation(),
             address: advertised,
             process: Rng::from_system().next_u64(),
         };
-        let memory = history::Memory::new(&config.store, &parts, &bookie, &storage_tasks);
-        let seen = memory.current().await?;
-        twin::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
+        let detector = history::RollbackDetector::new(&config.store, &parts, &bookie, &storage_tasks);
+        let seen = detector.current().await?;
+        duplicate::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         membership.join().await?;
-        let registered = BookieRecord { state: register(&memory, mine.clone(), seen).await?, ..mine.record };
+        let registered =
+            BookieRecord { state: register(&detector, mine.clone(), seen).await?, ..mine.record };
         // Copies for repair come from the other bookies.
         let registry = Registry::start(parts.metadata.clone(), keys.clone(), &service_tasks).await?;
         let calls = grpc::Config::new(&config.store.cluster, bookie.id().as_str());
@@ -245,13 +255,13 @@ impl Node {
             Arc::new(peers),
             service_tasks.clone(),
         );
-        let (tell, ended) = watch::channel(None);
+        let (sender, ended) = watch::channel(None);
         service_tasks.spawn("bookie-service", OnFailure::StopProcess, async move {
             let why = service.serve(listener).await.err().map(|error| error.to_string());
-            tell.send_replace(Some(why.unwrap_or_else(|| "stopped".to_owned())));
+            sender.send_replace(Some(why.unwrap_or_else(|| "stopped".to_owned())));
         });
-        let counting = memory.keep_counting(seen);
-        news::keep_told(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
+        let counting = detector.keep_counting(seen);
+        status_report::spawn_reporter(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         obey_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
         let liveness =
@@ -294,22 +304,22 @@ impl Node {
         self.registered.state
     }
 
-    /// Waits until the node can go on no longer.
+    /// Waits for an error that stops the node.
     pub async fn failure(&self) -> NodeError {
         let (mut health, mut ended) = (self.bookie.health(), self.ended.clone());
         let (id, incarnation) = (self.bookie.id(), self.bookie.incarnation());
-        let let_go = |view: &View| {
+        let is_released = |view: &View| {
             let record = view.bookies.get(id).and_then(|known| known.record.as_ref());
             record.is_some_and(|r| r.incarnation == incarnation && r.state == NodeState::Lost)
         };
         let released = async {
-            if self.state() != NodeState::DataLoss || self.registry.until(let_go).await.is_none() {
+            if self.state() != NodeState::DataLoss || self.registry.until(is_released).await.is_none() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
             () = released => NodeError::Released,
-            error = self.doubted() => error,
+            error = self.conflicted() => error,
             _ = health.wait_for(|health| *health == Health::Failed) => NodeError::Failed,
             () = self.counting.behind() => NodeError::MetadataOlder(id.to_string()),
             ended = ended.wait_for(Option::is_some) => {
@@ -318,39 +328,43 @@ impl Node {
         }
     }
 
-    /// Waits until the record speaks against this store, for ever if it does not.
-    async fn doubted(&self) -> NodeError {
+    /// Completes when the bookie's record conflicts with this running store.
+    async fn conflicted(&self) -> NodeError {
         let id = self.bookie.id();
-        let doubt = |view: &View| twin::doubt(view.bookies.get(id)?.record.as_ref()?, &self.registered);
-        match self.registry.until(|view| doubt(view).is_some()).await.and_then(|view| doubt(&view)) {
+        let conflict =
+            |view: &View| duplicate::conflict(view.bookies.get(id)?.record.as_ref()?, &self.registered);
+        match self.registry.until(|view| conflict(view).is_some()).await.and_then(|view| conflict(&view)) {
             None => std::future::pending().await,
-            Some(Doubt::Replaced) => NodeError::Replaced(id.to_string()),
-            Some(Doubt::DataLoss) => NodeError::Condemned(id.to_string()),
-            Some(Doubt::Twin(address)) => {
-                // Its own disk first: that needs no metadata, and holds whether or not it could be written.
+            Some(Conflict::Replaced) => NodeError::Replaced(id.to_string()),
+            Some(Conflict::DataLoss) => NodeError::Condemned(id.to_string()),
+            Some(Conflict::Twin(address)) => {
+                // Mark the local store first: that needs no metadata, and takes effect even if the write
+                // fails.
                 let declared = declare_data_loss(&self.bookie, &self.storage_tasks).await;
-                let told = twin::condemn(&*self.metadata, &self.keys, id, self.bookie.incarnation()).await;
-                declared.and(told).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
+                let receiver =
+                    duplicate::mark_data_loss(&*self.metadata, &self.keys, id, self.bookie.incarnation())
+                        .await;
+                declared.and(receiver).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
             }
         }
     }
 
-    /// Stops in order; each phase has a deadline, and what is late is named.
+    /// Shuts down gracefully. Each phase has a deadline, and tasks that miss it are logged.
     pub async fn stop(self) {
-        self.liveness.end(DRAIN).await;
+        self.liveness.end(DRAIN_TIMEOUT).await;
         self.service_tasks.stop();
-        for late in self.service_tasks.join(DRAIN).await {
+        for late in self.service_tasks.join(DRAIN_TIMEOUT).await {
             tracing::warn!(task = %late, "still running at the deadline");
         }
         self.counting.end().await;
         self.storage_tasks.stop();
-        for late in self.storage_tasks.join(STOP).await {
+        for late in self.storage_tasks.join(STOP_TIMEOUT).await {
             tracing::warn!(task = %late, "still running at the deadline");
         }
     }
 }
 
-/// A node that is dropped ends at once, as if killed: what is open is not waited for.
+/// Dropping a node stops it immediately, like a kill, without waiting for pending calls.
 impl Drop for Node {
     fn drop(&mut self) {
         self.service_tasks.stop();
@@ -358,8 +372,8 @@ impl Drop for Node {
     }
 }
 
-/// What a store that has just opened says of itself.
-fn own_word(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
+/// Builds the registration of a store that has just opened.
+fn own_registration(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
     let record = BookieRecord {
         incarnation: bookie.incarnation(),
         boot: bookie.boot(),
@@ -379,22 +393,23 @@ async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), Nod
     Ok(on_thread(tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?)).await?)
 }
 
-/// Registers a store whose disk remembers the count `seen`. A loss that only the cluster can tell is the store's own from here on.
+/// Registers a store whose `SEEN` counter is `seen`. A loss that only the cluster can detect is persisted in
+/// the store.
 async fn register(
-    memory: &history::Memory,
+    detector: &history::RollbackDetector,
     mut mine: registration::Mine,
     seen: u64,
 ) -> Result<NodeState, NodeError> {
-    let declare = || declare_data_loss(&memory.bookie, &memory.tasks);
-    if !mine.data_loss && memory.went_back(seen).await? {
+    let declare = || declare_data_loss(&detector.bookie, &detector.tasks);
+    if !mine.data_loss && detector.volume_rolled_back(seen).await? {
         declare().await?;
         mine.data_loss = true;
     }
-    let state = registration::register(&*memory.meta, &memory.keys, memory.bookie.id(), &mine).await?;
+    let state = registration::register(&*detector.meta, &detector.keys, detector.bookie.id(), &mine).await?;
     if state == NodeState::DataLoss && !mine.data_loss {
         declare().await?;
     }
-    patiently(async || Ok(Some(level::confirm(&*memory.meta, &memory.keys).await?))).await?;
+    with_retries(async || Ok(Some(level::confirm(&*detector.meta, &detector.keys).await?))).await?;
     Ok(state)
 }
 
@@ -402,7 +417,7 @@ async fn register(
 /// empty cluster sets the level. A store that has joined before does not: there, empty metadata means lost or
 /// wrong metadata.
 async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Result<(), NodeError> {
-    patiently(async || {
+    with_retries(async || {
         if is_new {
             level::initialize(meta, keys).await?;
         }
@@ -411,31 +426,32 @@ async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Res
     .await
 }
 
-/// Opens the store, unless it is another bookie's. On a thread: it blocks on the disk until the journal is replayed.
+/// Opens the store unless it belongs to another bookie. Uses a thread, because journal replay blocks.
 async fn open(config: &crate::Config, parts: &Parts, tasks: &TaskGroup) -> Result<Bookie, NodeError> {
     let keys = Keys::new(&config.cluster);
-    let refuse_another = |store| registration::refuse_another(&*parts.metadata, &keys, &config.id, store);
-    // Before: opened beside other directories than its own, it would write down that it has lost those.
+    let check_not_another_bookie =
+        |store| registration::check_not_another_bookie(&*parts.metadata, &keys, &config.id, store);
+    // Check before opening: a store opened with the wrong directories would record them as lost.
     let (looked_at, disk) = (config.clone(), parts.disk.clone());
     let whose = on_thread(tasks, "bookie-whose", move || Ok(crate::whose(&looked_at, &*disk)?)).await;
     if let Ok(Whose::Store { incarnation, .. }) = whose {
-        refuse_another(incarnation).await?;
+        check_not_another_bookie(incarnation).await?;
     }
     let (opened, disk, clock, group) =
         (config.clone(), parts.disk.clone(), parts.clock.clone(), tasks.clone());
     let bookie = on_thread(tasks, "bookie-open", move || Bookie::open(opened, disk, clock, &group)).await?;
-    // And after: a damaged one may not have told from outside.
-    refuse_another(bookie.incarnation()).await?;
+    // Check again: the incarnation of a corrupt store may be known only after opening.
+    check_not_another_bookie(bookie.incarnation()).await?;
     Ok(bookie)
 }
 
-/// Runs what blocks on the disk. Nobody waits any more when the start was given up; the store then closes with its group.
+/// Runs blocking disk work on a thread. If the start is cancelled, the store closes with its task group.
 async fn on_thread<T: Send + 'static>(
     tasks: &TaskGroup,
     name: &'static str,
     work: impl FnOnce() -> Result<T, OpenError> + Send + 'static,
 ) -> Result<T, OpenError> {
-    let (tell, told) = oneshot::channel();
-    tasks.thread(name, OnFailure::StopProcess, move || drop(tell.send(work())));
-    told.await.unwrap_or_else(|_| Err(OpenError::Disk(std::io::Error::other("the thread ended"))))
+    let (sender, receiver) = oneshot::channel();
+    tasks.thread(name, OnFailure::StopProcess, move || drop(sender.send(work())));
+    receiver.await.unwrap_or_else(|_| Err(OpenError::Disk(std::io::Error::other("the thread ended"))))
 }

@@ -1,6 +1,6 @@
-//! All segments of a store as readers see them: the newest that holds an entry answers for it.
+//! The segments of a store, as readers see them. The newest segment that holds an entry serves it.
 
-use super::{BlockCache, Damaged, NotNow, Segment, Unread, run_in};
+use super::{BlockCache, Corrupt, ReadFailure, Segment, Transient, run_in};
 use crate::shard::cache::{join, range, without};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::IdRange;
@@ -10,18 +10,18 @@ use std::sync::Arc;
 
 #[derive(Clone, Default)]
 pub(crate) struct SegmentSet {
-    /// Rising by id: later ones hold later copies.
+    /// Oldest first.
     pub(crate) all: Vec<Arc<Segment>>,
 }
 
-/// What segments say of an id.
+/// The result of looking up an entry in the segments.
 #[derive(Debug)]
 pub(crate) enum Lookup {
     Found(Vec<Entry>),
     Absent,
-    Damaged,
-    /// Nothing can be said of it now.
-    NotNow,
+    Corrupt,
+    /// Unknown for now: the process is out of file descriptors or memory.
+    Transient,
 }
 
 impl SegmentSet {
@@ -33,8 +33,8 @@ impl SegmentSet {
         bytes_max: usize,
         cache: &BlockCache,
     ) -> Lookup {
-        let mut unread: Option<Unread> = None;
-        let mut not_read = |why| unread = unread.filter(|known| *known == NotNow).or(Some(why));
+        let mut unread: Option<ReadFailure> = None;
+        let mut not_read = |why| unread = unread.filter(|known| *known == Transient).or(Some(why));
         for segment in self.all.iter().rev() {
             match segment.run(ledger, *ids.start()) {
                 Ok(None) => {}
@@ -50,15 +50,16 @@ impl SegmentSet {
             }
         }
         match unread {
-            // Perhaps it is not damaged.
-            Some(NotNow) => Lookup::NotNow,
-            Some(Damaged) => Lookup::Damaged,
+            // A transient failure takes precedence: the entry may be intact.
+            Some(Transient) => Lookup::Transient,
+            Some(Corrupt) => Lookup::Corrupt,
             None => Lookup::Absent,
         }
     }
 
-    /// The same for a thread that may take no lock but the cache's: `None` says nothing of what is there, and somebody else is to be asked.
-    pub(crate) fn read_plain(
+    /// Like [`Self::read`], but takes no lock except that of `cache`. `None` does not mean absent: retry with
+    /// [`Self::read`].
+    pub(crate) fn read_lock_free(
         &self,
         ledger: LedgerId,
         ids: RangeInclusive<EntryId>,
@@ -68,7 +69,7 @@ impl SegmentSet {
         for segment in self.all.iter().rev().filter(|s| s.may_have(ledger)) {
             let Some(footer) = segment.footer.get() else {
                 if segment.footer_is_bad() {
-                    // Another may have what this one cannot tell of.
+                    // An older segment may hold the entry.
                     continue;
                 }
                 return None;
@@ -84,13 +85,13 @@ impl SegmentSet {
         None
     }
 
-    /// Loads the footers of all segments that may hold a ledger; whether one was not loaded yet.
+    /// Loads the footers of all segments that may hold a ledger. Returns whether any was newly loaded.
     pub(crate) fn load(&self, ledger: LedgerId) -> bool {
         let of = self.all.iter().filter(|s| s.may_have(ledger) && s.footer.is_empty());
         of.filter(|s| s.footer().is_ok()).count() > 0
     }
 
-    /// The last id that cannot be read if `id` cannot: the end of its block, as far as one run goes.
+    /// Given that `id` is unreadable, returns the last id of the same run in the same block.
     pub(crate) fn unreadable_to(&self, ledger: LedgerId, id: EntryId) -> EntryId {
         for segment in self.all.iter().rev() {
             if let (Ok(Some(run)), Ok(footer)) = (segment.run(ledger, id), segment.footer()) {
@@ -103,7 +104,8 @@ impl SegmentSet {
         id
     }
 
-    /// Ids of a ledger that can be read, those that are there or not, and whether a footer that may know of more cannot be read.
+    /// Returns a ledger's readable ranges, its ranges in corrupt blocks, and whether an unreadable footer may
+    /// hide more.
     pub(crate) fn ids(&self, ledger: LedgerId) -> (Vec<IdRange>, Vec<IdRange>, bool) {
         let (mut sound, mut doubtful, mut damaged) = (Vec::new(), Vec::new(), false);
         for segment in self.all.iter().filter(|s| s.may_have(ledger)) {
@@ -114,12 +116,12 @@ impl SegmentSet {
             let from = footer.runs.partition_point(|run| run.ledger < ledger);
             let runs = footer.runs[from..].iter().take_while(|run| run.ledger == ledger);
             let runs: Vec<IdRange> = runs.map(|run| range(run.first, run.last().0)).collect();
-            let (doubt, gone) = segment.doubt(ledger, &footer);
+            let (marked_ranges, gone) = segment.marked_ranges(ledger, &footer);
             let runs = if gone.is_empty() { runs } else { without(&runs, &gone) };
-            if doubt.is_empty() {
+            if marked_ranges.is_empty() {
                 sound.extend(runs);
             } else {
-                let kept = without(&runs, &doubt);
+                let kept = without(&runs, &marked_ranges);
                 doubtful.extend(without(&runs, &kept));
                 sound.extend(kept);
             }
@@ -141,14 +143,14 @@ impl SegmentSet {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Held, SegmentRow};
+    use super::super::{HandleCache, SegmentRow};
     use super::*;
     use crate::format::segment::{Block, Footer, Run};
     use geminga_common::disk::sim::SimDisk;
     use std::path::PathBuf;
 
     #[test]
-    fn what_cannot_be_read_with_an_id_ends_with_its_block_or_run() {
+    fn an_unreadable_range_ends_with_its_block_or_run() {
         let run = |ledger, first, count| Run { ledger: LedgerId(ledger), first, count };
         let block = |offset, ledger, first| Block { offset, len: 10, ledger: LedgerId(ledger), first };
         let footer = Footer {
@@ -158,9 +160,9 @@ mod tests {
         let ledgers = LedgerId(1)..=LedgerId(2);
         let row = SegmentRow { id: 1, len: 0, footer: 0, ledgers, live: 0, punch_due: false, small: false };
         let config = crate::samples::config(false);
-        let held = Held::new(Arc::new(SimDisk::new()), &config);
-        let segment = Segment::of(held.clone(), PathBuf::new(), row);
-        held.footers.put(&segment.footer, footer, 1);
+        let handles = HandleCache::new(Arc::new(SimDisk::new()), &config);
+        let segment = Segment::of(handles.clone(), PathBuf::new(), row);
+        handles.footers.put(&segment.footer, footer, 1);
         let set = SegmentSet { all: vec![Arc::new(segment)] };
         let to = |ledger, id| set.unreadable_to(LedgerId(ledger), EntryId(id)).0;
         assert_eq!((to(1, 0), to(1, 3), to(1, 4), to(1, 9)), (3, 3, 9, 9));

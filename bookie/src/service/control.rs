@@ -1,5 +1,5 @@
-//! Control calls: one message, one answer. An outcome of the store is an answer; a caller of another cluster, or one that means
-//! another bookie, gets a status.
+//! Unary control calls. Errors of the store are part of the response message. A call for the wrong cluster or
+//! bookie fails with a gRPC status.
 
 use super::hello::refused;
 use super::{Answered, Serves, Shared};
@@ -18,10 +18,10 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tonic::{Response, Status};
 
-/// A call that may go on, and for which ledger.
+/// An admitted call and its ledger.
 struct Admitted<'s> {
     ledger: LedgerId,
-    _place: SemaphorePermit<'s>,
+    _permit: SemaphorePermit<'s>,
 }
 
 fn admit<'s, S: Serves>(
@@ -31,10 +31,10 @@ fn admit<'s, S: Serves>(
     if !shared.target(target)? {
         return Ok(Err(ControlError::WrongIncarnation));
     }
-    let place = shared.control.try_acquire();
-    let place = place.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many control calls are at work"))?;
+    let permit = shared.control.try_acquire();
+    let permit = permit.map_err(|_| refused(Code::TOO_MANY_REQUESTS, "too many concurrent control calls"))?;
     let ledger = LedgerId(target.map_or(0, |target| target.ledger));
-    Ok(Ok(Admitted { ledger, _place: place }))
+    Ok(Ok(Admitted { ledger, _permit: permit }))
 }
 
 fn bytes(attributes: Option<&LedgerAttributes>) -> bytes::Bytes {
@@ -110,8 +110,9 @@ pub(super) async fn replicate<S: Serves>(
     use wire::replicate_answer::Kind;
     let kind = match admit(&shared, request.target.as_ref())? {
         Ok(call) => {
-            let wanted = replicate_in(call.ledger, &request)
-                .ok_or_else(|| refused(Code::BAD_REQUEST, "the replication names no slot of an ensemble"))?;
+            let wanted = replicate_in(call.ledger, &request).ok_or_else(|| {
+                refused(Code::BAD_REQUEST, "invalid ensemble slot in the replication request")
+            })?;
             match pull(&*shared.peers, &shared.bookie, &wanted).await {
                 Ok(done) => Kind::Done(wire::Replicated {
                     next_plus_one: plus_one(done.next),
@@ -137,7 +138,7 @@ pub(super) async fn presence<S: Serves>(
     let result = match admit(&shared, request.target.as_ref())? {
         Ok(call) => {
             let ids = range_in(request.ids.as_ref())
-                .ok_or_else(|| refused(Code::BAD_REQUEST, "the ids are no range"))?;
+                .ok_or_else(|| refused(Code::BAD_REQUEST, "invalid entry id range"))?;
             shared.bookie.presence(call.ledger, ids).await
         }
         Err(error) => Err(error),

@@ -1,8 +1,9 @@
-//! Messages of a stream of adds, made of the very buffers that the connection has read: tonic's own reader copies all of them once more.
+//! Decodes the messages of an add stream directly from the connection's buffers, avoiding the extra copy that
+//! tonic's decoder makes.
 //!
-//! The stream's body by-passes tonic's reader ([`Direct`] puts it beside the request); everything else of the call is tonic's. Bounds: a
-//! message has a largest size, which is looked at before its first byte is kept; small frames are gathered, so that what a message costs
-//! beside its bytes does not depend on how they were cut.
+//! [`Direct`] moves the request body into a request extension; tonic handles the rest of the call. The size
+//! of a message is checked as soon as its prefix arrives. Small frames are coalesced, so that memory overhead
+//! does not depend on how a message was fragmented.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -17,12 +18,12 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Request, Status};
 
-/// Frames below this many bytes are copied into one piece with their neighbours: a piece keeps the buffer that it was read into.
-const GATHERED: usize = 16 << 10;
-/// Before each message: a byte that is 0 for one that is not compressed, and its length.
+/// Frames below this size are copied and coalesced, because keeping a frame pins its whole read buffer.
+const COALESCE_BELOW: usize = 16 << 10;
+/// Size of the gRPC message prefix: a compression flag (u8) and the length (u32).
 const PREFIX: usize = 5;
 
-/// A service whose calls of one path find their body unread beside the request.
+/// Wraps a service so that calls to `path` get their undecoded body as a request extension.
 #[derive(Clone, Debug)]
 pub(super) struct Direct<S> {
     pub(super) service: S,
@@ -30,7 +31,7 @@ pub(super) struct Direct<S> {
 }
 
 #[derive(Clone)]
-struct Unread(Arc<Mutex<Option<Body>>>);
+struct RawBody(Arc<Mutex<Option<Body>>>);
 
 impl<S: NamedService> NamedService for Direct<S> {
     const NAME: &'static str = S::NAME;
@@ -48,7 +49,7 @@ impl<S: Service<http::Request<Body>>> Service<http::Request<Body>> for Direct<S>
     fn call(&mut self, mut request: http::Request<Body>) -> S::Future {
         if request.uri().path() == self.path {
             let body = std::mem::take(request.body_mut());
-            request.extensions_mut().insert(Unread(Arc::new(Mutex::new(Some(body)))));
+            request.extensions_mut().insert(RawBody(Arc::new(Mutex::new(Some(body)))));
         }
         self.service.call(request)
     }
@@ -63,21 +64,22 @@ pub(super) struct Incoming<M> {
 }
 
 impl<M: Message + Default> Incoming<M> {
-    /// Those of a call that came through [`Direct`]; larger ones than `message_max` bytes are refused.
+    /// Takes the body of a call that came through [`Direct`]. Messages above `message_max` bytes are
+    /// rejected.
     pub(super) fn of<T>(request: &mut Request<T>, message_max: usize) -> Self {
-        let unread = request.extensions_mut().remove::<Unread>();
+        let unread = request.extensions_mut().remove::<RawBody>();
         let body = unread.and_then(|unread| unread.0.lock().take()).unwrap_or_default();
         Self { body, read: Pieces::default(), message_max, message: PhantomData }
     }
 
-    /// The next one; `None` when the caller has ended, or is gone.
+    /// Returns the next message, or `None` if the client has ended or cancelled the stream.
     pub(super) async fn message(&mut self) -> Result<Option<M>, Status> {
         loop {
             if let Some(message) = self.read.message(self.message_max)? {
                 return Ok(Some(message));
             }
             match std::future::poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
-                // Trailers say nothing of a request.
+                // Ignore trailers: they have no meaning in a request.
                 Some(Ok(frame)) => frame.into_data().into_iter().for_each(|data| self.read.push(data)),
                 Some(Err(status)) if status.code() == Code::Cancelled => return Ok(None),
                 Some(Err(status)) => return Err(status),
@@ -88,11 +90,11 @@ impl<M: Message + Default> Incoming<M> {
     }
 }
 
-/// Bytes in the pieces in which they came.
+/// Received bytes, in their original buffers.
 #[derive(Default)]
 struct Pieces {
     whole: VecDeque<Bytes>,
-    /// Small frames behind them.
+    /// Coalesced small frames that follow `whole`.
     small: BytesMut,
     len: usize,
     /// Length of the message whose prefix was taken.
@@ -102,7 +104,7 @@ struct Pieces {
 impl Pieces {
     fn push(&mut self, frame: Bytes) {
         self.len += frame.len();
-        if frame.len() < GATHERED {
+        if frame.len() < COALESCE_BELOW {
             self.small.put(frame);
         } else {
             self.close();
@@ -116,7 +118,7 @@ impl Pieces {
         }
     }
 
-    /// The next message, if all of it is there.
+    /// Decodes the next message if it is complete.
     fn message<M: Message + Default>(&mut self, message_max: usize) -> Result<Option<M>, Status> {
         let wanted = match self.wanted {
             Some(wanted) => wanted,
@@ -124,13 +126,11 @@ impl Pieces {
             None => {
                 self.close();
                 if self.get_u8() != 0 {
-                    return Err(Status::unimplemented("compressed messages are not taken"));
+                    return Err(Status::unimplemented("compressed messages are not supported"));
                 }
                 let wanted = self.get_u32() as usize;
                 if wanted > message_max {
-                    let text = format!(
-                        "a message of {wanted} bytes is larger than the {message_max} that are taken"
-                    );
+                    let text = format!("message of {wanted} bytes exceeds the limit of {message_max}");
                     return Err(Status::out_of_range(text));
                 }
                 *self.wanted.insert(wanted)
@@ -168,7 +168,7 @@ impl Buf for Pieces {
         }
     }
 
-    /// Shares the buffer where one piece has them all.
+    /// Avoids the copy if the bytes are in a single buffer.
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
         match self.whole.front() {
             Some(front) if len <= front.len() => {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_whole_is_not_copied_and_what_came_in_crumbs_is_gathered() {
+    fn large_frames_are_not_copied_and_small_ones_are_coalesced() {
         let bytes = Bytes::from(framed(&[packed(100_000)]));
         let mut pieces = Pieces::default();
         pieces.push(bytes.clone());

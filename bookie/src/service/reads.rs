@@ -1,10 +1,10 @@
 //! A stream of reads of one class.
 //!
-//! A task takes reads from the transport, asks the store, and hands answers on as they come, in any order. Bounds: reads at work,
-//! and the bytes of answers from the moment a read is started until the transport has taken its answer. A caller that does not
-//! read its answers stops its own stream and nobody else's.
+//! A task receives reads, passes them to the store and sends responses in completion order. It limits the
+//! number of concurrent reads, and the bytes from the start of a read until the transport takes its response.
+//! A client that does not consume responses stalls only its own stream.
 
-use super::hello::{HELLO, refused};
+use super::hello::{HELLO_TIMEOUT, refused};
 use super::{Answered, Answers, Serves, Shared};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -23,11 +23,11 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
-/// Reads at work on one stream; more wait in the transport.
-const AT_WORK: usize = 256;
-/// Reads in one message.
+/// Maximum concurrent reads per stream. Further reads wait in the transport.
+const IN_FLIGHT_MAX: usize = 256;
+/// Maximum reads per message.
 const MESSAGE_READS: usize = 1024;
-/// A read counts at least this much.
+/// Minimum bytes charged to the budget per read.
 const COST_MIN: u64 = 4 << 10;
 
 type Out = (wire::ReadAnswers, Option<Permit>);
@@ -37,11 +37,11 @@ pub(super) async fn open<S: Serves>(
     shared: Arc<Shared<S>>,
     mut incoming: Streaming<wire::ReadRequest>,
 ) -> Answered<Answers<wire::ReadAnswers>> {
-    let place = shared.place()?;
-    let first = tokio::time::timeout(HELLO, incoming.message()).await;
-    let first = first.map_err(|_| refused(Code::TIMED_OUT, "no hello in time"))??;
+    let permit = shared.permit()?;
+    let first = tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await;
+    let first = first.map_err(|_| refused(Code::TIMED_OUT, "timed out waiting for the hello message"))??;
     let Some(Kind::Hello(hello)) = first.and_then(|request| request.kind) else {
-        return Err(refused(Code::BAD_REQUEST, "the first message of a stream is a hello"));
+        return Err(refused(Code::BAD_REQUEST, "the first message of a stream must be a hello"));
     };
     let welcome = wire::ReadAnswers { kind: Some(Sent::Welcome(shared.welcome(&hello, 0)?)) };
     let class = class_in(hello.read_class());
@@ -56,12 +56,12 @@ pub(super) async fn open<S: Serves>(
             end = answer(&shared, class, &budget, &mut incoming, &out) => end,
         };
         if let Err(status) = end {
-            // A caller that went away does not want to know.
+            // The client may have gone away.
             let _gone = out.try_send(Err(status));
         }
-        drop(place);
+        drop(permit);
     });
-    // The permit goes back when the answer has been handed to the transport.
+    // The permit is released when the response is handed to the transport.
     let stream = futures::stream::unfold(answers, |mut answers| async {
         let answer = answers.recv().await?;
         Some((answer.map(|(answer, _permit)| answer), answers))
@@ -76,27 +76,27 @@ async fn answer<S: Serves>(
     incoming: &mut Streaming<wire::ReadRequest>,
     out: &mpsc::Sender<Result<Out, Status>>,
 ) -> Result<(), Status> {
-    let mut at_work = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
-            Some(answer) = at_work.next(), if !at_work.is_empty() => {
+            Some(answer) = in_flight.next(), if !in_flight.is_empty() => {
                 if out.send(Ok(answer)).await.is_err() {
                     return Ok(());
                 }
             }
-            request = incoming.message(), if at_work.len() < AT_WORK => {
+            request = incoming.message(), if in_flight.len() < IN_FLIGHT_MAX => {
                 let Some(request) = request? else { break };
                 let reads = match request.kind {
                     Some(Kind::Reads(reads)) if reads.reads.len() <= MESSAGE_READS => reads.reads,
-                    _ => return Err(refused(Code::BAD_REQUEST, "up to 1024 reads were expected")),
+                    _ => return Err(refused(Code::BAD_REQUEST, "expected a message with at most 1024 reads")),
                 };
-                at_work.extend(reads.into_iter().map(|read| one(shared, class, budget, read)));
+                in_flight.extend(reads.into_iter().map(|read| one(shared, class, budget, read)));
             }
         }
     }
-    // The caller has no further reads; it may still wait for these.
-    while let Some(answer) = at_work.next().await {
+    // The client has finished sending, but may still be waiting for these responses.
+    while let Some(answer) = in_flight.next().await {
         if out.send(Ok(answer)).await.is_err() {
             return Ok(());
         }
@@ -118,7 +118,7 @@ async fn one<S: Serves>(shared: &Shared<S>, class: ReadClass, budget: &Budget, r
         ReadAnswer::Found(entries) => Outcome::Found(pack_entries(ledger, &entries)),
         ReadAnswer::NotFound(_) => Outcome::NotFound(wire::NotFound {}),
         ReadAnswer::Unknown(doubt) => Outcome::Unknown(doubt_out(doubt).into()),
-        // Accepting a loss is for a store that nobody reaches but its own process.
+        // `Lost` follows an accepted loss, which applies only to in-process stores.
         ReadAnswer::Lost { .. } => Outcome::Unknown(doubt_out(Doubt::DataLoss).into()),
     };
     let answer = wire::ReadAnswer { number: read.number, kind: Some(kind) };

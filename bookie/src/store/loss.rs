@@ -1,19 +1,19 @@
-//! What a store had and has no more, found when it is opened and before anything of it is changed: a file that is put back then makes it
-//! whole again.
+//! Detects lost files when a store opens, before anything is modified, so that restoring the file fully
+//! repairs the store.
 //!
-//! The manifest names every segment with its length, and every journal file that may be needed with its own; one that is not there, or
-//! shorter, was lost. That is another thing than a file that does not check: its bytes may be somewhere.
+//! The manifest lists every segment and every needed journal file with its length. A file that is missing or
+//! shorter is lost. Unlike a corrupt file, it may still exist elsewhere.
 
 #[cfg(test)]
 mod tests;
 
 use super::files::read_file;
-use super::open::Place;
+use super::open::ShardPaths;
 use crate::format::identity::Identity;
 use crate::format::losses::EVERY_LEDGER;
-use crate::journal::{self, Looked};
+use crate::journal::{self, JournalScan};
 use crate::manifest::Content;
-use crate::segments::{Segment, Wanting};
+use crate::segments::{FileProblem, Segment};
 use geminga_common::disk::Disk;
 use geminga_common::ids::LedgerId;
 use std::fmt::{self, Display};
@@ -21,55 +21,55 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Losses that a text names one by one.
-const NAMED: usize = 4;
+/// Maximum losses listed in a message.
+const LISTED_MAX: usize = 4;
 
-/// A file or directory that is not as the store left it.
+/// A missing, truncated or corrupt file or directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Lost {
-    /// Which.
+    /// Its path.
     pub path: PathBuf,
-    /// What became of it, and what that means; goes on after the path.
+    /// The problem and its consequence, worded to follow the path in a sentence.
     pub what: String,
-    /// Ledgers, as ranges of first and last, that may have lost something by it.
+    /// Inclusive ranges of the ledgers that may be affected.
     pub ledgers: Vec<(LedgerId, LedgerId)>,
 }
 
 impl Lost {
-    /// Something whose loss leaves every ledger in doubt.
+    /// A loss that may affect every ledger.
     #[must_use]
     pub fn of_all(path: PathBuf, what: impl Into<String>) -> Self {
         Self { path, what: what.into(), ledgers: vec![EVERY_LEDGER] }
     }
 
-    /// In words.
+    /// The path followed by the description.
     #[must_use]
     pub fn line(&self) -> String {
         format!("{} {}", self.path.display(), self.what)
     }
 }
 
-/// What a store lost, one at least.
+/// A non-empty list of losses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Losses(pub Vec<Lost>);
 
 impl Display for Losses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, lost) in self.0.iter().take(NAMED).enumerate() {
+        for (number, lost) in self.0.iter().take(LISTED_MAX).enumerate() {
             let between = if number == 0 { "" } else { "; " };
             write!(f, "{between}{} {}", lost.path.display(), lost.what)?;
         }
-        match self.0.len().saturating_sub(NAMED) {
+        match self.0.len().saturating_sub(LISTED_MAX) {
             0 => Ok(()),
             more => write!(f, "; and {more} more"),
         }
     }
 }
 
-/// Directories that a store which was made once always has.
-pub(super) fn directories(disk: &dyn Disk, places: &[Place]) -> io::Result<Vec<Lost>> {
+/// Finds missing directories of a formatted store.
+pub(super) fn directories(disk: &dyn Disk, shard_paths: &[ShardPaths]) -> io::Result<Vec<Lost>> {
     let mut lost = Vec::new();
-    for place in places {
+    for place in shard_paths {
         for (path, held) in [
             (place.data_dir.join("segments"), "what was stored"),
             (place.journal_dir.clone(), "what was acknowledged last"),
@@ -85,8 +85,8 @@ pub(super) fn directories(disk: &dyn Disk, places: &[Place]) -> io::Result<Vec<L
     Ok(lost)
 }
 
-/// Why an identity tells of a loss: which of the two is gone, or that both are there and tell it.
-pub(super) fn identity(disk: &dyn Disk, place: &Place) -> io::Result<Lost> {
+/// Explains an identity's data-loss flag: either one of its two files is unreadable, or they record the loss.
+pub(super) fn identity(disk: &dyn Disk, place: &ShardPaths) -> io::Result<Lost> {
     for dir in [&place.data_dir, &place.journal_dir] {
         let path = dir.join("IDENTITY");
         if read_file(disk, &path)?.and_then(|bytes| Identity::decode(&bytes)).is_none() {
@@ -99,67 +99,68 @@ pub(super) fn identity(disk: &dyn Disk, place: &Place) -> io::Result<Lost> {
     Ok(Lost::of_all(place.data_dir.join("IDENTITY"), what))
 }
 
-/// Losses were accepted, and nobody can say which any more.
-pub(super) fn record(place: &Place) -> Lost {
+/// The record of accepted losses is itself lost.
+pub(super) fn record(place: &ShardPaths) -> Lost {
     let what = "is missing or damaged here and beside the journal: it says which losses were accepted";
     Lost::of_all(place.data_dir.join("LOSSES"), what)
 }
 
-pub(super) fn manifest(place: &Place, what: &str) -> Lost {
+pub(super) fn manifest(place: &ShardPaths, what: &str) -> Lost {
     let means = "it says which segments there are and what is deleted";
     Lost::of_all(place.data_dir.join("manifest.redb"), format!("{what}: {means}"))
 }
 
-/// Segments that are missing or of another length.
+/// Finds segments that are missing, cannot be opened or have the wrong length.
 pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
     let lost = |segment: &Arc<Segment>| {
         let (low, high) = (segment.row.ledgers.start(), segment.row.ledgers.end());
         let held = format!("it held entries of ledgers {low} to {high}");
-        let what = match segment.wanting()? {
-            Wanting::Missing => format!("is missing: {held}"),
-            Wanting::Unreadable(kind) => format!("cannot be opened ({kind}): {held}"),
-            Wanting::Length(len) => format!("has {len} bytes instead of {}: {held}", segment.row.len),
+        let what = match segment.file_problem()? {
+            FileProblem::Missing => format!("is missing: {held}"),
+            FileProblem::Unreadable(kind) => format!("cannot be opened ({kind}): {held}"),
+            FileProblem::Length(len) => format!("has {len} bytes instead of {}: {held}", segment.row.len),
         };
         Some(Lost { path: segment.path().to_owned(), what, ledgers: vec![(*low, *high)] })
     };
     all.iter().filter_map(lost).collect()
 }
 
-/// What of a journal is missing. `start`: the last one, whose files the manifest may list. Without a manifest nobody knows where a
-/// journal begins.
+/// Finds missing journal data. `start` is the previous boot count, for which the manifest may list files.
+/// Without a manifest (`known` is false), the first needed batch is unknown.
 pub(super) fn journal(
-    place: &Place,
+    place: &ShardPaths,
     (content, known): (&Content, bool),
-    looked: &Looked,
+    scanned: &JournalScan,
     start: u64,
 ) -> Vec<Lost> {
     let listed = if content.files_of == start { &content.journal[..] } else { &[] };
-    let missing = listed.iter().filter(|row| !looked.has(row));
+    let missing = listed.iter().filter(|row| !scanned.has(row));
     let lost: Vec<Lost> = missing
         .map(|row| {
             let what = "is missing or shorter than it was: it may hold what was acknowledged last";
             Lost::of_all(journal::path(&place.journal_dir, row.made), what)
         })
         .collect();
-    if lost.is_empty() && known && looked.damaged() {
-        if let Some((name, at)) = looked.unreadable() {
+    if lost.is_empty() && known && scanned.damaged() {
+        if let Some((name, at)) = scanned.unreadable() {
             let what = format!("cannot be read at offset {at}: it may hold what was acknowledged last");
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
-        if let Some((name, at, seq)) = looked.damaged_batch() {
+        if let Some((name, at, seq)) = scanned.damaged_batch() {
             let what = format!(
-                "does not check at offset {at}, where batch {seq} begins, which was durable: what is not intact in it is lost"
+                "does not check at offset {at}, where batch {seq} begins, which was durable: what \
+                 is not intact in it is lost"
             );
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
-        let what = format!("lacks batch {}, which was durable: a file is gone or damaged", looked.stopped());
+        let what = format!("lacks batch {}, which was durable: a file is gone or damaged", scanned.stopped());
         return vec![Lost::of_all(place.journal_dir.clone(), what)];
     }
     lost
 }
 
-/// A journal was begun, and no file of it is there.
-pub(super) fn no_journal(place: &Place) -> Lost {
+/// A journal was created, but none of its files exists.
+pub(super) fn no_journal(place: &ShardPaths) -> Lost {
     let what = "holds no journal file, and one was begun: what was acknowledged last is gone";
     Lost::of_all(place.journal_dir.clone(), what)
 }

@@ -1,19 +1,19 @@
-//! A store without its threads: one shard on its directories, and the single steps that threads (or a crash test) take.
+//! One shard on its directories, without threads. The engine's threads or a crash test call its steps.
 //!
-//! Owner: [`crate::Bookie`]. Locks, in this order: `tidy` (one of collecting, punching, merging, checking at a time), the manifest's, the
-//! shard's. The shard's is held for admission and bookkeeping only, never across a disk call.
+//! Lock order: `maintenance` (serialises collection, hole punching, merging and scrubbing), the manifest, the
+//! shard. The shard lock is held only for admission and bookkeeping, never across disk I/O.
 
 mod accept;
-mod damage;
+mod corruption;
+mod deferred_deletion;
+mod disk_space;
 mod files;
+mod garbage_collection;
 mod ids;
-mod keep;
-mod leaving;
 mod loss;
 mod merge;
 mod open;
 mod promote;
-mod room;
 mod scrub;
 #[cfg(test)]
 mod tests;
@@ -24,13 +24,14 @@ use crate::format::losses::AcceptedLoss;
 use crate::journal;
 use crate::manifest::{Change, JournalRow, Manifest, ManifestError};
 use crate::mutant::{Mutant, active};
-use crate::segments::{self, BlockCache, Held, Pause, Segment, SegmentRow};
+use crate::segments::{self, BlockCache, HandleCache, Pause, Segment, SegmentRow};
 #[cfg(any(test, feature = "test-util"))]
 use crate::shard::{Admitted, Op};
 use crate::shard::{Answer, Batch, FlushPlan, JournalFile, Shard};
 pub use accept::{Accepted, Seen, View};
 pub(crate) use accept::{accept, read as accepted_losses, view};
-pub use damage::Progress;
+pub use corruption::Progress;
+use disk_space::Ballast;
 pub(crate) use files::{read_file, replace_file};
 use geminga_common::clock::Clock;
 use geminga_common::disk::{AlignedBuf, Disk, exhausted};
@@ -39,10 +40,9 @@ use geminga_common::ids::Incarnation;
 use ids::SegmentIds;
 pub use loss::{Losses, Lost};
 pub use open::{OpenError, Whose, whose};
-pub(crate) use open::{Place, check_directories, open_all, places};
+pub(crate) use open::{ShardPaths, check_directories, open_all, shard_paths};
 use parking_lot::Mutex;
 pub(crate) use promote::promote;
-use room::Ballast;
 pub(crate) use scrub::STEP;
 use scrub::Scrub;
 use std::any::Any;
@@ -59,34 +59,34 @@ pub(crate) struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) incarnation: Incarnation,
-    /// Losses that were accepted, oldest first; of the whole store.
+    /// Accepted losses of the whole store, oldest first.
     pub(crate) accepted: Arc<[AcceptedLoss]>,
     pub(crate) shard: Mutex<Shard>,
     pub(crate) blocks: BlockCache,
     pub(crate) counts: Counts,
-    place: Place,
+    place: ShardPaths,
     id: u64,
     boot: u64,
-    /// Where the journal goes on if what is there is given up.
+    /// The sequence number at which the journal resumes if its current files are discarded.
     resume_at: u64,
     manifest: Mutex<Option<Manifest>>,
     next_generation: AtomicU64,
     segment_ids: SegmentIds,
-    held: Arc<Held>,
-    /// Segments that could be merged.
+    held: Arc<HandleCache>,
+    /// Number of merge candidates.
     mergeable: AtomicUsize,
     ending: AtomicBool,
     segment_dir: PathBuf,
     ballast: Mutex<Ballast>,
-    tidy: Mutex<()>,
-    /// Segments whose names were taken away since the last transaction, and files that are still there under other names.
+    maintenance: Mutex<()>,
+    /// Segments whose files were renamed or removed, but which the manifest's `forgotten` table still lists.
     unlinked: Mutex<Vec<u64>>,
-    leaving: Mutex<VecDeque<leaving::Leaving>>,
+    pending_deletions: Mutex<VecDeque<deferred_deletion::PendingDeletion>>,
     scrub: Mutex<Scrub>,
     _locks: Locks,
 }
 
-/// What was done since the start.
+/// Counters since the store started.
 #[derive(Default, Debug)]
 pub(crate) struct Counts {
     pub(crate) journal_writes: AtomicU64,
@@ -98,7 +98,7 @@ pub(crate) struct Counts {
     pub(crate) scrub_passes: AtomicU64,
 }
 
-/// What is left to do after a flush.
+/// The outcome of a flush.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flushed {
     Nothing,
@@ -112,12 +112,13 @@ fn is_full(error: &io::Error) -> bool {
 }
 
 impl Store {
-    /// Starts so far; the same in all shards.
+    /// The boot count, which is the same in all shards.
     pub(crate) fn boot(&self) -> u64 {
         self.boot
     }
 
-    /// A new file ends early when adds wait: their callers would give the bookie up before a large one is zeroed.
+    /// Prepares a journal file. A new file is cut short if adds are waiting, because they could time out
+    /// before a large file is zero-filled.
     fn prepare(&self, recycled: Option<JournalFile>, most: u64) -> io::Result<JournalFile> {
         let least = self.config.journal_file_size_first.saturating_mul(4);
         let size =
@@ -140,7 +141,7 @@ impl Store {
         encode_batch(buf.as_mut_slice(), self.id, batch.head, &batch.records, batch.records_len);
         let bytes = &buf.as_slice()[..total];
         let written = match batch.file.write_all_at(bytes, batch.offset) {
-            // Only the defect of that name asks again.
+            // Only the injected bug retries.
             Err(_) if active(Mutant::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
             other => other,
         };
@@ -149,12 +150,12 @@ impl Store {
         written
     }
 
-    /// Makes a journal file ready if one is wanted. Whether one is ready by it.
+    /// Prepares a spare journal file if one is needed. Returns whether it did.
     pub(crate) fn prepare_once(&self) -> (bool, Vec<Answer>) {
         let Some(recycled) = self.shard.lock().wants_file() else { return (false, Vec::new()) };
         let size = self.config.journal_file_size;
         let made = match self.prepare(recycled.clone(), size) {
-            Err(error) if self.makes_room(&error) => self.prepare(recycled, size),
+            Err(error) if self.frees_resources(&error) => self.prepare(recycled, size),
             other => other,
         };
         match made.and_then(|file| self.list_file(file)) {
@@ -163,37 +164,38 @@ impl Store {
                 (true, Vec::new())
             }
             Err(error) if is_full(&error) => {
-                tracing::error!(code = %Code::DISK_FULL, %error, "no room for a journal file");
+                tracing::error!(code = %Code::DISK_FULL, %error, "disk full: cannot create a journal file");
                 self.shard.lock().disk_full();
                 (false, Vec::new())
             }
             Err(error) => {
-                tracing::error!(code = %Code::DISK_FAILED, %error, "journal file cannot be made");
+                tracing::error!(code = %Code::DISK_FAILED, %error, "cannot create a journal file");
                 (false, self.shard.lock().fail())
             }
         }
     }
 
-    /// Writes down that a journal file is ready, before it is used: one that is lost is missed then.
+    /// Lists a journal file in the manifest before its first use, so that its loss can be detected.
     fn list_file(&self, file: JournalFile) -> io::Result<JournalFile> {
         let listed = self.change(&Change { journal: vec![JournalRow::from(&file)], ..Change::default() });
         if listed.as_ref().is_err_and(is_full) {
-            // Not to be used, and its room is wanted; the next start would take it over unused.
+            // The file cannot be used, so free its space.
             let _best_effort = self.disk.remove(&journal::path(&self.place.journal_dir, file.made));
         }
         listed.map(|()| file)
     }
 
-    /// Whether something was given up for the sake of what has just failed: it is worth another try.
-    fn makes_room(&self, error: &io::Error) -> bool {
+    /// Tries to free the resource that `error` lacked (disk space or file descriptors). Returns whether to
+    /// retry.
+    fn frees_resources(&self, error: &io::Error) -> bool {
         (is_full(error) && self.release_ballast()) || (exhausted(error) && self.held.close_files())
     }
 
-    /// Flushes what is in the cache; `pause` is called between two pieces.
+    /// Flushes the write cache. `pause` is called between written chunks.
     pub(crate) fn flush_once(&self, pause: Pause<'_>) -> (Flushed, Vec<Answer>) {
         let Some(plan) = self.shard.lock().begin_flush() else { return (Flushed::Nothing, Vec::new()) };
         let result = match self.flush(&plan, pause) {
-            Err(error) if self.makes_room(&error) => self.flush(&plan, pause),
+            Err(error) if self.frees_resources(&error) => self.flush(&plan, pause),
             other => other,
         };
         match result {
@@ -205,7 +207,7 @@ impl Store {
                 (Flushed::Done, Vec::new())
             }
             Err(error) if is_full(&error) => {
-                tracing::error!(code = %Code::DISK_FULL, %error, "no room to flush");
+                tracing::error!(code = %Code::DISK_FULL, %error, "disk full: cannot flush the write cache");
                 self.shard.lock().undo_flush(plan, self.clock.mono());
                 (Flushed::DiskFull, Vec::new())
             }
@@ -237,7 +239,7 @@ impl Store {
         rows.into_iter().map(open).collect()
     }
 
-    /// Removes files that were never committed. Their room is wanted; that it may fail changes nothing: the next start does it again.
+    /// Removes uncommitted segment files. If that fails, the next start removes them.
     fn discard(&self, id: u64) {
         let gone = |id| match self.disk.remove(&segments::path(&self.segment_dir, id)) {
             Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -248,7 +250,7 @@ impl Store {
         }
     }
 
-    /// The same after their writing has failed. A name that was taken already is another's file.
+    /// Like [`Self::discard`], after a failed write. A file that already existed is not ours and is kept.
     fn discard_after(&self, error: &io::Error, id: u64) {
         if error.kind() != io::ErrorKind::AlreadyExists {
             self.discard(id);
@@ -259,8 +261,9 @@ impl Store {
         self.transact(|manifest| manifest.change(change))
     }
 
-    /// Runs a transaction. redb takes nothing more after an error: for want of room the manifest is opened anew, which also tells
-    /// whether the transaction is in, and if not it is run again in the room of the ballast.
+    /// Runs a manifest transaction. redb rejects all writes after an error, so on a full disk the manifest is
+    /// reopened, which also shows whether the transaction was committed. If not, the ballast is released and
+    /// the transaction is retried.
     fn transact(&self, body: impl Fn(&Manifest) -> io::Result<()>) -> io::Result<()> {
         let (mut slot, mut room) = (self.manifest.lock(), false);
         loop {
@@ -280,12 +283,12 @@ impl Store {
                 }
                 other => other,
             }
-            .map_err(|_| io::Error::other("manifest does not reopen"))?;
+            .map_err(|_| io::Error::other("cannot reopen the manifest"))?;
             *slot = Some(manifest);
             if is_in {
                 return Ok(());
             }
-            // What reopening took the ballast for has left room for another try.
+            // If reopening has just released the ballast, there is space for another attempt.
             if room == before && !self.release_ballast() {
                 return Err(error);
             }
@@ -298,11 +301,11 @@ impl Store {
     }
 
     /// Whether segments and manifest may be changed.
-    pub(crate) fn may_keep(&self) -> bool {
+    pub(crate) fn may_maintain(&self) -> bool {
         self.shard.lock().intact()
     }
 
-    /// Only for the defect of that name: the mark moves past what this shard has not flushed.
+    /// Advances the mark past unflushed data. Only for the injected bug `MarkShared`.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn adopt_mark(&self) {
         let shard = self.shard.lock();

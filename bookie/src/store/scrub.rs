@@ -1,26 +1,29 @@
-//! Scrub: every block of every segment is read and checked once in a period, so that rot is found while other copies are sound.
+//! The scrubber verifies every live segment block once per period, to find corruption while other replicas
+//! are still intact.
 //!
-//! A block that does not check goes into the manifest and answers `Unknown` from then on; readers take other replicas, and repair has a
-//! range to work on. What died meanwhile is not judged: its bytes may have been given back. Three steps, so that the reading is done by
-//! whoever has time: blocks are chosen, checked without any lock, and judged once more if they do not check, as those are at once that a
-//! reader found damaged.
+//! A corrupt block is recorded in the manifest and reads as `Unknown` from then on. Readers use other
+//! replicas, and repair copies the range back. Dead blocks are skipped, because they may have been punched.
+//!
+//! Scrubbing has three steps, so that a low-priority thread can do the reading: choose blocks, verify them
+//! without locks, and verify failed blocks again. Blocks that fail in a normal read go straight to the third
+//! step.
 
 use super::Store;
 use crate::format::segment::Block;
 use crate::gc;
 use crate::manifest::{BadBlock, Change};
-use crate::segments::{Damaged, NotNow, Segment, SegmentSet};
+use crate::segments::{Corrupt, Segment, SegmentSet, Transient};
 use geminga_common::error::Code;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Where checking goes on.
+/// The scrubber's position.
 pub(super) struct Scrub {
     segment: u64,
     block: usize,
-    /// Where the step began that is still being checked.
+    /// The segment at which the running step began.
     checking: Option<u64>,
 }
 
@@ -37,21 +40,23 @@ impl Scrub {
 /// Bytes of one step.
 pub(crate) const STEP: u64 = 4 << 20;
 
-/// Blocks that are to be checked, and whether they were found not to. Checking takes no lock, and lets go of no segment: the last to do so
-/// has the file system free the file.
+/// The blocks of one scrub step, each with whether it failed. Verification takes no lock and drops no
+/// segment, because dropping the last reference can make the file system free the file.
 #[derive(Default)]
-pub(crate) struct Look {
+pub(crate) struct ScrubStep {
     blocks: Vec<(Arc<Segment>, Block, bool)>,
     /// Bytes to be read.
     pub(crate) bytes: u64,
 }
 
-impl Look {
+impl ScrubStep {
     pub(crate) fn check(&mut self) {
-        self.blocks.iter_mut().for_each(|(segment, block, bad)| *bad = segment.sound(block).is_err());
+        self.blocks
+            .iter_mut()
+            .for_each(|(segment, block, bad)| *bad = segment.verify_lock_free(block).is_err());
     }
 
-    /// Hands what did not check to whoever judges suspects; whether there is any.
+    /// Marks the failed blocks as suspects. Returns whether there were any.
     pub(crate) fn suspect(&self) -> bool {
         let bad = self.blocks.iter().filter(|(.., bad)| *bad);
         bad.map(|(segment, block, _)| segment.suspect(block.offset)).count() > 0
@@ -59,32 +64,32 @@ impl Look {
 }
 
 impl Store {
-    /// Checks blocks, up to so many bytes, and judges what does not check.
+    /// Runs all three steps for up to `bytes_max` bytes.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn scrub_some(&self, bytes_max: u64) -> io::Result<()> {
-        let mut look = self.scrub_next(bytes_max);
-        look.check();
-        if look.suspect() {
-            self.judge_suspects()?;
+        let mut step = self.scrub_next(bytes_max);
+        step.check();
+        if step.suspect() {
+            self.verify_suspects()?;
         }
         self.scrubbed();
         Ok(())
     }
 
-    /// What was chosen last is checked.
+    /// Marks the running step as finished.
     pub(crate) fn scrubbed(&self) {
         self.scrub.lock().checking = None;
     }
 
-    /// Chooses the next blocks, up to so many bytes or the end of a pass.
-    pub(crate) fn scrub_next(&self, bytes_max: u64) -> Look {
-        let _tidy = self.tidy.lock();
+    /// Chooses the next blocks, up to `bytes_max` bytes or the end of a pass.
+    pub(crate) fn scrub_next(&self, bytes_max: u64) -> ScrubStep {
+        let _maintenance = self.maintenance.lock();
         let mut scrub = self.scrub.lock();
         let set = self.shard.lock().segments.clone();
         scrub.checking = Some(scrub.segment);
-        let mut look = Look::default();
-        while look.bytes < bytes_max {
-            // Segments are in the order of their making, not of their ids.
+        let mut step = ScrubStep::default();
+        while step.bytes < bytes_max {
+            // The set is in commit order, not in id order.
             let next = set.all.iter().filter(|s| s.row.id >= scrub.segment).min_by_key(|s| s.row.id);
             let Some(segment) = next else {
                 scrub.go_to(0);
@@ -94,33 +99,33 @@ impl Store {
             if segment.row.id > scrub.segment {
                 scrub.go_to(segment.row.id);
             }
-            if self.choose(segment, &mut scrub.block, bytes_max, &mut look) {
+            if self.choose(segment, &mut scrub.block, bytes_max, &mut step) {
                 scrub.go_to(segment.row.id + 1);
             }
         }
-        self.counts.scrubbed_bytes.fetch_add(look.bytes, Ordering::Relaxed);
-        look
+        self.counts.scrubbed_bytes.fetch_add(step.bytes, Ordering::Relaxed);
+        step
     }
 
-    /// Chooses blocks of a segment; whether it has no more.
-    fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, look: &mut Look) -> bool {
+    /// Chooses blocks from one segment. Returns whether it reached the segment's end.
+    fn choose(&self, segment: &Arc<Segment>, at: &mut usize, bytes_max: u64, step: &mut ScrubStep) -> bool {
         let Ok(footer) = segment.footer() else { return true };
         let gone = self.gone(&footer.runs.iter().map(|run| run.ledger).collect());
         let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
-        while *at < footer.blocks.len() && look.bytes < bytes_max {
+        while *at < footer.blocks.len() && step.bytes < bytes_max {
             let block = footer.blocks[*at];
             if !dead[*at] && segment.counts(block.offset) {
-                look.bytes += block.len;
-                look.blocks.push((segment.clone(), block, false));
+                step.bytes += block.len;
+                step.blocks.push((segment.clone(), block, false));
             }
             *at += 1;
         }
         *at >= footer.blocks.len()
     }
 
-    /// Judges the blocks that readers found damaged.
-    pub(crate) fn judge_suspects(&self) -> io::Result<()> {
-        let _tidy = self.tidy.lock();
+    /// Verifies the suspect blocks again and records those that are corrupt.
+    pub(crate) fn verify_suspects(&self) -> io::Result<()> {
+        let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
         for segment in &set.all {
             let mut suspects = segment.suspects();
@@ -130,8 +135,8 @@ impl Store {
             let footer = match segment.footer() {
                 Ok(footer) => footer,
                 Err(why) => {
-                    if why != NotNow {
-                        segment.judged(&suspects);
+                    if why != Transient {
+                        segment.clear_suspects(&suspects);
                     }
                     continue;
                 }
@@ -143,22 +148,22 @@ impl Store {
             for (block, dead) in blocks {
                 let fresh = suspects.contains(&block.offset) && segment.counts(block.offset);
                 match (!dead && fresh).then(|| segment.verified(block).err()).flatten() {
-                    Some(Damaged) => {
+                    Some(Corrupt) => {
                         bad.push(BadBlock { segment: segment.row.id, offset: block.offset, len: block.len });
                     }
-                    // Still to be judged.
-                    Some(NotNow) => drop(suspects.remove(&block.offset)),
+                    // Keep it as a suspect for the next attempt.
+                    Some(Transient) => drop(suspects.remove(&block.offset)),
                     None => {}
                 }
             }
-            self.condemn(segment, bad)?;
-            segment.judged(&suspects);
+            self.record_corrupt(segment, bad)?;
+            segment.clear_suspects(&suspects);
         }
         Ok(())
     }
 
-    /// Writes down that blocks do not check; they answer `Unknown` from now on.
-    fn condemn(&self, segment: &Segment, bad: Vec<BadBlock>) -> io::Result<()> {
+    /// Records corrupt blocks in the manifest. They read as `Unknown` from now on.
+    fn record_corrupt(&self, segment: &Segment, bad: Vec<BadBlock>) -> io::Result<()> {
         if bad.is_empty() {
             return Ok(());
         }
@@ -167,31 +172,32 @@ impl Store {
                 code = %Code::DATA_LOSS,
                 file = %segment.path().display(),
                 offset = block.offset,
-                "a block does not check any more: its entries are lost here"
+                "corrupt block confirmed: its entries are lost on this bookie"
             );
             segment.mark_bad(block.offset);
         }
         self.change(&Change { bad, ..Change::default() })
     }
 
-    /// Blocks and footers that are known not to check.
+    /// Number of known corrupt blocks and footers.
     pub(crate) fn damage(&self) -> u64 {
         let set = self.shard.lock().segments.clone();
         set.all.iter().map(|s| s.bad_blocks() as u64 + u64::from(s.footer_is_bad())).sum()
     }
 
-    /// Whether readers found something damaged that nobody has judged yet, among these.
+    /// Whether any of these segments has suspect blocks.
     pub(crate) fn has_suspects(segments: &SegmentSet) -> bool {
         segments.all.iter().any(|segment| segment.has_suspects())
     }
 
-    /// The segment up to which all is checked.
+    /// The segment at which scrubbing should resume after a restart.
     pub(super) fn scrub_position(&self) -> u64 {
         let scrub = self.scrub.lock();
         scrub.checking.unwrap_or(scrub.segment)
     }
 
-    /// How long to wait after a step that read so many bytes: as long as the period allows, and not so short that the rate is exceeded.
+    /// The delay after a step that read `read` bytes: its share of the scrub period, or longer if the rate
+    /// limit requires.
     pub(crate) fn scrub_pause(&self, read: u64) -> Option<Duration> {
         let set = self.shard.lock().segments.clone();
         let total: u64 = set.all.iter().map(|s| s.live.load(Ordering::Relaxed)).sum();
@@ -199,7 +205,7 @@ impl Store {
     }
 }
 
-/// See [`Store::scrub_pause`]. `None`: there is nothing to check.
+/// See [`Store::scrub_pause`]. Returns `None` if there is nothing to scrub.
 fn pause(read: u64, total: u64, period: Duration, rate: u64) -> Option<Duration> {
     if total == 0 {
         return None;

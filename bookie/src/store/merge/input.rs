@@ -1,11 +1,11 @@
-//! What a merge reads: the entries of several segments as one sequence, by ledger and id, each once. No more of them is in memory than a
-//! block of each segment and what is asked for.
+//! Merges several segments into one sequence ordered by ledger and entry id, without duplicates. Holds only
+//! one block per segment in memory, plus the requested entries.
 
 use super::Stopped;
 use crate::format::segment::Footer;
 use crate::gc;
 use crate::mutant::{Mutant, active};
-use crate::segments::{Damaged, Segment, Unread};
+use crate::segments::{Corrupt, ReadFailure, Segment};
 use crate::shard::cost;
 use geminga_bookie_client::entry::Entry;
 use geminga_common::ids::{EntryId, LedgerId};
@@ -23,14 +23,14 @@ struct Input<'a> {
 
 impl Input<'_> {
     /// Ledger and id of the next entry.
-    fn head(&mut self) -> Result<Option<(LedgerId, EntryId)>, Unread> {
+    fn head(&mut self) -> Result<Option<(LedgerId, EntryId)>, ReadFailure> {
         while self.ready.is_empty() && self.block < self.footer.blocks.len() {
             let at = self.block;
             self.block += 1;
             if !self.dead[at] {
                 match self.segment.verified(&self.footer.blocks[at]) {
                     Ok(entries) => self.ready.extend(entries),
-                    Err(Damaged) if active(Mutant::MergeSkipsBad) => {}
+                    Err(Corrupt) if active(Mutant::MergeSkipsBad) => {}
                     Err(why) => return Err(why),
                 }
             }
@@ -57,7 +57,7 @@ impl<'a> Inputs<'a> {
         Self(segments.iter().zip(footers).map(input).collect())
     }
 
-    /// The next entries, all of one ledger: `least` bytes of them, or what is left of it.
+    /// Returns the next entries of one ledger: at least `least` bytes, or all that remain.
     pub(super) fn next(&mut self, least: usize) -> Result<Option<(LedgerId, Vec<Entry>)>, Stopped> {
         let (mut out, mut bytes): (Vec<Entry>, usize) = (Vec::new(), 0);
         let mut of = None;
@@ -68,8 +68,8 @@ impl<'a> Inputs<'a> {
             }
             let Some((_, entry)) = self.0[at].ready.pop_front() else { break };
             if copy.is_some_and(|copy| copy.crc != entry.crc) {
-                // Two contents for one id: nobody may choose between them here.
-                return Err(Stopped::Unread(0, Damaged));
+                // Two different entries have the same id. A merge must not choose between them.
+                return Err(Stopped::ReadFailure(0, Corrupt));
             }
             if copy.is_none() {
                 bytes += cost(&entry);
@@ -80,11 +80,11 @@ impl<'a> Inputs<'a> {
         Ok(of.map(|ledger| (ledger, out)))
     }
 
-    /// The input whose next entry comes first, and what that is.
+    /// Returns the index of the input with the lowest next entry, and that entry's position.
     fn lowest(&mut self) -> Result<Option<(usize, (LedgerId, EntryId))>, Stopped> {
         let mut lowest: Option<(usize, (LedgerId, EntryId))> = None;
         for (at, input) in self.0.iter_mut().enumerate() {
-            let Some(head) = input.head().map_err(|why| Stopped::Unread(at, why))? else { continue };
+            let Some(head) = input.head().map_err(|why| Stopped::ReadFailure(at, why))? else { continue };
             if lowest.is_none_or(|(_, first)| head < first) {
                 lowest = Some((at, head));
             }

@@ -1,46 +1,47 @@
-//! Opening a store: whose it is, whether it is whole, and what of it the journal must bring back.
+//! Opens a store: checks its identity, detects losses and replays the journal.
 //!
-//! A store of several shards has one `FORMAT`, in its first data directory, and per shard a directory with identity, manifest and
-//! segments and one with identity and journal.
+//! A store has one `FORMAT`, in its first data directory. Each shard has one directory for identity, manifest
+//! and segments, and one for identity and journal.
 //!
-//! Owner: whoever opens, on one thread, under the locks of all directories. All shards are looked at before the start of any is counted:
-//! a store that is refused has all that it had, and nothing new but what mends a crash (an identity that lags behind, the manifest's own).
+//! Opening runs on one thread and holds the locks of all directories. All shards are checked before any boot
+//! count is incremented. A refused store is therefore unchanged, except for crash recovery of a lagging
+//! identity or of the manifest.
 //!
-//! | file | what it holds |
+//! | File | Contents |
 //! |---|---|
-//! | `error` | why a store does not open |
-//! | `place` | where shards lie, whose store lies there |
-//! | `misplaced` | directories that are mixed up |
-//! | `identity` | `FORMAT` and identities: written, read, caught up |
-//! | `found` | what lies in the place of one shard, and what is missing there |
-//! | `begin` | a shard begins to work: replay, a new journal, what is of no use |
+//! | `error` | [`OpenError`] |
+//! | `paths` | the directories of each shard; identifying a store without opening it |
+//! | `misplaced` | detects mixed-up directories |
+//! | `identity` | `FORMAT` and `IDENTITY` |
+//! | `inventory` | reads a shard's state and finds missing data |
+//! | `start` | replay, a new journal file, removal of orphaned files |
 
-mod begin;
 mod error;
-mod found;
 mod identity;
+mod inventory;
 mod misplaced;
-mod place;
+mod paths;
+mod start;
 #[cfg(test)]
 mod tests;
 
 use crate::Config;
 use crate::format::losses::AcceptedLoss;
-use crate::segments::Held;
+use crate::segments::HandleCache;
 use crate::shard::Status;
+use crate::store::disk_space::cut_ballast;
 use crate::store::files::read_file;
 use crate::store::loss::{self, Losses, Lost};
-use crate::store::room::cut_ballast;
 use crate::store::{Locks, Store, accept, is_full};
 pub use error::OpenError;
-use found::Found;
 use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Code;
 pub(super) use identity::write_identity;
+use inventory::Found;
 pub(crate) use misplaced::check_directories;
-pub(crate) use place::{Place, places};
-pub use place::{Whose, whose};
+pub(crate) use paths::{ShardPaths, shard_paths};
+pub use paths::{Whose, whose};
 use std::io;
 use std::sync::Arc;
 
@@ -49,14 +50,14 @@ use std::sync::Arc;
 pub(crate) enum Purpose {
     /// To serve.
     Serve,
-    /// To see what is left of it: nothing is written, nothing can be.
+    /// To view the remaining data, read-only.
     View,
-    /// To accept its loss: that it lost something is durable in every shard before anything else is changed. `seen`: something of it does
-    /// not check, or others know that it lacks something, so that there is a loss even if no file is missing.
+    /// To accept a loss. The data-loss flag is made durable in every shard before any other change. `seen`
+    /// means that corruption was found or metadata shows a loss, even if no file is missing.
     Accept { seen: bool },
 }
 
-/// Opens all shards of a store, formatting a blank one. If one has lost something, none proves absence or takes anything.
+/// Opens all shards, formatting a blank store. If one shard has lost data, all enter the data-loss state.
 pub(crate) fn open_all(
     config: Config,
     disk: Arc<dyn Disk>,
@@ -65,7 +66,7 @@ pub(crate) fn open_all(
     Ok(open_for(Purpose::Serve, config, disk, clock)?.0)
 }
 
-/// As [`open_all`], and what the store lost.
+/// Like [`open_all`], but also returns the losses.
 pub(crate) fn open_for(
     purpose: Purpose,
     config: Config,
@@ -75,8 +76,8 @@ pub(crate) fn open_for(
     config.validate()?;
     let config = Arc::new(config);
     match try_open(purpose, &config, &disk, &clock) {
-        // A store must start on a full disk as well: that is where deletions are wanted.
-        Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &places(&config)) => {
+        // A store must start on a full disk, so that it can process deletions.
+        Err(OpenError::Disk(error)) if is_full(&error) && cut_ballast(&*disk, &shard_paths(&config)) => {
             try_open(purpose, &config, &disk, &clock)
         }
         other => other,
@@ -89,19 +90,23 @@ fn try_open(
     disk: &Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(Vec<Store>, Vec<Lost>), OpenError> {
-    let opening =
-        Opening { places: places(config), config, disk: &**disk, held: Held::new(disk.clone(), config) };
+    let opening = Opening {
+        shard_paths: shard_paths(config),
+        config,
+        disk: &**disk,
+        held: HandleCache::new(disk.clone(), config),
+    };
     let locks = opening.lock()?;
     opening.refuse_others()?;
     let mut lost = opening.lost_directories()?;
     if purpose == Purpose::View && !lost.is_empty() {
-        // There is nothing to be seen without making them, and nothing is made.
+        // Viewing would have to create the missing directories, but is read-only.
         return Err(OpenError::Lost(Losses(lost)));
     }
     if purpose == Purpose::Serve {
         opening.refuse(std::mem::take(&mut lost))?;
     }
-    for place in &opening.places {
+    for place in &opening.shard_paths {
         disk.create_dir_all(&place.journal_dir)?;
         disk.create_dir_all(&place.data_dir.join("segments"))?;
         for dir in [&place.data_dir, &place.journal_dir] {
@@ -111,13 +116,13 @@ fn try_open(
     }
     let format = opening.format()?;
     let mut identities = opening.identities(&format)?;
-    let accepted: Arc<[AcceptedLoss]> = accept::read(&**disk, &opening.places, format.store)?.into();
-    let each = opening.places.iter().zip(&mut identities);
+    let accepted: Arc<[AcceptedLoss]> = accept::read(&**disk, &opening.shard_paths, format.store)?.into();
+    let each = opening.shard_paths.iter().zip(&mut identities);
     let found: Vec<Found> = each
         .map(|(place, identity)| opening.look((place, format.store), identity, &mut lost))
         .collect::<Result<_, _>>()?;
     if let Some(place) = found.iter().position(|found| found.content.losses > accepted.len() as u64) {
-        lost.push(loss::record(&opening.places[place]));
+        lost.push(loss::record(&opening.shard_paths[place]));
         identities.iter_mut().for_each(|identity| identity.data_loss = true);
     }
     match purpose {
@@ -131,7 +136,7 @@ fn try_open(
         opening.catch_up(&mut identities)?;
     }
     let mut stores = Vec::new();
-    for ((place, identity), found) in opening.places.iter().zip(identities).zip(found) {
+    for ((place, identity), found) in opening.shard_paths.iter().zip(identities).zip(found) {
         let context = (config.share(), disk.clone(), clock.clone());
         let named = (place.clone(), format.store, identity, accepted.clone());
         stores.push(Store::open(purpose, context, named, found, locks.clone())?);
@@ -143,37 +148,38 @@ fn try_open(
 }
 
 struct Opening<'a> {
-    places: Vec<Place>,
+    shard_paths: Vec<ShardPaths>,
     config: &'a Config,
     disk: &'a dyn Disk,
-    held: Arc<Held>,
+    held: Arc<HandleCache>,
 }
 
 impl Opening<'_> {
-    /// Those of a store that was made once; a blank one has none yet.
+    /// Finds missing directories. A blank store has none to miss.
     fn lost_directories(&self) -> io::Result<Vec<Lost>> {
         match read_file(self.disk, &self.config.data_dir.join("FORMAT"))? {
-            Some(_) => loss::directories(self.disk, &self.places),
+            Some(_) => loss::directories(self.disk, &self.shard_paths),
             None => Ok(Vec::new()),
         }
     }
 
-    /// What to do with losses: each is told, unless the store is refused for them.
+    /// Fails if there are losses and `refuse_losses` is set. Otherwise logs each loss.
     fn refuse(&self, lost: Vec<Lost>) -> Result<(), OpenError> {
         if self.config.refuse_losses && !lost.is_empty() {
             return Err(OpenError::Lost(Losses(lost)));
         }
         let until = if self.config.only_copy {
-            "it is put back from a copy while the server is stopped"
+            "it is restored from a backup while the server is stopped"
         } else {
-            "repair has copied it back from other bookies, or the file is put back while this one is stopped. If this was told at \
-             an earlier start, that may be done: `whole` of GET /admin/v2/bookies/repair says so"
+            "repair has copied them from other bookies, or the file is restored while this bookie is \
+             stopped. If an earlier start logged this too, repair may have finished: check `whole` in GET \
+             /admin/v2/bookies/repair"
         };
         for Lost { path, what, .. } in lost {
             let path = path.display();
             tracing::error!(
                 code = %Code::DATA_LOSS, %path,
-                "{path} {what}. What was in it cannot be read here until {until}"
+                "{path} {what}. Its entries cannot be read here until {until}"
             );
         }
         Ok(())

@@ -1,14 +1,15 @@
-//! What a store has and cannot read: blocks and footers of segments that do not check. Found by reading every live byte, offline, for a
-//! store that has the only copy; and let go of, once its loss is accepted.
+//! Finds corrupt segment blocks and footers by an offline scan, and drops them once their loss is accepted.
+//! For a store that holds the only copy.
 //!
-//! What is intact within a damaged block, or before the damage where a footer is gone, is not lost: each entry has a checksum of its own.
-//! Letting go writes it to a segment of its own and takes the block out of the index, in one transaction per damaged segment. Not a byte
-//! of the damaged file is changed, and nothing is let go of that was not told before.
+//! Each entry has its own checksum, so intact entries are salvaged from a corrupt block, or from the valid
+//! prefix of a segment without a footer. They are written to a new segment and the corrupt blocks leave the
+//! index, in one transaction per corrupt segment. The corrupt file is not modified, and only reported blocks
+//! are dropped.
 
 use super::{Lost, Store};
 use crate::gc;
 use crate::manifest::{BadBlock, Change};
-use crate::segments::{self, Segment, Wanting, Writer, expected, ids_of};
+use crate::segments::{self, FileProblem, Segment, Writer, expected, ids_of};
 use crate::shard::cache::{join, without};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{IdRange, Presence};
@@ -17,63 +18,64 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Runs of ids that a text names one by one.
-const NAMED: usize = 4;
+/// Maximum id ranges listed in a message.
+const LISTED_MAX: usize = 4;
 
 type Ids = Vec<(LedgerId, IdRange)>;
 
-/// Told how many of how many bytes were read.
+/// Progress callback, called with the bytes read and the total.
 pub type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
-/// Something of a segment that cannot be read, and of which a store without other copies can give back only what is intact in it.
+/// A corrupt block or footer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     pub(super) shard: usize,
     pub(super) segment: u64,
-    /// Offset and length of a block; `None`: the footer, and with it all that does not follow from the blocks themselves.
+    /// Offset and length of the block, or `None` for the footer.
     block: Option<(u64, u64)>,
-    /// What of it is intact.
+    /// The intact entries.
     pub(super) kept: Ids,
-    /// What of it is lost, as far as ids are known.
+    /// The lost entries, as far as their ids are known.
     pub(super) gone: Ids,
-    /// Where it is, and what that means.
+    /// The finding to report.
     pub lost: Lost,
 }
 
 impl Store {
-    /// Bytes that [`Self::find_damage`] reads at most.
+    /// Maximum bytes that [`Self::find_damage`] reads.
     pub(super) fn readable_bytes(&self) -> u64 {
         let set = self.shard.lock().segments.clone();
         set.all.iter().map(|segment| segment.row.len).sum()
     }
 
-    /// Reads all segments that are there, whole or cut short. Blocks in which only deleted ledgers lie are left out.
-    pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Damage> {
+    /// Scans all segment files, including truncated ones. Skips dead blocks.
+    pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Corruption> {
         let set = self.shard.lock().segments.clone();
         let mut found = Vec::new();
         for segment in &set.all {
             let from = found.len();
-            if matches!(segment.wanting(), None | Some(Wanting::Length(_))) {
-                look_at(segment, &|ledgers| self.gone(ledgers), &mut found);
+            if matches!(segment.file_problem(), None | Some(FileProblem::Length(_))) {
+                scan_segment(segment, &|ledgers| self.gone(ledgers), &mut found);
             }
             found[from..].iter_mut().for_each(|damage| damage.shard = shard);
             read(segment.row.len);
         }
         found.iter().for_each(|damage| self.mark(damage));
-        found.iter_mut().for_each(|damage| self.tell(damage));
+        found.iter_mut().for_each(|damage| self.describe(damage));
         found
     }
 
-    /// From now on what is damaged is not present, in memory.
-    fn mark(&self, damage: &Damage) {
+    /// Marks a block as corrupt, in memory only.
+    fn mark(&self, damage: &Corruption) {
         let set = self.shard.lock().segments.clone();
         if let (Some(segment), Some((offset, _))) = (find(&set.all, damage.segment), damage.block) {
             segment.mark_bad(offset);
         }
     }
 
-    /// Says which entries are lost: what lay there, is not intact, and is nowhere else in this store.
-    fn tell(&self, damage: &mut Damage) {
+    /// Works out which entries are lost: those in the block that are neither intact nor stored elsewhere in
+    /// this shard.
+    fn describe(&self, damage: &mut Corruption) {
         let set = self.shard.lock().segments.clone();
         let Some(segment) = find(&set.all, damage.segment) else { return };
         let Some((offset, len)) = damage.block else { return };
@@ -82,22 +84,23 @@ impl Store {
         let mut lost: Ids = Vec::new();
         for (ledger, ids) in expected(&footer, at) {
             let kept = damage.kept.iter().filter(|(owner, _)| *owner == ledger).map(|(_, ids)| *ids);
-            // Of a deleted ledger nothing is lost.
+            // Entries of a deleted ledger do not count as lost.
             let Ok(Presence { present: here, .. }) = self.presence(ledger, ids) else { continue };
             let there = join(kept.chain(here).collect());
             lost.extend(without(&[ids], &there).into_iter().map(|ids| (ledger, ids)));
         }
-        damage.lost.what = format!("does not check at offset {offset}, {len} bytes: {}", in_words(&lost));
+        damage.lost.what =
+            format!("does not check at offset {offset}, {len} bytes: {}", describe_lost(&lost));
         damage.lost.ledgers = lost.iter().map(|(ledger, _)| (*ledger, *ledger)).collect();
         damage.lost.ledgers.dedup();
         damage.gone = lost;
     }
 
-    /// Lets go of what is damaged: what is intact of it is written anew, the rest is not in the index any more. Durable when it returns;
-    /// done again after a crash it finds what is left to be done.
-    pub(super) fn let_go(&self, damages: &[&Damage]) -> io::Result<()> {
+    /// Durably rewrites the intact entries and drops the corrupt blocks from the index. Can be repeated after
+    /// a crash.
+    pub(super) fn drop_corrupt(&self, damages: &[&Corruption]) -> io::Result<()> {
         let set = self.shard.lock().segments.clone();
-        let mut by_segment: BTreeMap<u64, Vec<&Damage>> = BTreeMap::new();
+        let mut by_segment: BTreeMap<u64, Vec<&Corruption>> = BTreeMap::new();
         damages.iter().for_each(|damage| by_segment.entry(damage.segment).or_default().push(damage));
         for (id, mut damages) in by_segment {
             let Some(segment) = find(&set.all, id) else { continue };
@@ -110,7 +113,7 @@ impl Store {
             let mut change = Change { put: rows, segment_ids, ..Change::default() };
             for damage in damages {
                 match damage.block {
-                    Some((offset, len)) => change.let_go.push(BadBlock { segment: id, offset, len }),
+                    Some((offset, len)) => change.dropped.push(BadBlock { segment: id, offset, len }),
                     None => change.lost.push(id),
                 }
             }
@@ -120,11 +123,11 @@ impl Store {
         Ok(())
     }
 
-    /// Writes what is intact in damaged parts of a segment to one of its own.
+    /// Writes the intact entries from a segment's corrupt parts to a new segment.
     fn rewrite_intact(
         &self,
         segment: &Segment,
-        damages: &[&Damage],
+        damages: &[&Corruption],
         id: u64,
     ) -> io::Result<Vec<segments::SegmentRow>> {
         let (disk, dir) = (&*self.disk, self.segment_dir.as_path());
@@ -152,9 +155,11 @@ impl Store {
                     segment.salvage_whole(&mut keep)?;
                 }
             }
-            // A disk that fails now and then, or a lack of open files, must not make a loss larger than the one that was accepted.
+            // A transient I/O error or a lack of file descriptors must not enlarge the loss that was
+            // accepted.
             if count(&kept) < count(&damage.kept) {
-                let text = format!("{} gives back less than when it was looked at", segment.path().display());
+                let text =
+                    format!("{} has fewer readable entries than during the scan", segment.path().display());
                 return Err(io::Error::other(text));
             }
         }
@@ -171,12 +176,12 @@ fn find(all: &[Arc<Segment>], id: u64) -> Option<&Arc<Segment>> {
     all.iter().find(|segment| segment.row.id == id)
 }
 
-fn look_at(
+fn scan_segment(
     segment: &Segment,
     gone: &dyn Fn(&BTreeSet<LedgerId>) -> BTreeSet<LedgerId>,
-    found: &mut Vec<Damage>,
+    found: &mut Vec<Corruption>,
 ) {
-    let damage = |block, kept, what: String, ledgers| Damage {
+    let damage = |block, kept, what: String, ledgers| Corruption {
         shard: 0,
         segment: segment.row.id,
         block,
@@ -192,8 +197,8 @@ fn look_at(
         });
         let (low, high) = (*segment.row.ledgers.start(), *segment.row.ledgers.end());
         let entries = count(&kept);
-        let place = match segment.wanting() {
-            Some(Wanting::Length(len)) => format!("has {len} bytes instead of {}", segment.row.len),
+        let place = match segment.file_problem() {
+            Some(FileProblem::Length(len)) => format!("has {len} bytes instead of {}", segment.row.len),
             _ => {
                 let footer = segment.row.len.saturating_sub(segment.row.footer);
                 format!("does not check at offset {footer}, where the table of its entries begins")
@@ -208,7 +213,7 @@ fn look_at(
     let gone = gone(&footer.runs.iter().map(|run| run.ledger).collect());
     let dead = gc::dead_blocks(&footer, |ledger| gone.contains(&ledger));
     for (at, block) in footer.blocks.iter().enumerate() {
-        if dead[at] || segment.is_let_go(block.offset) || segment.verified(block).is_ok() {
+        if dead[at] || segment.is_dropped(block.offset) || segment.verified(block).is_ok() {
             continue;
         }
         let kept = ids_of(&segment.salvage_block(&footer, at));
@@ -216,27 +221,27 @@ fn look_at(
     }
 }
 
-fn in_words(lost: &Ids) -> String {
+fn describe_lost(lost: &Ids) -> String {
     if lost.is_empty() {
         return "no entry in it is lost".to_owned();
     }
     let mut named: Vec<String> = lost
         .iter()
-        .take(NAMED)
+        .take(LISTED_MAX)
         .map(|(ledger, ids)| match ids.first == ids.last {
             true => format!("{ledger}:{}", ids.first),
             false => format!("{ledger}:{} to {ledger}:{}", ids.first, ids.last),
         })
         .collect();
-    if lost.len() > NAMED {
-        named.push(format!("and {} runs more", lost.len() - NAMED));
+    if lost.len() > LISTED_MAX {
+        named.push(format!("and {} runs more", lost.len() - LISTED_MAX));
     }
     let entries = count(lost);
     format!("{entries} entries in it are lost: {}", named.join(", "))
 }
 
 impl Store {
-    /// Where something of a ledger lies that is known not to be readable; `None`: nothing is known of such.
+    /// Describes where a ledger is known to be unreadable, if anywhere.
     pub(crate) fn damage_of(&self, ledger: LedgerId) -> Option<String> {
         let set = self.shard.lock().segments.clone();
         set.all.iter().find_map(|segment| segment.damage_of(ledger))

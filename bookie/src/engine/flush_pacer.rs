@@ -1,39 +1,40 @@
-//! A flush is spread over the time that it has: written in one go, tens of megabytes keep the journal's next write waiting, and a disk
-//! that is rented with a limit stops for everybody once it is reached. Pure.
+//! Paces a flush over the available time. Writing tens of megabytes at once delays the next journal write,
+//! and can exhaust the throughput limit of a cloud volume. No I/O.
 //!
-//! The time it has ends when half of the room beside it in the cache is taken, or after [`LONGEST`]. Where adds come about as fast as the
-//! disk takes them there is nothing to spread, and the flush goes on at once.
+//! The flush aims to finish when new adds have filled half of the remaining write cache, or after
+//! [`LONGEST`]. It does not pause if adds arrive at half of the disk's speed or more.
 
 use geminga_common::clock::Mono;
 use std::time::Duration;
 
-/// A flush takes no longer for the sake of others.
+/// Maximum duration to which a flush is stretched.
 const LONGEST: Duration = Duration::from_secs(1);
-/// How much was added meanwhile is looked at this often.
-const NAP: Duration = Duration::from_millis(5);
+/// Length of one pause.
+const SLEEP: Duration = Duration::from_millis(5);
 
-pub(super) struct Spread {
+pub(super) struct FlushPacer {
     begun: Mono,
-    /// Of the flush, between its pauses.
+    /// Time spent writing, excluding pauses.
     busy: Duration,
     resumed: Mono,
     written: usize,
 }
 
-impl Spread {
+impl FlushPacer {
     pub(super) fn new(now: Mono) -> Self {
         Self { begun: now, busy: Duration::ZERO, resumed: now, written: 0 }
     }
 
-    /// A piece was written.
+    /// Records that a chunk was written.
     pub(super) fn wrote(&mut self, bytes: usize, now: Mono) {
         self.written += bytes;
         self.busy += now.saturating_sub(self.resumed);
         self.resumed = now;
     }
 
-    /// How long to wait before the next piece; `None`: not at all, and then [`Self::wrote`] is next. `bytes` is the size of the flush, of
-    /// `room` bytes beside it `taken` are taken since it began.
+    /// Returns how long to pause, or `None` if the next chunk should be written now. `bytes` is the size of
+    /// the flush, `room` the rest of the write cache, and `taken` the part of `room` used since the flush
+    /// began.
     pub(super) fn wait(&mut self, bytes: usize, taken: usize, room: usize, now: Mono) -> Option<Duration> {
         self.resumed = now;
         let elapsed = now.saturating_sub(self.begun).as_secs_f64();
@@ -41,7 +42,7 @@ impl Spread {
         let wanted = (2.0 * taken as f64 / room.max(1) as f64).max(elapsed / LONGEST.as_secs_f64());
         let (speed, arrival) =
             (self.written as f64 / self.busy.as_secs_f64().max(1e-6), taken as f64 / elapsed.max(1e-6));
-        (done > wanted && arrival * 2.0 < speed).then_some(NAP)
+        (done > wanted && arrival * 2.0 < speed).then_some(SLEEP)
     }
 }
 
@@ -51,18 +52,18 @@ mod tests {
 
     const MB: usize = 1 << 20;
 
-    /// Flushes 32 MB beside as much room, a millisecond for each MB, while `rate` MB a second are added; how long it takes, and how much
-    /// room is taken then.
+    /// Flushes 32 MB of a 64 MB cache at 1 MB/ms while adds arrive at `rate` MB/s. Returns the duration and
+    /// the fraction of the free cache that was used.
     fn flush(rate: f64) -> (Duration, f64) {
         let (mut now, mut written) = (Mono::ZERO, 0);
-        let mut spread = Spread::new(now);
+        let mut pacer = FlushPacer::new(now);
         let taken = |now: Mono| (now.saturating_sub(Mono::ZERO).as_secs_f64() * rate * MB as f64) as usize;
         while written < 32 * MB {
             now += Duration::from_millis(2);
             written += 2 * MB;
-            spread.wrote(2 * MB, now);
+            pacer.wrote(2 * MB, now);
             while written < 32 * MB
-                && let Some(wait) = spread.wait(32 * MB, taken(now), 32 * MB, now)
+                && let Some(wait) = pacer.wait(32 * MB, taken(now), 32 * MB, now)
             {
                 now += wait;
             }
@@ -71,12 +72,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_is_done_before_its_room_is_taken_and_does_not_hurry() {
+    fn a_paced_flush_finishes_before_the_cache_fills() {
         let (idle, _) = flush(0.0);
         assert!((Duration::from_millis(800)..=LONGEST).contains(&idle), "{idle:?}");
         let (calm, taken) = flush(100.0);
         assert!(calm > Duration::from_millis(120) && taken < 0.6, "{calm:?}, {taken}");
         let (busy, _) = flush(600.0);
-        assert_eq!(busy, Duration::from_millis(32), "nothing is left to be spread");
+        assert_eq!(busy, Duration::from_millis(32), "no pauses at this add rate");
     }
 }

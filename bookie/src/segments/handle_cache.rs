@@ -1,9 +1,9 @@
-//! What is held of segments between two uses: their open files and their footers, each up to a bound. What nobody asked for since it
-//! was last looked at is let go of first, and comes back from the disk.
+//! Bounded caches of open segment files and decoded footers, with second-chance (CLOCK) eviction.
 //!
-//! Getting what is held takes no lock: threads that must not wait for others ask as well. They open for themselves what is not held.
+//! Lookups are lock-free, because low-priority threads use them. On a miss, those threads open the file
+//! without caching it.
 
-use super::Wanting;
+use super::FileProblem;
 use crate::Config;
 use crate::format::segment::{Block, Footer, Run};
 use arc_swap::ArcSwapOption;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 
 pub(super) type File = Arc<dyn DiskFile>;
 
-/// The place of one thing that may be held.
+/// A cache slot, owned by its segment.
 pub(super) struct Slot<T> {
     value: ArcSwapOption<T>,
     used: AtomicBool,
@@ -32,7 +32,7 @@ impl<T> Default for Slot<T> {
 impl<T> Slot<T> {
     pub(super) fn get(&self) -> Option<Arc<T>> {
         let value = self.value.load_full();
-        // Most find it set: a line that is only read stays with every core.
+        // Write only if the flag is clear, so that the CPU cache line stays shared between cores.
         if value.is_some() && !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
@@ -44,13 +44,13 @@ impl<T> Slot<T> {
     }
 }
 
-/// All that is held of one kind.
+/// A cache of one kind of value, bounded by total weight.
 pub(super) struct Pool<T> {
-    held: Mutex<Ring<T>>,
+    handles: Mutex<Ring<T>>,
     most: usize,
 }
 
-/// What is held in the order in which it is looked at, with what each weighs. A slot may be gone with its segment.
+/// Occupied slots in eviction order, with their weights. A slot is dropped with its segment.
 struct Ring<T> {
     slots: VecDeque<(Weak<Slot<T>>, usize)>,
     weight: usize,
@@ -58,36 +58,36 @@ struct Ring<T> {
 
 impl<T> Pool<T> {
     pub(super) fn new(most: usize) -> Self {
-        Self { held: Mutex::new(Ring { slots: VecDeque::new(), weight: 0 }), most }
+        Self { handles: Mutex::new(Ring { slots: VecDeque::new(), weight: 0 }), most }
     }
 
-    /// Holds a thing, unless somebody came first: then theirs is the answer.
+    /// Caches a value and returns it. If the slot is already filled, returns the existing value.
     pub(super) fn put(&self, slot: &Arc<Slot<T>>, value: T, weight: usize) -> Arc<T> {
-        let mut ring = self.held.lock();
+        let mut ring = self.handles.lock();
         if let Some(there) = slot.get() {
             return there;
         }
         let value = Arc::new(value);
         slot.value.store(Some(value.clone()));
-        // It has to be asked for again to be kept before others.
+        // A new value gets a second chance only after another use.
         slot.used.store(false, Ordering::Relaxed);
         ring.slots.push_back((Arc::downgrade(slot), weight));
         ring.weight += weight;
         let gone = ring.shrink(self.most);
         drop(ring);
-        // The last to hold a file that was removed gives its room back, which takes time.
+        // Drop outside the lock: closing the last handle of a removed file frees its blocks, which is slow.
         drop(gone);
         value
     }
 
     fn clear(&self) -> usize {
-        let gone = self.held.lock().shrink(0);
+        let gone = self.handles.lock().shrink(0);
         gone.len()
     }
 }
 
 impl<T> Ring<T> {
-    /// Lets go until no more than so much is held; answers what is not held any more.
+    /// Evicts until the total weight is at most `most`. Returns the evicted values.
     fn shrink(&mut self, most: usize) -> Vec<Arc<T>> {
         let mut gone = Vec::new();
         while self.weight > most
@@ -107,46 +107,54 @@ impl<T> Ring<T> {
     }
 }
 
-/// What is held of the segments of one store.
-pub(crate) struct Held {
+/// The file and footer caches of one store.
+pub(crate) struct HandleCache {
     disk: Arc<dyn Disk>,
     pub(super) files: Pool<File>,
     pub(super) footers: Pool<Footer>,
 }
 
-impl Held {
+impl HandleCache {
     pub(crate) fn new(disk: Arc<dyn Disk>, config: &Config) -> Arc<Self> {
         let (files, footers) = (Pool::new(config.segment_files), Pool::new(config.footer_cache));
         Arc::new(Self { disk, files, footers })
     }
 
-    /// Opens a segment's file as the manifest has it, and says what is not right about it.
-    pub(super) fn first(&self, path: &Path, len: u64) -> (Option<File>, Option<Wanting>) {
+    /// Opens a segment file and compares its length with `len` from the manifest.
+    pub(super) fn open(&self, path: &Path, len: u64) -> (Option<File>, Option<FileProblem>) {
         let open = || self.disk.open(path, OpenMode::Read);
-        let found = open().or_else(|error| self.once_more(error, open)).and_then(|f| Ok((f.len()?, f)));
+        let found = open()
+            .or_else(|error| self.retry_after_closing_files(error, open))
+            .and_then(|f| Ok((f.len()?, f)));
         match found {
             Ok((found, file)) if found == len => (Some(file), None),
-            Ok((found, file)) => (Some(file), Some(Wanting::Length(found))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Some(Wanting::Missing)),
-            // It is opened when it is needed, and then its length shows as well.
+            Ok((found, file)) => (Some(file), Some(FileProblem::Length(found))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (None, Some(FileProblem::Missing)),
+            // Open it on first use instead. The length is checked when the footer is loaded.
             Err(error) if exhausted(&error) => (None, None),
-            Err(error) => (None, Some(Wanting::Unreadable(error.kind()))),
+            Err(error) => (None, Some(FileProblem::Unreadable(error.kind()))),
         }
     }
 
-    /// Opens a segment's file again; a segment that is still being read may be on its way out under its other name. `plain`: takes no lock.
-    pub(super) fn again(&self, path: &Path, plain: bool) -> io::Result<File> {
+    /// Reopens a segment file, which may have been renamed for deferred deletion. Takes no lock if
+    /// `lock_free` is set.
+    pub(super) fn reopen(&self, path: &Path, lock_free: bool) -> io::Result<File> {
         let open = || match self.disk.open(path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.open(&path.with_extension("gone"), OpenMode::Read)
             }
             other => other,
         };
-        open().or_else(|error| if plain { Err(error) } else { self.once_more(error, open) })
+        open()
+            .or_else(|error| if lock_free { Err(error) } else { self.retry_after_closing_files(error, open) })
     }
 
-    /// A process that may open no more files closes what it can do without.
-    fn once_more(&self, error: io::Error, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
+    /// If the process is out of file descriptors, closes the cached files and retries.
+    fn retry_after_closing_files(
+        &self,
+        error: io::Error,
+        open: impl Fn() -> io::Result<File>,
+    ) -> io::Result<File> {
         if !exhausted(&error) {
             return Err(error);
         }
@@ -154,7 +162,7 @@ impl Held {
         open()
     }
 
-    /// Closes what can be opened again, for somebody who needs to open something; whether there was any.
+    /// Closes all cached files to free descriptors. Returns whether any were open.
     pub(crate) fn close_files(&self) -> bool {
         self.files.clear() > 0
     }
@@ -170,29 +178,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_held_than_fits_and_what_is_used_stays() {
+    fn the_pool_is_bounded_and_keeps_used_values() {
         let pool = Pool::new(3);
         let slots: Vec<Arc<Slot<usize>>> = (0..10).map(|_| Arc::default()).collect();
         for (n, slot) in slots.iter().enumerate() {
             assert_eq!(*pool.put(slot, n, 1), n);
-            assert_eq!(slots[0].get().as_deref(), Some(&0), "asked for each time");
+            assert_eq!(slots[0].get().as_deref(), Some(&0), "kept because it is in use");
             assert!(slots.iter().filter(|slot| !slot.is_empty()).count() <= 3);
         }
-        assert_eq!(*pool.put(&slots[0], 77, 1), 0, "who came first is the answer");
+        assert_eq!(*pool.put(&slots[0], 77, 1), 0, "the existing value wins");
         pool.clear();
         assert!(slots.iter().all(|slot| slot.is_empty()));
-        assert_eq!(pool.held.lock().weight, 0);
+        assert_eq!(pool.handles.lock().weight, 0);
     }
 
     #[test]
-    fn what_went_with_its_segment_takes_no_room() {
+    fn slots_of_dropped_segments_do_not_accumulate() {
         let pool = Pool::new(2);
         let stays: Arc<Slot<usize>> = Arc::default();
         pool.put(&stays, 1, 1);
         for n in 0..100 {
             pool.put(&Arc::default(), n, 1);
         }
-        let ring = pool.held.lock();
+        let ring = pool.handles.lock();
         assert!((ring.slots.len(), ring.weight) <= (2, 2));
     }
 }

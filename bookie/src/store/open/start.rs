@@ -1,10 +1,10 @@
-//! A shard begins to work: what the manifest and the journal know goes into the machine, and a journal of this start is begun.
+//! Starts a shard: loads the manifest, replays the journal and begins a new journal file.
 //!
-//! Owner of all that is changed: the store that is being made. Its start is counted, durably, before anything else is written; a replayed
-//! file of the journal is never appended to; nothing is removed but what the manifest has let go of or never had.
+//! The boot count is incremented durably before any other write. A replayed journal file is never appended
+//! to. A segment file is removed only if the manifest has dropped it or it was never committed.
 
 use super::identity::write_identity;
-use super::{Found, OpenError, Place, Purpose};
+use super::{Found, OpenError, Purpose, ShardPaths};
 use crate::Config;
 use crate::format::identity::Identity;
 use crate::format::losses::AcceptedLoss;
@@ -12,9 +12,9 @@ use crate::manifest::{Change, Content, JournalRow, SegmentNumbers};
 use crate::mutant::{Mutant, active};
 use crate::segments::{self, BlockCache, Segment, SegmentSet};
 use crate::shard::{JournalFile, Ledger, Shard, Status};
+use crate::store::disk_space::Ballast;
 use crate::store::files::replace_file;
 use crate::store::ids::SegmentIds;
-use crate::store::room::Ballast;
 use crate::store::scrub::Scrub;
 use crate::store::{Counts, Locks, Store};
 use geminga_common::clock::Clock;
@@ -31,7 +31,7 @@ impl Store {
     pub(super) fn open(
         purpose: Purpose,
         (config, disk, clock): Context,
-        (place, id, mut identity, accepted): (Place, u64, Identity, Arc<[AcceptedLoss]>),
+        (place, id, mut identity, accepted): (ShardPaths, u64, Identity, Arc<[AcceptedLoss]>),
         found: Found,
         locks: Locks,
     ) -> Result<Self, OpenError> {
@@ -41,7 +41,7 @@ impl Store {
         }
         let Found { manifest, content, segments, held, journal } = found;
         if purpose != Purpose::View {
-            journal.tell_dropped(&place);
+            journal.log_torn_tail(&place);
         }
         let replay = journal.replay(&*disk, &place)?;
         let status = if identity.data_loss { Status::DataLoss } else { Status::Serving };
@@ -62,9 +62,9 @@ impl Store {
             ending: AtomicBool::new(false),
             segment_dir: place.data_dir.join("segments"),
             ballast: Mutex::new(Ballast::default()),
-            tidy: Mutex::default(),
+            maintenance: Mutex::default(),
             unlinked: Mutex::default(),
-            leaving: Mutex::default(),
+            pending_deletions: Mutex::default(),
             scrub: Mutex::new(Scrub::at(content.scrub)),
             _locks: locks,
             place,
@@ -83,12 +83,12 @@ impl Store {
                 replace_file(&*store.disk, &store.place.data_dir, "IDENTITY", &identity.encode())?;
             }
             store.adopt_ballast();
-            store.look();
+            store.check_disk_space();
         }
         Ok(store)
     }
 
-    /// Puts what the manifest and the journal know into the machine.
+    /// Loads the manifest's content and the replayed records into the shard.
     fn load(
         &self,
         content: &Content,
@@ -99,9 +99,9 @@ impl Store {
             let segment = segments.iter().find(|s| s.row.id == block.segment);
             segment.map(|segment| segment.mark_bad(block.offset));
         }
-        for block in &content.let_go {
+        for block in &content.dropped {
             if let Some(segment) = segments.iter().find(|s| s.row.id == block.segment) {
-                segment.let_go(block.offset);
+                segment.drop_corrupt(block.offset);
             }
         }
         let now = self.clock.mono();
@@ -110,17 +110,17 @@ impl Store {
         (shard.dead_below, shard.dead_below_durable) = (content.dead_below, content.dead_below);
         shard.covered_due = content.dead_below.is_some();
         for (id, row) in &content.ledgers {
-            let ledger = Ledger { row: row.clone(), buried: row.tombstone, ..Ledger::default() };
+            let ledger = Ledger { row: row.clone(), deleted: row.tombstone, ..Ledger::default() };
             shard.ledgers.insert(*id, ledger);
             if row.tombstone && row.flushed.is_some() {
-                // A crash may have come between the tombstone and the collection.
-                shard.buried.push(*id);
+                // A crash may have occurred between the tombstone's commit and garbage collection.
+                shard.deleted.push(*id);
             }
         }
         records.into_iter().for_each(|record| shard.replay(record, now));
     }
 
-    /// A replayed file is never appended to: the first batch of a new one says where replay stopped.
+    /// Begins a new journal file, whose first batch records where replay stopped.
     fn start_journal(
         &self,
         (mark, stopped): (u64, u64),
@@ -137,7 +137,7 @@ impl Store {
         let mut free: Vec<_> = spent.collect();
         let first = self.prepare(free.pop(), size)?;
         let needed = files.iter().map(|(file, _)| file).chain([&first]).map(JournalRow::from).collect();
-        // Files that stay may hold batches as long as ever, and are read again if this start is cut short.
+        // Retained files may hold larger batches from earlier settings, and are replayed again after a crash.
         let own = self.config.journal_batch_max();
         let reach = if files.is_empty() { own } else { reach.map_or(0, |before| before.max(own)) };
         self.change(&Change {
@@ -159,13 +159,13 @@ impl Store {
         Ok(())
     }
 
-    /// Removes files that are known to be of no use: those that the manifest has let go of, and those of flushes and merges that were
-    /// never committed (their entries are in the journal or in the inputs). Any other file stays, whatever a listing lacks. What was never
-    /// committed goes at once: its name is taken again.
+    /// Removes segment files that the manifest has dropped, and the output of uncommitted flushes and merges,
+    /// whose entries are still in the journal or the inputs. Any other unlisted file is kept. Uncommitted
+    /// files are removed immediately, because their ids will be reused.
     fn remove_orphans(&self, content: &Content) -> io::Result<()> {
         let listed: BTreeSet<u64> = known(content).collect();
         let SegmentNumbers { next, uncommitted: from } = content.segment_ids;
-        // Earlier versions have but one of them.
+        // Earlier versions do not store `uncommitted`.
         let from = if from == 0 { next } else { from };
         let mut uncommitted = Vec::new();
         for name in self.disk.list(&self.segment_dir)? {
@@ -174,16 +174,19 @@ impl Store {
                 Some(id) if id >= from || active(Mutant::UnlistedRemoved) => {
                     uncommitted.push(id);
                 }
-                None if let Some(id) = segments::gone_id(&name) => {
+                None if let Some(id) = segments::deleted_id(&name) => {
                     self.segment_ids.skip_to(id + 1);
-                    self.goes_on_leaving(&name);
+                    self.resume_deletion(&name);
                 }
                 _ => {
-                    tracing::warn!(name, "a file in the segment directory that nothing speaks of stays there")
+                    tracing::warn!(
+                        name,
+                        "ignoring a file in the segment directory that the manifest does not list"
+                    )
                 }
             }
         }
-        self.leave(&content.forgotten, &[])?;
+        self.start_deletion(&content.forgotten, &[])?;
         for id in &uncommitted {
             self.drop_file(&self.segment_path(*id))?;
         }
@@ -191,12 +194,12 @@ impl Store {
     }
 }
 
-/// Segments that the manifest speaks of.
+/// Ids of all segments in the manifest, including dropped ones.
 fn known(content: &Content) -> impl Iterator<Item = u64> {
     content.segments.iter().map(|row| row.id).chain(content.forgotten.iter().copied())
 }
 
-/// Some above those that may be uncommitted were committed before a crash.
+/// The first unused segment id. Committed ids can be higher than uncommitted ones.
 fn first_free(content: &Content) -> u64 {
     known(content).map(|id| id + 1).max().unwrap_or(0).max(content.segment_ids.next)
 }
