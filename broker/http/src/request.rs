@@ -4,7 +4,8 @@
 //! as form values.
 
 use super::response::RestError;
-use super::routing::route::{Query, QueryKind, Route};
+use crate::pattern::Pattern;
+use crate::query::{Query, QueryKind};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode, header};
 use geminga_broker_core::namespace::lenient;
@@ -23,8 +24,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const PARTITIONED_METADATA: &str = "application/vnd.partitioned-topic-metadata+json";
 
 pub(super) struct Request {
-    /// The matched route, which names the path parameters. Set by dispatch.
-    pub(super) route: Option<&'static Route>,
+    /// The pattern of the matched route, which names the path parameters. Set by dispatch.
+    pub(super) pattern: Option<&'static Pattern>,
     pub(super) segments: Vec<String>,
     pub(super) trailing_slash: bool,
     query: BTreeMap<String, String>,
@@ -57,11 +58,11 @@ impl Request {
             query.insert(key, value);
         }
         let body = read_body(&parts.headers, body).await?;
-        Ok(Self { route: None, segments, trailing_slash, query, headers: parts.headers, body })
+        Ok(Self { pattern: None, segments, trailing_slash, query, headers: parts.headers, body })
     }
 
     fn find_param(&self, name: &str) -> Option<&str> {
-        self.segments.get(self.route?.pattern.index_of(name)?).map(String::as_str)
+        self.segments.get(self.pattern?.index_of(name)?).map(String::as_str)
     }
 
     pub(super) fn has_param(&self, name: &str) -> bool {

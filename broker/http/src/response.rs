@@ -1,7 +1,6 @@
 //! Typed responses, and the mapping of errors to status codes.
 
 use super::api::{ApiError, Place};
-use super::routing::route::SchemaFn;
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use geminga_broker_core::namespace::{NamespaceError, ResolveError};
@@ -10,13 +9,16 @@ use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::NameError;
 use geminga_proto::admin::{ErrorBody, MessageId};
-use schemars::{JsonSchema, SchemaGenerator, json_schema};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 use serde_json::json;
 
 /// The result of a handler.
 pub(super) type Answer<T = NoContent> = Result<T, RestError>;
 pub(super) type HttpResponse = Response<Body>;
+
+/// Generates the JSON schema of a body.
+pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
 const JSON: &str = "application/json";
 

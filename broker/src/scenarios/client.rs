@@ -1,6 +1,5 @@
 //! A wire client with one producer and one consumer, which repeats nothing by itself.
 
-use super::{TIMEOUT, TOPIC};
 use bytes::{Bytes, BytesMut};
 use geminga_proto::encode::{encode_command, encode_with_payload};
 use geminga_proto::frame::{FrameLimits, next_frame};
@@ -12,6 +11,9 @@ use geminga_proto::pulsar::{self as wire, BaseCommand, MessageIdData, ServerErro
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+pub(super) const TOPIC: &str = "persistent://public/default/t";
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const JAVA: &str = "Pulsar-Java-v4.0.8";
 pub(super) const GO: &str = "Pulsar-Go-v0.19.0";

@@ -10,7 +10,7 @@ mod stats;
 mod unloaded_topics;
 
 use crate::{Broker, Config, Deps};
-use client::Client;
+use client::{Client, TIMEOUT, TOPIC};
 use geminga_bookie_client::ledgers::{LedgerClient, Parts};
 use geminga_bookie_client::memory::{Faults, MemoryBookies};
 use geminga_bookie_client::quorum::QuorumSpec;
@@ -32,9 +32,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::net::TcpListener;
-
-const TOPIC: &str = "persistent://public/default/t";
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn topic() -> TopicName {
     TopicName::parse(TOPIC).unwrap()

@@ -1,6 +1,6 @@
 //! The stats of one topic on request: its snapshot, the fields that need an entry to be read, and the query options.
 
-use super::Backend;
+use super::topic_requests::Backend;
 use crate::api::{ApiError, StatsOptions};
 use crate::stats::TopicStats;
 use geminga_broker_core::topic::snapshot::Snapshot;

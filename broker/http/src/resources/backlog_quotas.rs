@@ -3,9 +3,10 @@
 use super::policies::APPLIED;
 use super::{namespace_path, topic_path};
 use crate::extract::{Extract, KnownNamespace, PolicyTopic};
+use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
 use crate::response::{Answer, Json, NoContent, Refused, RestError};
-use crate::routing::route::{ANY, DELETE, GET, POST, Query, QueryKind, Route};
+use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
 use crate::stored::{BacklogQuotas, Stored};
 use geminga_broker_core::auth::{Permission, PolicyOperation};

@@ -3,7 +3,7 @@
 use super::EmptyObject;
 use crate::request::Request;
 use crate::response::{Answer, Json, RestError};
-use crate::routing::route::{ANY, GET, Route};
+use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::Permission;
 use schemars::JsonSchema;

@@ -3,7 +3,7 @@
 use super::bundles::range_of;
 use crate::request::Request;
 use crate::response::{Answer, RestError, SortedJson};
-use crate::routing::route::{GET, Route};
+use crate::route::{GET, Route};
 use crate::state::Rest;
 use crate::stats::{PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
 use geminga_broker_core::auth::Permission;

@@ -4,7 +4,7 @@ use super::EmptyObject;
 use super::bundles::range_of;
 use crate::request::Request;
 use crate::response::{Answer, Json, RestError, Text};
-use crate::routing::route::{ANY, GET, Route};
+use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::Permission;
 use schemars::JsonSchema;

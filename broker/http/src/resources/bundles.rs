@@ -6,7 +6,7 @@ use crate::api::ApiError;
 use crate::extract::{Extract, KnownNamespace};
 use crate::request::Request;
 use crate::response::{Answer, Json, NoContent, RestError};
-use crate::routing::route::{DELETE, GET, POST, PUT, Route};
+use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use crate::stored::Stored;
 use geminga_broker_core::auth::{NamespaceOperation, Permission};

@@ -4,7 +4,7 @@ use super::EmptyObject;
 use crate::extract::Extract;
 use crate::request::Request;
 use crate::response::{Answer, EmptyOk, Json, Refused, RestError, names};
-use crate::routing::route::{ANY, GET, Route};
+use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::Permission;
 use schemars::JsonSchema;

@@ -2,7 +2,7 @@
 
 use crate::request::Request;
 use crate::response::{Answer, Json, RestError};
-use crate::routing::route::{ANY, GET, Route};
+use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
 use geminga_broker_core::auth::Permission;

@@ -1,9 +1,10 @@
 //! HTTP lookup: the broker and the bundle that serve a topic.
 
 use super::bundles::range_of;
+use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Answer, Json, RestError, Text};
-use crate::routing::route::{GET, Query, QueryKind, Route};
+use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_common::names::TopicName;

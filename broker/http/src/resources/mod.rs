@@ -15,6 +15,7 @@ mod offload_policies;
 pub(super) mod partitions;
 pub(super) mod permissions;
 pub(super) mod policies;
+mod policy_checks;
 mod policy_table;
 pub(super) mod properties;
 pub(super) mod schemas;

@@ -3,9 +3,10 @@
 use super::namespace_path;
 use super::policies;
 use crate::extract::{KnownNamespace, policies_of};
+use crate::query::{Query, QueryKind};
 use crate::request::{Request, typed};
 use crate::response::{Answer, EmptyOk, Json, NoContent, RestError, names};
-use crate::routing::route::{ANY, DELETE, GET, POST, PUT, Query, QueryKind, Route};
+use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use crate::stored::Stored;
 use axum::http::StatusCode;

@@ -1,5 +1,6 @@
 //! Manual offload of a topic to the object store.
 
+use super::offload_policies::NO_STORE;
 use super::topic_path;
 use super::topics::{or_unused, plain_only};
 use crate::api::{OffloadState, OffloadStatus, Place, Target};
@@ -7,16 +8,12 @@ use crate::extract::Extract;
 use crate::position::PositionBody;
 use crate::request::Request;
 use crate::response::{Answer, Json, NoContent, RestError, message_id};
-use crate::routing::route::{GET, PUT, Route};
+use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_common::ids::EntryId;
 use geminga_common::names::TopicName;
 use geminga_proto::admin::{OffloadProgress, OperationState};
-
-/// The start of the 501 reason for requests that need an object store.
-pub(super) const NO_STORE: &str =
-    "no object store is configured (offload.url in the broker's configuration), so offloading";
 
 pub(crate) fn routes() -> Vec<Route> {
     let (path, permission) = (topic_path("/offload"), Permission::Topic(TopicOperation::Offload));

@@ -3,13 +3,15 @@
 //! When ledgers are offloaded is a policy; the destination is broker configuration. Clients send all their fields
 //! with every policy, so a field is accepted if it has the client's default or matches the configuration.
 
-use super::offload::NO_STORE;
-use super::policy_table::{Check, check};
 use crate::api::OffloadStore;
 use crate::response::RestError;
 use crate::state::Rest;
 use geminga_broker_core::namespace::Policies;
 use serde_json::{Value, json};
+
+/// The start of the 501 reason for requests that need an object store.
+pub(super) const NO_STORE: &str =
+    "no object store is configured (offload.url in the broker's configuration), so offloading";
 
 /// Refuses an offload policy if there is no object store, or if it names another one.
 pub(super) fn needs_store(rest: &Rest, path: &str, value: &Value, is_off: bool) -> Result<(), RestError> {
@@ -66,23 +68,6 @@ fn is_default(name: &str, value: &Value) -> bool {
         _ if name.ends_with("OffloadReadBufferSizeInBytes") => *value == json!(1 << 20),
         _ => false,
     }
-}
-
-/// Validates the numeric fields.
-pub(super) fn check_offload(value: &Value) -> Result<(), RestError> {
-    let rules = [
-        ("managedLedgerOffloadThresholdInBytes", Check::OffOrMore("managedLedgerOffloadThresholdInBytes")),
-        (
-            "managedLedgerOffloadThresholdInSeconds",
-            Check::OffOrMore("managedLedgerOffloadThresholdInSeconds"),
-        ),
-        (
-            "managedLedgerOffloadDeletionLagInMillis",
-            Check::NotNegative("managedLedgerOffloadDeletionLagInMillis"),
-        ),
-    ];
-    let given = |name: &str| value.get(name).filter(|value| !value.is_null());
-    rules.iter().try_for_each(|(name, rule)| given(name).map_or(Ok(()), |value| check(*rule, value)))
 }
 
 /// Synchronizes the thresholds and deletion lag, which a namespace stores both as separate fields and inside its

@@ -4,7 +4,7 @@ use super::{namespace_path, topic_path};
 use crate::extract::{KnownNamespace, LiveTopic};
 use crate::request::Request;
 use crate::response::{Answer, Json, NoContent, RestError};
-use crate::routing::route::{DELETE, GET, POST, Route};
+use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
 use crate::stored::{Grants, Stored};
 use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};

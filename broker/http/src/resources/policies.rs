@@ -4,14 +4,15 @@
 //! parsing applies to every policy.
 
 use super::offload_policies::{agree, needs_store};
-use super::policy_table::Check;
-use super::policy_table::{NAMESPACE, Row, TOPIC, check};
+use super::policy_checks::{Check, check};
+use super::policy_table::{NAMESPACE, Row, TOPIC};
 use super::{namespace_path, topic_path};
 use crate::enforced;
 use crate::extract::{KnownNamespace, PolicyTopic};
+use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Answer, Json, NoContent, RestError};
-use crate::routing::route::{DELETE, GET, POST, PUT, Query, QueryKind, Route};
+use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
 use geminga_broker_core::namespace::{NamespaceError, Policies, TopicPolicies, TopicRecord, lenient};

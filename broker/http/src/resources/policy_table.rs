@@ -1,35 +1,15 @@
 //! The policies of namespaces and topics: path, stored field, type and validation rule.
 
 use super::EmptyObject;
-use super::offload_policies::check_offload;
-use crate::response::RestError;
-use crate::routing::route::SchemaFn;
-use crate::stored::Stored;
-use crate::stored::{StoredSchema, infer};
+use super::policy_checks::Check;
+use crate::response::SchemaFn;
+use crate::stored::{Stored, StoredSchema, infer};
 use geminga_broker_core::namespace::{
     AutoSubscriptionCreation, AutoTopicCreation, DelayedDelivery, DispatchRate, InactiveTopicPolicies,
-    OffloadPolicies, Persistence, PublishRate, Retention, SubscribeRate,
+    OffloadPolicies, Persistence, Policies, PublishRate, Retention, SchemaCompatibility, SubscribeRate,
 };
-use geminga_broker_core::namespace::{Policies, SchemaCompatibility, TopicType, lenient};
-use schemars::Schema;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
-
-/// The validation rule for a new value.
-#[derive(Clone, Copy)]
-pub(super) enum Check {
-    Any,
-    /// A number of at least 0. Holds the name that Pulsar's error message uses.
-    NotNegative(&'static str),
-    /// A number of at least -1, which means off. Pulsar accepts any negative number.
-    OffOrMore(&'static str),
-    /// Offload thresholds and deletion lag.
-    Offload,
-    Ttl,
-    Retention,
-    Persistence,
-    AutoTopicCreation,
-}
 
 /// One policy.
 pub(super) struct Row {
@@ -235,89 +215,5 @@ impl StoredSchema for Policies {
             }
         }
         schema
-    }
-}
-
-/// Validates a new value.
-pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
-    let number = |value: &Value| {
-        lenient::integer(value).ok_or_else(|| RestError::bad(format!("{value} is not a whole number")))
-    };
-    let field = |name: &str| value.get(name).map_or(Ok(0), number);
-    match rule {
-        Check::Any => Ok(()),
-        Check::NotNegative(name) if number(value)? < 0 => {
-            Err(RestError::precondition(format!("{name} must be 0 or more")))
-        }
-        Check::Ttl if number(value)? < 0 => {
-            Err(RestError::precondition("Invalid value for message TTL, message TTL must >= 0"))
-        }
-        Check::OffOrMore(name) if number(value)? < -1 => {
-            Err(RestError::precondition(format!("{name} must be -1 (off), 0 or more")))
-        }
-        Check::NotNegative(_) | Check::OffOrMore(_) | Check::Ttl => Ok(()),
-        Check::Offload => check_offload(value),
-        Check::Retention => {
-            let (time, size) = (field("retentionTimeInMinutes")?, field("retentionSizeInMB")?);
-            if time < -1 || size < -1 {
-                let what = if time < -1 { "time" } else { "size" };
-                return Err(RestError::bad(format!("Invalid retention policy: {what} limit must be >= -1")));
-            }
-            if (time == 0) != (size == 0) {
-                return Err(RestError::bad(
-                    "Invalid retention policy: Setting a single time or size limit to 0 is invalid when one of the limits \
-                     has a non-zero value. Use the value of -1 instead of 0 to ignore a specific limit. To disable \
-                     retention both limits must be set to 0.",
-                ));
-            }
-            Ok(())
-        }
-        Check::Persistence => {
-            let (e, w, a) = (
-                field("bookkeeperEnsemble")?,
-                field("bookkeeperWriteQuorum")?,
-                field("bookkeeperAckQuorum")?,
-            );
-            if e >= w && w >= a && a > 0 {
-                return Ok(());
-            }
-            Err(RestError::bad(format!("Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a})")))
-        }
-        Check::AutoTopicCreation => check_auto_topic_creation(value),
-    }
-}
-
-fn check_auto_topic_creation(value: &Value) -> Result<(), RestError> {
-    let wrong = |detail: String| {
-        RestError::precondition(format!(
-            "Invalid configuration for autoTopicCreationOverride. the detail is {detail}"
-        ))
-    };
-    let allowed = value.get("allowAutoTopicCreation").and_then(lenient::boolean).unwrap_or(false);
-    let kind = value.get("topicType").filter(|kind| !kind.is_null());
-    let count =
-        value.get("defaultNumPartitions").and_then(|n| if n.is_null() { None } else { lenient::integer(n) });
-    let parsed = match kind {
-        None if allowed => {
-            return Err(wrong("[topicType] cannot be null when auto topic creation is enabled.".into()));
-        }
-        None => None,
-        Some(kind) => {
-            let text = kind.as_str().unwrap_or_default();
-            let parsed: Result<TopicType, _> = serde_json::from_value(kind.clone());
-            Some(parsed.map_err(|_| wrong(format!("Unknown topic type [{text}]")))?)
-        }
-    };
-    match (parsed, count) {
-        (Some(TopicType::Partitioned), None) => {
-            Err(wrong("[defaultNumPartitions] cannot be null when the type is partitioned.".into()))
-        }
-        (Some(TopicType::Partitioned), Some(n)) if n <= 0 => {
-            Err(wrong("[defaultNumPartitions] cannot be less than 1 for partition type.".into()))
-        }
-        (Some(TopicType::NonPartitioned), Some(_)) => Err(wrong(
-            "[defaultNumPartitions] is not allowed to be set when the type is non-partition.".into(),
-        )),
-        _ => Ok(()),
     }
 }

@@ -2,9 +2,10 @@
 
 use super::{Properties, namespace_path, topic_path};
 use crate::extract::{KnownNamespace, KnownTopic};
+use crate::query::{Query, QueryKind};
 use crate::request::Request;
 use crate::response::{Answer, Json, NoContent, RestError, Text};
-use crate::routing::route::{DELETE, GET, PUT, Query, QueryKind, Route};
+use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_broker_core::namespace::{Policies, TopicRecord};

@@ -3,7 +3,7 @@
 use super::Properties;
 use crate::request::{Request, number};
 use crate::response::{Answer, Json, RestError};
-use crate::routing::route::{ANY, DELETE, GET, POST, Route};
+use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
 use crate::stored::Stored;
 use axum::http::StatusCode;

@@ -1,17 +1,14 @@
-//! Paths outside the admin API: metrics, liveness and the OpenAPI document.
+//! Paths outside the admin API: metrics and liveness.
 
 use crate::metrics;
 use crate::request::Request;
-use crate::response::{Answer, HttpResponse, Json, Reply, ResponseSpec, Text, empty_response, with_type};
-use crate::routing::openapi;
-use crate::routing::route::{GET, Route};
+use crate::response::{Answer, HttpResponse, Reply, ResponseSpec, Text, empty_response, with_type};
+use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::header;
 use axum::http::{HeaderValue, StatusCode};
 use geminga_broker_core::auth::Permission;
 use schemars::SchemaGenerator;
-use serde_json::Value;
-use std::sync::OnceLock;
 
 pub(crate) fn routes() -> Vec<Route> {
     use Permission::Public;
@@ -19,8 +16,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(GET, "/metrics/", Public, scrape).doc("Get Prometheus metrics"),
         Route::other_methods::<()>("/metrics", Public),
         Route::new(GET, "/status.html", Public, liveness).doc("Check that the process is running"),
-        Route::new(GET, "/openapi.json", Public, document).doc("Get this document"),
-        Route::other_methods::<()>("/openapi.json", Public),
     ]
 }
 
@@ -64,10 +59,4 @@ async fn scrape(rest: &Rest, req: &Request, _: &()) -> Answer<Metrics> {
 /// Unlike the health check, this contacts neither the metadata store nor the bookies.
 async fn liveness(_: &Rest, _: &Request, _: &()) -> Answer<Text> {
     Ok(Text("OK".into()))
-}
-
-async fn document(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Value>> {
-    // The table and the version are constant for the life of the process.
-    static DOCUMENT: OnceLock<Value> = OnceLock::new();
-    Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&rest.version)).clone()))
 }

@@ -1,8 +1,9 @@
 //! Tenants.
 
+use crate::query::Query;
 use crate::request::Request;
 use crate::response::{Answer, Json, NoContent, RestError, names};
-use crate::routing::route::{DELETE, GET, POST, PUT, Query, Route};
+use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use crate::stored::Stored;
 use geminga_broker_core::auth::Permission;

@@ -3,9 +3,10 @@
 use super::namespaces::all_topics;
 use super::{Properties, topic_path};
 use crate::api::{ApiError, Place};
+use crate::query::Query;
 use crate::request::Request;
 use crate::response::{Answer, EmptyOk, Json, NoContent, RestError, message_id, names};
-use crate::routing::route::{ANY, DELETE, GET, POST, PUT, Query, Route};
+use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
 use geminga_broker_core::namespace::{DomainMode, NamespaceError, TopicRecord};

@@ -53,7 +53,7 @@ async fn dispatch(
         return Ok(response);
     }
     let route = table::find(method, &req.segments).ok_or_else(RestError::unknown_path)?;
-    req.route = Some(route);
+    req.pattern = Some(&route.pattern);
     let rest = (dispatcher.authorize)(route.permission, &resource(route.permission, &req)?)
         .map_err(|refusal| RestError::new(StatusCode::FORBIDDEN, refusal.to_string()))?;
     (route.handler)(&rest, &req).await

@@ -1,8 +1,6 @@
-//! The route table's building blocks, and everything that is derived from the table.
+//! The route table and the code that uses it: request dispatch and the OpenAPI document.
 
 pub(super) mod dispatch;
 mod gzip;
 pub(super) mod openapi;
-pub(super) mod pattern;
-pub(super) mod route;
 pub(super) mod table;

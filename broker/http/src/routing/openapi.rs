@@ -1,8 +1,8 @@
 //! Generates the OpenAPI 3.1 document from the route table.
 
-use super::pattern::Segment;
-use super::route::{Query, QueryKind, Route};
-use super::table::ROUTES;
+use crate::pattern::Segment;
+use crate::query::{Query, QueryKind};
+use crate::route::Route;
 use geminga_proto::admin::ErrorBody;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -19,15 +19,15 @@ struct Generators {
     responses: SchemaGenerator,
 }
 
-/// The document for a broker of this version.
-pub(crate) fn document(version: &str) -> Value {
+/// Builds the document for these routes and this broker version.
+pub(crate) fn document(routes: &[Route], version: &str) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|s| s.definitions_path = "/components/schemas".into());
     let mut generators = Generators {
         requests: settings.clone().with(|s| s.inline_subschemas = true).into_generator(),
         responses: settings.for_serialize().into_generator(),
     };
     let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
-    for route in ROUTES.iter() {
+    for route in routes {
         let (Some(method), Some(summary)) = (&route.method, &route.schema.summary) else { continue };
         let method = method.as_str().to_ascii_lowercase();
         for path in route.pattern.templates() {

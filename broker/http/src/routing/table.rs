@@ -3,19 +3,26 @@
 //! The table is an ordered list and not a tree because Pulsar's paths overlap. For example,
 //! `GET …/{namespace}/partitioned` lists topics, while `PUT` on that path creates a topic named `partitioned`.
 
-use super::route::Route;
+use super::openapi;
+use crate::request::Request;
 use crate::resources::{
     backlog_quotas, bookies, broker_stats, brokers, bundles, clusters, disabled, lookup, messages,
     namespaces, offload, partitions, permissions, policies, properties, schemas, server, subscriptions,
     tenants, topic_stats, topics,
 };
+use crate::response::{Answer, Json};
+use crate::route::{GET, Route};
+use crate::state::Rest;
 use axum::http::Method;
-use std::sync::LazyLock;
+use geminga_broker_core::auth::Permission;
+use serde_json::Value;
+use std::sync::{LazyLock, OnceLock};
 
 /// All routes, in the order in which they are tried.
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let groups = [
         server::routes(),
+        openapi_routes(),
         disabled::routes(),
         lookup::routes(),
         clusters::routes(),
@@ -57,4 +64,18 @@ pub(crate) fn find(method: &Method, path: &[String]) -> Option<&'static Route> {
 /// The methods that can succeed on a path.
 pub(crate) fn served_methods(path: &[String]) -> Vec<Method> {
     METHODS.into_iter().filter(|method| find(method, path).is_some_and(Route::is_served)).collect()
+}
+
+/// These routes are not in `resources` because their handler reads the table.
+fn openapi_routes() -> Vec<Route> {
+    vec![
+        Route::new(GET, "/openapi.json", Permission::Public, document).doc("Get this document"),
+        Route::other_methods::<()>("/openapi.json", Permission::Public),
+    ]
+}
+
+async fn document(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Value>> {
+    // The table and the version are constant for the life of the process.
+    static DOCUMENT: OnceLock<Value> = OnceLock::new();
+    Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&ROUTES, &rest.version)).clone()))
 }

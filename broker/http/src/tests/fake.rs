@@ -2,6 +2,7 @@
 
 use super::super::api::*;
 use super::super::stats::{InternalStats, SubscriptionStats, TopicStats};
+use crate::server::HttpServer;
 use crate::state::Rest;
 use bytes::BytesMut;
 use geminga_broker_core::namespace::{Defaults, Namespaces};
@@ -346,8 +347,7 @@ pub(super) async fn server() -> Server {
     let port = listener.local_addr().unwrap().port();
     let granted = rest.clone();
     let authorize = Box::new(move |_, _: &_| Ok(granted.clone()));
-    let server =
-        crate::HttpServer { authorize, clock: rest.clock.clone(), limiter: rest.limiters.http.clone() };
+    let server = HttpServer { authorize, clock: rest.clock.clone(), limiter: rest.limiters.http.clone() };
     tasks.spawn("rest", OnFailure::Log, server.serve(listener, tasks.token()));
     Server { port, tasks, fake, rest }
 }

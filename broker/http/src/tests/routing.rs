@@ -1,9 +1,9 @@
 //! Properties of the route table as a whole, and of the OpenAPI document that is generated from it.
 
 use super::fake::server;
+use crate::pattern::Segment;
+use crate::route::Route;
 use crate::routing::openapi;
-use crate::routing::pattern::Segment;
-use crate::routing::route::Route;
 use crate::routing::table::{self, METHODS, ROUTES};
 use axum::http::Method;
 use geminga_broker_core::auth::{Permission, PolicyOperation};
@@ -105,7 +105,7 @@ fn operations(document: &Value) -> Vec<(&String, &String, &Value)> {
 
 #[test]
 fn openapi_is_consistent() {
-    let document = openapi::document("1");
+    let document = openapi::document(&ROUTES, "1");
     let mut ids = BTreeSet::new();
     for (method, path, operation) in operations(&document) {
         assert!(ids.insert(operation["operationId"].as_str().unwrap()), "{method} {path}: duplicate id");
@@ -126,7 +126,7 @@ fn openapi_is_consistent() {
 
 #[test]
 fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
-    let document = openapi::document("1");
+    let document = openapi::document(&ROUTES, "1");
     let (paths, schemas) = (&document["paths"], &document["components"]["schemas"]);
     let topic =
         |suffix: &str| &paths[format!("/admin/v2/persistent/{{tenant}}/{{namespace}}/{{topic}}/{suffix}")];
@@ -146,7 +146,7 @@ fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
 #[tokio::test]
 async fn documented_operations_answer_with_a_documented_status_or_a_client_error() {
     let s = server().await;
-    let document = openapi::document("1");
+    let document = openapi::document(&ROUTES, "1");
     let mut all = operations(&document);
     // Deletions come last, longest path first, so that the other requests find their resources.
     all.sort_by_key(|(method, path, _)| (*method == "delete").then_some(std::cmp::Reverse(path.len())));

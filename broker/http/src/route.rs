@@ -1,14 +1,15 @@
 //! One row of the route table, and the builder that resource files use.
 
-use super::pattern::Pattern;
 use crate::extract::Extract;
+use crate::pattern::Pattern;
+use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Answer, HttpResponse, Refused, Reply, ResponseSpec, RestError};
+use crate::response::{Answer, HttpResponse, Refused, Reply, ResponseSpec, RestError, SchemaFn};
 use crate::state::Rest;
 use axum::http::Method;
 use futures::future::BoxFuture;
 use geminga_broker_core::auth::Permission;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::{JsonSchema, SchemaGenerator};
 
 pub(crate) const GET: Option<Method> = Some(Method::GET);
 pub(crate) const PUT: Option<Method> = Some(Method::PUT);
@@ -16,9 +17,6 @@ pub(crate) const POST: Option<Method> = Some(Method::POST);
 pub(crate) const DELETE: Option<Method> = Some(Method::DELETE);
 /// Every method that no earlier route matches.
 pub(crate) const ANY: Option<Method> = None;
-
-/// Generates the JSON schema of a body.
-pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
 type Handler =
     Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, Answer<HttpResponse>> + Send + Sync>;
@@ -48,34 +46,6 @@ pub(crate) struct RouteSchema {
 pub(crate) struct RequestBody {
     pub(crate) schema: SchemaFn,
     pub(crate) required: bool,
-}
-
-/// An optional query parameter.
-#[derive(Clone, Copy)]
-pub(crate) struct Query {
-    pub(crate) name: &'static str,
-    pub(crate) kind: QueryKind,
-    pub(crate) description: &'static str,
-}
-
-/// The type of a query parameter.
-#[derive(Clone, Copy)]
-pub(crate) enum QueryKind {
-    Flag { default: bool },
-    Integer,
-    Text,
-    OneOf(&'static [&'static str]),
-}
-
-impl Query {
-    pub(crate) const fn new(name: &'static str, kind: QueryKind, description: &'static str) -> Self {
-        Self { name, kind, description }
-    }
-
-    /// A boolean that is false by default.
-    pub(crate) const fn flag(name: &'static str, description: &'static str) -> Self {
-        Self::new(name, QueryKind::Flag { default: false }, description)
-    }
 }
 
 /// An `async fn(&Rest, &Request, &A) -> Answer<R>`. The trait names the future, which borrows the arguments.

@@ -1,0 +1,463 @@
+//! The implementation of [`BrokerApi`] for [`Backend`].
+
+use super::topic_requests::{Backend, api_error};
+use super::{positions, stats, topic_stats};
+use crate::api::{
+    Answer, ApiError, BacklogAnalysis, BrokerApi, OffloadState, OffloadStatus, OffloadStore, Place, Served,
+    StatsOptions, StoredEntry, Target,
+};
+use crate::stats::{InternalStats, TopicStats};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use geminga_bookie_client::placement::Figures as PlacementFigures;
+use geminga_broker_core::namespace::ownership::Member;
+use geminga_broker_core::topic::AdminRequest as Request;
+use geminga_broker_core::topic::snapshot;
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::ids::Position;
+use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName, topic_hash};
+use std::collections::BTreeMap;
+
+/// The most entries that one backlog analysis reads.
+const ANALYSIS_ENTRIES_MAX: u64 = 10_000;
+
+/// A broker as REST names it: by its HTTP address, as Pulsar does.
+fn served_by(member: &Member) -> Served {
+    Served {
+        broker_id: member.http_url.trim_start_matches("http://").to_owned(),
+        broker_url: member.pulsar_url.clone(),
+        broker_url_tls: None,
+        http_url: member.http_url.clone(),
+        http_url_tls: None,
+    }
+}
+
+fn stored(entry: ReadEntry) -> StoredEntry {
+    StoredEntry { position: entry.position, bytes: entry.entry.payload }
+}
+
+impl BrokerApi for Backend {
+    fn this_broker(&self) -> Served {
+        served_by(self.0.cluster().member())
+    }
+
+    fn brokers(&self) -> Answer<'_, Vec<String>> {
+        async {
+            let live = self
+                .0
+                .cluster()
+                .live_members()
+                .await
+                .map_err(|error| ApiError::Unavailable(error.to_string()))?;
+            Ok(live.iter().map(|member| served_by(member).broker_id).collect())
+        }
+        .boxed()
+    }
+
+    fn leader(&self) -> Answer<'_, Served> {
+        async { Ok(self.this_broker()) }.boxed()
+    }
+
+    fn bookies(&self) -> Answer<'_, Vec<String>> {
+        async { Ok(self.0.cluster().bookies().await) }.boxed()
+    }
+
+    fn health(&self) -> Answer<'_, ()> {
+        async { self.0.health().await.map_err(|error| ApiError::Unavailable(error.to_string())) }.boxed()
+    }
+
+    fn lookup<'a>(&'a self, topic: &'a TopicName, listener: Option<&'a str>) -> Answer<'a, Served> {
+        async move {
+            if let Some(name) = listener.filter(|name| !name.is_empty()) {
+                return Err(ApiError::Unavailable(format!("the broker do not have {name} listener")));
+            }
+            self.0
+                .owner(topic)
+                .await
+                .map(|owner| served_by(&owner))
+                .map_err(|error| api_error(topic, None, error))
+        }
+        .boxed()
+    }
+
+    fn unload_bundles<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        range: Option<BundleRange>,
+    ) -> Answer<'a, ()> {
+        async move {
+            for handle in self.0.loaded_topics() {
+                let inside = range.is_none_or(|range| range.contains(topic_hash(handle.name())));
+                if handle.name().namespace() == namespace && inside {
+                    handle.unload().await;
+                }
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn loaded_topics(&self, namespace: &NamespaceName) -> Vec<TopicName> {
+        let loaded = self.0.loaded_topics();
+        loaded.iter().filter(|h| h.name().namespace() == namespace).map(|h| h.name().clone()).collect()
+    }
+
+    fn repairs(&self) -> Option<geminga_broker_storage::repair::Figures> {
+        self.0.cluster().repairs()
+    }
+
+    fn repairs_by_roll_call(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
+        Box::pin(self.0.cluster().audit_repairs())
+    }
+
+    fn publish_latency(&self) -> Option<geminga_common::metrics::HistogramSnapshot> {
+        Some(self.0.publish_latency())
+    }
+
+    fn placement(&self) -> Option<PlacementFigures> {
+        self.0.cluster().placement()
+    }
+
+    fn snapshot(&self) -> BoxFuture<'_, Vec<(TopicName, TopicStats)>> {
+        async move {
+            let mut all = Vec::new();
+            self.0
+                .snapshot_all(|name, snapshot| {
+                    all.push((name.clone(), stats::topic_stats(&self.0, &snapshot)))
+                })
+                .await;
+            all
+        }
+        .boxed()
+    }
+
+    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+        async move {
+            self.0.create_topic(topic).await.map(drop).map_err(|error| api_error(topic, None, error))
+        }
+        .boxed()
+    }
+
+    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> Answer<'a, ()> {
+        async move { self.ask(topic, None, |reply| Request::Delete(force, reply)).await }.boxed()
+    }
+
+    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+        async move {
+            match self.0.loaded_topic(topic) {
+                Some(handle) => handle.unload().await,
+                None => drop(self.topic(topic).await?),
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place> {
+        async move { Ok(self.ask(topic, None, Request::Terminate).await?.map(Place::from).unwrap_or_default()) }
+            .boxed()
+    }
+
+    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+        async move { self.ask(topic, None, Request::Truncate).await }.boxed()
+    }
+
+    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+        async move { self.ask(topic, None, Request::Trim).await }.boxed()
+    }
+
+    fn offload_throttled(&self) -> Option<geminga_offload::blob::Throttled> {
+        self.0.tier().map(|tier| tier.throttled())
+    }
+
+    fn offload_reads(&self) -> Option<geminga_offload::reader::Figures> {
+        self.0.tier().map(|tier| tier.reader.figures())
+    }
+
+    fn offload_of_others(&self) -> Option<geminga_offload::meters::Figures> {
+        self.0.tier().map(|tier| tier.meters.of_others())
+    }
+
+    fn offload_bills(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
+        self.0.tier().map(|tier| tier.meters.bills()).unwrap_or_default()
+    }
+
+    fn offload_store(&self) -> Option<OffloadStore> {
+        let tier = self.0.tier()?;
+        let (bucket, endpoint) = tier.bucket();
+        Some(OffloadStore { driver: tier.driver(), bucket: bucket.to_owned(), endpoint: endpoint.to_owned() })
+    }
+
+    fn offload_topic<'a>(&'a self, topic: &'a TopicName, before: Position) -> Answer<'a, ()> {
+        async move { self.ask(topic, None, |reply| Request::Offload(before, reply)).await }.boxed()
+    }
+
+    fn offload_status<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, OffloadStatus> {
+        async move {
+            let (status, progress) = self.ask(topic, None, Request::OffloadStatus).await?;
+            let state = match status {
+                snapshot::OffloadStatus::NotRun => OffloadState::NotRun,
+                snapshot::OffloadStatus::Running => OffloadState::Running,
+                snapshot::OffloadStatus::Success(first) => OffloadState::Success(first),
+                snapshot::OffloadStatus::Error(error) => OffloadState::Error(error),
+            };
+            let snapshot::OffloadProgress { requested: asked, left, wait } = progress;
+            Ok(OffloadStatus {
+                state,
+                ledgers: asked.ledgers,
+                bytes: asked.bytes,
+                ledgers_done: asked.ledgers.saturating_sub(left.ledgers),
+                bytes_done: asked.bytes.saturating_sub(left.bytes),
+                wait,
+            })
+        }
+        .boxed()
+    }
+
+    fn topic_stats<'a>(&'a self, topic: &'a TopicName, options: StatsOptions) -> Answer<'a, TopicStats> {
+        topic_stats::collect(self, topic, options).boxed()
+    }
+
+    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, InternalStats> {
+        async move { Ok(stats::internal_stats(&self.snapshot_of(topic).await?)) }.boxed()
+    }
+
+    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place> {
+        async move {
+            let last = self.ask(topic, None, Request::LastMessage).await?;
+            Ok(last.position.map(Place::from).unwrap_or_default())
+        }
+        .boxed()
+    }
+
+    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since_ms: u64) -> Answer<'a, Place> {
+        async move { Ok(self.ask(topic, None, |reply| Request::FindTime(since_ms, reply)).await?.into()) }
+            .boxed()
+    }
+
+    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> Answer<'a, StoredEntry> {
+        async move {
+            let entry = self.entry(topic, at).await?;
+            entry.map(stored).ok_or_else(|| ApiError::MessageNotFound(format!("Message {at} not found")))
+        }
+        .boxed()
+    }
+
+    fn examine<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        from_start: bool,
+        nth: u64,
+    ) -> Answer<'a, Option<StoredEntry>> {
+        async move {
+            match self.nth(topic, from_start, nth).await? {
+                Some(at) => Ok(self.entry(topic, at).await?.map(stored)),
+                None => Ok(None),
+            }
+        }
+        .boxed()
+    }
+
+    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, from: Place) -> Answer<'a, u64> {
+        async move {
+            let ledgers = self.snapshot_of(topic).await?.ledger.ledgers;
+            let first = from.ledger.unwrap_or_default();
+            let size = |ledger: &geminga_broker_storage::managed_ledger::LedgerStats| {
+                let skipped = if ledger.id == first { from.entry.map_or(0, |entry| entry.0) } else { 0 };
+                let left = ledger.entries.saturating_sub(skipped);
+                // Within a ledger by the mean entry.
+                ledger.bytes.checked_div(ledger.entries).unwrap_or(0) * left
+            };
+            Ok(ledgers.iter().filter(|ledger| ledger.id >= first).map(size).sum())
+        }
+        .boxed()
+    }
+
+    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Vec<String>> {
+        async move {
+            let snapshot = self.snapshot_of(topic).await?;
+            let durable = snapshot.subscriptions.iter().filter(|sub| sub.durable);
+            Ok(durable.map(|sub| sub.name.to_string()).collect())
+        }
+        .boxed()
+    }
+
+    fn create_subscription<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        at: Target,
+        properties: BTreeMap<String, String>,
+    ) -> Answer<'a, ()> {
+        async move {
+            // As on Pulsar, a topic that is not there is made where that is allowed.
+            let handle =
+                self.0.topic_or_auto_create(topic).await.map_err(|error| api_error(topic, None, error))?;
+            let (name, at) = (subscription.clone(), positions::entry_target(&at));
+            let request = |reply| Request::CreateSubscription(name, at, properties, reply);
+            handle.admin(request).await.map_err(|error| api_error(topic, Some(subscription), error))
+        }
+        .boxed()
+    }
+
+    fn delete_subscription<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        force: bool,
+    ) -> Answer<'a, ()> {
+        async move {
+            let name = subscription.clone();
+            self.ask(topic, Some(subscription), |reply| Request::DeleteSubscription(name, force, reply)).await
+        }
+        .boxed()
+    }
+
+    fn skip_all<'a>(&'a self, topic: &'a TopicName, subscription: &'a SubscriptionName) -> Answer<'a, ()> {
+        async move {
+            let name = subscription.clone();
+            self.ask(topic, Some(subscription), |reply| Request::Skip(name, None, reply)).await
+        }
+        .boxed()
+    }
+
+    fn skip<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        count: u64,
+    ) -> Answer<'a, ()> {
+        async move {
+            let name = subscription.clone();
+            self.ask(topic, Some(subscription), |reply| Request::Skip(name, Some(count), reply)).await
+        }
+        .boxed()
+    }
+
+    fn expire_by_age<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        seconds: u64,
+    ) -> Answer<'a, ()> {
+        async move {
+            let name = subscription.clone();
+            let expired =
+                self.ask(topic, Some(subscription), |reply| Request::Expire(name, seconds, reply)).await?;
+            if expired == 0 && seconds > 0 {
+                return Err(ApiError::NothingToDo("no message is old enough to expire".to_owned()));
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn expire_to<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        end: Target,
+    ) -> Answer<'a, ()> {
+        async move {
+            let name = subscription.clone();
+            self.ask(topic, Some(subscription), |reply| {
+                Request::ExpireTo(name, positions::expire_limit(&end), reply)
+            })
+            .await
+            .map(drop)
+        }
+        .boxed()
+    }
+
+    fn reset_cursor<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        to: Target,
+    ) -> Answer<'a, ()> {
+        async move {
+            let handle = self.topic(topic).await?;
+            let to = match to {
+                Target::At { position, batch_index: Some(index), exclusive } => {
+                    let size =
+                        self.entry(topic, position).await?.map_or(0, |read| read.entry.header.messages);
+                    positions::batch_target(position, index, exclusive, size)
+                }
+                other => positions::entry_target(&other),
+            };
+            let name = subscription.clone();
+            let sought = handle.admin(|reply| Request::Seek(name, to, reply)).await;
+            sought.map_err(|error| api_error(topic, Some(subscription), error))
+        }
+        .boxed()
+    }
+
+    fn peek<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        nth: u64,
+    ) -> Answer<'a, StoredEntry> {
+        async move {
+            let name = subscription.clone();
+            let entry = self.ask(topic, Some(subscription), |reply| Request::Peek(name, nth, reply)).await?;
+            entry.map(stored).ok_or_else(|| ApiError::MessageNotFound("Message not found".to_owned()))
+        }
+        .boxed()
+    }
+
+    fn analyze_backlog<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+    ) -> Answer<'a, BacklogAnalysis> {
+        async move {
+            let mut found = BacklogAnalysis::default();
+            for nth in 1..=ANALYSIS_ENTRIES_MAX {
+                let name = subscription.clone();
+                let entry =
+                    self.ask(topic, Some(subscription), |reply| Request::Peek(name, nth, reply)).await?;
+                let Some(entry) = entry else { return Ok(found) };
+                found.entries += 1;
+                found.messages += u64::from(entry.entry.header.messages);
+                let first = found.span.map_or(entry.position, |(first, _)| first);
+                found.span = Some((first, entry.position));
+            }
+            found.aborted = true;
+            Ok(found)
+        }
+        .boxed()
+    }
+
+    fn subscription_properties<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+    ) -> Answer<'a, BTreeMap<String, String>> {
+        async move {
+            let snapshot = self.snapshot_of(topic).await?;
+            let sub = snapshot.subscriptions.into_iter().find(|sub| sub.name == *subscription);
+            sub.map(|sub| sub.properties).ok_or_else(|| ApiError::SubscriptionNotFound {
+                topic: topic.clone(),
+                subscription: subscription.clone(),
+            })
+        }
+        .boxed()
+    }
+
+    fn set_subscription_properties<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+        properties: BTreeMap<String, String>,
+    ) -> Answer<'a, ()> {
+        async move {
+            let name = subscription.clone();
+            self.ask(topic, Some(subscription), |reply| {
+                Request::SetSubscriptionProperties(name, properties, reply)
+            })
+            .await
+        }
+        .boxed()
+    }
+}

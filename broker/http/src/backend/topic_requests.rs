@@ -1,0 +1,119 @@
+//! Sends admin requests to topics, and maps their errors to [`ApiError`].
+
+use crate::api::ApiError;
+use geminga_broker_core::session::Admin;
+use geminga_broker_core::topic::snapshot::Snapshot;
+use geminga_broker_core::topic::{AdminRequest as Request, TopicHandle};
+use geminga_broker_core::{Reply, TopicError};
+use geminga_broker_storage::managed_ledger::ReadEntry;
+use geminga_common::error::Code;
+use geminga_common::ids::{EntryId, Position};
+use geminga_common::names::{SubscriptionName, TopicName};
+use std::time::Duration;
+
+/// How long a request for one topic's stats waits.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The broker behind the REST routes.
+#[derive(Clone)]
+pub struct Backend(pub Admin);
+
+impl Backend {
+    pub(super) async fn topic(&self, name: &TopicName) -> Result<TopicHandle, ApiError> {
+        self.0.topic(name).await.map_err(|error| api_error(name, None, error))
+    }
+
+    pub(super) async fn ask<T: Send + 'static>(
+        &self,
+        name: &TopicName,
+        subscription: Option<&SubscriptionName>,
+        request: impl FnOnce(Reply<T>) -> Request,
+    ) -> Result<T, ApiError> {
+        self.topic(name).await?.admin(request).await.map_err(|error| api_error(name, subscription, error))
+    }
+
+    pub(super) async fn snapshot_of(&self, name: &TopicName) -> Result<Snapshot, ApiError> {
+        let snapshot = self.topic(name).await?.admin(Request::Snapshot);
+        let Ok(result) = tokio::time::timeout(SNAPSHOT_TIMEOUT, snapshot).await else {
+            let code = Code::TIMED_OUT;
+            return Err(ApiError::Unavailable(format!(
+                "{code}: topic {name} did not report its stats in time; try again"
+            )));
+        };
+        result.map_err(|error| api_error(name, None, error))
+    }
+
+    pub(super) async fn entry(&self, name: &TopicName, at: Position) -> Result<Option<ReadEntry>, ApiError> {
+        self.ask(name, None, |reply| Request::Entry(at, reply)).await
+    }
+
+    pub(super) async fn nth(
+        &self,
+        name: &TopicName,
+        from_start: bool,
+        nth: u64,
+    ) -> Result<Option<Position>, ApiError> {
+        let ledgers = self.snapshot_of(name).await?.ledger.ledgers;
+        let total: u64 = ledgers.iter().map(|ledger| ledger.entries).sum();
+        let nth = nth.max(1).min(total.max(1));
+        let mut skip = if from_start { nth - 1 } else { total.saturating_sub(nth) };
+        for ledger in ledgers {
+            if skip < ledger.entries {
+                return Ok(Some(Position::new(ledger.id, EntryId(skip))));
+            }
+            skip -= ledger.entries;
+        }
+        Ok(None)
+    }
+}
+
+pub(super) fn api_error(
+    topic: &TopicName,
+    subscription: Option<&SubscriptionName>,
+    error: TopicError,
+) -> ApiError {
+    let text = error.to_string();
+    match (error, subscription) {
+        (TopicError::NotFound(_) | TopicError::NamespaceNotFound(_), _) => {
+            ApiError::TopicNotFound(topic.clone())
+        }
+        (TopicError::SubscriptionNotFound(_), Some(subscription)) => {
+            ApiError::SubscriptionNotFound { topic: topic.clone(), subscription: subscription.clone() }
+        }
+        (TopicError::NotReady | TopicError::Deleting(_), _) => {
+            ApiError::Unavailable(format!("{}: {text}", Code::TOPIC_FENCED))
+        }
+        (
+            TopicError::Persistence(Code::TOO_LARGE_TO_STORE, _)
+            | TopicError::Metadata(Code::TOO_LARGE_TO_STORE, _),
+            _,
+        ) => ApiError::TooLarge(text),
+        // The topic was closed between the question and its answer.
+        (TopicError::Metadata(Code::TOPIC_FENCED, _), _) => ApiError::Unavailable(text),
+        (TopicError::NotOwner(member), _) => ApiError::Elsewhere(member.http_url),
+        (TopicError::Conflict(_), _) => ApiError::Exists(text),
+        (TopicError::Precondition(_), _) => ApiError::Busy(text),
+        (TopicError::NotAllowed(_) | TopicError::Forbidden(_), _) => ApiError::NotAllowed(text),
+        (
+            TopicError::Terminated
+            | TopicError::Limit(_)
+            | TopicError::QuotaExceeded(_)
+            | TopicError::InvalidName(_)
+            | TopicError::ConsumerBusy(_)
+            | TopicError::ConsumerAssign(_)
+            | TopicError::ProducerBusy(_)
+            | TopicError::ProducerExclusive
+            | TopicError::ProducerFenced
+            | TopicError::IncompatibleSchema(_),
+            _,
+        ) => ApiError::Precondition(text),
+        (
+            TopicError::SubscriptionNotFound(_)
+            | TopicError::Persistence(..)
+            | TopicError::Lost(_)
+            | TopicError::DiskFull(_)
+            | TopicError::Metadata(..),
+            _,
+        ) => ApiError::Internal(text),
+    }
+}
