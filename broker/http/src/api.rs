@@ -1,7 +1,7 @@
-//! What REST asks of the broker. The broker implements [`BrokerApi`]; tests bring a small fake. REST itself fans out over
-//! partitions and looks at policies; every topic named here is a plain topic or one partition.
+//! [`BrokerApi`], the interface between the REST handlers and the broker. Handlers apply policies and fan out
+//! over partitions, so every topic named here is a non-partitioned topic or a single partition.
 //!
-//! Why a trait: the routes, bodies and status codes are a large surface that must be testable without topics and ledgers.
+//! It is a trait so that routes, bodies and status codes can be tested with a fake broker, without ledgers.
 
 use super::stats::{InternalStats, TopicStats};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName};
 use std::collections::BTreeMap;
 
-/// Why the broker did not do it; split by what REST answers.
+/// Why a broker operation failed. The variant determines the HTTP status.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApiError {
     /// No such topic (404).
@@ -28,31 +28,34 @@ pub enum ApiError {
     /// No such message (404).
     #[error("{0}")]
     MessageNotFound(String),
-    /// It exists already, or conflicts with the state of the topic (409).
+    /// The resource already exists, or the request conflicts with the state of the topic (409).
     #[error("{0}")]
-    Exists(String),
-    /// Producers, consumers or another operation stand in the way (412).
+    Conflict(String),
+    /// Connected producers or consumers, or another operation, prevent the request (412).
     #[error("{0}")]
     Busy(String),
-    /// Nothing was to be done, where Pulsar says so with 409.
+    /// The request would have no effect, and Pulsar reports that as a conflict (409).
     #[error("{0}")]
     NothingToDo(String),
-    /// Not possible for this kind of topic (405).
+    /// The authorizer refused the operation (403).
+    #[error("{0}")]
+    Forbidden(String),
+    /// The operation is not allowed on this kind of topic (405).
     #[error("{0}")]
     NotAllowed(String),
-    /// The request does not fit the topic's state (412).
+    /// The state of the topic does not allow the request (412).
     #[error("{0}")]
     Precondition(String),
-    /// This release does not do that (501).
+    /// The feature is not implemented (501).
     #[error("{0}")]
     NotSupported(String),
-    /// Another broker serves it, whose HTTP service URL this is (307).
+    /// Another broker owns the topic. Holds that broker's HTTP service URL (307).
     #[error("served by {0}")]
-    Elsewhere(String),
-    /// More than can be stored; asking again does not help (413).
+    NotOwner(String),
+    /// The data exceeds a storage limit, so retrying does not help (413).
     #[error("{0}")]
     TooLarge(String),
-    /// Not now; ask again (503).
+    /// A temporary failure; the client should retry (503).
     #[error("{0}")]
     Unavailable(String),
     /// Storage or metadata failed (500).
@@ -60,51 +63,51 @@ pub enum ApiError {
     Internal(String),
 }
 
-/// What every operation answers with.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
+/// The result of an asynchronous broker operation.
+pub type ApiFuture<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
-/// A place at or before an entry: `entry` is `None` in a ledger without entries, `ledger` is `None` in a topic that has never
-/// had one. REST prints both as −1.
+/// A position whose parts may be missing: `entry` is `None` in an empty ledger, and `ledger` is `None` in a
+/// topic that never had a ledger. REST returns a missing part as -1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Place {
+pub struct PartialPosition {
     /// The ledger.
     pub ledger: Option<LedgerId>,
     /// The entry.
     pub entry: Option<EntryId>,
 }
 
-impl From<Position> for Place {
+impl From<Position> for PartialPosition {
     fn from(at: Position) -> Self {
         Self { ledger: Some(at.ledger), entry: Some(at.entry) }
     }
 }
 
-/// Where a subscription is put.
+/// The position at which a cursor is created or to which it is moved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
     /// Before the oldest message.
     Earliest,
-    /// Behind the newest.
+    /// After the newest message.
     Latest,
-    /// At a message; `exclusive` begins behind it. Within a batch, the members before `batch_index` are skipped.
+    /// At a message, or after it if `exclusive`. In a batch, messages before `batch_index` are skipped.
     At {
-        /// The entry; clamped to what the topic has.
+        /// The entry, clamped to the range that the topic stores.
         position: Position,
-        /// The member of a batch, if one is meant.
+        /// The index of the message within its batch, if given.
         batch_index: Option<u32>,
-        /// Whether the message itself is left out.
+        /// Whether the message itself is excluded.
         exclusive: bool,
     },
     /// At the first message published at or after this time, in milliseconds since 1970.
     Time(u64),
 }
 
-/// A stored entry as dispatch would send it: optional broker-entry block, magic, checksum, metadata, payload.
+/// A stored entry as dispatch sends it: optional broker entry metadata, magic, checksum, metadata, payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredEntry {
-    /// Where it is.
+    /// The position of the entry.
     pub position: Position,
-    /// Its bytes.
+    /// The encoded entry.
     pub bytes: Bytes,
 }
 
@@ -121,55 +124,55 @@ pub struct StatsOptions {
     pub earliest_time_in_backlog: bool,
 }
 
-/// How an offload that somebody asked for goes.
+/// The state of a manual offload.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum OffloadState {
-    /// None was asked for.
+    /// No offload was requested.
     #[default]
     NotRun,
-    /// It is under way.
+    /// In progress.
     Running,
-    /// It is done; the first ledger that is not in the object store, if there is one.
+    /// Finished. Holds the first ledger that is not offloaded, if there is one.
     Success(Option<LedgerId>),
-    /// It has failed.
+    /// Failed, with the error message.
     Error(String),
 }
 
-/// How that goes, and how far it is.
+/// The state and progress of a manual offload.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffloadStatus {
-    /// How it goes.
+    /// The state.
     pub state: OffloadState,
-    /// Ledgers that were to go when somebody asked.
+    /// Ledgers that needed offloading when the request was made.
     pub ledgers: u64,
-    /// Their bytes.
+    /// Size of those ledgers.
     pub bytes: u64,
-    /// Ledgers of them that have gone.
+    /// How many of those ledgers have been offloaded.
     pub ledgers_done: u64,
-    /// Their bytes.
+    /// Size of the offloaded ledgers.
     pub bytes_done: u64,
-    /// What uploads wait for, or failed by.
+    /// Why uploads are delayed or failing.
     pub wait: Option<String>,
 }
 
-/// What a scan of a backlog found.
+/// The result of scanning a backlog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BacklogAnalysis {
     /// Entries not fully acknowledged.
     pub entries: u64,
-    /// Messages in them.
+    /// Messages in those entries.
     pub messages: u64,
-    /// Marker messages among them.
+    /// Marker messages in those entries.
     pub markers: u64,
-    /// Whether the scan stopped at its bound.
+    /// Whether the scan stopped at its entry limit.
     pub aborted: bool,
     /// First and last entry of the backlog.
     pub span: Option<(Position, Position)>,
 }
 
-/// Where a topic is served.
+/// The id and service URLs of a broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Served {
+pub struct BrokerAddresses {
     /// The broker's id, `host:port` of its HTTP address.
     pub broker_id: String,
     /// `pulsar://…`.
@@ -182,191 +185,200 @@ pub struct Served {
     pub http_url_tls: Option<String>,
 }
 
-/// The object store of closed ledgers.
+/// The object store that ledgers are offloaded to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OffloadStore {
-    /// Its kind, in Pulsar's words: `aws-s3`, `google-cloud-storage`, `azureblob`, `filesystem`.
+    /// Pulsar's name of the driver: `aws-s3`, `google-cloud-storage`, `azureblob` or `filesystem`.
     pub driver: &'static str,
     /// Bucket or container; empty for a directory.
     pub bucket: String,
-    /// Where it is, if that is configured.
+    /// The service endpoint; empty if none is configured.
     pub endpoint: String,
 }
 
-/// The broker, as REST sees it. Methods on a topic answer [`ApiError::TopicNotFound`] for one that is nowhere; a stored topic
-/// that is not loaded is loaded.
+/// The broker operations that REST handlers use. A method on a topic loads the topic if necessary, and fails
+/// with [`ApiError::TopicNotFound`] if the topic does not exist.
 pub trait BrokerApi: Send + Sync + 'static {
-    // --- this broker and its neighbours
+    // --- cluster
     /// This broker's addresses.
-    fn this_broker(&self) -> Served;
+    fn this_broker(&self) -> BrokerAddresses;
     /// Ids of the live brokers.
-    fn brokers(&self) -> Answer<'_, Vec<String>>;
-    /// The broker that runs the controller's duties.
-    fn leader(&self) -> Answer<'_, Served>;
+    fn brokers(&self) -> ApiFuture<'_, Vec<String>>;
+    /// The broker to report as the leader. [`crate::Backend`] always reports this broker.
+    fn leader(&self) -> ApiFuture<'_, BrokerAddresses>;
     /// Ids of the bookies that accept writes or reads.
-    fn bookies(&self) -> Answer<'_, Vec<String>>;
+    fn bookies(&self) -> ApiFuture<'_, Vec<String>>;
     /// Reads metadata, writes a message to the bookies and reads it back.
-    fn health(&self) -> Answer<'_, ()>;
-    /// Who serves a topic; `listener` names one of several advertised addresses.
-    fn lookup<'a>(&'a self, topic: &'a TopicName, listener: Option<&'a str>) -> Answer<'a, Served>;
-    /// Gives up the loaded topics of a namespace, or of one of its bundles.
+    fn health(&self) -> ApiFuture<'_, ()>;
+    /// Finds the owner of a topic. `listener` selects an advertised listener by name.
+    fn lookup<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        listener: Option<&'a str>,
+    ) -> ApiFuture<'a, BrokerAddresses>;
+    /// Unloads the topics of a namespace, or of one of its bundles.
     fn unload_bundles<'a>(
         &'a self,
         namespace: &'a NamespaceName,
         range: Option<BundleRange>,
-    ) -> Answer<'a, ()>;
+    ) -> ApiFuture<'a, ()>;
 
     // --- topics
-    /// Loaded topics of a namespace, both domains: the only listing that unstored topics have.
+    /// The loaded topics of a namespace, in both domains. Non-persistent topics can be listed only this way.
     fn loaded_topics(&self, namespace: &NamespaceName) -> Vec<TopicName>;
-    /// Every loaded topic with its stats, as counted already: no reading, no waiting on topics that do not answer.
+    /// The stats of all loaded topics. Reads no entries, and omits topics that do not respond in time.
     fn snapshot(&self) -> BoxFuture<'_, Vec<(TopicName, TopicStats)>>;
-    /// How repairs of ledgers stand in this broker; `None` where there is nothing to repair from.
-    fn repairs(&self) -> Option<geminga_broker_storage::repair::Figures> {
+    /// This broker's ledger repair stats; `None` on a standalone server.
+    fn repair_stats(&self) -> Option<geminga_broker_storage::repair::Figures> {
         None
     }
-    /// The same, held against what bookies and metadata say now: a call for each copy of each open ledger.
-    fn repairs_by_roll_call(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
+    /// The repair stats after an audit of the bookies and metadata. Costs one call per replica of each open
+    /// ledger.
+    fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
         Box::pin(std::future::ready(None))
     }
     /// The time from the arrival of a group of sends at a topic to its last receipt.
     fn publish_latency(&self) -> Option<geminga_common::metrics::HistogramSnapshot> {
         None
     }
-    /// How placing ledgers stands; `None` where there is nothing to place on.
+    /// Ledger placement stats; `None` on a standalone server.
     fn placement(&self) -> Option<PlacementFigures> {
         None
     }
-    /// What offloading has done for topics that are not loaded here: objects of topics that were deleted.
-    fn offload_of_others(&self) -> Option<geminga_offload::meters::Figures> {
+    /// Offload stats of topics that this broker has not loaded, such as object deletions for deleted topics.
+    fn offload_stats_of_unloaded_topics(&self) -> Option<geminga_offload::meters::Figures> {
         None
     }
-    /// Whether and how the object store is asked less because it said that it was too much; `None` without one.
-    fn offload_throttled(&self) -> Option<geminga_offload::blob::Throttled> {
+    /// Stats of throttling by the object store; `None` without an object store.
+    fn offload_throttle_stats(&self) -> Option<geminga_offload::blob::Throttled> {
         None
     }
-    /// What reading offloaded ledgers back has cost, and what is under way; `None` without an object store.
-    fn offload_reads(&self) -> Option<geminga_offload::reader::Figures> {
+    /// Stats of reads of offloaded ledgers; `None` without an object store.
+    fn offload_read_stats(&self) -> Option<geminga_offload::reader::Figures> {
         None
     }
-    /// What the object store was asked for on behalf of each tenant, by name.
-    fn offload_bills(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
+    /// Object store requests and traffic of each tenant, sorted by tenant name.
+    fn offload_usage_by_tenant(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
         Vec::new()
     }
-    /// Creates a topic. [`ApiError::Exists`] when it is there.
-    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()>;
+    /// Creates a topic. Fails with [`ApiError::Conflict`] if it exists.
+    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()>;
     /// Deletes a topic and its ledgers. Without `force`, [`ApiError::Busy`] while clients are connected.
-    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> Answer<'a, ()>;
-    /// Closes a topic; clients look it up again. One that is stored but not loaded needs nothing.
-    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()>;
-    /// Ends a topic for good; the place of its last message. Repeatable.
-    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place>;
+    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> ApiFuture<'a, ()>;
+    /// Unloads a topic, so that its clients look it up again. For a topic that is not loaded, only checks
+    /// that it can be loaded.
+    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()>;
+    /// Terminates a topic and returns the position of its last message. Idempotent.
+    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, PartialPosition>;
     /// Drops all messages: every subscription is moved to the end and full ledgers are deleted.
-    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()>;
-    /// Deletes ledgers that nobody needs any more, now.
-    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()>;
+    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()>;
+    /// Immediately deletes the ledgers that no subscription or retention policy needs.
+    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()>;
     /// The configured object store; `None` without one.
     fn offload_store(&self) -> Option<OffloadStore>;
-    /// Sends every closed ledger before a position to the object store, in the background. [`ApiError::Exists`] while that is
-    /// under way already.
-    fn offload_topic<'a>(&'a self, topic: &'a TopicName, before: Position) -> Answer<'a, ()>;
-    /// How that goes.
-    fn offload_status<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, OffloadStatus>;
+    /// Starts to offload all closed ledgers before a position. Fails with [`ApiError::Conflict`] if a manual
+    /// offload is already running.
+    fn offload_topic<'a>(&'a self, topic: &'a TopicName, before: Position) -> ApiFuture<'a, ()>;
+    /// The status of the last manual offload.
+    fn offload_status<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, OffloadStatus>;
     /// Stats of a topic.
-    fn topic_stats<'a>(&'a self, topic: &'a TopicName, options: StatsOptions) -> Answer<'a, TopicStats>;
+    fn topic_stats<'a>(&'a self, topic: &'a TopicName, options: StatsOptions) -> ApiFuture<'a, TopicStats>;
     /// Ledgers and cursors of a topic.
-    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, InternalStats>;
+    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, InternalStats>;
 
     // --- messages
-    /// Place of the last message.
-    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place>;
-    /// Place of the first message published at or after a time; the end when there is none.
-    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since_ms: u64) -> Answer<'a, Place>;
-    /// One entry. [`ApiError::MessageNotFound`] beyond the end and in unknown ledgers.
-    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> Answer<'a, StoredEntry>;
-    /// The n-th entry (from 1) from the beginning or the end, clamped to what there is; `None` in an empty topic.
+    /// The position of the last message.
+    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, PartialPosition>;
+    /// The position of the first message published at or after a time, or the end of the topic.
+    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since_ms: u64) -> ApiFuture<'a, PartialPosition>;
+    /// Reads an entry. Fails with [`ApiError::MessageNotFound`] past the end or in an unknown ledger.
+    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> ApiFuture<'a, StoredEntry>;
+    /// The n-th entry (from 1) from the start or the end, clamped to the stored range; `None` in an empty
+    /// topic.
     fn examine<'a>(
         &'a self,
         topic: &'a TopicName,
         from_start: bool,
         nth: u64,
-    ) -> Answer<'a, Option<StoredEntry>>;
-    /// Stored bytes behind an entry, itself included.
-    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, from: Place) -> Answer<'a, u64>;
+    ) -> ApiFuture<'a, Option<StoredEntry>>;
+    /// The estimated size in bytes of the entries from `from` to the end, inclusive.
+    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, from: PartialPosition) -> ApiFuture<'a, u64>;
 
     // --- subscriptions
     /// Names of the durable subscriptions, sorted.
-    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Vec<String>>;
-    /// Creates a durable subscription. [`ApiError::Exists`] when it is there.
+    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, Vec<String>>;
+    /// Creates a durable subscription. Fails with [`ApiError::Conflict`] if it exists.
     fn create_subscription<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         at: Target,
         properties: BTreeMap<String, String>,
-    ) -> Answer<'a, ()>;
+    ) -> ApiFuture<'a, ()>;
     /// Deletes a subscription. Without `force`, [`ApiError::Busy`] while consumers are connected.
     fn delete_subscription<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         force: bool,
-    ) -> Answer<'a, ()>;
+    ) -> ApiFuture<'a, ()>;
     /// Acknowledges the whole backlog.
-    fn skip_all<'a>(&'a self, topic: &'a TopicName, subscription: &'a SubscriptionName) -> Answer<'a, ()>;
-    /// Acknowledges the next `count` entries; more than there are is fine.
+    fn skip_all<'a>(&'a self, topic: &'a TopicName, subscription: &'a SubscriptionName) -> ApiFuture<'a, ()>;
+    /// Acknowledges the next `count` entries, or the whole backlog if it is shorter.
     fn skip<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         count: u64,
-    ) -> Answer<'a, ()>;
-    /// Acknowledges what is older than this many seconds; 0 is everything. [`ApiError::NothingToDo`] when nothing is.
+    ) -> ApiFuture<'a, ()>;
+    /// Acknowledges entries older than `seconds`, or all entries for 0. Fails with [`ApiError::NothingToDo`]
+    /// if `seconds` is positive and no entry is that old.
     fn expire_by_age<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         seconds: u64,
-    ) -> Answer<'a, ()>;
-    /// Acknowledges every entry up to and including `end`, or up to the one before it when `end` is exclusive. Fails with a
-    /// conflict, and changes nothing, when `end` lies after the last entry.
+    ) -> ApiFuture<'a, ()>;
+    /// Acknowledges every entry up to and including `end`, or up to the one before it when `end` is
+    /// exclusive. Fails with a conflict, and changes nothing, when `end` lies after the last entry.
     fn expire_to<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         end: Target,
-    ) -> Answer<'a, ()>;
-    /// Moves a subscription; its consumers reconnect.
+    ) -> ApiFuture<'a, ()>;
+    /// Moves a subscription's cursor. Its consumers reconnect.
     fn reset_cursor<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         to: Target,
-    ) -> Answer<'a, ()>;
-    /// The n-th entry (from 1) of the backlog, without acknowledging it. [`ApiError::MessageNotFound`] beyond its end.
+    ) -> ApiFuture<'a, ()>;
+    /// Reads the n-th entry (from 1) of the backlog without acknowledging it. Fails with
+    /// [`ApiError::MessageNotFound`] if the backlog is shorter.
     fn peek<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         nth: u64,
-    ) -> Answer<'a, StoredEntry>;
+    ) -> ApiFuture<'a, StoredEntry>;
     /// Counts a backlog by reading it.
     fn analyze_backlog<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
-    ) -> Answer<'a, BacklogAnalysis>;
-    /// A subscription's free properties.
+    ) -> ApiFuture<'a, BacklogAnalysis>;
+    /// The user-defined properties of a subscription.
     fn subscription_properties<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
-    ) -> Answer<'a, BTreeMap<String, String>>;
-    /// Replaces a subscription's free properties.
+    ) -> ApiFuture<'a, BTreeMap<String, String>>;
+    /// Replaces the user-defined properties of a subscription.
     fn set_subscription_properties<'a>(
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         properties: BTreeMap<String, String>,
-    ) -> Answer<'a, ()>;
+    ) -> ApiFuture<'a, ()>;
 }

@@ -1,5 +1,5 @@
-//! The policies that the broker enforces. Setting any other answers 501, so that no policy is stored and ignored.
-//! Reading or removing one succeeds. When you make the broker enforce a policy, add its path here.
+//! The policies that the broker enforces. Setting any other answers 501, so that no policy is stored and
+//! ignored. Reading or removing one succeeds. When you make the broker enforce a policy, add its path here.
 
 /// Namespace policies by path.
 pub(super) const NAMESPACE: &[&str] = &[

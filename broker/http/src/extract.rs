@@ -3,7 +3,7 @@
 //! Extraction runs after authorization, so it may read metadata and reveal whether a resource exists.
 
 use super::request::Request;
-use super::response::{Answer, RestError};
+use super::response::{RestError, RestResult};
 use crate::state::Rest;
 use geminga_broker_core::namespace::Policies;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
@@ -11,29 +11,29 @@ use std::sync::Arc;
 
 /// The third argument of a handler.
 pub(super) trait Extract: Sized + Send + Sync + 'static {
-    fn extract(rest: &Rest, req: &Request) -> impl Future<Output = Answer<Self>> + Send;
+    fn extract(rest: &Rest, req: &Request) -> impl Future<Output = RestResult<Self>> + Send;
 }
 
 impl Extract for () {
-    async fn extract(_: &Rest, _: &Request) -> Answer<Self> {
+    async fn extract(_: &Rest, _: &Request) -> RestResult<Self> {
         Ok(())
     }
 }
 
 impl Extract for TenantName {
-    async fn extract(_: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(_: &Rest, req: &Request) -> RestResult<Self> {
         req.tenant()
     }
 }
 
 impl Extract for NamespaceName {
-    async fn extract(_: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(_: &Rest, req: &Request) -> RestResult<Self> {
         req.namespace()
     }
 }
 
 impl Extract for TopicName {
-    async fn extract(_: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(_: &Rest, req: &Request) -> RestResult<Self> {
         req.topic()
     }
 }
@@ -45,14 +45,14 @@ pub(super) struct KnownNamespace {
 }
 
 impl Extract for KnownNamespace {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let name = req.namespace()?;
         Ok(Self { policies: policies_of(rest, &name)?, name })
     }
 }
 
 /// The policies of a namespace, or 404.
-pub(super) fn policies_of(rest: &Rest, name: &NamespaceName) -> Answer<Arc<Policies>> {
+pub(super) fn policies_of(rest: &Rest, name: &NamespaceName) -> RestResult<Arc<Policies>> {
     rest.namespaces.policies(name).ok_or_else(|| RestError::not_found("Namespace does not exist"))
 }
 
@@ -60,7 +60,7 @@ pub(super) fn policies_of(rest: &Rest, name: &NamespaceName) -> Answer<Arc<Polic
 pub(super) struct LiveTopic(pub(super) TopicName);
 
 impl Extract for LiveTopic {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let topic = req.topic()?;
         rest.namespaces.live_policies(topic.namespace())?;
         Ok(Self(topic))
@@ -71,7 +71,7 @@ impl Extract for LiveTopic {
 pub(super) struct KnownTopic(pub(super) TopicName);
 
 impl Extract for KnownTopic {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let LiveTopic(topic) = LiveTopic::extract(rest, req).await?;
         rest.namespaces.check_known(&topic).await?;
         Ok(Self(topic))
@@ -82,7 +82,7 @@ impl Extract for KnownTopic {
 pub(super) struct PolicyTopic(pub(super) TopicName);
 
 impl Extract for PolicyTopic {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         if req.topic()?.partition_index().is_some() {
             return Err(RestError::precondition("Not allowed to set/get topic policy for a partition"));
         }

@@ -1,4 +1,4 @@
-//! Entry points of fuzz runs: what of REST is a pure function over bytes from outside.
+//! Entry points for the fuzz targets: the REST parsers that take untrusted bytes.
 
 use super::api::StoredEntry;
 use super::{message, request};
@@ -6,16 +6,16 @@ use bytes::Bytes;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::Domain;
 
-/// Shows a stored entry as the peek and examine requests do, compressed payloads unfolded. Whether it could be shown.
+/// Renders a stored entry as peek and examine do, including decompression. Returns whether that succeeded.
 #[must_use]
 pub fn show(entry: Bytes) -> bool {
     let position = Position::new(LedgerId(1), EntryId(0));
     message::show(&StoredEntry { position, bytes: entry }).is_ok()
 }
 
-/// Reads a text as every kind of name that stands in a path.
+/// Parses the text as each kind of path parameter.
 pub fn path_names(text: &str) {
-    // Either answer is right; what is held to is that a name that was taken can be taken again as it prints.
+    // Parsing may fail. If it succeeds, the printed name must parse to the same name.
     if let Ok(tenant) = request::tenant_of(text) {
         assert_eq!(request::tenant_of(tenant.as_str()).ok(), Some(tenant));
     }

@@ -1,8 +1,9 @@
 //! Sends response header names in a chosen letter case.
 //!
-//! Pulsar's Java admin client compares `X-Pulsar-PROPERTY` case-sensitively, and hyper writes names in lower case. hyper keeps
-//! another spelling only through a private extension that it attaches to the requests it parses, for proxies to pass on. So a
-//! request with the wanted names is parsed in memory, and its extensions are moved to the response.
+//! Pulsar's Java admin client compares `X-Pulsar-PROPERTY` case-sensitively, but hyper writes names in lower
+//! case. hyper preserves case only through a private extension that it attaches to parsed requests, for use
+//! by proxies. This module therefore parses an in-memory request with the wanted names, and moves its
+//! extensions to the response.
 
 use axum::body::Body;
 use axum::http::{Extensions, Request, Response};
@@ -14,7 +15,8 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::io::Cursor;
 
-/// Most header lines that keep their spelling; further ones are sent in lower case. Bounds the size of the parsed request.
+/// Maximum number of headers that keep their case; the rest are sent in lower case. Bounds the size of the
+/// in-memory request.
 const NAMES_MAX: usize = 1000;
 
 /// A response extension: the header names as they must appear on the wire, one per header line.

@@ -1,20 +1,21 @@
-//! Admin REST, HTTP lookup and `/metrics`: the paths, bodies and status codes of Pulsar 4.2's admin API.
+//! Admin REST, HTTP lookup and `/metrics`, with the paths, bodies and status codes of Pulsar 4.2's admin API.
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `routing` | the ordered route table, dispatch, permissions, OpenAPI, gzip |
+//! | `server` | the HTTP server |
+//! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
 //! | `resources` | routes and handlers, one file per resource |
-//! | `api`, `stats` | the interface to the broker ([`BrokerApi`]), and stats in Pulsar's JSON shape |
+//! | `route`, `pattern`, `query` | the route type and its builder, path patterns, query parameters |
 //! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
-//! | `response`, `stored` | typed responses and errors; schemas of stored records |
+//! | `response`, `record_schemas` | typed responses and errors; JSON schemas of stored records |
+//! | `state` | the broker access that a handler receives after authorization |
+//! | `api`, `backend` | the interface to the broker ([`BrokerApi`]) and its implementation |
+//! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
+//! | `metrics` | the Prometheus metrics page |
 //! | `enforced` | the policies that the broker enforces |
-//! | `partitioned_stats` | the sum of the stats of partitions |
-//! | `backend` | that interface, implemented on the core |
-//! | `server`, `state` | the server, and what it gives to a handler after authorization |
-//! | `message`, `message_headers` | a stored entry as a response: its body, and its metadata as headers |
+//! | `message`, `message_headers` | a stored entry as a response body and headers |
 //! | `header_case` | response header names in Pulsar's letter case |
-//! | `fuzz` | entry points of fuzz runs |
-//! | `metrics` | the Prometheus text |
+//! | `fuzz` | entry points for the fuzz targets |
 
 pub mod api;
 mod backend;
@@ -30,6 +31,7 @@ mod partitioned_stats;
 mod pattern;
 mod position;
 mod query;
+mod record_schemas;
 mod request;
 mod resources;
 mod response;
@@ -38,7 +40,6 @@ mod routing;
 mod server;
 mod state;
 pub mod stats;
-mod stored;
 #[cfg(test)]
 mod tests;
 

@@ -25,7 +25,8 @@ impl Headers {
         );
     }
 
-    /// Pulsar reads the unsigned 64-bit fields of the protocol as signed, and its clients parse them as signed.
+    /// Pulsar reads the unsigned 64-bit fields of the protocol as signed, and its clients parse them as
+    /// signed.
     fn signed(&mut self, name: &'static str, value: Option<u64>) {
         self.text(name, value.map(|value| value as i64));
     }
@@ -89,7 +90,8 @@ pub(super) fn describe(
     h.0
 }
 
-/// The properties as a JSON object in ASCII, so that every client reads them unchanged. The last of duplicate keys wins.
+/// The properties as a JSON object in ASCII, so that every client reads them unchanged. The last of duplicate
+/// keys wins.
 fn properties_json(metadata: &MessageMetadata) -> String {
     let properties: BTreeMap<&str, &str> =
         metadata.properties.iter().map(|pair| (pair.key.as_str(), pair.value.as_str())).collect();
@@ -104,8 +106,9 @@ fn properties_json(metadata: &MessageMetadata) -> String {
     ascii
 }
 
-/// Encodes text as ISO 8859-1, which Pulsar writes and its Java client reads. Text outside that character set is sent as UTF-8,
-/// where Pulsar replaces it with spaces. Control characters become `?`, so that user text cannot end the header.
+/// Encodes text as ISO 8859-1, which Pulsar writes and its Java client reads. Text outside that character set
+/// is sent as UTF-8, where Pulsar replaces it with spaces. Control characters become `?`, so that user text
+/// cannot end the header.
 fn encode_text(text: &str) -> Vec<u8> {
     let printable = text.chars().map(|c| if c.is_control() && c != '\t' { '?' } else { c });
     let latin1: Option<Vec<u8>> = printable.clone().map(|c| u8::try_from(c).ok()).collect();

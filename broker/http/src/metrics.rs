@@ -15,7 +15,7 @@ pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats);
     offload::add_broker(&mut page, &labels, rest);
-    if let Some(stats) = rest.broker.repairs() {
+    if let Some(stats) = rest.broker.repair_stats() {
         page.add_all(cluster::REPAIR, &labels, &stats);
     }
     if let Some(stats) = rest.broker.placement() {

@@ -58,7 +58,7 @@ impl TopicStats {
         add_publishers(&mut self.publishers, &part.publishers);
         for (name, subscription) in &part.subscriptions {
             match self.subscriptions.get_mut(name) {
-                Some(there) => there.add(subscription),
+                Some(total) => total.add(subscription),
                 None => {
                     self.subscriptions.insert(name.clone(), subscription.clone());
                 }
@@ -67,14 +67,14 @@ impl TopicStats {
     }
 }
 
-/// Merges producers of the same name. A client without partial producers may use another name on each partition, so its
-/// remaining producers are merged in order, as in Pulsar.
+/// Merges producers that have the same name. A client without partial-producer support may use a different
+/// name on each partition, so the remaining producers are merged in order, as in Pulsar.
 fn add_publishers(whole: &mut Vec<PublisherStats>, part: &[PublisherStats]) {
     let known = whole.len();
-    let only_elsewhere = |other: &PublisherStats| {
+    let has_no_match = |other: &PublisherStats| {
         !other.supports_partial_producer && part.iter().all(|p| p.producer_name != other.producer_name)
     };
-    let unmatched: Vec<usize> = (0..known).filter(|index| only_elsewhere(&whole[*index])).collect();
+    let unmatched: Vec<usize> = (0..known).filter(|index| has_no_match(&whole[*index])).collect();
     let mut unmatched = unmatched.into_iter();
     for publisher in part {
         let same_name = whole[..known].iter().position(|p| p.producer_name == publisher.producer_name);
@@ -86,7 +86,8 @@ fn add_publishers(whole: &mut Vec<PublisherStats>, part: &[PublisherStats]) {
     }
 }
 
-/// Merges consumers of the same name. Names need not be unique, so each is merged with at most one consumer per partition.
+/// Merges consumers of the same name. Names need not be unique, so each is merged with at most one consumer
+/// per partition.
 fn add_consumers(whole: &mut Vec<ConsumerStats>, part: &[ConsumerStats]) {
     let mut merged = vec![false; whole.len()];
     for consumer in part {

@@ -1,7 +1,7 @@
 //! The position in a request body: a message id, `"earliest"` or `"latest"`.
 //!
-//! Ids are signed, as in Pulsar. A negative ledger id lies before every message, and a negative entry id lies before the first
-//! entry of its ledger.
+//! Ids are signed, as in Pulsar. A negative ledger id is before every message, and a negative entry id is
+//! before the first entry of its ledger.
 
 use super::api::Target;
 use super::request::{Request, typed};
@@ -53,17 +53,17 @@ impl PositionBody {
             Some(Value::String(text)) => match text.as_str() {
                 "earliest" => Ok(Some(Self::at(-1, -1))),
                 "latest" => Ok(Some(Self::latest())),
-                other => Err(RestError::bad(format!(
+                other => Err(RestError::bad_request(format!(
                     "Invalid value {other} for the position. Allowed values are [latest, earliest]"
                 ))),
             },
-            Some(other) => Err(RestError::bad(format!("{other} is not a message id"))),
+            Some(other) => Err(RestError::bad_request(format!("{other} is not a message id"))),
         }
     }
 
     /// Parses a request body that must be present.
     pub(super) fn required(req: &Request) -> Result<Self, RestError> {
-        Self::of(req)?.ok_or_else(|| RestError::bad("The request entity cannot be empty."))
+        Self::of(req)?.ok_or_else(|| RestError::bad_request("The request entity cannot be empty."))
     }
 
     pub(super) fn latest() -> Self {
@@ -85,7 +85,7 @@ impl PositionBody {
         let field = |name: &str| fields.get(name).filter(|value| !value.is_null());
         let invalid = |name: &str, expected: &str| {
             let (code, value) = (Code::BAD_REQUEST, &fields[name]);
-            RestError::bad(format!(
+            RestError::bad_request(format!(
                 "{code}: the body is not a message id: {name} is {value}. Pass {expected}."
             ))
         };
@@ -109,7 +109,7 @@ impl PositionBody {
         })
     }
 
-    /// Where a cursor starts when it is put at this id.
+    /// The position at which a cursor that is set to this id starts reading.
     pub(super) fn start(&self) -> Target {
         let Ok(ledger) = u64::try_from(self.ledger).map(LedgerId) else { return Target::Earliest };
         match u64::try_from(self.entry).map(EntryId) {

@@ -1,7 +1,7 @@
-//! A parsed request: path segments, query, and a body that is read by Pulsar's lenient rules.
+//! A parsed request: path segments, query and body. The body is parsed as leniently as Pulsar parses it.
 //!
-//! Topic names in paths are encoded once, subscription names twice; in both `+` means a space, because Pulsar decodes them
-//! as form values.
+//! Topic names in paths are encoded once, subscription names twice; in both `+` means a space, because Pulsar
+//! decodes them as form values.
 
 use super::response::RestError;
 use crate::pattern::Pattern;
@@ -15,9 +15,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Largest request body in bytes: a schema definition with room for its escapes.
+/// Maximum size of a request body in bytes. Large enough for a JSON-escaped schema definition.
 const BODY_BYTES_MAX: usize = 4 << 20;
-/// How long a client may take for a request's body.
+/// How long a client may take to send a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The content type of partition metadata with properties.
@@ -47,14 +47,15 @@ impl Request {
         let (parts, body) = request.into_parts();
         let segments = path_segments(parts.uri.path());
         if parts.uri.path().contains("%00") {
-            return Err(RestError::bad("a path must not hold %00"));
+            return Err(RestError::bad_request("the path must not contain %00"));
         }
         let trailing_slash = parts.uri.path().ends_with('/');
         let mut query = BTreeMap::new();
         for pair in parts.uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let decoded = form_decode(key).zip(form_decode(value));
-            let (key, value) = decoded.ok_or_else(|| RestError::bad("the query is not properly encoded"))?;
+            let (key, value) = decoded
+                .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the query string"))?;
             query.insert(key, value);
         }
         let body = read_body(&parts.headers, body).await?;
@@ -134,28 +135,28 @@ impl Request {
             ));
         }
         let value: Value = serde_json::from_slice(&self.body)
-            .map_err(|e| RestError::bad(format!("the body is no JSON: {e}")))?;
+            .map_err(|e| RestError::bad_request(format!("the request body is not valid JSON: {e}")))?;
         Ok(if value.is_null() { None } else { Some(value) })
     }
 
     /// The body as JSON; 400 when it is empty.
     pub(super) fn json_required(&self) -> Result<Value, RestError> {
         if self.body.is_empty() {
-            return Err(RestError::bad("The request entity cannot be empty."));
+            return Err(RestError::bad_request("The request entity cannot be empty."));
         }
         Ok(self.json()?.unwrap_or(Value::Null))
     }
 
-    /// As [`Self::json_required`], for the one body that clients also send as plain text: a partition count.
-    pub(super) fn json_even_as_text(&self) -> Result<Value, RestError> {
+    /// Like [`Self::json_required`], but also accepts `text/plain`, which clients use for partition counts.
+    pub(super) fn json_or_plain_text(&self) -> Result<Value, RestError> {
         if self.content_type().starts_with("text/plain") && !self.body.is_empty() {
             return serde_json::from_slice(&self.body)
-                .map_err(|e| RestError::bad(format!("the body is no JSON: {e}")));
+                .map_err(|e| RestError::bad_request(format!("the request body is not valid JSON: {e}")));
         }
         self.json_required()
     }
 
-    /// The body read into a type.
+    /// Deserializes the body; `None` when it is empty or `null`.
     pub(super) fn body_as<T: DeserializeOwned>(&self) -> Result<Option<T>, RestError> {
         self.json()?.map(typed).transpose()
     }
@@ -163,7 +164,8 @@ impl Request {
     /// The body as an integer.
     pub(super) fn integer(&self) -> Result<i64, RestError> {
         let value = self.json_required()?;
-        lenient::integer(&value).ok_or_else(|| RestError::bad(format!("{value} is not a whole number")))
+        lenient::integer(&value)
+            .ok_or_else(|| RestError::bad_request(format!("{value} is not a whole number")))
     }
 
     /// The body as a string map; empty without a body.
@@ -172,15 +174,18 @@ impl Request {
     }
 }
 
-/// A JSON value read into a type.
+/// Deserializes a JSON value, or fails with 400.
 pub(super) fn typed<T: DeserializeOwned>(value: Value) -> Result<T, RestError> {
-    serde_json::from_value(value).map_err(|error| RestError::bad(format!("the body does not fit: {error}")))
+    serde_json::from_value(value)
+        .map_err(|error| RestError::bad_request(format!("invalid request body: {error}")))
 }
 
 async fn read_body(headers: &HeaderMap, body: Body) -> Result<Bytes, RestError> {
     let encoded = headers.get(header::CONTENT_ENCODING).is_some_and(|value| value != "identity");
     if encoded {
-        return Err(RestError::bad("encoded request bodies are not accepted"));
+        return Err(RestError::bad_request(
+            "compressed request bodies are not supported. Send the body without Content-Encoding.",
+        ));
     }
     let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
     let late = |_| {
@@ -190,7 +195,7 @@ async fn read_body(headers: &HeaderMap, body: Body) -> Result<Bytes, RestError> 
     read.map_err(late)?.map_err(|_| {
         RestError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("a request body has at most {BODY_BYTES_MAX} bytes"),
+            format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"),
         )
     })
 }
@@ -222,12 +227,12 @@ pub(super) fn topic_of(
 pub(super) fn subscription_of(encoded: &str) -> Result<SubscriptionName, RestError> {
     let wrong = || RestError::precondition("Subscription name is not valid");
     let once = percent_decode(encoded).ok_or_else(wrong)?;
-    // The second decoding may meet a bare `%` that the client never meant as an escape.
+    // If the second decoding fails, the name contains a literal `%`, so keep it as it is.
     let twice = form_decode(&once).unwrap_or(once);
     SubscriptionName::parse(&twice).map_err(|_| wrong())
 }
 
 /// Parses a number in a path. Other text answers 404, as in Pulsar.
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, RestError> {
-    text.parse().map_err(|_| RestError::not_found(format!("'{text}' is not a number in range")))
+    text.parse().map_err(|_| RestError::not_found(format!("'{text}' is not a number, or is out of range")))
 }

@@ -1,6 +1,6 @@
 //! Typed responses, and the mapping of errors to status codes.
 
-use super::api::{ApiError, Place};
+use super::api::{ApiError, PartialPosition};
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use geminga_broker_core::namespace::{NamespaceError, ResolveError};
@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 /// The result of a handler.
-pub(super) type Answer<T = NoContent> = Result<T, RestError>;
+pub(super) type RestResult<T = NoContent> = Result<T, RestError>;
 pub(super) type HttpResponse = Response<Body>;
 
 /// Generates the JSON schema of a body.
@@ -30,17 +30,17 @@ pub(crate) struct RestError {
     /// What failed, for a person to read.
     pub reason: String,
     /// HTTP service URL of the broker to ask instead; the path stays the same.
-    pub elsewhere: Option<String>,
+    pub redirect_to: Option<String>,
 }
 
 impl RestError {
     /// An error with the body `{"reason":…}`.
     #[must_use]
     pub(crate) fn new(status: StatusCode, reason: impl Into<String>) -> Self {
-        Self { status, reason: reason.into(), elsewhere: None }
+        Self { status, reason: reason.into(), redirect_to: None }
     }
 
-    pub(super) fn bad(reason: impl Into<String>) -> Self {
+    pub(super) fn bad_request(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, reason)
     }
 
@@ -69,7 +69,7 @@ impl RestError {
     }
 
     pub(super) fn not_implemented(what: impl std::fmt::Display) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not part of this release"))
+        Self::new(StatusCode::NOT_IMPLEMENTED, format!("not supported: {what}"))
     }
 
     /// A metadata store error, with its error code.
@@ -128,7 +128,7 @@ impl ResponseSpec {
 
 /// The successful result of a handler. The type determines both the response and its OpenAPI description.
 pub(super) trait Reply: Send + 'static {
-    fn into_response(self) -> Answer<HttpResponse>;
+    fn into_response(self) -> RestResult<HttpResponse>;
 
     fn responses() -> Vec<ResponseSpec>;
 }
@@ -143,7 +143,7 @@ impl<T, const STATUS: u16> Json<T, STATUS> {
 }
 
 impl<T: Serialize + JsonSchema + Send + 'static, const STATUS: u16> Reply for Json<T, STATUS> {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         let body = serde_json::to_vec(&self.0)
             .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         Ok(with_type(Self::status(), JSON, body))
@@ -159,7 +159,7 @@ impl<T: Serialize + JsonSchema + Send + 'static, const STATUS: u16> Reply for Js
 pub(super) struct SortedJson<T>(pub(super) T);
 
 impl<T: Serialize + JsonSchema + Send + 'static> Reply for SortedJson<T> {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         let sorted = serde_json::to_value(&self.0)
             .map_err(|error| RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         Ok(with_type(StatusCode::OK, JSON, sorted.to_string()))
@@ -174,7 +174,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> Reply for SortedJson<T> {
 pub(super) struct Text(pub(super) String);
 
 impl Reply for Text {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         Ok(with_type(StatusCode::OK, JSON, self.0))
     }
 
@@ -188,7 +188,7 @@ impl Reply for Text {
 pub(super) struct NoContent;
 
 impl Reply for NoContent {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         Ok(empty_response(StatusCode::NO_CONTENT))
     }
 
@@ -201,7 +201,7 @@ impl Reply for NoContent {
 pub(super) struct EmptyOk;
 
 impl Reply for EmptyOk {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         Ok(empty_response(StatusCode::OK))
     }
 
@@ -212,7 +212,7 @@ impl Reply for EmptyOk {
 
 /// A value that may be unset. `None` is 200 without a body, as in Pulsar.
 impl<R: Reply> Reply for Option<R> {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         self.map_or_else(|| EmptyOk.into_response(), R::into_response)
     }
 
@@ -230,7 +230,7 @@ pub(super) struct Payload(pub(super) HttpResponse);
 pub(super) struct Verbatim;
 
 impl Reply for Payload {
-    fn into_response(mut self) -> Answer<HttpResponse> {
+    fn into_response(mut self) -> RestResult<HttpResponse> {
         self.0.extensions_mut().insert(Verbatim);
         Ok(self.0)
     }
@@ -247,7 +247,7 @@ impl Reply for Payload {
 pub(super) enum Refused {}
 
 impl Reply for Refused {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         match self {}
     }
 
@@ -261,9 +261,9 @@ pub(super) fn names<T: ToString>(names: impl IntoIterator<Item = T>) -> Json<Vec
     Json(names.into_iter().map(|name| name.to_string()).collect())
 }
 
-pub(super) fn message_id(place: Place) -> MessageId {
+pub(super) fn message_id(position: PartialPosition) -> MessageId {
     let number = |n: Option<u64>| n.and_then(|n| i64::try_from(n).ok()).unwrap_or(-1);
-    MessageId::of_entry(number(place.ledger.map(|l| l.0)), number(place.entry.map(|e| e.0)))
+    MessageId::of_entry(number(position.ledger.map(|l| l.0)), number(position.entry.map(|e| e.0)))
 }
 
 impl From<ApiError> for RestError {
@@ -272,21 +272,22 @@ impl From<ApiError> for RestError {
             ApiError::TopicNotFound(_)
             | ApiError::SubscriptionNotFound { .. }
             | ApiError::MessageNotFound(_) => StatusCode::NOT_FOUND,
-            ApiError::Exists(_) | ApiError::NothingToDo(_) => StatusCode::CONFLICT,
+            ApiError::Conflict(_) | ApiError::NothingToDo(_) => StatusCode::CONFLICT,
             ApiError::Busy(_) | ApiError::Precondition(_) => StatusCode::PRECONDITION_FAILED,
+            ApiError::Forbidden(_) => StatusCode::FORBIDDEN,
             ApiError::NotAllowed(_) => StatusCode::METHOD_NOT_ALLOWED,
             ApiError::NotSupported(_) => StatusCode::NOT_IMPLEMENTED,
-            ApiError::Elsewhere(_) => StatusCode::TEMPORARY_REDIRECT,
+            ApiError::NotOwner(_) => StatusCode::TEMPORARY_REDIRECT,
             ApiError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             ApiError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             ApiError::Internal(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let reason = error.to_string();
-        let elsewhere = match error {
-            ApiError::Elsewhere(url) => Some(url),
+        let redirect_to = match error {
+            ApiError::NotOwner(url) => Some(url),
             _ => None,
         };
-        Self { elsewhere, ..Self::new(status, reason) }
+        Self { redirect_to, ..Self::new(status, reason) }
     }
 }
 
@@ -323,7 +324,7 @@ impl From<SchemaError> for RestError {
     fn from(error: SchemaError) -> Self {
         let status = match &error {
             SchemaError::NotFound => StatusCode::NOT_FOUND,
-            // Pulsar sends an HTML page for these two, with the same status.
+            // The status is Pulsar's, but Pulsar sends an HTML page as the body.
             SchemaError::Incompatible(Refusal::AutoUpdateOff | Refusal::AlwaysIncompatible)
             | SchemaError::Incompatible(Refusal::OtherType | Refusal::NotJudged)
             | SchemaError::Conflict => StatusCode::CONFLICT,

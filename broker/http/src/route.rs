@@ -4,7 +4,7 @@ use crate::extract::Extract;
 use crate::pattern::Pattern;
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Answer, HttpResponse, Refused, Reply, ResponseSpec, RestError, SchemaFn};
+use crate::response::{HttpResponse, Refused, Reply, ResponseSpec, RestError, RestResult, SchemaFn};
 use crate::state::Rest;
 use axum::http::Method;
 use futures::future::BoxFuture;
@@ -19,7 +19,7 @@ pub(crate) const DELETE: Option<Method> = Some(Method::DELETE);
 pub(crate) const ANY: Option<Method> = None;
 
 type Handler =
-    Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, Answer<HttpResponse>> + Send + Sync>;
+    Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, RestResult<HttpResponse>> + Send + Sync>;
 
 /// A method and path, the permission that they require, and their handler.
 pub(crate) struct Route {
@@ -48,9 +48,10 @@ pub(crate) struct RequestBody {
     pub(crate) required: bool,
 }
 
-/// An `async fn(&Rest, &Request, &A) -> Answer<R>`. The trait names the future, which borrows the arguments.
+/// An `async fn(&Rest, &Request, &A) -> RestResult<R>`. The trait names the future, which borrows the
+/// arguments.
 pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
-    type Future: Future<Output = Answer<R>> + Send + 'a;
+    type Future: Future<Output = RestResult<R>> + Send + 'a;
 
     fn run(self, rest: &'a Rest, req: &'a Request, target: &'a A) -> Self::Future;
 }
@@ -58,7 +59,7 @@ pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
 impl<'a, A: 'static, R, F, Fut> HandlerFn<'a, A, R> for F
 where
     F: Fn(&'a Rest, &'a Request, &'a A) -> Fut + Copy + Send + Sync + 'static,
-    Fut: Future<Output = Answer<R>> + Send + 'a,
+    Fut: Future<Output = RestResult<R>> + Send + 'a,
 {
     type Future = Fut;
 

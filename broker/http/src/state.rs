@@ -1,4 +1,4 @@
-//! What a handler works with.
+//! The broker access and settings that are passed to every handler.
 
 use crate::api::BrokerApi;
 use geminga_broker_core::namespace::Namespaces;

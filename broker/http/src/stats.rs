@@ -1,7 +1,8 @@
-//! Stats as Pulsar's admin API prints them. Field names are Pulsar's in camel case; counters are integers (Go and KEDA read
-//! them strictly), rates are floats, maps and lists are never null.
+//! Stats in the JSON format of Pulsar's admin API. Counters are integers, because the Go client and KEDA
+//! parse them strictly. Rates are floats. Maps and lists are never null.
 //!
-//! Rates are computed from the difference of the counters over the last period.
+//! Rates are averages over the last 30 to 60 seconds. The doc comments of these types appear in
+//! `/openapi.json`.
 
 use schemars::JsonSchema;
 use serde::Serialize;

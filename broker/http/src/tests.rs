@@ -1,5 +1,5 @@
-//! Table-driven: method, path, body → status, body. The server is the real one on a loopback port; the broker is a fake that
-//! keeps topics and subscriptions in memory.
+//! Table-driven tests: each row has a method, path and body, and the expected status and response. They use
+//! the real server on a loopback port, with a fake broker.
 
 mod fake;
 mod routing;
@@ -12,7 +12,7 @@ use geminga_broker_core::iso_time as time;
 const T: &str = "/persistent/public/default";
 
 #[tokio::test]
-async fn names_bodies_and_values_that_cannot_be_get_a_status_and_a_reason() {
+async fn invalid_names_bodies_and_values_get_a_status_and_a_reason() {
     let s = server().await;
     s.table(&[
         (
@@ -29,14 +29,14 @@ async fn names_bodies_and_values_that_cannot_be_get_a_status_and_a_reason() {
             412,
             r#"{"reason":"Tenant name is not valid"#,
         ),
-        ("PUT", "/tenants/t", "{not json", 400, r#"{"reason":"the body is no JSON"#),
-        ("PUT", "/tenants/t", "5", 400, r#"{"reason":"the body does not fit"#),
+        ("PUT", "/tenants/t", "{not json", 400, r#"{"reason":"the request body is not valid JSON"#),
+        ("PUT", "/tenants/t", "5", 400, r#"{"reason":"invalid request body"#),
         (
             "GET",
             "/namespaces/public/default/topics?mode=FOO",
             "",
             404,
-            "there are PERSISTENT, NON_PERSISTENT and ALL",
+            "Use PERSISTENT, NON_PERSISTENT or ALL",
         ),
         ("PUT", "/namespaces/public/zero", r#"{"bundles":{"numBundles":0}}"#, 204, "="),
         ("GET", "/namespaces/public/zero/bundles", "", 200, r#""numBundles":4"#),
@@ -112,7 +112,7 @@ async fn tenants_and_namespaces_answer_as_pulsar_does() {
 }
 
 #[tokio::test]
-async fn what_is_not_enforced_is_refused_and_off_is_fine() {
+async fn an_unenforced_policy_can_only_be_turned_off() {
     let s = server().await;
     let at = |p: &str| format!("/namespaces/public/default/{p}");
     let new = "/namespaces/public/c";
@@ -249,17 +249,17 @@ async fn new_partitions_get_the_subscriptions_of_the_others() {
         ("GET", &p("g-partition-3/subscription/b/properties"), "", 200, r#"={"k":"v"}"#),
     ])
     .await;
-    let made = s.fake.calls.lock().iter().filter(|call| *call == "create a Earliest").count();
-    assert_eq!(made, 2, "what was published to new partitions already is for them too");
-    // The growth was cut short: the same count again completes it.
+    let created = s.fake.calls.lock().iter().filter(|call| *call == "create a Earliest").count();
+    assert_eq!(created, 2, "new subscriptions start at the earliest message");
+    // Simulate an interrupted update. Repeating it with the same count completes it.
     s.table(&[
         ("DELETE", &p("g-partition-3/subscription/a"), "", 204, "="),
         ("POST", &p("g/partitions"), "4", 204, "="),
         ("GET", &p("g-partition-3/subscriptions"), "", 200, r#"=["a","b"]"#),
     ])
     .await;
-    // Sent on, the request would go from broker to broker without end.
-    *s.fake.away.lock() =
+    // A redirect would loop between the brokers, so the request fails instead.
+    *s.fake.remote_topic.lock() =
         Some(geminga_common::names::TopicName::parse("persistent://public/default/g-partition-4").unwrap());
     s.table(&[
         ("POST", &p("g/partitions"), "5", 501, "several brokers"),
@@ -270,7 +270,7 @@ async fn new_partitions_get_the_subscriptions_of_the_others() {
 }
 
 #[tokio::test]
-async fn no_partition_appears_again_while_its_topic_is_being_deleted() {
+async fn partitions_are_not_recreated_while_their_topic_is_being_deleted() {
     let s = server().await;
     let p = |path: &str| format!("{T}/{path}");
     let partition = |index| {
@@ -278,22 +278,22 @@ async fn no_partition_appears_again_while_its_topic_is_being_deleted() {
         geminga_common::names::TopicName::parse(&name).unwrap()
     };
     s.fake.create_topic(&partition(1)).await.unwrap();
-    let (whole, marked) = (r#"={"partitions":2,"deleted":false}"#, r#"={"partitions":2,"deleted":true}"#);
-    *s.fake.away.lock() = Some(partition(1));
+    let (unmarked, marked) = (r#"={"partitions":2,"deleted":false}"#, r#"={"partitions":2,"deleted":true}"#);
+    *s.fake.remote_topic.lock() = Some(partition(1));
     s.table(&[
         ("PUT", &p("busy/partitions"), "2", 204, "="),
         ("DELETE", &p("busy/partitions"), "", 412, "active producers"),
-        ("GET", &p("busy/partitions"), "", 200, whole),
+        ("GET", &p("busy/partitions"), "", 200, unmarked),
         ("PUT", &p("going/partitions"), "2", 204, "="),
         ("DELETE", &p("going/partitions"), "", 307, ""),
-        ("GET", &p("going/partitions"), "", 200, whole),
+        ("GET", &p("going/partitions"), "", 200, unmarked),
         ("DELETE", &p("going/partitions?force=true"), "", 307, ""),
         ("GET", &p("going/partitions"), "", 200, marked),
         ("POST", &p("going/partitions"), "3", 409, "is being deleted"),
     ])
     .await;
-    // The broker to which it was sent on need not send it back for what is gone.
-    *s.fake.away.lock() = Some(partition(0));
+    // The broker that receives the redirect must not redirect back for a partition that is already deleted.
+    *s.fake.remote_topic.lock() = Some(partition(0));
     s.table(&[
         ("DELETE", &p("going/partitions?force=true"), "", 204, "="),
         ("GET", &p("going/partitions"), "", 404, "not found"),
@@ -431,14 +431,14 @@ async fn subscriptions_answer_as_pulsar_does() {
     ])
     .await;
     let calls = s.fake.calls.lock().clone();
-    let said =
+    let assert_called =
         |text: &str| assert!(calls.iter().any(|call| call.contains(text)), "{text} is not in {calls:?}");
-    said("create s1 Latest");
-    said("create s2 Earliest");
-    said("skip 2 t s1");
-    said("reset Time(5) t s1");
-    said("exclusive: true");
-    said("skip_all pp-partition-1 s");
+    assert_called("create s1 Latest");
+    assert_called("create s2 Earliest");
+    assert_called("skip 2 t s1");
+    assert_called("reset Time(5) t s1");
+    assert_called("exclusive: true");
+    assert_called("skip_all pp-partition-1 s");
     s.tasks.stop();
 }
 
@@ -472,7 +472,7 @@ async fn schemas_answer_as_pulsar_does() {
 }
 
 #[tokio::test]
-async fn a_message_is_shown_unfolded_with_its_metadata() {
+async fn a_message_is_returned_decompressed_with_its_metadata() {
     let s = server().await;
     s.table(&[("PUT", &format!("{T}/t"), "", 204, "=")]).await;
     let (status, head, body) = s.ask("GET", &format!("/admin/v2{T}/t/ledger/3/entry/0"), "", "").await;
@@ -516,7 +516,7 @@ async fn offload_policies_out_of_range_are_refused() {
 }
 
 #[tokio::test]
-async fn offloading_needs_a_store_and_obeys_what_it_takes() {
+async fn offload_requests_and_policies_need_a_matching_object_store() {
     let s = server().await;
     let n = |path: &str| format!("/namespaces/public/default/{path}");
     let p = |path: &str| format!("{T}/{path}");
@@ -580,7 +580,7 @@ async fn metrics_redirect_and_carry_topic_labels() {
 }
 
 #[test]
-fn small_forms() {
+fn timestamps_are_formatted_as_iso_8601() {
     assert_eq!(time::iso_utc(0), "1970-01-01T00:00:00.000Z");
     assert_eq!(time::iso_utc(951_782_400_000), "2000-02-29T00:00:00.000Z");
     assert_eq!(time::iso_java(0), "1970-01-01T00:00:00Z");
@@ -590,9 +590,10 @@ fn small_forms() {
     assert_eq!(time::iso_java(i64::MIN + 5), "-292275055-05-16T16:47:04.197Z");
 }
 
-/// What metadata can never hold is refused for good, with the code and the limit, whichever record it was for.
+/// A change that exceeds the metadata size limit answers 413 with the error code and the limit, for every
+/// kind of record.
 #[tokio::test]
-async fn a_change_too_large_for_metadata_is_not_to_be_tried_again() {
+async fn a_change_too_large_for_metadata_answers_413() {
     let s = server().await;
     let huge = format!(r#"{{"a":"{}"}}"#, "x".repeat(3_000_000));
     let p = |topic: &str| format!("{T}/{topic}/properties");

@@ -1,5 +1,6 @@
-//! What offloading has done for each topic, as `/metrics` tells it. Counted where it happens, shown when asked; nothing
-//! runs for it. A topic's numbers live as long as somebody holds its [`Meter`]: its owner does while the topic is loaded.
+//! Per-topic offload metrics for `/metrics`. They are updated inline and read on demand, without a background
+//! task. A topic's metrics exist while a reference to its [`Meter`] does; the managed ledger holds one while
+//! the topic is loaded.
 
 use crate::cost::{Account, Accounts, Bill};
 use geminga_common::clock::{Clock, Mono};
@@ -10,66 +11,66 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Rates are means over so many slots of so many seconds.
+/// Rates are averaged over `SLOTS` time slots of `SLOT_S` seconds each.
 const SLOTS: usize = 6;
 const SLOT_S: u64 = 10;
-/// Topics that nobody holds any more are forgotten when there are this many, then at twice as many as were left.
+/// Map size at which dropped meters are first pruned. Later prunes run at twice the size that remained.
 const TOPICS_MIN: usize = 64;
 
-/// How often something was done and how long it took in all.
+/// The number of operations and their total duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Latency {
-    /// Times.
+    /// Number of operations.
     pub count: u64,
-    /// Microseconds.
+    /// Total duration in microseconds.
     pub micros: u64,
 }
 
-/// The numbers of one topic.
+/// A snapshot of one topic's offload metrics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Figures {
     /// Objects written.
     pub objects: u64,
-    /// Ledgers in them.
+    /// Ledgers in those objects.
     pub ledgers: u64,
-    /// Ledgers that were to be offloaded and were not.
+    /// Ledgers whose offload failed.
     pub offload_errors: u64,
-    /// Those of them that failed by the object store.
+    /// Ledgers whose offload failed because of the object store.
     pub write_errors: u64,
-    /// Requests for offloaded entries that failed.
+    /// Failed reads from the object store.
     pub read_errors: u64,
-    /// Bytes a second that went into the store.
+    /// Bytes uploaded per second over the last minute.
     pub offload_rate: f64,
-    /// Bytes a second that came back.
+    /// Bytes read per second over the last minute.
     pub read_rate: f64,
-    /// Bytes that came back.
+    /// Total bytes read from the object store.
     pub read_bytes: u64,
-    /// Reading an index from the store.
+    /// Index reads from the object store.
     pub index: Latency,
-    /// Reading blocks from the store.
+    /// Data block reads from the object store.
     pub data: Latency,
-    /// Reading a ledger for its upload.
+    /// Ledger reads from the bookies for uploads.
     pub ledger: Latency,
-    /// Objects removed.
+    /// Objects deleted.
     pub removed: u64,
-    /// Removals that failed; they are tried again.
+    /// Failed object deletions, which are retried.
     pub removals_failed: u64,
 }
 
 #[derive(Debug, Default)]
-struct Timed {
+struct LatencyCounter {
     count: AtomicU64,
     micros: AtomicU64,
 }
 
-/// Bytes of the last minute.
+/// A sliding window of byte counts over the last minute.
 #[derive(Debug, Default)]
 struct Window {
     newest: u64,
     slots: [u64; SLOTS],
 }
 
-/// Counts for one topic.
+/// The live counters of one topic.
 #[derive(Debug, Default)]
 pub struct Meter {
     objects: AtomicU64,
@@ -80,32 +81,32 @@ pub struct Meter {
     offloaded: Mutex<Window>,
     read: Mutex<Window>,
     read_bytes: AtomicU64,
-    index: Timed,
-    data: Timed,
-    ledger: Timed,
+    index: LatencyCounter,
+    data: LatencyCounter,
+    ledger: LatencyCounter,
     removed: AtomicU64,
     removals_failed: AtomicU64,
-    /// Its tenant's.
+    /// The usage account of the topic's tenant.
     account: Arc<Account>,
 }
 
-/// The meters of a process. Cloning shares them.
+/// The registry of all meters in the process. Clones share it.
 #[derive(Clone)]
 pub struct Meters(Arc<Shared>);
 
 struct Shared {
     clock: Arc<dyn Clock>,
-    topics: Mutex<Known>,
+    topics: Mutex<TopicMeters>,
     unknown: Arc<Meter>,
     accounts: Accounts,
 }
 
-struct Known {
+struct TopicMeters {
     meters: HashMap<TopicId, Weak<Meter>>,
-    clean_at: usize,
+    prune_at: usize,
 }
 
-impl Timed {
+impl LatencyCounter {
     fn add(&self, took: Duration) {
         self.count.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
@@ -117,7 +118,7 @@ impl Timed {
 }
 
 impl Window {
-    /// Drops what is older than the window.
+    /// Clears the slots that have left the window.
     fn advance(&mut self, slot: u64) {
         let passed = slot.saturating_sub(self.newest);
         for nth in 0..passed.min(SLOTS as u64) {
@@ -138,16 +139,16 @@ impl Window {
 }
 
 impl Meters {
-    /// Meters of nothing yet.
+    /// Creates an empty registry.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let topics = Mutex::new(Known { meters: HashMap::new(), clean_at: TOPICS_MIN });
+        let topics = Mutex::new(TopicMeters { meters: HashMap::new(), prune_at: TOPICS_MIN });
         let accounts = Accounts::default();
         let unknown = Arc::new(Meter { account: accounts.unknown.clone(), ..Meter::default() });
         Self(Arc::new(Shared { clock, topics, unknown, accounts }))
     }
 
-    /// The meter of a topic of this tenant; a new one if nobody holds it.
+    /// Returns a topic's meter, creating it if no reference to one exists.
     #[must_use]
     pub fn of(&self, topic: TopicId, tenant: &str) -> Arc<Meter> {
         let mut topics = self.0.topics.lock();
@@ -156,20 +157,20 @@ impl Meters {
         }
         let meter = Arc::new(Meter { account: self.0.accounts.of(tenant), ..Meter::default() });
         topics.meters.insert(topic, Arc::downgrade(&meter));
-        if topics.meters.len() >= topics.clean_at {
+        if topics.meters.len() >= topics.prune_at {
             topics.meters.retain(|_, meter| meter.strong_count() > 0);
-            topics.clean_at = (topics.meters.len() * 2).max(TOPICS_MIN);
+            topics.prune_at = (topics.meters.len() * 2).max(TOPICS_MIN);
         }
         meter
     }
 
-    /// The meter of a topic that somebody holds, else that of topics which are not loaded here.
-    fn held(&self, topic: TopicId) -> Arc<Meter> {
+    /// Returns a topic's live meter, or else the shared meter of topics that are not loaded.
+    fn meter_or_unknown(&self, topic: TopicId) -> Arc<Meter> {
         let held = self.0.topics.lock().meters.get(&topic).and_then(Weak::upgrade);
         held.unwrap_or_else(|| self.0.unknown.clone())
     }
 
-    /// What a meter has counted.
+    /// Takes a snapshot of a meter.
     #[must_use]
     pub fn figures(&self, meter: &Meter) -> Figures {
         let (get, slot) = (|counter: &AtomicU64| counter.load(Ordering::Relaxed), self.slot());
@@ -190,63 +191,67 @@ impl Meters {
         }
     }
 
-    /// What was counted for topics that are not loaded here: objects of topics that were deleted.
+    /// The combined metrics of topics that are not loaded, such as object deletions for deleted topics.
     #[must_use]
     pub fn of_others(&self) -> Figures {
         self.figures(&self.0.unknown)
     }
 
-    /// What the store was asked for on behalf of each tenant, by name, since the process began; tenants for whom it was not asked
-    /// are left out.
+    /// Each tenant's object store usage since the process started, sorted by tenant name. Tenants without
+    /// usage are omitted.
     #[must_use]
     pub fn bills(&self) -> Vec<(String, Bill)> {
         self.0.accounts.bills()
     }
 
-    /// Whom a request about a topic, or about none, is charged to.
+    /// The account to charge for a request. It is the `unknown` account if the topic is `None` or not loaded.
     pub(crate) fn account(&self, topic: Option<TopicId>) -> Arc<Account> {
-        topic.map_or_else(|| self.0.unknown.account.clone(), |topic| self.held(topic).account.clone())
+        topic.map_or_else(
+            || self.0.unknown.account.clone(),
+            |topic| self.meter_or_unknown(topic).account.clone(),
+        )
     }
 
     pub(crate) fn now(&self) -> Mono {
         self.0.clock.mono()
     }
 
-    fn since(&self, begun: Mono) -> Duration {
-        self.now().saturating_sub(begun)
+    fn since(&self, started: Mono) -> Duration {
+        self.now().saturating_sub(started)
     }
 
     fn slot(&self) -> u64 {
         self.0.clock.wall_ms() / (SLOT_S * 1000)
     }
 
-    /// An object of so many bytes, of so many ledgers, was written.
+    /// Records the upload of one object.
     pub(crate) fn uploaded(&self, topic: TopicId, bytes: u64, ledgers: u64) {
-        let meter = self.held(topic);
+        let meter = self.meter_or_unknown(topic);
         meter.offloaded.lock().add(self.slot(), bytes);
         meter.objects.fetch_add(1, Ordering::Relaxed);
         meter.ledgers.fetch_add(ledgers, Ordering::Relaxed);
     }
 
-    /// So many ledgers were not offloaded; `by_store` where the store is why.
+    /// Records a failed offload. `by_store` means that the object store caused the failure.
     pub(crate) fn not_offloaded(&self, topic: TopicId, by_store: bool, ledgers: u64) {
-        let meter = self.held(topic);
+        let meter = self.meter_or_unknown(topic);
         meter.offload_errors.fetch_add(ledgers, Ordering::Relaxed);
         meter.write_errors.fetch_add(if by_store { ledgers } else { 0 }, Ordering::Relaxed);
     }
 
-    pub(crate) fn ledger_read(&self, topic: TopicId, begun: Mono) {
-        self.held(topic).ledger.add(self.since(begun));
+    /// Records a ledger read for an upload.
+    pub(crate) fn ledger_read(&self, topic: TopicId, started: Mono) {
+        self.meter_or_unknown(topic).ledger.add(self.since(started));
     }
 
-    /// A request for an index, or for blocks, was answered or failed.
-    pub(crate) fn read_back(&self, topic: TopicId, begun: Mono, index: bool, bytes: Option<u64>) {
-        let meter = self.held(topic);
+    /// Records a read of an index or of data blocks. `bytes` is `None` if the read failed.
+    pub(crate) fn read_back(&self, topic: TopicId, started: Mono, index: bool, bytes: Option<u64>) {
+        let meter = self.meter_or_unknown(topic);
         match bytes {
             Some(bytes) => {
                 meter.read.lock().add(self.slot(), bytes);
                 meter.read_bytes.fetch_add(bytes, Ordering::Relaxed);
-                if index { &meter.index } else { &meter.data }.add(self.since(begun));
+                if index { &meter.index } else { &meter.data }.add(self.since(started));
             }
             None => {
                 meter.read_errors.fetch_add(1, Ordering::Relaxed);
@@ -254,8 +259,9 @@ impl Meters {
         }
     }
 
+    /// Records an object deletion, which succeeded if `done`.
     pub(crate) fn removal(&self, topic: TopicId, done: bool) {
-        let meter = self.held(topic);
+        let meter = self.meter_or_unknown(topic);
         if done { &meter.removed } else { &meter.removals_failed }.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -267,7 +273,7 @@ mod tests {
     use geminga_common::clock::ManualClock;
 
     #[test]
-    fn rates_are_those_of_the_last_minute() {
+    fn rates_cover_the_last_minute() {
         let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));
         let meters = Meters::new(clock.clone());
         let meter = meters.of(TopicId(1), "t");
@@ -278,7 +284,7 @@ mod tests {
         meters.uploaded(TopicId(1), 1_200, 1);
         assert_eq!(rate(), 30.0);
         clock.advance(Duration::from_secs(30));
-        assert_eq!(rate(), 20.0, "the first is a minute old");
+        assert_eq!(rate(), 20.0, "the first upload has left the window");
         clock.advance(Duration::from_secs(3_600));
         assert_eq!(rate(), 0.0);
         meters.uploaded(TopicId(1), 60, 1);
@@ -286,18 +292,18 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_came_back_are_a_rate_and_a_sum() {
+    fn bytes_read_are_reported_as_a_rate_and_a_total() {
         let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));
         let meters = Meters::new(clock.clone());
         let meter = meters.of(TopicId(1), "t");
-        let begun = meters.now();
-        meters.read_back(TopicId(1), begun, true, Some(100));
-        meters.read_back(TopicId(1), begun, false, Some(500));
-        meters.read_back(TopicId(1), begun, false, None);
-        let told = || (meters.figures(&meter).read_rate, meters.figures(&meter).read_bytes);
-        assert_eq!(told(), (10.0, 600));
+        let started = meters.now();
+        meters.read_back(TopicId(1), started, true, Some(100));
+        meters.read_back(TopicId(1), started, false, Some(500));
+        meters.read_back(TopicId(1), started, false, None);
+        let read_stats = || (meters.figures(&meter).read_rate, meters.figures(&meter).read_bytes);
+        assert_eq!(read_stats(), (10.0, 600));
         clock.advance(Duration::from_secs(3_600));
-        assert_eq!(told(), (0.0, 600));
+        assert_eq!(read_stats(), (0.0, 600));
     }
 
     #[test]
@@ -312,12 +318,12 @@ mod tests {
         let _again = meters.of(TopicId(1), "a");
         meters.account(Some(TopicId(1))).received(5);
         let of_a = Bill { requests: [1, 1, 0, 0, 0, 0], sent: 10, received: 5 };
-        let of_nobody = Bill { requests: [0, 1, 0, 0, 1, 0], ..Bill::default() };
-        assert_eq!(meters.bills(), [("a".to_owned(), of_a), (UNKNOWN.to_owned(), of_nobody)]);
+        let of_unknown = Bill { requests: [0, 1, 0, 0, 1, 0], ..Bill::default() };
+        assert_eq!(meters.bills(), [("a".to_owned(), of_a), (UNKNOWN.to_owned(), of_unknown)]);
     }
 
     #[test]
-    fn numbers_go_with_their_topic_and_others_are_counted_together() {
+    fn metrics_are_dropped_with_their_topic_and_unloaded_topics_share_one_meter() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
         let held = meters.of(TopicId(1), "t");
         meters.removal(TopicId(1), true);
@@ -327,14 +333,14 @@ mod tests {
         assert_eq!(
             meters.figures(&meters.of(TopicId(1), "t")),
             Figures::default(),
-            "a topic that is loaded anew starts anew"
+            "a reloaded topic starts from zero"
         );
         let kept: Vec<_> = (0..1000).map(|n| meters.of(TopicId(n), "t")).collect();
         drop(kept);
         let _one = meters.of(TopicId(5_000), "t");
         for n in 0..10_000 {
-            let _gone = meters.of(TopicId(10_000 + n), "t");
+            let _dropped = meters.of(TopicId(10_000 + n), "t");
         }
-        assert!(meters.0.topics.lock().meters.len() <= 2_048, "topics that are gone are forgotten");
+        assert!(meters.0.topics.lock().meters.len() <= 2_048, "dropped meters are pruned");
     }
 }

@@ -46,7 +46,8 @@ async fn a_redelivered_batch_costs_the_permits_that_the_client_returns() {
     }
 }
 
-/// After a reload the entries are not cached, so the acknowledgement is stored before the batch size is known.
+/// After a reload the entries are not cached, so the acknowledgement is stored before the batch size is
+/// known.
 #[tokio::test]
 async fn a_batch_whose_unacked_bits_lie_beyond_its_end_is_not_redelivered() {
     let server = Server::start().await;

@@ -1,4 +1,4 @@
-//! A wire client with one producer and one consumer, which repeats nothing by itself.
+//! A minimal Pulsar protocol client with one producer and one consumer. It never retries.
 
 use bytes::{Bytes, BytesMut};
 use geminga_proto::encode::{encode_command, encode_with_payload};
@@ -9,6 +9,7 @@ use geminga_proto::pulsar::base_command::Type;
 use geminga_proto::pulsar::command_subscribe::{InitialPosition, SubType};
 use geminga_proto::pulsar::{self as wire, BaseCommand, MessageIdData, ServerError};
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -19,7 +20,7 @@ pub(super) const JAVA: &str = "Pulsar-Java-v4.0.8";
 pub(super) const GO: &str = "Pulsar-Go-v0.19.0";
 pub(super) const CPP: &str = "Pulsar-CPP-v4.0.1";
 
-/// What a producer hears from the broker.
+/// An event that a producer receives from the broker.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Event {
     Receipt(u64),
@@ -73,7 +74,7 @@ impl Client {
             protocol_version: Some(21),
             ..Default::default()
         };
-        client.ask(command(Type::Connect, |c| c.connect = Some(Box::new(connect)))).await;
+        client.request(command(Type::Connect, |c| c.connect = Some(Box::new(connect)))).await;
         client
     }
 
@@ -81,14 +82,14 @@ impl Client {
         self.socket.write_all(bytes).await.unwrap();
     }
 
-    async fn tell(&mut self, command: BaseCommand) {
+    async fn write_command(&mut self, command: BaseCommand) {
         let mut out = BytesMut::new();
         encode_command(&command, &mut out);
         self.write(&out).await;
     }
 
-    async fn ask(&mut self, command: BaseCommand) -> BaseCommand {
-        self.tell(command).await;
+    async fn request(&mut self, command: BaseCommand) -> BaseCommand {
+        self.write_command(command).await;
         self.read().await.expect("the connection stays open").0
     }
 
@@ -107,7 +108,7 @@ impl Client {
     /// Creates the producer, or creates it again after it was closed.
     pub(super) async fn producer(&mut self) -> Result<(), (ServerError, String)> {
         let producer = wire::CommandProducer { topic: TOPIC.into(), ..Default::default() };
-        let answer = self.ask(command(Type::Producer, |c| c.producer = Some(Box::new(producer)))).await;
+        let answer = self.request(command(Type::Producer, |c| c.producer = Some(Box::new(producer)))).await;
         assert!(matches!(answer.r#type(), Type::ProducerSuccess | Type::Error), "{:?}", answer.r#type());
         answer.error.map_or(Ok(()), |error| Err((error.error(), error.message)))
     }
@@ -142,17 +143,18 @@ impl Client {
             initial_position: Some(InitialPosition::Earliest as i32),
             ..Default::default()
         };
-        let answer = self.ask(command(Type::Subscribe, |c| c.subscribe = Some(Box::new(subscribe)))).await;
+        let answer =
+            self.request(command(Type::Subscribe, |c| c.subscribe = Some(Box::new(subscribe)))).await;
         assert_eq!(answer.r#type(), Type::Success, "{:?}", answer.error);
         if permits > 0 {
             let flow = wire::CommandFlow { consumer_id: 0, message_permits: permits };
-            self.tell(command(Type::Flow, |c| c.flow = Some(Box::new(flow)))).await;
+            self.write_command(command(Type::Flow, |c| c.flow = Some(Box::new(flow)))).await;
         }
     }
 
     pub(super) async fn close_consumer(&mut self) {
         let close = command(Type::CloseConsumer, |c| c.close_consumer = Some(Box::default()));
-        assert_eq!(self.ask(close).await.r#type(), Type::Success);
+        assert_eq!(self.request(close).await.r#type(), Type::Success);
     }
 
     pub(super) async fn message(&mut self) -> Received {
@@ -169,7 +171,7 @@ impl Client {
     pub(super) async fn ack(&mut self, id: &MessageIdData, ack_set: &[i64]) {
         let id = MessageIdData { ack_set: ack_set.to_vec(), ..id.clone() };
         let ack = wire::CommandAck { message_id: vec![id], request_id: Some(1), ..Default::default() };
-        let answer = self.ask(command(Type::Ack, |c| c.ack = Some(Box::new(ack)))).await;
+        let answer = self.request(command(Type::Ack, |c| c.ack = Some(Box::new(ack)))).await;
         assert_eq!(answer.ack_response.expect("an ack receipt").message, None);
     }
 }

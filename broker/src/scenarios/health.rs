@@ -1,4 +1,4 @@
-//! The health check follows the metadata store and the bookies, and leaves nothing behind.
+//! The health check fails when the metadata store or the bookies fail, and deletes its test ledger.
 
 use super::*;
 use geminga_bookie_client::rpc::AddError;

@@ -1,4 +1,5 @@
-//! Tests of a whole broker through its socket, with bookies and metadata in memory and a clock that can jump ahead.
+//! Tests of a whole broker through its socket, with bookies and metadata in memory and a clock that can jump
+//! ahead.
 #![allow(clippy::disallowed_methods)] // real sockets, so real time
 
 mod batches;
@@ -37,7 +38,7 @@ fn topic() -> TopicName {
     TopicName::parse(TOPIC).unwrap()
 }
 
-/// What a test can change while the broker runs.
+/// Faults and limits that a test can change while the broker runs.
 #[derive(Default)]
 struct Switches {
     no_bookies: AtomicBool,
@@ -59,7 +60,8 @@ impl Clock for JumpingClock {
     }
 }
 
-/// A store whose reads fail while it is down. Each failure takes 30 s on the broker's clock, which uses up any retry deadline.
+/// A store whose reads fail while it is down. Each failure takes 30 s on the broker's clock, which uses up
+/// any retry deadline.
 struct FailingStore {
     inner: MemoryStore,
     switches: Arc<Switches>,
@@ -161,9 +163,9 @@ impl Server {
     }
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let wait = async {
-        while !holds().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

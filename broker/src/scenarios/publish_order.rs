@@ -1,4 +1,4 @@
-//! A send that a client repeats is never overtaken by its later sends, and a send that can never be stored fails.
+//! Later sends never overtake a retried send, and a send that can never be stored fails.
 
 use super::client::Event::{Disconnected, ProducerClosed, Receipt, SendError};
 use super::client::{CPP, GO, JAVA, send_frame};
@@ -8,7 +8,8 @@ use geminga_broker_core::namespace::{BacklogQuota, BacklogQuotaType, QuotaPolicy
 use geminga_proto::pulsar::ServerError;
 use geminga_proto::pulsar::command_subscribe::SubType;
 
-/// Fails the first send of a new topic, ends the fault, and sends more before reconnecting, as a pipelining client does.
+/// Fails the first send of a new topic, clears the fault, and sends more before reconnecting, as a pipelining
+/// client does.
 async fn later_sends_wait_for_the_reconnect(fault: impl Fn(&Server, bool)) {
     let server = Server::start().await;
     let mut client = server.connect(JAVA).await;
@@ -91,7 +92,7 @@ async fn go_and_cpp_clients_are_made_to_fail_an_oversized_send() {
         client.write(&send_frame(1, None, 300_000)).await;
         while client.event().await != Disconnected {}
 
-        // The client has learned the new limit, but repeats what was pending.
+        // The client has learned the new limit, but resends its pending messages.
         let mut client = server.connect(library).await;
         client.producer().await.unwrap();
         client.write(&[send_frame(1, None, 300_000), send_frame(2, None, 100)].concat()).await;
@@ -105,7 +106,7 @@ async fn go_and_cpp_clients_are_made_to_fail_an_oversized_send() {
     }
 }
 
-/// A client ignores receipts that follow CLOSE_PRODUCER, and would repeat or fail sends that were stored.
+/// A client ignores receipts that follow CLOSE_PRODUCER, and would retry or fail sends that were stored.
 #[tokio::test]
 async fn a_producer_gets_its_receipts_before_a_quota_or_an_unload_closes_it() {
     for by_quota in [true, false] {
@@ -125,7 +126,8 @@ async fn a_producer_gets_its_receipts_before_a_quota_or_an_unload_closes_it() {
                 policies.backlog_quota_map.insert(BacklogQuotaType::DestinationStorage, quota.clone());
             };
             server.set_policies(set).await;
-            eventually("the quota acts", async || server.stats().await.publish_wait_reason.is_some()).await;
+            eventually("the quota is enforced", async || server.stats().await.publish_wait_reason.is_some())
+                .await;
         } else {
             let topic = server.admin.0.loaded_topic(&topic()).unwrap();
             // The request is sent at once; its result is not awaited.

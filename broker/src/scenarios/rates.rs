@@ -1,4 +1,4 @@
-//! Rates in stats.
+//! Message rates in subscription stats.
 
 use super::client::JAVA;
 use super::*;

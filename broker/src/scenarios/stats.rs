@@ -5,7 +5,7 @@ use geminga_broker_core::testing::{TestCluster, topic as named};
 use geminga_broker_http::ApiError;
 
 #[tokio::test(start_paused = true)]
-async fn a_stuck_topic_holds_up_neither_metrics_nor_stats() {
+async fn a_stuck_topic_blocks_neither_metrics_nor_stats() {
     let admin = Backend(TestCluster::new(1).start(Config::default()).await.admin);
     admin.create_topic(&named("working")).await.unwrap();
     let (stuck, limit) = (named("stuck"), Duration::from_secs(60));

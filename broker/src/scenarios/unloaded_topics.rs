@@ -1,4 +1,4 @@
-//! TTL and backlog quotas act on topics that are not loaded.
+//! TTL and backlog quotas apply to topics that are not loaded.
 
 use super::client::JAVA;
 use super::*;
@@ -81,7 +81,7 @@ async fn the_first_consumer_gets_no_message_that_expired_while_the_topic_was_unl
 }
 
 #[tokio::test]
-async fn the_first_producer_meets_an_age_quota_that_was_exceeded_while_the_topic_was_unloaded() {
+async fn the_first_producer_is_refused_by_an_age_quota_that_was_exceeded_while_unloaded() {
     let server = unloaded_with_backlog().await;
     server.set_policies(|policies| one_hour_quota(policies, QuotaPolicy::ProducerException)).await;
     server.switches.clock_ahead_ms.store(2 * HOUR_MS, SeqCst);

@@ -3,8 +3,8 @@
 use super::topic_requests::{Backend, api_error};
 use super::{positions, stats, topic_stats};
 use crate::api::{
-    Answer, ApiError, BacklogAnalysis, BrokerApi, OffloadState, OffloadStatus, OffloadStore, Place, Served,
-    StatsOptions, StoredEntry, Target,
+    ApiError, ApiFuture, BacklogAnalysis, BrokerAddresses, BrokerApi, OffloadState, OffloadStatus,
+    OffloadStore, PartialPosition, StatsOptions, StoredEntry, Target,
 };
 use crate::stats::{InternalStats, TopicStats};
 use futures::FutureExt;
@@ -18,12 +18,12 @@ use geminga_common::ids::Position;
 use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName, topic_hash};
 use std::collections::BTreeMap;
 
-/// The most entries that one backlog analysis reads.
+/// Maximum number of entries that one backlog analysis reads.
 const ANALYSIS_ENTRIES_MAX: u64 = 10_000;
 
-/// A broker as REST names it: by its HTTP address, as Pulsar does.
-fn served_by(member: &Member) -> Served {
-    Served {
+/// The addresses of a broker. As in Pulsar, its id is its HTTP address.
+fn addresses_of(member: &Member) -> BrokerAddresses {
+    BrokerAddresses {
         broker_id: member.http_url.trim_start_matches("http://").to_owned(),
         broker_url: member.pulsar_url.clone(),
         broker_url_tls: None,
@@ -37,11 +37,11 @@ fn stored(entry: ReadEntry) -> StoredEntry {
 }
 
 impl BrokerApi for Backend {
-    fn this_broker(&self) -> Served {
-        served_by(self.0.cluster().member())
+    fn this_broker(&self) -> BrokerAddresses {
+        addresses_of(self.0.cluster().member())
     }
 
-    fn brokers(&self) -> Answer<'_, Vec<String>> {
+    fn brokers(&self) -> ApiFuture<'_, Vec<String>> {
         async {
             let live = self
                 .0
@@ -49,24 +49,28 @@ impl BrokerApi for Backend {
                 .live_members()
                 .await
                 .map_err(|error| ApiError::Unavailable(error.to_string()))?;
-            Ok(live.iter().map(|member| served_by(member).broker_id).collect())
+            Ok(live.iter().map(|member| addresses_of(member).broker_id).collect())
         }
         .boxed()
     }
 
-    fn leader(&self) -> Answer<'_, Served> {
+    fn leader(&self) -> ApiFuture<'_, BrokerAddresses> {
         async { Ok(self.this_broker()) }.boxed()
     }
 
-    fn bookies(&self) -> Answer<'_, Vec<String>> {
+    fn bookies(&self) -> ApiFuture<'_, Vec<String>> {
         async { Ok(self.0.cluster().bookies().await) }.boxed()
     }
 
-    fn health(&self) -> Answer<'_, ()> {
+    fn health(&self) -> ApiFuture<'_, ()> {
         async { self.0.health().await.map_err(|error| ApiError::Unavailable(error.to_string())) }.boxed()
     }
 
-    fn lookup<'a>(&'a self, topic: &'a TopicName, listener: Option<&'a str>) -> Answer<'a, Served> {
+    fn lookup<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        listener: Option<&'a str>,
+    ) -> ApiFuture<'a, BrokerAddresses> {
         async move {
             if let Some(name) = listener.filter(|name| !name.is_empty()) {
                 return Err(ApiError::Unavailable(format!("the broker do not have {name} listener")));
@@ -74,7 +78,7 @@ impl BrokerApi for Backend {
             self.0
                 .owner(topic)
                 .await
-                .map(|owner| served_by(&owner))
+                .map(|owner| addresses_of(&owner))
                 .map_err(|error| api_error(topic, None, error))
         }
         .boxed()
@@ -84,7 +88,7 @@ impl BrokerApi for Backend {
         &'a self,
         namespace: &'a NamespaceName,
         range: Option<BundleRange>,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             for handle in self.0.loaded_topics() {
                 let inside = range.is_none_or(|range| range.contains(topic_hash(handle.name())));
@@ -102,11 +106,11 @@ impl BrokerApi for Backend {
         loaded.iter().filter(|h| h.name().namespace() == namespace).map(|h| h.name().clone()).collect()
     }
 
-    fn repairs(&self) -> Option<geminga_broker_storage::repair::Figures> {
+    fn repair_stats(&self) -> Option<geminga_broker_storage::repair::Figures> {
         self.0.cluster().repairs()
     }
 
-    fn repairs_by_roll_call(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
+    fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
         Box::pin(self.0.cluster().audit_repairs())
     }
 
@@ -131,18 +135,18 @@ impl BrokerApi for Backend {
         .boxed()
     }
 
-    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
         async move {
             self.0.create_topic(topic).await.map(drop).map_err(|error| api_error(topic, None, error))
         }
         .boxed()
     }
 
-    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> Answer<'a, ()> {
-        async move { self.ask(topic, None, |reply| Request::Delete(force, reply)).await }.boxed()
+    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> ApiFuture<'a, ()> {
+        async move { self.request(topic, None, |reply| Request::Delete(force, reply)).await }.boxed()
     }
 
-    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
         async move {
             match self.0.loaded_topic(topic) {
                 Some(handle) => handle.unload().await,
@@ -153,32 +157,38 @@ impl BrokerApi for Backend {
         .boxed()
     }
 
-    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place> {
-        async move { Ok(self.ask(topic, None, Request::Terminate).await?.map(Place::from).unwrap_or_default()) }
-            .boxed()
+    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, PartialPosition> {
+        async move {
+            Ok(self
+                .request(topic, None, Request::Terminate)
+                .await?
+                .map(PartialPosition::from)
+                .unwrap_or_default())
+        }
+        .boxed()
     }
 
-    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
-        async move { self.ask(topic, None, Request::Truncate).await }.boxed()
+    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
+        async move { self.request(topic, None, Request::Truncate).await }.boxed()
     }
 
-    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
-        async move { self.ask(topic, None, Request::Trim).await }.boxed()
+    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
+        async move { self.request(topic, None, Request::Trim).await }.boxed()
     }
 
-    fn offload_throttled(&self) -> Option<geminga_offload::blob::Throttled> {
+    fn offload_throttle_stats(&self) -> Option<geminga_offload::blob::Throttled> {
         self.0.tier().map(|tier| tier.throttled())
     }
 
-    fn offload_reads(&self) -> Option<geminga_offload::reader::Figures> {
+    fn offload_read_stats(&self) -> Option<geminga_offload::reader::Figures> {
         self.0.tier().map(|tier| tier.reader.figures())
     }
 
-    fn offload_of_others(&self) -> Option<geminga_offload::meters::Figures> {
+    fn offload_stats_of_unloaded_topics(&self) -> Option<geminga_offload::meters::Figures> {
         self.0.tier().map(|tier| tier.meters.of_others())
     }
 
-    fn offload_bills(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
+    fn offload_usage_by_tenant(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
         self.0.tier().map(|tier| tier.meters.bills()).unwrap_or_default()
     }
 
@@ -188,54 +198,54 @@ impl BrokerApi for Backend {
         Some(OffloadStore { driver: tier.driver(), bucket: bucket.to_owned(), endpoint: endpoint.to_owned() })
     }
 
-    fn offload_topic<'a>(&'a self, topic: &'a TopicName, before: Position) -> Answer<'a, ()> {
-        async move { self.ask(topic, None, |reply| Request::Offload(before, reply)).await }.boxed()
+    fn offload_topic<'a>(&'a self, topic: &'a TopicName, before: Position) -> ApiFuture<'a, ()> {
+        async move { self.request(topic, None, |reply| Request::Offload(before, reply)).await }.boxed()
     }
 
-    fn offload_status<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, OffloadStatus> {
+    fn offload_status<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, OffloadStatus> {
         async move {
-            let (status, progress) = self.ask(topic, None, Request::OffloadStatus).await?;
+            let (status, progress) = self.request(topic, None, Request::OffloadStatus).await?;
             let state = match status {
                 snapshot::OffloadStatus::NotRun => OffloadState::NotRun,
                 snapshot::OffloadStatus::Running => OffloadState::Running,
                 snapshot::OffloadStatus::Success(first) => OffloadState::Success(first),
                 snapshot::OffloadStatus::Error(error) => OffloadState::Error(error),
             };
-            let snapshot::OffloadProgress { requested: asked, left, wait } = progress;
+            let snapshot::OffloadProgress { requested, left, wait } = progress;
             Ok(OffloadStatus {
                 state,
-                ledgers: asked.ledgers,
-                bytes: asked.bytes,
-                ledgers_done: asked.ledgers.saturating_sub(left.ledgers),
-                bytes_done: asked.bytes.saturating_sub(left.bytes),
+                ledgers: requested.ledgers,
+                bytes: requested.bytes,
+                ledgers_done: requested.ledgers.saturating_sub(left.ledgers),
+                bytes_done: requested.bytes.saturating_sub(left.bytes),
                 wait,
             })
         }
         .boxed()
     }
 
-    fn topic_stats<'a>(&'a self, topic: &'a TopicName, options: StatsOptions) -> Answer<'a, TopicStats> {
+    fn topic_stats<'a>(&'a self, topic: &'a TopicName, options: StatsOptions) -> ApiFuture<'a, TopicStats> {
         topic_stats::collect(self, topic, options).boxed()
     }
 
-    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, InternalStats> {
+    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, InternalStats> {
         async move { Ok(stats::internal_stats(&self.snapshot_of(topic).await?)) }.boxed()
     }
 
-    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place> {
+    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, PartialPosition> {
         async move {
-            let last = self.ask(topic, None, Request::LastMessage).await?;
-            Ok(last.position.map(Place::from).unwrap_or_default())
+            let last = self.request(topic, None, Request::LastMessage).await?;
+            Ok(last.position.map(PartialPosition::from).unwrap_or_default())
         }
         .boxed()
     }
 
-    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since_ms: u64) -> Answer<'a, Place> {
-        async move { Ok(self.ask(topic, None, |reply| Request::FindTime(since_ms, reply)).await?.into()) }
+    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since_ms: u64) -> ApiFuture<'a, PartialPosition> {
+        async move { Ok(self.request(topic, None, |reply| Request::FindTime(since_ms, reply)).await?.into()) }
             .boxed()
     }
 
-    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> Answer<'a, StoredEntry> {
+    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> ApiFuture<'a, StoredEntry> {
         async move {
             let entry = self.entry(topic, at).await?;
             entry.map(stored).ok_or_else(|| ApiError::MessageNotFound(format!("Message {at} not found")))
@@ -248,7 +258,7 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         from_start: bool,
         nth: u64,
-    ) -> Answer<'a, Option<StoredEntry>> {
+    ) -> ApiFuture<'a, Option<StoredEntry>> {
         async move {
             match self.nth(topic, from_start, nth).await? {
                 Some(at) => Ok(self.entry(topic, at).await?.map(stored)),
@@ -258,14 +268,14 @@ impl BrokerApi for Backend {
         .boxed()
     }
 
-    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, from: Place) -> Answer<'a, u64> {
+    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, from: PartialPosition) -> ApiFuture<'a, u64> {
         async move {
             let ledgers = self.snapshot_of(topic).await?.ledger.ledgers;
             let first = from.ledger.unwrap_or_default();
             let size = |ledger: &geminga_broker_storage::managed_ledger::LedgerStats| {
                 let skipped = if ledger.id == first { from.entry.map_or(0, |entry| entry.0) } else { 0 };
                 let left = ledger.entries.saturating_sub(skipped);
-                // Within a ledger by the mean entry.
+                // Estimated from the ledger's average entry size.
                 ledger.bytes.checked_div(ledger.entries).unwrap_or(0) * left
             };
             Ok(ledgers.iter().filter(|ledger| ledger.id >= first).map(size).sum())
@@ -273,7 +283,7 @@ impl BrokerApi for Backend {
         .boxed()
     }
 
-    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Vec<String>> {
+    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, Vec<String>> {
         async move {
             let snapshot = self.snapshot_of(topic).await?;
             let durable = snapshot.subscriptions.iter().filter(|sub| sub.durable);
@@ -288,9 +298,9 @@ impl BrokerApi for Backend {
         subscription: &'a SubscriptionName,
         at: Target,
         properties: BTreeMap<String, String>,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
-            // As on Pulsar, a topic that is not there is made where that is allowed.
+            // As in Pulsar, a missing topic is created if auto-creation is allowed.
             let handle =
                 self.0.topic_or_auto_create(topic).await.map_err(|error| api_error(topic, None, error))?;
             let (name, at) = (subscription.clone(), positions::entry_target(&at));
@@ -305,18 +315,19 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         force: bool,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             let name = subscription.clone();
-            self.ask(topic, Some(subscription), |reply| Request::DeleteSubscription(name, force, reply)).await
+            self.request(topic, Some(subscription), |reply| Request::DeleteSubscription(name, force, reply))
+                .await
         }
         .boxed()
     }
 
-    fn skip_all<'a>(&'a self, topic: &'a TopicName, subscription: &'a SubscriptionName) -> Answer<'a, ()> {
+    fn skip_all<'a>(&'a self, topic: &'a TopicName, subscription: &'a SubscriptionName) -> ApiFuture<'a, ()> {
         async move {
             let name = subscription.clone();
-            self.ask(topic, Some(subscription), |reply| Request::Skip(name, None, reply)).await
+            self.request(topic, Some(subscription), |reply| Request::Skip(name, None, reply)).await
         }
         .boxed()
     }
@@ -326,10 +337,10 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         count: u64,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             let name = subscription.clone();
-            self.ask(topic, Some(subscription), |reply| Request::Skip(name, Some(count), reply)).await
+            self.request(topic, Some(subscription), |reply| Request::Skip(name, Some(count), reply)).await
         }
         .boxed()
     }
@@ -339,11 +350,12 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         seconds: u64,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             let name = subscription.clone();
-            let expired =
-                self.ask(topic, Some(subscription), |reply| Request::Expire(name, seconds, reply)).await?;
+            let expired = self
+                .request(topic, Some(subscription), |reply| Request::Expire(name, seconds, reply))
+                .await?;
             if expired == 0 && seconds > 0 {
                 return Err(ApiError::NothingToDo("no message is old enough to expire".to_owned()));
             }
@@ -357,10 +369,10 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         end: Target,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             let name = subscription.clone();
-            self.ask(topic, Some(subscription), |reply| {
+            self.request(topic, Some(subscription), |reply| {
                 Request::ExpireTo(name, positions::expire_limit(&end), reply)
             })
             .await
@@ -374,7 +386,7 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         to: Target,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             let handle = self.topic(topic).await?;
             let to = match to {
@@ -397,10 +409,11 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         nth: u64,
-    ) -> Answer<'a, StoredEntry> {
+    ) -> ApiFuture<'a, StoredEntry> {
         async move {
             let name = subscription.clone();
-            let entry = self.ask(topic, Some(subscription), |reply| Request::Peek(name, nth, reply)).await?;
+            let entry =
+                self.request(topic, Some(subscription), |reply| Request::Peek(name, nth, reply)).await?;
             entry.map(stored).ok_or_else(|| ApiError::MessageNotFound("Message not found".to_owned()))
         }
         .boxed()
@@ -410,13 +423,13 @@ impl BrokerApi for Backend {
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
-    ) -> Answer<'a, BacklogAnalysis> {
+    ) -> ApiFuture<'a, BacklogAnalysis> {
         async move {
             let mut found = BacklogAnalysis::default();
             for nth in 1..=ANALYSIS_ENTRIES_MAX {
                 let name = subscription.clone();
                 let entry =
-                    self.ask(topic, Some(subscription), |reply| Request::Peek(name, nth, reply)).await?;
+                    self.request(topic, Some(subscription), |reply| Request::Peek(name, nth, reply)).await?;
                 let Some(entry) = entry else { return Ok(found) };
                 found.entries += 1;
                 found.messages += u64::from(entry.entry.header.messages);
@@ -433,7 +446,7 @@ impl BrokerApi for Backend {
         &'a self,
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
-    ) -> Answer<'a, BTreeMap<String, String>> {
+    ) -> ApiFuture<'a, BTreeMap<String, String>> {
         async move {
             let snapshot = self.snapshot_of(topic).await?;
             let sub = snapshot.subscriptions.into_iter().find(|sub| sub.name == *subscription);
@@ -450,10 +463,10 @@ impl BrokerApi for Backend {
         topic: &'a TopicName,
         subscription: &'a SubscriptionName,
         properties: BTreeMap<String, String>,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         async move {
             let name = subscription.clone();
-            self.ask(topic, Some(subscription), |reply| {
+            self.request(topic, Some(subscription), |reply| {
                 Request::SetSubscriptionProperties(name, properties, reply)
             })
             .await

@@ -4,7 +4,7 @@ use crate::api::Target;
 use geminga_broker_core::topic::{ExpireLimit, SeekTarget};
 use geminga_common::ids::Position;
 
-/// The first entry at or after `to`. A position inside a batch stands for the whole batch.
+/// The first entry at or after `to`. A position inside a batch selects the whole batch.
 pub(super) fn entry_target(to: &Target) -> SeekTarget {
     match *to {
         Target::Earliest => SeekTarget::Earliest,
@@ -15,8 +15,8 @@ pub(super) fn entry_target(to: &Target) -> SeekTarget {
     }
 }
 
-/// The message at `index` (or the next one when `exclusive`) in an entry of `batch_size` messages. An index that the entry does
-/// not have stands for the whole entry, as in Pulsar.
+/// The message at `index` (or the next one if `exclusive`) in an entry of `batch_size` messages. An index
+/// outside the batch selects the whole entry, as in Pulsar.
 pub(super) fn batch_target(position: Position, index: u32, exclusive: bool, batch_size: u32) -> SeekTarget {
     let skipped = index.saturating_add(u32::from(exclusive));
     if skipped >= batch_size && exclusive {

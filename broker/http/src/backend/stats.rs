@@ -1,4 +1,4 @@
-//! Snapshots as Pulsar's stats. Rates are means over the last half to whole minute.
+//! Converts topic snapshots to Pulsar's stats. Rates are averages over the last 30 to 60 seconds.
 
 use crate::stats::{
     ConsumerStats, CursorStats, DrainingHash, InternalStats, LedgerStats, PublisherStats, SubscriptionStats,

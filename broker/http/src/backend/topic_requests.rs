@@ -11,10 +11,10 @@ use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::time::Duration;
 
-/// How long a request for one topic's stats waits.
+/// How long to wait for the snapshot of one topic.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The broker behind the REST routes.
+/// Implements [`crate::BrokerApi`] with an authorized admin session.
 #[derive(Clone)]
 pub struct Backend(pub Admin);
 
@@ -23,7 +23,8 @@ impl Backend {
         self.0.topic(name).await.map_err(|error| api_error(name, None, error))
     }
 
-    pub(super) async fn ask<T: Send + 'static>(
+    /// Loads the topic and sends it a request. `subscription` is used only in error messages.
+    pub(super) async fn request<T: Send + 'static>(
         &self,
         name: &TopicName,
         subscription: Option<&SubscriptionName>,
@@ -44,9 +45,10 @@ impl Backend {
     }
 
     pub(super) async fn entry(&self, name: &TopicName, at: Position) -> Result<Option<ReadEntry>, ApiError> {
-        self.ask(name, None, |reply| Request::Entry(at, reply)).await
+        self.request(name, None, |reply| Request::Entry(at, reply)).await
     }
 
+    /// The position of the n-th entry (from 1) from the start or the end, clamped to the stored range.
     pub(super) async fn nth(
         &self,
         name: &TopicName,
@@ -88,12 +90,13 @@ pub(super) fn api_error(
             | TopicError::Metadata(Code::TOO_LARGE_TO_STORE, _),
             _,
         ) => ApiError::TooLarge(text),
-        // The topic was closed between the question and its answer.
+        // The topic was closed while the request was in progress.
         (TopicError::Metadata(Code::TOPIC_FENCED, _), _) => ApiError::Unavailable(text),
-        (TopicError::NotOwner(member), _) => ApiError::Elsewhere(member.http_url),
-        (TopicError::Conflict(_), _) => ApiError::Exists(text),
+        (TopicError::NotOwner(member), _) => ApiError::NotOwner(member.http_url),
+        (TopicError::Conflict(_), _) => ApiError::Conflict(text),
         (TopicError::Precondition(_), _) => ApiError::Busy(text),
-        (TopicError::NotAllowed(_) | TopicError::Forbidden(_), _) => ApiError::NotAllowed(text),
+        (TopicError::Forbidden(_), _) => ApiError::Forbidden(text),
+        (TopicError::NotAllowed(_), _) => ApiError::NotAllowed(text),
         (
             TopicError::Terminated
             | TopicError::Limit(_)
@@ -115,5 +118,18 @@ pub(super) fn api_error(
             | TopicError::Metadata(..),
             _,
         ) => ApiError::Internal(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::RestError;
+
+    #[test]
+    fn a_refusal_by_the_authorizer_is_403() {
+        let topic = TopicName::parse("persistent://public/default/t").unwrap();
+        let error = RestError::from(api_error(&topic, None, TopicError::Forbidden("denied".into())));
+        assert_eq!((error.status.as_u16(), error.reason.as_str()), (403, "denied"));
     }
 }

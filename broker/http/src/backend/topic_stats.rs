@@ -1,4 +1,5 @@
-//! The stats of one topic on request: its snapshot, the fields that need an entry to be read, and the query options.
+//! Collects the stats of one topic: takes a snapshot, fills in the fields that require reading an entry, and
+//! applies the query options.
 
 use super::topic_requests::Backend;
 use crate::api::{ApiError, StatsOptions};
@@ -7,7 +8,7 @@ use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_common::names::TopicName;
 use std::time::Duration;
 
-/// Stats must answer while bookies do not: after this time the age of the backlog stays an estimate.
+/// Stats must be available when bookies are not. After this timeout the backlog age remains an estimate.
 const AGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn collect(
@@ -49,7 +50,7 @@ async fn add_earliest_times(
     let mut earliest = None;
     for sub in &snapshot.subscriptions {
         let first = if sub.backlog > 0 { admin.entry(topic, sub.floor).await? } else { None };
-        // The producer's time. The entry's own time stamp is adjusted to rise along the topic.
+        // Use the producer's publish time. The entry's own timestamp is adjusted to be monotonic.
         let time =
             first.and_then(|entry| admin.0.formats().inspect(&entry, false)).map(|info| info.publish_ms);
         if let Some(stats) = stats.subscriptions.get_mut(sub.name.as_str()) {

@@ -178,7 +178,7 @@ pub(super) fn add_waiting<'a>(page: &mut Page, cluster: &Labels, reasons: impl I
     }
 }
 
-/// The first error code in `reason`, or `none`. Only codes of the catalogue count, which bounds the label's
+/// The first error code in `reason`, or `none`. Unknown codes are ignored, which bounds the label's
 /// values.
 fn code_of(reason: &str) -> String {
     let codes = reason.split("GM-").skip(1).filter_map(|text| text.get(..4)?.parse().ok());
@@ -187,13 +187,13 @@ fn code_of(reason: &str) -> String {
 
 /// Adds the metrics that belong to no loaded topic.
 pub(super) fn add_broker(page: &mut Page, cluster: &Labels, rest: &Rest) {
-    if let Some(stats) = rest.broker.offload_of_others() {
+    if let Some(stats) = rest.broker.offload_stats_of_unloaded_topics() {
         add_activity(page, &cluster.with("namespace", "unknown").with("topic", "unknown"), &stats);
     }
-    if let Some(stats) = rest.broker.offload_throttled() {
+    if let Some(stats) = rest.broker.offload_throttle_stats() {
         page.add_all(THROTTLING, cluster, &stats);
     }
-    if let Some(stats) = rest.broker.offload_reads() {
+    if let Some(stats) = rest.broker.offload_read_stats() {
         page.add_all(READS, cluster, &stats);
         if let Some(cache) = stats.disk {
             page.add_all(DISK_CACHE, cluster, &cache);
@@ -208,7 +208,7 @@ pub(super) fn add_broker(page: &mut Page, cluster: &Labels, rest: &Rest) {
             }
         }
     }
-    for (tenant, bill) in rest.broker.offload_bills() {
+    for (tenant, bill) in rest.broker.offload_usage_by_tenant() {
         let labels = cluster.with("tenant", tenant);
         page.add_all(TENANT, &labels, &bill);
         for (kind, count) in Kind::ALL.into_iter().zip(bill.requests) {

@@ -4,11 +4,11 @@ use super::policies::APPLIED;
 use super::{namespace_path, topic_path};
 use crate::extract::{Extract, KnownNamespace, PolicyTopic};
 use crate::query::{Query, QueryKind};
+use crate::record_schemas::{BacklogQuotas, Stored};
 use crate::request::{Request, typed};
-use crate::response::{Answer, Json, NoContent, Refused, RestError};
+use crate::response::{Json, NoContent, Refused, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
-use crate::stored::{BacklogQuotas, Stored};
 use geminga_broker_core::auth::{Permission, PolicyOperation};
 use geminga_broker_core::namespace::Retention;
 use geminga_broker_core::namespace::{
@@ -53,7 +53,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// Answers 405, unless the quota type is invalid.
-async fn wrong_method<A: Extract>(_: &Rest, req: &Request, _: &A) -> Answer<Refused> {
+async fn wrong_method<A: Extract>(_: &Rest, req: &Request, _: &A) -> RestResult<Refused> {
     quota_type(req)?;
     Err(RestError::wrong_method())
 }
@@ -62,15 +62,15 @@ async fn of_namespace(
     _: &Rest,
     _: &Request,
     namespace: &KnownNamespace,
-) -> Answer<Json<Stored<BacklogQuotas>>> {
+) -> RestResult<Json<Stored<BacklogQuotas>>> {
     Ok(Json(Stored(namespace.policies.backlog_quota_map.clone())))
 }
 
-async fn set_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn set_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     change_namespace(rest, name, quota_type(req)?, checked_quota(req, &format!("namespace[{name}]"))?).await
 }
 
-async fn remove_from_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn remove_from_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     change_namespace(rest, name, quota_type(req)?, None).await
 }
 
@@ -79,10 +79,10 @@ async fn change_namespace(
     name: &NamespaceName,
     kind: BacklogQuotaType,
     quota: Option<BacklogQuota>,
-) -> Answer {
+) -> RestResult {
     let change = |policies: &mut Policies| {
         if let Some(quota) = &quota {
-            fits_retention(quota, policies.retention_policies)?;
+            check_retention(quota, policies.retention_policies)?;
             policies.backlog_quota_map.insert(kind, quota.clone());
         } else {
             policies.backlog_quota_map.remove(&kind);
@@ -97,7 +97,7 @@ async fn of_topic(
     rest: &Rest,
     req: &Request,
     PolicyTopic(topic): &PolicyTopic,
-) -> Answer<Json<Stored<BacklogQuotas>>> {
+) -> RestResult<Json<Stored<BacklogQuotas>>> {
     let own =
         rest.namespaces.topic_record(topic).map(|r| r.policies.backlog_quotas.clone()).unwrap_or_default();
     if own.is_empty() && req.flag(APPLIED) {
@@ -106,11 +106,11 @@ async fn of_topic(
     Ok(Json(Stored(own)))
 }
 
-async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> Answer {
+async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> RestResult {
     change_topic(rest, topic, quota_type(req)?, checked_quota(req, &format!("topic[{topic}]"))?).await
 }
 
-async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> Answer {
+async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> RestResult {
     change_topic(rest, topic, quota_type(req)?, None).await
 }
 
@@ -119,12 +119,12 @@ async fn change_topic(
     topic: &TopicName,
     kind: BacklogQuotaType,
     quota: Option<BacklogQuota>,
-) -> Answer {
+) -> RestResult {
     let policies = rest.namespaces.live_policies(topic.namespace())?;
     let change = |record: &mut TopicRecord| {
         match &quota {
             Some(quota) => {
-                fits_retention(quota, record.policies.retention.or(policies.retention_policies))?;
+                check_retention(quota, record.policies.retention.or(policies.retention_policies))?;
                 record.policies.backlog_quotas.insert(kind, quota.clone());
             }
             None => drop(record.policies.backlog_quotas.remove(&kind)),
@@ -140,7 +140,7 @@ fn quota_type(req: &Request) -> Result<BacklogQuotaType, RestError> {
         "destination_storage" => Ok(BacklogQuotaType::DestinationStorage),
         "message_age" => Ok(BacklogQuotaType::MessageAge),
         other => Err(RestError::not_found(format!(
-            "'{other}' is no value of backlogQuotaType; there are destination_storage and message_age"
+            "invalid backlogQuotaType '{other}'. Use destination_storage or message_age."
         ))),
     }
 }
@@ -152,7 +152,7 @@ fn checked_quota(req: &Request, owner: &str) -> Result<Option<BacklogQuota>, Res
     let known = |policy: &Value| serde_json::from_value::<QuotaPolicy>(policy.clone()).is_ok();
     if !value.get("policy").is_some_and(known) {
         // Pulsar reads an unknown policy name as null, so both get the same error.
-        return Err(RestError::bad(format!(
+        return Err(RestError::bad_request(format!(
             "Set {owner} backlog quota failed because the data validation failed. the attribute policy cannot be null"
         )));
     }
@@ -160,7 +160,7 @@ fn checked_quota(req: &Request, owner: &str) -> Result<Option<BacklogQuota>, Res
 }
 
 /// Refuses a quota that is not below the retention limits, as Pulsar does.
-fn fits_retention(quota: &BacklogQuota, retention: Option<Retention>) -> Result<(), NamespaceError> {
+fn check_retention(quota: &BacklogQuota, retention: Option<Retention>) -> Result<(), NamespaceError> {
     let Some(retention) = retention else {
         return Ok(());
     };

@@ -2,7 +2,7 @@
 
 use super::EmptyObject;
 use crate::request::Request;
-use crate::response::{Answer, Json, RestError};
+use crate::response::{Json, RestError, RestResult};
 use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::Permission;
@@ -66,14 +66,14 @@ struct StuckLedger {
     reason: String,
 }
 
-async fn list(rest: &Rest, _: &Request, _: &()) -> Answer<Json<BookieList>> {
+async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BookieList>> {
     let ids = rest.broker.bookies().await?;
     Ok(Json(BookieList { bookies: ids.into_iter().map(|bookie_id| BookieInfo { bookie_id }).collect() }))
 }
 
-async fn repair(rest: &Rest, _: &Request, _: &()) -> Answer<Json<RepairReport>> {
-    let missing = || RestError::not_implemented("repair of ledgers where there is one bookie");
-    let stats = rest.broker.repairs_by_roll_call().await.ok_or_else(missing)?;
+async fn repair(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<RepairReport>> {
+    let missing = || RestError::not_implemented("ledger repair on a standalone server");
+    let stats = rest.broker.audit_repairs().await.ok_or_else(missing)?;
     let whole = stats.is_whole();
     let stuck = stats.stuck.into_iter().map(|(ledger, reason)| StuckLedger { ledger_id: ledger.0, reason });
     Ok(Json(RepairReport {
@@ -92,6 +92,6 @@ async fn repair(rest: &Rest, _: &Request, _: &()) -> Answer<Json<RepairReport>> 
     }))
 }
 
-async fn racks(_: &Rest, _: &Request, _: &()) -> Answer<Json<EmptyObject>> {
+async fn racks(_: &Rest, _: &Request, _: &()) -> RestResult<Json<EmptyObject>> {
     Ok(Json(EmptyObject {}))
 }

@@ -2,7 +2,7 @@
 
 use super::bundles::range_of;
 use crate::request::Request;
-use crate::response::{Answer, RestError, SortedJson};
+use crate::response::{RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use crate::stats::{PublisherStats, ReplicatorStats, SubscriptionStats, TopicStats};
@@ -76,7 +76,7 @@ async fn topics(
     rest: &Rest,
     _: &Request,
     _: &(),
-) -> Answer<SortedJson<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
+) -> RestResult<SortedJson<ByName<ByName<ByName<ByName<TopicSummary>>>>>> {
     let mut namespaces: ByName<ByName<ByName<ByName<TopicSummary>>>> = BTreeMap::new();
     for (topic, stats) in rest.broker.snapshot().await {
         let bundles = namespaces.entry(topic.namespace().to_string()).or_default();

@@ -3,7 +3,7 @@
 use super::EmptyObject;
 use super::bundles::range_of;
 use crate::request::Request;
-use crate::response::{Answer, Json, RestError, Text};
+use crate::response::{Json, RestError, RestResult, Text};
 use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::Permission;
@@ -80,37 +80,37 @@ struct OwnershipStatus {
     is_controlled: bool,
 }
 
-async fn list(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
     Ok(Json(rest.broker.brokers().await?))
 }
 
-async fn health(rest: &Rest, _: &Request, _: &()) -> Answer<Text> {
+async fn health(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     rest.broker.health().await?;
     Ok(Text("ok".into()))
 }
 
-async fn ready(_: &Rest, _: &Request, _: &()) -> Answer<Text> {
+async fn ready(_: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     Ok(Text("ok".into()))
 }
 
-async fn version(rest: &Rest, _: &Request, _: &()) -> Answer<Text> {
+async fn version(rest: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     Ok(Text(rest.version.to_string()))
 }
 
-async fn leader(rest: &Rest, _: &Request, _: &()) -> Answer<Json<BrokerInfo>> {
+async fn leader(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BrokerInfo>> {
     let leader = rest.broker.leader().await?;
     Ok(Json(BrokerInfo { broker_id: leader.broker_id, service_url: leader.http_url }))
 }
 
-async fn dynamic_names(_: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+async fn dynamic_names(_: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
     Ok(Json(Vec::new()))
 }
 
-async fn dynamic_values(_: &Rest, _: &Request, _: &()) -> Answer<Json<EmptyObject>> {
+async fn dynamic_values(_: &Rest, _: &Request, _: &()) -> RestResult<Json<EmptyObject>> {
     Ok(Json(EmptyObject {}))
 }
 
-async fn runtime(rest: &Rest, _: &Request, _: &()) -> Answer<Json<RuntimeConfiguration>> {
+async fn runtime(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<RuntimeConfiguration>> {
     let defaults = rest.namespaces.defaults();
     let rule = defaults.auto_topic_creation;
     let topic_type = if rule.partitions.is_some() { "partitioned" } else { "non-partitioned" };
@@ -124,7 +124,7 @@ async fn runtime(rest: &Rest, _: &Request, _: &()) -> Answer<Json<RuntimeConfigu
     }))
 }
 
-async fn internal(rest: &Rest, _: &Request, _: &()) -> Answer<Json<InternalConfiguration>> {
+async fn internal(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<InternalConfiguration>> {
     let url = || rest.metadata_url.to_string();
     Ok(Json(InternalConfiguration {
         configuration_metadata_store_url: url(),
@@ -135,7 +135,7 @@ async fn internal(rest: &Rest, _: &Request, _: &()) -> Answer<Json<InternalConfi
     }))
 }
 
-async fn owned(rest: &Rest, req: &Request, _: &()) -> Answer<Json<BTreeMap<String, OwnershipStatus>>> {
+async fn owned(rest: &Rest, req: &Request, _: &()) -> RestResult<Json<BTreeMap<String, OwnershipStatus>>> {
     if req.param("broker") != rest.broker.this_broker().broker_id {
         return Err(RestError::not_implemented("listing the bundles of another broker"));
     }

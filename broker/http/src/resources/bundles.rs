@@ -4,11 +4,11 @@ use super::namespace_path;
 use super::namespaces::all_topics;
 use crate::api::ApiError;
 use crate::extract::{Extract, KnownNamespace};
+use crate::record_schemas::Stored;
 use crate::request::Request;
-use crate::response::{Answer, Json, NoContent, RestError};
+use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use crate::stored::Stored;
 use geminga_broker_core::auth::{NamespaceOperation, Permission};
 use geminga_broker_core::namespace::{BundlesData, DomainMode};
 use geminga_common::names::{BundleRange, Bundles, NamespaceName, SubscriptionName, TopicName, topic_hash};
@@ -55,7 +55,7 @@ struct Scope {
 }
 
 impl Extract for Scope {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let name = req.namespace()?;
         Ok(Self { range: bundle_in_path(rest, req, &name)?, name })
     }
@@ -71,7 +71,7 @@ struct TopicHashPositions {
 }
 
 /// The bundle that the path names, if any. Fails with 412 if the namespace has no such bundle.
-fn bundle_in_path(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer<Option<BundleRange>> {
+fn bundle_in_path(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Option<BundleRange>> {
     if !req.has_param("bundle") {
         return Ok(None);
     }
@@ -91,23 +91,23 @@ pub(super) fn range_of(rest: &Rest, topic: &TopicName) -> String {
     bundles.unwrap_or_else(|| Bundles::default_of(1)).bundle_of(topic).range.to_string()
 }
 
-async fn persistent_topics(rest: &Rest, scope: &Scope) -> Answer<Vec<TopicName>> {
+async fn persistent_topics(rest: &Rest, scope: &Scope) -> RestResult<Vec<TopicName>> {
     rest.namespaces.live_policies(&scope.name)?;
     let topics = all_topics(rest, &scope.name, DomainMode::Persistent).await?.into_iter();
     Ok(topics.filter(|topic| scope.range.is_none_or(|range| range.contains(topic_hash(topic)))).collect())
 }
 
-async fn get(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Stored<BundlesData>>> {
+async fn get(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Stored<BundlesData>>> {
     Ok(Json(Stored(namespace.policies.bundles.clone())))
 }
 
-async fn unload(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn unload(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     rest.namespaces.live_policies(name)?;
     rest.broker.unload_bundles(name, bundle_in_path(rest, req, name)?).await?;
     Ok(NoContent)
 }
 
-async fn hash_positions(rest: &Rest, req: &Request, scope: &Scope) -> Answer<Json<TopicHashPositions>> {
+async fn hash_positions(rest: &Rest, req: &Request, scope: &Scope) -> RestResult<Json<TopicHashPositions>> {
     let topics = persistent_topics(rest, scope).await?;
     Ok(Json(TopicHashPositions {
         bundle: req.param("bundle").to_owned(),
@@ -117,7 +117,7 @@ async fn hash_positions(rest: &Rest, req: &Request, scope: &Scope) -> Answer<Jso
 }
 
 /// Clears the backlog of one subscription, or of all, on every topic that has it.
-async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> Answer {
+async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> RestResult {
     let only = req.has_param("subscription").then(|| req.subscription()).transpose()?;
     for topic in persistent_topics(rest, scope).await? {
         let subscriptions = match rest.broker.subscriptions(&topic).await {
@@ -137,7 +137,7 @@ async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> Answer {
     Ok(NoContent)
 }
 
-async fn unsubscribe(rest: &Rest, req: &Request, scope: &Scope) -> Answer {
+async fn unsubscribe(rest: &Rest, req: &Request, scope: &Scope) -> RestResult {
     let subscription = req.subscription()?;
     for topic in persistent_topics(rest, scope).await? {
         match rest.broker.delete_subscription(&topic, &subscription, false).await {

@@ -3,7 +3,7 @@
 use super::EmptyObject;
 use crate::extract::Extract;
 use crate::request::Request;
-use crate::response::{Answer, EmptyOk, Json, Refused, RestError, names};
+use crate::response::{EmptyOk, Json, Refused, RestError, RestResult, names};
 use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::Permission;
@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
 struct OwnCluster;
 
 impl Extract for OwnCluster {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let own = req.param("cluster") == rest.namespaces.defaults().cluster;
         own.then_some(Self).ok_or_else(|| RestError::not_found("Cluster does not exist"))
     }
@@ -50,11 +50,11 @@ struct ClusterData {
     tls_allow_insecure_connection: bool,
 }
 
-async fn list(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
     Ok(names([&rest.namespaces.defaults().cluster]))
 }
 
-async fn get(rest: &Rest, _: &Request, _: &OwnCluster) -> Answer<Json<ClusterData>> {
+async fn get(rest: &Rest, _: &Request, _: &OwnCluster) -> RestResult<Json<ClusterData>> {
     let this = rest.broker.this_broker();
     Ok(Json(ClusterData {
         broker_client_tls_enabled: false,
@@ -66,15 +66,15 @@ async fn get(rest: &Rest, _: &Request, _: &OwnCluster) -> Answer<Json<ClusterDat
     }))
 }
 
-async fn peers(_: &Rest, _: &Request, _: &OwnCluster) -> Answer<EmptyOk> {
+async fn peers(_: &Rest, _: &Request, _: &OwnCluster) -> RestResult<EmptyOk> {
     Ok(EmptyOk)
 }
 
-async fn failure_domains(_: &Rest, _: &Request, _: &OwnCluster) -> Answer<Json<EmptyObject>> {
+async fn failure_domains(_: &Rest, _: &Request, _: &OwnCluster) -> RestResult<Json<EmptyObject>> {
     Ok(Json(EmptyObject {}))
 }
 
-async fn isolation_policies(_: &Rest, req: &Request, _: &OwnCluster) -> Answer<Refused> {
+async fn isolation_policies(_: &Rest, req: &Request, _: &OwnCluster) -> RestResult<Refused> {
     let cluster = req.param("cluster");
     Err(RestError::not_found(format!("NamespaceIsolationPolicies for cluster {cluster} does not exist")))
 }

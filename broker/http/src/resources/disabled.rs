@@ -1,7 +1,8 @@
-//! Pulsar features that Geminga does not have. A feature that Pulsar can turn off answers as it does when off.
+//! Pulsar features that Geminga does not have. A feature that Pulsar can turn off answers as it does when
+//! off.
 
 use crate::request::Request;
-use crate::response::{Answer, Json, RestError};
+use crate::response::{Json, RestError, RestResult};
 use crate::route::{ANY, GET, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
@@ -34,6 +35,6 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn resource_groups(_: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+async fn resource_groups(_: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
     Ok(Json(Vec::new()))
 }

@@ -3,7 +3,7 @@
 use super::bundles::range_of;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
-use crate::response::{Answer, Json, RestError, Text};
+use crate::response::{Json, RestError, RestResult, Text};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
@@ -41,7 +41,7 @@ struct LookupData {
     native_url: String,
 }
 
-async fn lookup(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<LookupData>> {
+async fn lookup(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<LookupData>> {
     let rule = rest.namespaces.auto_creation(topic.namespace())?;
     if !rule.allowed && topic.is_persistent() {
         rest.namespaces.check_known(topic).await?;
@@ -58,6 +58,6 @@ async fn lookup(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<Lo
     }))
 }
 
-async fn bundle(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Text> {
+async fn bundle(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Text> {
     Ok(Text(range_of(rest, topic)))
 }

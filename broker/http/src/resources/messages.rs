@@ -1,13 +1,13 @@
 //! Single messages and message ids of a non-partitioned topic or one partition.
 
 use super::topic_path;
-use super::topics::{hide_partitioned, or_unused, plain_only};
-use crate::api::{Place, Target};
+use super::topics::{hide_partitioned, or_unused, refuse_partitioned};
+use crate::api::{PartialPosition, Target};
 use crate::message;
 use crate::position::PositionBody;
 use crate::query::{Query, QueryKind};
 use crate::request::{Request, number};
-use crate::response::{Answer, Json, Payload, RestError, message_id};
+use crate::response::{Json, Payload, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
@@ -49,15 +49,15 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn last_id(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<MessageId>> {
+async fn last_id(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<MessageId>> {
     hide_partitioned(rest, topic)?;
-    let last = or_unused(rest, topic, rest.broker.last_message_id(topic).await, Place::default)?;
+    let last = or_unused(rest, topic, rest.broker.last_message_id(topic).await, PartialPosition::default)?;
     Ok(Json(message_id(last)))
 }
 
-async fn id_by_time(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<MessageId>> {
+async fn id_by_time(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<MessageId>> {
     let since: i64 = number(req.param("timestamp"))?;
-    plain_only(
+    refuse_partitioned(
         rest,
         topic,
         "Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition",
@@ -65,8 +65,8 @@ async fn id_by_time(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Jso
     Ok(Json(message_id(rest.broker.find_by_time(topic, u64::try_from(since).unwrap_or(0)).await?)))
 }
 
-async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Payload> {
-    plain_only(rest, topic, "Examine messages on a partitioned topic is not allowed")?;
+async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Payload> {
+    refuse_partitioned(rest, topic, "Examine messages on a partitioned topic is not allowed")?;
     let from_start = req.query(INITIAL_POSITION) == Some("earliest");
     let nth = req.query(MESSAGE_POSITION).map_or(Ok(1), number::<i64>)?;
     match rest.broker.examine(topic, from_start, u64::try_from(nth).unwrap_or(1).max(1)).await? {
@@ -75,18 +75,18 @@ async fn examine(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Payloa
     }
 }
 
-async fn read(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Payload> {
-    plain_only(rest, topic, "GetMessageById is not allowed on partitioned-topic")?;
+async fn read(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Payload> {
+    refuse_partitioned(rest, topic, "GetMessageById is not allowed on partitioned-topic")?;
     let at = Position::new(LedgerId(number(req.param("ledger"))?), EntryId(number(req.param("entry"))?));
     message::show(&rest.broker.read_entry(topic, at).await?)
 }
 
-async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<u64>> {
-    plain_only(rest, topic, "Get backlog size on a partitioned topic is not allowed")?;
+async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<u64>> {
+    refuse_partitioned(rest, topic, "Get backlog size on a partitioned topic is not allowed")?;
     let from = match PositionBody::required(req)?.start() {
-        Target::At { position, .. } => Place::from(position),
-        Target::Earliest => Place::default(),
-        _ => return Err(RestError::bad("the body is not a message id")),
+        Target::At { position, .. } => PartialPosition::from(position),
+        Target::Earliest => PartialPosition::default(),
+        _ => return Err(RestError::bad_request("the body is not a message id")),
     };
     Ok(Json(rest.broker.backlog_bytes_from(topic, from).await?))
 }

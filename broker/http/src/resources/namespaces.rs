@@ -4,11 +4,11 @@ use super::namespace_path;
 use super::policies;
 use crate::extract::{KnownNamespace, policies_of};
 use crate::query::{Query, QueryKind};
+use crate::record_schemas::Stored;
 use crate::request::{Request, typed};
-use crate::response::{Answer, EmptyOk, Json, NoContent, RestError, names};
+use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use crate::stored::Stored;
 use axum::http::StatusCode;
 use geminga_broker_core::auth::{ALL_POLICIES, NamespaceOperation, Permission, PolicyOperation};
 use geminga_broker_core::namespace::{BundlesData, DomainMode, NamespaceError, Policies};
@@ -66,23 +66,23 @@ pub(crate) fn unknown_paths() -> Vec<Route> {
     ]
 }
 
-fn check_tenant(rest: &Rest, tenant: &TenantName) -> Answer<()> {
+fn check_tenant(rest: &Rest, tenant: &TenantName) -> RestResult<()> {
     rest.namespaces.tenant(tenant).map(drop).ok_or_else(|| RestError::not_found("Tenant not found"))
 }
 
-async fn list(rest: &Rest, _: &Request, tenant: &TenantName) -> Answer<Json<Vec<String>>> {
+async fn list(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<Vec<String>>> {
     check_tenant(rest, tenant)?;
     Ok(names(rest.namespaces.namespaces_of(tenant)))
 }
 
-async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> Answer<Json<Stored<Policies>>> {
+async fn get(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult<Json<Stored<Policies>>> {
     check_tenant(rest, name.tenant())?;
     let mut policies = Policies::clone(&*policies_of(rest, name)?);
     policies.is_allow_auto_update_schema.get_or_insert(true);
     Ok(Json(Stored(policies)))
 }
 
-async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     if req.flag(FORCE) {
         return Err(RestError::not_allowed("Broker doesn't allow forced deletion of namespaces"));
     }
@@ -98,7 +98,7 @@ async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
     }
 }
 
-async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let given: Option<Value> = req.json()?;
     let cluster = &rest.namespaces.defaults().cluster;
     let fresh = rest.namespaces.fresh_policies();
@@ -140,7 +140,9 @@ fn checked_bundles(given: &BundlesData, fresh: BundlesData) -> Result<BundlesDat
         return match given.num_bundles {
             0 => Ok(fresh),
             count @ 1..=BUNDLES_MAX => Ok(BundlesData::equal(count as u32)),
-            _ => Err(RestError::precondition(format!("A namespace has 1 to {BUNDLES_MAX} bundles"))),
+            _ => Err(RestError::precondition(format!(
+                "The number of bundles must be between 1 and {BUNDLES_MAX}"
+            ))),
         };
     }
     match given.bounds() {
@@ -153,14 +155,14 @@ fn checked_bundles(given: &BundlesData, fresh: BundlesData) -> Result<BundlesDat
     }
 }
 
-async fn list_topics(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer<Json<Vec<String>>> {
+async fn list_topics(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<Json<Vec<String>>> {
     let mode = match req.query(MODE).unwrap_or("PERSISTENT") {
         "PERSISTENT" => DomainMode::Persistent,
         "NON_PERSISTENT" => DomainMode::NonPersistent,
         "ALL" => DomainMode::All,
         other => {
             return Err(RestError::not_found(format!(
-                "'{other}' is no value of mode; there are PERSISTENT, NON_PERSISTENT and ALL"
+                "invalid mode '{other}'. Use PERSISTENT, NON_PERSISTENT or ALL."
             )));
         }
     };
@@ -180,11 +182,11 @@ pub(super) async fn all_topics(
     Ok(topics)
 }
 
-async fn replication(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Vec<String>>> {
+async fn replication(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<String>>> {
     Ok(names(&namespace.policies.replication_clusters))
 }
 
-async fn set_replication(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer<EmptyOk> {
+async fn set_replication(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult<EmptyOk> {
     let clusters: BTreeSet<String> = req.body_as()?.unwrap_or_default();
     if clusters.is_empty() {
         return Err(RestError::precondition("ClusterIds should not be null or empty"));

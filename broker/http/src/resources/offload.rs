@@ -2,12 +2,12 @@
 
 use super::offload_policies::NO_STORE;
 use super::topic_path;
-use super::topics::{or_unused, plain_only};
-use crate::api::{OffloadState, OffloadStatus, Place, Target};
+use super::topics::{or_unused, refuse_partitioned};
+use crate::api::{OffloadState, OffloadStatus, PartialPosition, Target};
 use crate::extract::Extract;
 use crate::position::PositionBody;
 use crate::request::Request;
-use crate::response::{Answer, Json, NoContent, RestError, message_id};
+use crate::response::{Json, NoContent, RestError, RestResult, message_id};
 use crate::route::{GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
@@ -30,9 +30,9 @@ pub(crate) fn routes() -> Vec<Route> {
 struct OffloadTopic(TopicName);
 
 impl Extract for OffloadTopic {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let topic = req.topic()?;
-        plain_only(
+        refuse_partitioned(
             rest,
             &topic,
             "Offload of a partitioned topic is not allowed, please try do it on specific topic partition",
@@ -41,12 +41,12 @@ impl Extract for OffloadTopic {
     }
 }
 
-async fn start(rest: &Rest, req: &Request, OffloadTopic(topic): &OffloadTopic) -> Answer {
+async fn start(rest: &Rest, req: &Request, OffloadTopic(topic): &OffloadTopic) -> RestResult {
     if rest.broker.offload_store().is_none() {
         return Err(RestError::not_implemented(NO_STORE));
     }
     let Target::At { position, .. } = PositionBody::required(req)?.start() else {
-        return Err(RestError::bad("the body is not a message id"));
+        return Err(RestError::bad_request("the body is not a message id"));
     };
     rest.broker.offload_topic(topic, position).await?;
     Ok(NoContent)
@@ -56,7 +56,7 @@ async fn progress(
     rest: &Rest,
     _: &Request,
     OffloadTopic(topic): &OffloadTopic,
-) -> Answer<Json<OffloadProgress>> {
+) -> RestResult<Json<OffloadProgress>> {
     let report = or_unused(rest, topic, rest.broker.offload_status(topic).await, OffloadStatus::default)?;
     let (status, last_error, first) = match report.state {
         OffloadState::NotRun => (OperationState::NotRun, String::new(), None),
@@ -64,7 +64,7 @@ async fn progress(
         OffloadState::Success(first) => (OperationState::Success, String::new(), Some(first)),
         OffloadState::Error(error) => (OperationState::Error, error, None),
     };
-    let first = first.map(|ledger| message_id(Place { ledger, entry: ledger.map(|_| EntryId(0)) }));
+    let first = first.map(|ledger| message_id(PartialPosition { ledger, entry: ledger.map(|_| EntryId(0)) }));
     Ok(Json(OffloadProgress {
         bytes: report.bytes,
         first_unoffloaded_message: first,

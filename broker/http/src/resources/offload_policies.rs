@@ -1,6 +1,6 @@
 //! Offload policies as Pulsar's clients send them.
 //!
-//! When ledgers are offloaded is a policy; the destination is broker configuration. Clients send all their fields
+//! Policies decide when to offload; the broker's configuration sets the store. Clients send all their fields
 //! with every policy, so a field is accepted if it has the client's default or matches the configuration.
 
 use crate::api::OffloadStore;
@@ -9,22 +9,28 @@ use crate::state::Rest;
 use geminga_broker_core::namespace::Policies;
 use serde_json::{Value, json};
 
-/// The start of the 501 reason for requests that need an object store.
+/// The 501 reason for requests that need an object store.
 pub(super) const NO_STORE: &str =
-    "no object store is configured (offload.url in the broker's configuration), so offloading";
+    "offloading, because no object store is configured. Set offload.url in the broker's configuration.";
 
 /// Refuses an offload policy if there is no object store, or if it names another one.
-pub(super) fn needs_store(rest: &Rest, path: &str, value: &Value, is_off: bool) -> Result<(), RestError> {
+pub(super) fn check_object_store(
+    rest: &Rest,
+    path: &str,
+    value: &Value,
+    is_off: bool,
+) -> Result<(), RestError> {
     if !path.starts_with("offload") || is_off {
         return Ok(());
     }
     let store = rest.broker.offload_store().ok_or_else(|| RestError::not_implemented(NO_STORE))?;
     let Value::Object(fields) = value else { return Ok(()) };
-    match fields.iter().find(|(name, value)| !value.is_null() && !holds(&store, name, value)) {
+    match fields.iter().find(|(name, value)| !value.is_null() && !is_acceptable(&store, name, value)) {
         Some((name, _)) => {
             let OffloadStore { driver, bucket, .. } = store;
             Err(RestError::not_implemented(format!(
-                "{name} is the broker's configuration here (driver {driver}, bucket '{bucket}'); setting it"
+                "setting {name} in a policy. The broker's configuration selects the object store \
+                 (driver {driver}, bucket '{bucket}')."
             )))
         }
         None => Ok(()),
@@ -32,7 +38,7 @@ pub(super) fn needs_store(rest: &Rest, path: &str, value: &Value, is_off: bool) 
 }
 
 /// Whether a field is a policy, has its default value, or matches the configuration.
-fn holds(store: &OffloadStore, name: &str, value: &Value) -> bool {
+fn is_acceptable(store: &OffloadStore, name: &str, value: &Value) -> bool {
     let text = value.as_str().unwrap_or_default();
     match name {
         "managedLedgerOffloadThresholdInBytes"
@@ -70,9 +76,9 @@ fn is_default(name: &str, value: &Value) -> bool {
     }
 }
 
-/// Synchronizes the thresholds and deletion lag, which a namespace stores both as separate fields and inside its
-/// offload policies. As in Pulsar, the last write applies to both.
-pub(super) fn agree(policies: &mut Policies, changed: &str) {
+/// Synchronizes the thresholds and deletion lag, which a namespace stores both as separate fields and inside
+/// its offload policies. As in Pulsar, the last write applies to both.
+pub(super) fn sync_offload_fields(policies: &mut Policies, changed: &str) {
     let Policies { offload_threshold, offload_threshold_in_seconds, offload_deletion_lag_ms, .. } = policies;
     match (changed, &mut policies.offload_policies) {
         ("offload_threshold", Some(shared)) => {
@@ -128,7 +134,7 @@ mod tests {
             "s3Driver": true, "gcsDriver": false, "fileSystemDriver": false
         });
         for (name, value) in sent.as_object().unwrap() {
-            assert!(holds(&store(), name, value), "{name}");
+            assert!(is_acceptable(&store(), name, value), "{name}");
         }
         for (name, value) in [
             ("managedLedgerOffloadDriver", json!("azureblob")),
@@ -138,7 +144,7 @@ mod tests {
             ("s3ManagedLedgerOffloadMaxBlockSizeInBytes", json!(5)),
             ("offloadersDirectory", json!("/plugins")),
         ] {
-            assert!(!holds(&store(), name, &value), "{name}");
+            assert!(!is_acceptable(&store(), name, &value), "{name}");
         }
     }
 
@@ -149,20 +155,20 @@ mod tests {
             ..OffloadPolicies::default()
         };
         let mut policies = Policies { offload_policies: Some(shared(0)), ..Policies::default() };
-        agree(&mut policies, "offload_policies");
+        sync_offload_fields(&mut policies, "offload_policies");
         assert_eq!(policies.offload_threshold, 0);
         policies.offload_threshold = -1;
-        agree(&mut policies, "offload_threshold");
+        sync_offload_fields(&mut policies, "offload_threshold");
         assert_eq!(policies.offload_policies, Some(shared(-1)));
         policies.offload_threshold = 5;
-        agree(&mut policies, "offload_threshold");
+        sync_offload_fields(&mut policies, "offload_threshold");
         policies.offload_policies = Some(OffloadPolicies::default());
-        agree(&mut policies, "offload_policies");
+        sync_offload_fields(&mut policies, "offload_policies");
         assert_eq!(policies.offload_threshold, -1, "policies without a threshold clear it");
         policies.offload_threshold = 0;
         policies.offload_deletion_lag_ms = Some(7);
         policies.offload_policies = None;
-        agree(&mut policies, "offload_policies");
+        sync_offload_fields(&mut policies, "offload_policies");
         let left = (
             policies.offload_threshold,
             policies.offload_threshold_in_seconds,

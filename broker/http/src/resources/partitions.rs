@@ -6,7 +6,7 @@ use crate::api::{ApiError, Target};
 use crate::extract::KnownNamespace;
 use crate::query::Query;
 use crate::request::{Request, typed};
-use crate::response::{Answer, Json, NoContent, RestError, message_id, names};
+use crate::response::{Json, NoContent, RestError, RestResult, message_id, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
@@ -48,7 +48,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Json<Vec<String>>> {
+async fn list(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Json<Vec<String>>> {
     let domain = req.domain()?;
     let topics = rest.namespaces.partitioned_topics(&namespace.name).into_iter().map(|(topic, _)| topic);
     Ok(names(topics.filter(|topic| topic.domain() == domain)))
@@ -56,7 +56,7 @@ async fn list(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<
 
 /// Adds partitions and copies the existing subscriptions to them, as in Pulsar, so that subscribers miss no
 /// messages. Repeating the request with the same count completes an interrupted one.
-async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let wanted = req.integer()?;
     let no_topic = || RestError::conflict(format!("Topic {topic} is not the partitioned topic."));
     rest.namespaces.live_policies(topic.namespace())?;
@@ -65,7 +65,7 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     rest.namespaces.grow_partitioned(topic, wanted).await?;
     if topic.is_persistent() {
         // Listed after the count is stored: any later subscriber sees the new partitions itself.
-        let subscriptions = subscriptions(rest, topic, current).await.map_err(not_completed)?;
+        let subscriptions = subscriptions(rest, topic, current).await.map_err(redirect_to_unsupported)?;
         let lacking = if wanted > current { current..wanted } else { 0..wanted };
         for partition in lacking.map(|index| topic.partition(index)) {
             for (name, properties) in &subscriptions {
@@ -73,8 +73,8 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
                 let made =
                     rest.broker.create_subscription(&partition, name, Target::Earliest, properties.clone());
                 match made.await {
-                    Ok(()) | Err(ApiError::Exists(_)) => {}
-                    Err(error) => return Err(not_completed(error.into())),
+                    Ok(()) | Err(ApiError::Conflict(_)) => {}
+                    Err(error) => return Err(redirect_to_unsupported(error.into())),
                 }
             }
         }
@@ -82,15 +82,16 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     Ok(NoContent)
 }
 
-/// Turns a redirect into 501. The count is already stored, and the brokers would redirect to each other forever.
-fn not_completed(error: RestError) -> RestError {
-    if error.elsewhere.is_none() {
+/// Turns a redirect into 501. The count is already stored, and the brokers would redirect to each other
+/// forever.
+fn redirect_to_unsupported(error: RestError) -> RestError {
+    if error.redirect_to.is_none() {
         return error;
     }
     RestError::new(
         StatusCode::NOT_IMPLEMENTED,
-        "this release does not make subscriptions on new partitions of a topic that several brokers serve: the partitions are there; create each subscription on \
-         each of them at 'earliest'",
+        "the partitions were added, but subscriptions cannot be copied to them because several brokers \
+         serve the topic. Create each subscription on each new partition at 'earliest'.",
     )
 }
 
@@ -112,7 +113,7 @@ async fn subscriptions(
             };
             match rest.broker.subscription_properties(&partition, new.key()).await {
                 Ok(properties) => drop(new.insert(properties)),
-                // Unsubscribed meanwhile.
+                // The subscription was deleted after it was listed.
                 Err(ApiError::SubscriptionNotFound { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -131,7 +132,11 @@ pub(super) fn stored_metadata(rest: &Rest, topic: &TopicName) -> Option<Partitio
     })
 }
 
-async fn metadata(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<PartitionedTopicMetadata>> {
+async fn metadata(
+    rest: &Rest,
+    req: &Request,
+    topic: &TopicName,
+) -> RestResult<Json<PartitionedTopicMetadata>> {
     rest.namespaces.live_policies(topic.namespace())?;
     if let Some(metadata) = stored_metadata(rest, topic) {
         return Ok(Json(metadata));
@@ -149,15 +154,15 @@ async fn metadata(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<
 }
 
 /// The body is a number, a quoted number or, with its own content type, an object with properties.
-async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
-    let value = req.json_even_as_text()?;
+    let value = req.json_or_plain_text()?;
     let (count, properties) = if req.is_partitioned_metadata() && value.is_object() {
         let count = value.get("partitions").and_then(lenient::integer).unwrap_or(0);
         let properties = value.get("properties").filter(|p| !p.is_null()).cloned();
         (count, properties.map(typed).transpose()?.unwrap_or_default())
     } else {
-        let wrong = || RestError::bad(format!("{value} is not a whole number"));
+        let wrong = || RestError::bad_request(format!("{value} is not a whole number"));
         (lenient::integer(&value).ok_or_else(wrong)?, Default::default())
     };
     if topic.partition_index().is_some() {
@@ -176,7 +181,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
 
 /// Deletes the partitions first and the metadata last, so that an interrupted deletion can be repeated. The
 /// metadata is marked beforehand; otherwise a reconnecting producer would recreate a partition.
-async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let deletion = match rest.namespaces.begin_deletion(topic).await {
         Ok(deletion) => deletion,
         Err(NamespaceError::NotPartitioned(_)) => {
@@ -193,10 +198,13 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     let force = req.flag(FORCE);
     if let Err(error) = delete_partitions(rest, topic, deletion.partitions, force).await {
         // A redirected forced deletion continues on another broker, so the mark must stay.
-        if !force || error.elsewhere.is_none() {
+        if !force || error.redirect_to.is_none() {
             let kept = rest.namespaces.abandon_deletion(topic, deletion).await;
             if let Err(error) = kept {
-                tracing::warn!(%topic, %error, "the deletion failed, and the topic is still marked: delete it again");
+                tracing::warn!(
+                    %topic, %error,
+                    "deletion failed and the topic is still marked as deleted. Delete it again."
+                );
             }
         }
         return Err(error);
@@ -214,7 +222,7 @@ async fn delete_partitions(rest: &Rest, topic: &TopicName, count: u32, force: bo
     for partition in (0..count).map(|index| topic.partition(index)) {
         let deleted = rest.broker.delete_topic(&partition, force).await;
         // Do not redirect for a partition that is already deleted, or the redirects would never end.
-        let remote = matches!(deleted, Err(ApiError::Elsewhere(_)));
+        let remote = matches!(deleted, Err(ApiError::NotOwner(_)));
         if !remote || rest.namespaces.topic_stored(&partition).await? {
             or_unused(rest, &partition, deleted, || ())?;
         }
@@ -222,15 +230,19 @@ async fn delete_partitions(rest: &Rest, topic: &TopicName, count: u32, force: bo
     Ok(())
 }
 
-/// Partitions exist by their count and are created on first use, so none is ever missing.
-async fn create_missed(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+/// Every partition below the count exists and is created on first use, so none is ever missing.
+async fn create_missed(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
     match partitions_of(rest, topic) {
         Some(_) => Ok(NoContent),
         None => Err(RestError::not_found(format!("Topic {topic} does not exist"))),
     }
 }
 
-async fn terminate(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<BTreeMap<String, MessageId>>> {
+async fn terminate(
+    rest: &Rest,
+    _: &Request,
+    topic: &TopicName,
+) -> RestResult<Json<BTreeMap<String, MessageId>>> {
     let Some(count) = partitions_of(rest, topic) else {
         rest.namespaces.check_known(topic).await?;
         return Err(RestError::not_allowed(

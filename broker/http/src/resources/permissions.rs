@@ -2,11 +2,11 @@
 
 use super::{namespace_path, topic_path};
 use crate::extract::{KnownNamespace, LiveTopic};
+use crate::record_schemas::{Grants, Stored};
 use crate::request::Request;
-use crate::response::{Answer, Json, NoContent, RestError};
+use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, Route};
 use crate::state::Rest;
-use crate::stored::{Grants, Stored};
 use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
 use geminga_broker_core::namespace::{AuthAction, Policies};
 use geminga_common::names::{NamespaceName, TopicName, percent_decode};
@@ -52,17 +52,18 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// Parses the body of a grant. An unknown action is refused, whereas Pulsar stores null for it.
-fn actions(req: &Request) -> Answer<BTreeSet<AuthAction>> {
+fn actions(req: &Request) -> RestResult<BTreeSet<AuthAction>> {
     let value = req.json_required()?;
-    serde_json::from_value(value).map_err(|error| RestError::bad(format!("not a list of actions: {error}")))
+    serde_json::from_value(value)
+        .map_err(|error| RestError::bad_request(format!("the body is not a list of actions: {error}")))
 }
 
-fn decoded_role(req: &Request) -> Answer<String> {
+fn decoded_role(req: &Request) -> RestResult<String> {
     percent_decode(req.param("role"))
-        .ok_or_else(|| RestError::precondition("the role is not properly encoded"))
+        .ok_or_else(|| RestError::precondition("invalid percent-encoding in the role name"))
 }
 
-async fn of_namespace(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Stored<Grants>>> {
+async fn of_namespace(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Stored<Grants>>> {
     Ok(Json(Stored(namespace.policies.auth_policies.namespace_auth.clone())))
 }
 
@@ -70,11 +71,11 @@ async fn of_subscriptions(
     _: &Rest,
     _: &Request,
     namespace: &KnownNamespace,
-) -> Answer<Json<BTreeMap<String, BTreeSet<String>>>> {
+) -> RestResult<Json<BTreeMap<String, BTreeSet<String>>>> {
     Ok(Json(namespace.policies.auth_policies.subscription_auth_roles.clone()))
 }
 
-async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let (role, actions) = (decoded_role(req)?, actions(req)?);
     let change = |policies: &mut Policies| {
         policies.auth_policies.namespace_auth.insert(role.clone(), actions.clone());
@@ -84,7 +85,7 @@ async fn grant_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) ->
     Ok(NoContent)
 }
 
-async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let role = decoded_role(req)?;
     let change = |policies: &mut Policies| {
         policies.auth_policies.namespace_auth.remove(&role);
@@ -94,7 +95,7 @@ async fn revoke_on_namespace(rest: &Rest, req: &Request, name: &NamespaceName) -
     Ok(NoContent)
 }
 
-async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<Stored<Grants>>> {
+async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<Stored<Grants>>> {
     let policies = rest.namespaces.live_policies(topic.namespace())?;
     let mut grants = policies.auth_policies.namespace_auth.clone();
     for (role, actions) in
@@ -105,11 +106,11 @@ async fn of_topic(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<St
     Ok(Json(Stored(grants)))
 }
 
-async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> Answer {
+async fn grant_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     set_on_topic(rest, topic, req.param("role"), Some(actions(req)?)).await
 }
 
-async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> Answer {
+async fn revoke_on_topic(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     set_on_topic(rest, topic, req.param("role"), None).await
 }
 
@@ -118,7 +119,7 @@ async fn set_on_topic(
     topic: &TopicName,
     role: &str,
     actions: Option<BTreeSet<AuthAction>>,
-) -> Answer {
+) -> RestResult {
     let name = topic.to_string();
     let change = |policies: &mut Policies| {
         let topics = &mut policies.auth_policies.destination_auth;

@@ -3,7 +3,7 @@
 //! A value is set by writing its JSON field and deserializing the record again, so the record's lenient
 //! parsing applies to every policy.
 
-use super::offload_policies::{agree, needs_store};
+use super::offload_policies::{check_object_store, sync_offload_fields};
 use super::policy_checks::{Check, check};
 use super::policy_table::{NAMESPACE, Row, TOPIC};
 use super::{namespace_path, topic_path};
@@ -11,7 +11,7 @@ use crate::enforced;
 use crate::extract::{KnownNamespace, PolicyTopic};
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
-use crate::response::{Answer, Json, NoContent, RestError};
+use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
@@ -96,7 +96,7 @@ fn topic_routes(row: &Row) -> Vec<Route> {
     ]
 }
 
-fn find(table: &'static [Row], path: &str) -> Answer<&'static Row> {
+fn find(table: &'static [Row], path: &str) -> RestResult<&'static Row> {
     table.iter().find(|row| row.path == path).ok_or_else(RestError::unknown_path)
 }
 
@@ -120,7 +120,7 @@ fn with_field<T: Serialize + DeserializeOwned>(
     };
     let changed = serde_json::from_value(Value::Object(map))?;
     if let (Some(Value::Object(given)), Some(Value::Object(taken))) = (&value, object(&changed).get(field))
-        && let Some(names) = unknown(given, taken)
+        && let Some(names) = unknown_fields(given, taken)
     {
         return Err(serde_json::Error::custom(format!("the policy has no field named {}", names.join(", "))));
     }
@@ -131,12 +131,12 @@ fn with_field<T: Serialize + DeserializeOwned>(
 ///
 /// Pulsar ignores unknown fields so that newer tools work. But a policy with only misspelt fields would be
 /// reset to its defaults, and resetting retention deletes messages.
-fn unknown<'g>(given: &'g Map<String, Value>, taken: &Map<String, Value>) -> Option<Vec<&'g str>> {
+fn unknown_fields<'g>(given: &'g Map<String, Value>, taken: &Map<String, Value>) -> Option<Vec<&'g str>> {
     let given = || given.iter().filter(|(_, value)| !value.is_null());
     for (name, value) in given() {
         // Per-cluster policies are nested one level deeper.
         if let (Value::Object(given), Some(Value::Object(taken))) = (value, taken.get(name))
-            && let Some(names) = unknown(given, taken)
+            && let Some(names) = unknown_fields(given, taken)
         {
             return Some(names);
         }
@@ -147,12 +147,12 @@ fn unknown<'g>(given: &'g Map<String, Value>, taken: &Map<String, Value>) -> Opt
 }
 
 /// Refuses a value of the wrong type.
-fn fits(policies: &Policies, row: &Row, value: &Value) -> Result<(), RestError> {
+fn check_type(policies: &Policies, row: &Row, value: &Value) -> Result<(), RestError> {
     if row.per_cluster {
         return Ok(());
     }
     let changed = with_field::<Policies>(policies, row.field, Some(value.clone()));
-    changed.map(drop).map_err(|error| RestError::bad(error.to_string()))
+    changed.map(drop).map_err(|error| RestError::bad_request(error.to_string()))
 }
 
 /// Whether the value turns the policy off, which is accepted even for an unenforced policy.
@@ -172,16 +172,20 @@ fn refuse_unenforced(list: &[&str], row: &Row, value: &Value) -> Result<(), Rest
         return Ok(());
     }
     Err(RestError::not_implemented(format!(
-        "policy {} is not enforced, so it is not stored either; setting it",
+        "setting the {} policy, which the broker does not enforce",
         row.path
     )))
 }
 
-async fn deprecated_strategy(_: &Rest, _: &Request, _: &NamespaceName) -> Answer {
+async fn deprecated_strategy(_: &Rest, _: &Request, _: &NamespaceName) -> RestResult {
     Ok(NoContent)
 }
 
-async fn of_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Option<Json<Value>>> {
+async fn of_namespace(
+    rest: &Rest,
+    req: &Request,
+    namespace: &KnownNamespace,
+) -> RestResult<Option<Json<Value>>> {
     let row = find(NAMESPACE, req.param("policy"))?;
     let cluster = &rest.namespaces.defaults().cluster;
     let field = object(&*namespace.policies).remove(row.field);
@@ -195,16 +199,16 @@ async fn of_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) ->
     Ok(field.or(default).map(Json))
 }
 
-async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer {
+async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
     let row = find(NAMESPACE, req.param("policy"))?;
     let value = req.json_required()?;
     // Setting null removes the policy, as in Pulsar.
     if value.is_null() {
         return set_field(rest, &namespace.name, row, None).await;
     }
-    needs_store(rest, row.path, &value, is_off(row, &value))?;
+    check_object_store(rest, row.path, &value, is_off(row, &value))?;
     if !enforced::NAMESPACE.contains(&row.path) {
-        fits(&namespace.policies, row, &value)?;
+        check_type(&namespace.policies, row, &value)?;
         refuse_unenforced(enforced::NAMESPACE, row, &value)?;
     }
     check(row.check, &value)?;
@@ -213,32 +217,32 @@ async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace
     set_field(rest, &namespace.name, row, Some(value)).await
 }
 
-async fn remove_from_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer {
+async fn remove_from_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult {
     set_field(rest, &namespace.name, find(NAMESPACE, req.param("policy"))?, None).await
 }
 
-async fn remove_offload_policies(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer {
+async fn remove_offload_policies(rest: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult {
     set_field(rest, &namespace.name, find(NAMESPACE, "offloadPolicies")?, None).await
 }
 
-async fn set_field(rest: &Rest, name: &NamespaceName, row: &'static Row, value: Option<Value>) -> Answer {
-    let mut wrong = None;
+async fn set_field(rest: &Rest, name: &NamespaceName, row: &'static Row, value: Option<Value>) -> RestResult {
+    let mut invalid = None;
     let outcome = rest.namespaces.update_policies(name, |policies| {
         match with_field(policies, row.field, value.clone()) {
             Ok(changed) => {
                 *policies = changed;
-                agree(policies, row.field);
+                sync_offload_fields(policies, row.field);
             }
             Err(error) => {
-                wrong = Some(error.to_string());
-                return Err(NamespaceError::Refused("the value does not fit the policy"));
+                invalid = Some(error.to_string());
+                return Err(NamespaceError::Refused("invalid policy value"));
             }
         }
         Ok(())
     });
     let outcome = outcome.await;
-    if let Some(wrong) = wrong {
-        return Err(RestError::bad(wrong));
+    if let Some(reason) = invalid {
+        return Err(RestError::bad_request(reason));
     }
     outcome?;
     Ok(NoContent)
@@ -248,7 +252,7 @@ async fn of_topic(
     rest: &Rest,
     req: &Request,
     PolicyTopic(topic): &PolicyTopic,
-) -> Answer<Option<Json<Value>>> {
+) -> RestResult<Option<Json<Value>>> {
     let row = find(TOPIC, req.param("policy"))?;
     let own =
         rest.namespaces.topic_record(topic).and_then(|record| object(&record.policies).remove(row.field));
@@ -261,7 +265,7 @@ async fn of_topic(
     }))
 }
 
-async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> Answer {
+async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> RestResult {
     let row = find(TOPIC, req.param("policy"))?;
     let value = match req.query(MESSAGE_TTL) {
         Some(text) if row.path == MESSAGE_TTL.name => Value::from(text),
@@ -270,13 +274,13 @@ async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTop
     if value.is_null() {
         return set_topic_field(rest, req, topic, row, None).await;
     }
-    needs_store(rest, row.path, &value, is_off(row, &value))?;
+    check_object_store(rest, row.path, &value, is_off(row, &value))?;
     refuse_unenforced(enforced::TOPIC, row, &value)?;
     check(row.check, &value)?;
     set_topic_field(rest, req, topic, row, Some(value)).await
 }
 
-async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> Answer {
+async fn remove_from_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTopic) -> RestResult {
     set_topic_field(rest, req, topic, find(TOPIC, req.param("policy"))?, None).await
 }
 
@@ -286,32 +290,30 @@ async fn set_topic_field(
     topic: &TopicName,
     row: &Row,
     value: Option<Value>,
-) -> Answer {
+) -> RestResult {
     if req.flag(GLOBAL) {
-        return Err(RestError::not_implemented(
-            "global topic policies (there is no geo-replication); setting one",
-        ));
+        return Err(RestError::not_implemented("global topic policies (there is no geo-replication)"));
     }
-    let mut wrong = None;
+    let mut invalid = None;
     let outcome = rest.namespaces.update_topic_record(topic, |record| {
         match with_field::<TopicPolicies>(&record.policies, row.field, value.clone()) {
             Ok(changed) => record.policies = changed,
             Err(error) => {
-                wrong = Some(error.to_string());
-                return Err(NamespaceError::Refused("the value does not fit the policy"));
+                invalid = Some(error.to_string());
+                return Err(NamespaceError::Refused("invalid policy value"));
             }
         }
         Ok(())
     });
     let outcome = outcome.await;
-    if let Some(wrong) = wrong {
-        return Err(RestError::bad(wrong));
+    if let Some(reason) = invalid {
+        return Err(RestError::bad_request(reason));
     }
     outcome?;
     Ok(NoContent)
 }
 
-async fn clear_topic(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+async fn clear_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
     let clear = |record: &mut TopicRecord| {
         record.policies = TopicPolicies::default();
         Ok(())
@@ -370,7 +372,7 @@ pub(super) fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestErro
     for (field, value) in given.iter().filter(|(field, value)| empty.get(*field) != Some(value)) {
         match NAMESPACE.iter().find(|row| row.field == field) {
             Some(row) => {
-                needs_store(rest, row.path, value, is_off(row, value))?;
+                check_object_store(rest, row.path, value, is_off(row, value))?;
                 refuse_unenforced(enforced::NAMESPACE, row, value)?;
                 if !row.per_cluster {
                     check(row.check, value)?;
@@ -379,7 +381,7 @@ pub(super) fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestErro
             None if OTHERS.contains(&field.as_str()) => {}
             None => {
                 return Err(RestError::not_implemented(format!(
-                    "{field} is not enforced, so it is not stored either; setting it"
+                    "setting {field}, which the broker does not enforce"
                 )));
             }
         }

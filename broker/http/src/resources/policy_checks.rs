@@ -23,7 +23,8 @@ pub(super) enum Check {
 /// Validates a new value.
 pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
     let number = |value: &Value| {
-        lenient::integer(value).ok_or_else(|| RestError::bad(format!("{value} is not a whole number")))
+        lenient::integer(value)
+            .ok_or_else(|| RestError::bad_request(format!("{value} is not a whole number")))
     };
     let field = |name: &str| value.get(name).map_or(Ok(0), number);
     match rule {
@@ -43,10 +44,12 @@ pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
             let (time, size) = (field("retentionTimeInMinutes")?, field("retentionSizeInMB")?);
             if time < -1 || size < -1 {
                 let what = if time < -1 { "time" } else { "size" };
-                return Err(RestError::bad(format!("Invalid retention policy: {what} limit must be >= -1")));
+                return Err(RestError::bad_request(format!(
+                    "Invalid retention policy: {what} limit must be >= -1"
+                )));
             }
             if (time == 0) != (size == 0) {
-                return Err(RestError::bad(
+                return Err(RestError::bad_request(
                     "Invalid retention policy: Setting a single time or size limit to 0 is invalid when one of the limits \
                      has a non-zero value. Use the value of -1 instead of 0 to ignore a specific limit. To disable \
                      retention both limits must be set to 0.",
@@ -63,7 +66,9 @@ pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
             if e >= w && w >= a && a > 0 {
                 return Ok(());
             }
-            Err(RestError::bad(format!("Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a})")))
+            Err(RestError::bad_request(format!(
+                "Bookkeeper Ensemble ({e}) >= WriteQuorum ({w}) >= AckQuorum ({a})"
+            )))
         }
         Check::AutoTopicCreation => check_auto_topic_creation(value),
     }

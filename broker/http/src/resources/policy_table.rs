@@ -2,8 +2,8 @@
 
 use super::EmptyObject;
 use super::policy_checks::Check;
+use crate::record_schemas::{Stored, StoredSchema, infer};
 use crate::response::SchemaFn;
-use crate::stored::{Stored, StoredSchema, infer};
 use geminga_broker_core::namespace::{
     AutoSubscriptionCreation, AutoTopicCreation, DelayedDelivery, DispatchRate, InactiveTopicPolicies,
     OffloadPolicies, Persistence, Policies, PublishRate, Retention, SchemaCompatibility, SubscribeRate,

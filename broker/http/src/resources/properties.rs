@@ -4,7 +4,7 @@ use super::{Properties, namespace_path, topic_path};
 use crate::extract::{KnownNamespace, KnownTopic};
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
-use crate::response::{Answer, Json, NoContent, RestError, Text};
+use crate::response::{Json, NoContent, RestError, RestResult, Text};
 use crate::route::{DELETE, GET, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
@@ -43,31 +43,33 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get_all(_: &Rest, _: &Request, namespace: &KnownNamespace) -> Answer<Json<Properties>> {
+async fn get_all(_: &Rest, _: &Request, namespace: &KnownNamespace) -> RestResult<Json<Properties>> {
     Ok(Json(namespace.policies.properties.clone()))
 }
 
-async fn get_one(_: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Option<Text>> {
+async fn get_one(_: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Option<Text>> {
     Ok(namespace.policies.properties.get(req.param("key")).cloned().map(Text))
 }
 
-async fn set_many(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
+async fn set_many(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let added = req.properties()?;
     change_namespace(rest, name, |map| map.extend(added.clone())).await
 }
 
-async fn set_one(rest: &Rest, req: &Request, name: &NamespaceName) -> Answer {
-    let decode =
-        |param| percent_decode(req.param(param)).ok_or_else(|| RestError::bad("not properly encoded"));
+async fn set_one(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
+    let decode = |param| {
+        percent_decode(req.param(param))
+            .ok_or_else(|| RestError::bad_request("invalid percent-encoding in the path"))
+    };
     let (key, value) = (decode("key")?, decode("value")?);
     change_namespace(rest, name, |map| drop(map.insert(key.clone(), value.clone()))).await
 }
 
-async fn clear(rest: &Rest, _: &Request, name: &NamespaceName) -> Answer {
+async fn clear(rest: &Rest, _: &Request, name: &NamespaceName) -> RestResult {
     change_namespace(rest, name, BTreeMap::clear).await
 }
 
-async fn remove_one(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> Answer<Option<Text>> {
+async fn remove_one(rest: &Rest, req: &Request, namespace: &KnownNamespace) -> RestResult<Option<Text>> {
     let key = req.param("key");
     change_namespace(rest, &namespace.name, |map| drop(map.remove(key))).await?;
     Ok(namespace.policies.properties.get(key).cloned().map(Text))
@@ -77,7 +79,7 @@ async fn change_namespace(
     rest: &Rest,
     name: &NamespaceName,
     mut change: impl FnMut(&mut Properties) + Send,
-) -> Answer {
+) -> RestResult {
     let change = |policies: &mut Policies| {
         change(&mut policies.properties);
         Ok(())
@@ -86,22 +88,27 @@ async fn change_namespace(
     Ok(NoContent)
 }
 
-async fn of_topic(rest: &Rest, _: &Request, KnownTopic(topic): &KnownTopic) -> Answer<Json<Properties>> {
+async fn of_topic(rest: &Rest, _: &Request, KnownTopic(topic): &KnownTopic) -> RestResult<Json<Properties>> {
     Ok(Json(match rest.namespaces.partitioned(topic) {
         Some(record) => record.properties.clone(),
         None => rest.namespaces.topic_record(topic).map(|r| r.properties.clone()).unwrap_or_default(),
     }))
 }
 
-async fn set_on_topic(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> Answer {
+async fn set_on_topic(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> RestResult {
     change_topic(rest, topic, req.properties()?, req.query(KEY)).await
 }
 
-async fn remove_from_topic(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> Answer {
+async fn remove_from_topic(rest: &Rest, req: &Request, KnownTopic(topic): &KnownTopic) -> RestResult {
     change_topic(rest, topic, Properties::new(), req.query(KEY)).await
 }
 
-async fn change_topic(rest: &Rest, topic: &TopicName, added: Properties, removed: Option<&str>) -> Answer {
+async fn change_topic(
+    rest: &Rest,
+    topic: &TopicName,
+    added: Properties,
+    removed: Option<&str>,
+) -> RestResult {
     let change = |map: &mut Properties| {
         map.extend(added.clone());
         map.remove(removed.unwrap_or_default());

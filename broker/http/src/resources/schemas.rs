@@ -1,11 +1,11 @@
 //! Schemas of topics.
 
 use super::Properties;
+use crate::record_schemas::Stored;
 use crate::request::{Request, number};
-use crate::response::{Answer, Json, RestError};
+use crate::response::{Json, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, Route};
 use crate::state::Rest;
-use crate::stored::Stored;
 use axum::http::StatusCode;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use geminga_broker_core::auth::{Permission, TopicOperation};
@@ -102,27 +102,27 @@ impl From<SchemaVersion> for VersionNumber {
     }
 }
 
-async fn latest(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<SchemaInfo>> {
+async fn latest(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<SchemaInfo>> {
     Ok(Json(info(&rest.schemas.latest(topic).await?.ok_or(SchemaError::NotFound)?)))
 }
 
-async fn by_version(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<SchemaInfo>> {
+async fn by_version(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<SchemaInfo>> {
     let version: i64 = number(req.param("version"))?;
     let version = SchemaVersion(u64::try_from(version).map_err(|_| SchemaError::NotFound)?);
     Ok(Json(info(&rest.schemas.get(topic, version).await?.ok_or(SchemaError::NotFound)?)))
 }
 
-async fn all(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<SchemaList>> {
+async fn all(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<SchemaList>> {
     let all = rest.schemas.all(topic).await?;
     Ok(Json(SchemaList { get_schema_responses: all.iter().map(info).collect() }))
 }
 
-async fn delete(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<VersionNumber>> {
+async fn delete(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<VersionNumber>> {
     Ok(Json(rest.schemas.delete(topic).await?.into()))
 }
 
-async fn version_of(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<VersionNumber>> {
-    let found = rest.schemas.version_of(topic, &given(rest, req)?).await?;
+async fn version_of(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<VersionNumber>> {
+    let found = rest.schemas.version_of(topic, &posted_schema(rest, req)?).await?;
     Ok(Json(found.map_or(VersionNumber { version: -1 }, Into::into)))
 }
 
@@ -136,9 +136,9 @@ fn strategy(rest: &Rest, topic: &TopicName) -> SchemaCompatibility {
     }
 }
 
-async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<UploadedSchema>> {
+async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<UploadedSchema>> {
     rest.namespaces.live_policies(topic.namespace())?;
-    let schema = given(rest, req)?;
+    let schema = posted_schema(rest, req)?;
     let version = rest.schemas.get_or_create(topic, &schema, strategy(rest, topic), Source::Admin).await?;
     Ok(Json(UploadedSchema { version: version.into() }))
 }
@@ -148,13 +148,13 @@ async fn compatibility(
     rest: &Rest,
     req: &Request,
     topic: &TopicName,
-) -> Answer<Json<CompatibilityResult, 202>> {
-    let (schema, strategy) = (given(rest, req)?, strategy(rest, topic));
+) -> RestResult<Json<CompatibilityResult, 202>> {
+    let (schema, strategy) = (posted_schema(rest, req)?, strategy(rest, topic));
     let fits = match rest.schemas.check_consumer(topic, &schema, strategy).await {
         Ok(_) | Err(SchemaError::NotFound) => true,
         // Compatibility is unknown, so neither answer would be correct.
         Err(SchemaError::Incompatible(refusal @ Refusal::NotJudged)) => {
-            return Err(RestError::not_implemented(format!("this check ({refusal})")));
+            return Err(RestError::not_implemented(format!("this compatibility check ({refusal})")));
         }
         Err(SchemaError::Incompatible(_)) => false,
         Err(error) => return Err(error.into()),
@@ -162,14 +162,14 @@ async fn compatibility(
     Ok(Json(CompatibilityResult { compatibility: fits, schema_compatibility_strategy: Stored(strategy) }))
 }
 
-fn given(rest: &Rest, req: &Request) -> Result<SchemaData, RestError> {
+fn posted_schema(rest: &Rest, req: &Request) -> Result<SchemaData, RestError> {
     let unprocessable = |text: String| RestError::new(StatusCode::UNPROCESSABLE_ENTITY, text);
     let posted: Option<SchemaUpload> = req.body_as()?;
-    let posted = posted.ok_or_else(|| RestError::bad("The request entity cannot be empty."))?;
+    let posted = posted.ok_or_else(|| RestError::bad_request("The request entity cannot be empty."))?;
     // Pulsar stores BYTES as NONE.
     let kind = if posted.kind == "BYTES" { "NONE" } else { posted.kind.as_str() };
     let schema_type = SchemaType::of_name(kind)
-        .ok_or_else(|| unprocessable(format!("'{}' is no schema type", posted.kind)))?;
+        .ok_or_else(|| unprocessable(format!("unknown schema type '{}'", posted.kind)))?;
     let text = posted.schema.unwrap_or_default();
     let described = matches!(schema_type, SchemaType::JSON | SchemaType::AVRO);
     if described && serde_json::from_str::<Value>(&text).is_err() {
@@ -177,7 +177,9 @@ fn given(rest: &Rest, req: &Request) -> Result<SchemaData, RestError> {
     }
     let data = match schema_type {
         SchemaType::KEY_VALUE => key_value_bytes(&text).ok_or_else(|| {
-            unprocessable("a KEY_VALUE schema is a JSON object with the members key and value".to_owned())
+            unprocessable(
+                "a KEY_VALUE schema must be a JSON object with the members key and value".to_owned(),
+            )
         })?,
         t if t.is_primitive() => Bytes::new(),
         _ => Bytes::from(text),
@@ -202,7 +204,8 @@ struct KeyValue<'a> {
     value: &'a RawValue,
 }
 
-/// Stored form of a key-value schema: each part after its length, 4 bytes big-endian. A quoted part is unquoted.
+/// Stored form of a key-value schema: each part after its length, 4 bytes big-endian. A quoted part is
+/// unquoted.
 fn key_value_bytes(text: &str) -> Option<Bytes> {
     let parts: KeyValue = serde_json::from_str(text).ok()?;
     let mut out = BytesMut::new();

@@ -2,7 +2,7 @@
 
 use crate::metrics;
 use crate::request::Request;
-use crate::response::{Answer, HttpResponse, Reply, ResponseSpec, Text, empty_response, with_type};
+use crate::response::{HttpResponse, Reply, ResponseSpec, RestResult, Text, empty_response, with_type};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::header;
@@ -26,7 +26,7 @@ enum Metrics {
 }
 
 impl Reply for Metrics {
-    fn into_response(self) -> Answer<HttpResponse> {
+    fn into_response(self) -> RestResult<HttpResponse> {
         Ok(match self {
             Self::Page(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
             Self::Redirect => {
@@ -49,7 +49,7 @@ impl Reply for Metrics {
     }
 }
 
-async fn scrape(rest: &Rest, req: &Request, _: &()) -> Answer<Metrics> {
+async fn scrape(rest: &Rest, req: &Request, _: &()) -> RestResult<Metrics> {
     if !req.trailing_slash {
         return Ok(Metrics::Redirect);
     }
@@ -57,6 +57,6 @@ async fn scrape(rest: &Rest, req: &Request, _: &()) -> Answer<Metrics> {
 }
 
 /// Unlike the health check, this contacts neither the metadata store nor the bookies.
-async fn liveness(_: &Rest, _: &Request, _: &()) -> Answer<Text> {
+async fn liveness(_: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     Ok(Text("OK".into()))
 }

@@ -1,6 +1,6 @@
 //! Subscriptions of a topic, or of all partitions of a partitioned topic.
 
-use super::topics::{FORCE, is_partition, or_unused, partitions_of, plain_only, targets};
+use super::topics::{FORCE, is_partition, or_unused, partitions_of, refuse_partitioned, targets};
 use super::{Properties, topic_path};
 use crate::api::{ApiError, Target};
 use crate::extract::{Extract, LiveTopic};
@@ -8,7 +8,7 @@ use crate::message;
 use crate::position::PositionBody;
 use crate::query::Query;
 use crate::request::{Request, number};
-use crate::response::{Answer, Json, NoContent, Payload, RestError};
+use crate::response::{Json, NoContent, Payload, RestError, RestResult};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{Permission, TopicOperation};
@@ -74,7 +74,7 @@ struct Subscription {
 }
 
 impl Extract for Subscription {
-    async fn extract(rest: &Rest, req: &Request) -> Answer<Self> {
+    async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let LiveTopic(topic) = LiveTopic::extract(rest, req).await?;
         Ok(Self { topic, name: req.subscription()? })
     }
@@ -102,18 +102,18 @@ struct BacklogReport {
 }
 
 /// Tracks whether any partition has the subscription.
-struct Found<'a> {
+struct SubscriptionSearch<'a> {
     topic: &'a TopicName,
     name: &'a SubscriptionName,
     any: bool,
 }
 
-impl<'a> Found<'a> {
+impl<'a> SubscriptionSearch<'a> {
     fn new(topic: &'a TopicName, name: &'a SubscriptionName) -> Self {
         Self { topic, name, any: false }
     }
 
-    fn take(
+    fn record(
         &mut self,
         rest: &Rest,
         target: &TopicName,
@@ -128,7 +128,7 @@ impl<'a> Found<'a> {
         Ok(())
     }
 
-    fn done(self) -> Answer {
+    fn finish(self) -> RestResult {
         if self.any { Ok(NoContent) } else { Err(missing(self.topic, self.name)) }
     }
 }
@@ -150,7 +150,7 @@ fn found<T>(
     }
 }
 
-async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> Answer<Json<BTreeSet<String>>> {
+async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> RestResult<Json<BTreeSet<String>>> {
     let mut names = BTreeSet::new();
     for target in targets(rest, topic) {
         let answer = rest.broker.subscriptions(&target).await;
@@ -160,7 +160,7 @@ async fn list(rest: &Rest, _: &Request, LiveTopic(topic): &LiveTopic) -> Answer<
 }
 
 /// Creates the subscription on every partition that lacks it, and the topic too if auto-creation is allowed.
-async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
     let body = PositionBody::of(req)?.unwrap_or_else(PositionBody::latest);
     if req.flag(REPLICATED) {
         return Err(RestError::not_implemented("replicated subscriptions"));
@@ -182,7 +182,7 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
     for target in targets(rest, topic) {
         match rest.broker.create_subscription(&target, name, body.start(), body.properties.clone()).await {
             Ok(()) => created = true,
-            Err(ApiError::Exists(_)) => existed = true,
+            Err(ApiError::Conflict(_)) => existed = true,
             Err(error) => return Err(error.into()),
         }
     }
@@ -192,67 +192,71 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
     Ok(NoContent)
 }
 
-async fn delete(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
-    let mut found = Found::new(topic, name);
+async fn delete(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
+    let mut found = SubscriptionSearch::new(topic, name);
     for target in targets(rest, topic) {
         let answer = rest.broker.delete_subscription(&target, name, req.flag(FORCE)).await;
-        found.take(rest, &target, answer)?;
+        found.record(rest, &target, answer)?;
     }
-    found.done()
+    found.finish()
 }
 
-async fn skip_all(rest: &Rest, _: &Request, Subscription { topic, name }: &Subscription) -> Answer {
-    let mut found = Found::new(topic, name);
+async fn skip_all(rest: &Rest, _: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
+    let mut found = SubscriptionSearch::new(topic, name);
     for target in targets(rest, topic) {
-        found.take(rest, &target, rest.broker.skip_all(&target, name).await)?;
+        found.record(rest, &target, rest.broker.skip_all(&target, name).await)?;
     }
-    found.done()
+    found.finish()
 }
 
-async fn skip(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
-    plain_only(rest, topic, "Skip messages on a partitioned topic is not allowed")?;
+async fn skip(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
+    refuse_partitioned(rest, topic, "Skip messages on a partitioned topic is not allowed")?;
     // As in Pulsar, a negative count skips nothing and a count beyond 32 bits answers 404.
     let count: i32 = number(req.param("count"))?;
     found(rest, topic, name, rest.broker.skip(topic, name, u64::try_from(count).unwrap_or(0)).await)?;
     Ok(NoContent)
 }
 
-async fn reset_to_time(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+async fn reset_to_time(
+    rest: &Rest,
+    req: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> RestResult {
     let since: i64 = number(req.param("timestamp"))?;
     let since = Target::Time(u64::try_from(since).unwrap_or(0));
-    let mut found = Found::new(topic, name);
+    let mut found = SubscriptionSearch::new(topic, name);
     for target in targets(rest, topic) {
-        found.take(rest, &target, rest.broker.reset_cursor(&target, name, since.clone()).await)?;
+        found.record(rest, &target, rest.broker.reset_cursor(&target, name, since.clone()).await)?;
     }
-    found.done()
+    found.finish()
 }
 
 async fn reset_to_position(
     rest: &Rest,
     req: &Request,
     Subscription { topic, name }: &Subscription,
-) -> Answer {
-    plain_only(rest, topic, "Reset-cursor at position is not allowed for partitioned-topic")?;
+) -> RestResult {
+    refuse_partitioned(rest, topic, "Reset-cursor at position is not allowed for partitioned-topic")?;
     let to = PositionBody::required(req)?.start();
     found(rest, topic, name, rest.broker.reset_cursor(topic, name, to).await)?;
     Ok(NoContent)
 }
 
-async fn expire_to(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
-    plain_only(rest, topic, "Expire message at position is not supported for partitioned-topic")?;
+async fn expire_to(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
+    refuse_partitioned(rest, topic, "Expire message at position is not supported for partitioned-topic")?;
     let end = PositionBody::required(req)?.expiry_end(topic)?;
     found(rest, topic, name, rest.broker.expire_to(topic, name, end).await)?;
     Ok(NoContent)
 }
 
-fn expiry_seconds(req: &Request) -> Answer<u64> {
+fn expiry_seconds(req: &Request) -> RestResult<u64> {
     let seconds: i64 = number(req.param("seconds"))?;
     u64::try_from(seconds).map_err(|_| RestError::precondition("Expire time must not be negative"))
 }
 
-async fn expire(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+async fn expire(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> RestResult {
     let seconds = expiry_seconds(req)?;
-    let mut found = Found::new(topic, name);
+    let mut found = SubscriptionSearch::new(topic, name);
     let mut idle = None;
     for target in targets(rest, topic) {
         match rest.broker.expire_by_age(&target, name, seconds).await {
@@ -260,12 +264,12 @@ async fn expire(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
                 found.any = true;
                 idle = Some(target);
             }
-            other => found.take(rest, &target, other)?,
+            other => found.record(rest, &target, other)?,
         }
     }
     match idle {
         Some(target) => Err(not_issued(&target, name)),
-        None => found.done(),
+        None => found.finish(),
     }
 }
 
@@ -277,7 +281,7 @@ fn not_issued(topic: &TopicName, name: &SubscriptionName) -> RestError {
     ))
 }
 
-async fn expire_all(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> Answer {
+async fn expire_all(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) -> RestResult {
     let seconds = expiry_seconds(req)?;
     let mut idle = None;
     for target in targets(rest, topic) {
@@ -295,9 +299,14 @@ async fn expire_all(rest: &Rest, req: &Request, LiveTopic(topic): &LiveTopic) ->
     }
 }
 
-/// Returns the n-th entry of the backlog. A missing subscription is created at the earliest message, as in Pulsar.
-async fn peek(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer<Payload> {
-    plain_only(rest, topic, "Peek messages on a partitioned topic is not allowed")?;
+/// Returns the n-th entry of the backlog. A missing subscription is created at the earliest message, as in
+/// Pulsar.
+async fn peek(
+    rest: &Rest,
+    req: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> RestResult<Payload> {
+    refuse_partitioned(rest, topic, "Peek messages on a partitioned topic is not allowed")?;
     let nth = u64::try_from(number::<i64>(req.param("position"))?).ok().filter(|n| *n > 0);
     let nth = nth.ok_or_else(|| RestError::precondition("Message positions count from 1"))?;
     match rest.broker.peek(topic, name, nth).await {
@@ -306,7 +315,7 @@ async fn peek(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscri
         other => return message::show(&other?),
     }
     match rest.broker.create_subscription(topic, name, Target::Earliest, Default::default()).await {
-        Ok(()) | Err(ApiError::Exists(_)) => message::show(&rest.broker.peek(topic, name, nth).await?),
+        Ok(()) | Err(ApiError::Conflict(_)) => message::show(&rest.broker.peek(topic, name, nth).await?),
         Err(error) => Err(error.into()),
     }
 }
@@ -315,8 +324,8 @@ async fn analyze(
     rest: &Rest,
     _: &Request,
     Subscription { topic, name }: &Subscription,
-) -> Answer<Json<BacklogReport>> {
-    plain_only(rest, topic, "Analyze backlog on a partitioned topic is not allowed")?;
+) -> RestResult<Json<BacklogReport>> {
+    refuse_partitioned(rest, topic, "Analyze backlog on a partitioned topic is not allowed")?;
     let scan = found(rest, topic, name, rest.broker.analyze_backlog(topic, name).await)?;
     Ok(Json(BacklogReport {
         aborted: scan.aborted,
@@ -335,26 +344,30 @@ async fn properties(
     rest: &Rest,
     _: &Request,
     Subscription { topic, name }: &Subscription,
-) -> Answer<Json<Properties>> {
+) -> RestResult<Json<Properties>> {
     let mut merged = Properties::new();
-    let mut found = Found::new(topic, name);
+    let mut found = SubscriptionSearch::new(topic, name);
     for target in targets(rest, topic) {
         let answer = rest.broker.subscription_properties(&target, name).await;
-        found.take(rest, &target, answer.map(|properties| merged.extend(properties)))?;
+        found.record(rest, &target, answer.map(|properties| merged.extend(properties)))?;
     }
-    found.done()?;
+    found.finish()?;
     Ok(Json(merged))
 }
 
-async fn set_properties(rest: &Rest, req: &Request, Subscription { topic, name }: &Subscription) -> Answer {
+async fn set_properties(
+    rest: &Rest,
+    req: &Request,
+    Subscription { topic, name }: &Subscription,
+) -> RestResult {
     if !req.has_body() {
-        return Err(RestError::bad("The request entity cannot be empty."));
+        return Err(RestError::bad_request("The request entity cannot be empty."));
     }
     let new = req.properties()?;
-    let mut found = Found::new(topic, name);
+    let mut found = SubscriptionSearch::new(topic, name);
     for target in targets(rest, topic) {
         let answer = rest.broker.set_subscription_properties(&target, name, new.clone()).await;
-        found.take(rest, &target, answer)?;
+        found.record(rest, &target, answer)?;
     }
-    found.done()
+    found.finish()
 }

@@ -1,11 +1,11 @@
 //! Tenants.
 
 use crate::query::Query;
+use crate::record_schemas::Stored;
 use crate::request::Request;
-use crate::response::{Answer, Json, NoContent, RestError, names};
+use crate::response::{Json, NoContent, RestError, RestResult, names};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
-use crate::stored::Stored;
 use geminga_broker_core::auth::Permission;
 use geminga_broker_core::namespace::{NamespaceError, Tenant};
 use geminga_common::names::TenantName;
@@ -26,27 +26,27 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Vec<String>>> {
+async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Vec<String>>> {
     Ok(names(rest.namespaces.tenants()))
 }
 
-async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> Answer<Json<Stored<Tenant>>> {
+async fn get(rest: &Rest, _: &Request, tenant: &TenantName) -> RestResult<Json<Stored<Tenant>>> {
     let record =
         rest.namespaces.tenant(tenant).ok_or_else(|| RestError::not_found("Tenant does not exist"))?;
     Ok(Json(Stored(Tenant::clone(&record))))
 }
 
-async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> Answer {
+async fn create(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
     rest.namespaces.create_tenant(tenant, &checked(rest, req)?).await?;
     Ok(NoContent)
 }
 
-async fn update(rest: &Rest, req: &Request, tenant: &TenantName) -> Answer {
+async fn update(rest: &Rest, req: &Request, tenant: &TenantName) -> RestResult {
     rest.namespaces.update_tenant(tenant, &checked(rest, req)?).await?;
     Ok(NoContent)
 }
 
-async fn delete(rest: &Rest, req: &Request, _: &()) -> Answer {
+async fn delete(rest: &Rest, req: &Request, _: &()) -> RestResult {
     if req.flag(FORCE) {
         return Err(RestError::not_allowed("Broker doesn't allow forced deletion of tenants"));
     }

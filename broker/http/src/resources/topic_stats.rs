@@ -6,7 +6,7 @@ use super::topics::{hide_partitioned, or_unused, partitions_of};
 use crate::api::StatsOptions;
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
-use crate::response::{Answer, Json, RestError, SortedJson};
+use crate::response::{Json, RestError, RestResult, SortedJson};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use crate::stats::{InternalStats, TopicStats};
@@ -107,18 +107,18 @@ fn options(req: &Request) -> StatsOptions {
     }
 }
 
-async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<TopicStats>> {
+async fn stats(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<TopicStats>> {
     hide_partitioned(rest, topic)?;
     let stats = rest.broker.topic_stats(topic, options(req)).await;
     or_unused(rest, topic, stats, TopicStats::unused).map(Json)
 }
 
-async fn internal_stats(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<InternalStats>> {
+async fn internal_stats(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<InternalStats>> {
     hide_partitioned(rest, topic)?;
     or_unused(rest, topic, rest.broker.internal_stats(topic).await, InternalStats::default).map(Json)
 }
 
-async fn internal_info(rest: &Rest, req: &Request, topic: &TopicName) -> Answer<Json<ManagedLedgerInfo>> {
+async fn internal_info(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<ManagedLedgerInfo>> {
     let Json(stats) = internal_stats(rest, req, topic).await?;
     let ledgers = stats.ledgers.into_iter().map(|ledger| LedgerInfo {
         entries: ledger.entries,
@@ -154,7 +154,7 @@ async fn partitioned_stats(
     rest: &Rest,
     req: &Request,
     topic: &TopicName,
-) -> Answer<SortedJson<PartitionedStats>> {
+) -> RestResult<SortedJson<PartitionedStats>> {
     let count = count_of(rest, topic)?;
     let mut total = TopicStats { oldest_backlog_message_age_seconds: 0, ..TopicStats::unused() };
     let mut partitions = BTreeMap::new();
@@ -175,7 +175,7 @@ async fn partitioned_internal_stats(
     rest: &Rest,
     _: &Request,
     topic: &TopicName,
-) -> Answer<SortedJson<PartitionedInternalStats>> {
+) -> RestResult<SortedJson<PartitionedInternalStats>> {
     let count = count_of(rest, topic)?;
     let mut partitions = BTreeMap::new();
     let mut answers = each_partition(topic, count, |partition| async move {

@@ -2,10 +2,10 @@
 
 use super::namespaces::all_topics;
 use super::{Properties, topic_path};
-use crate::api::{ApiError, Place};
+use crate::api::{ApiError, PartialPosition};
 use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Answer, EmptyOk, Json, NoContent, RestError, message_id, names};
+use crate::response::{EmptyOk, Json, NoContent, RestError, RestResult, message_id, names};
 use crate::route::{ANY, DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, TopicOperation};
@@ -64,13 +64,17 @@ struct CompactionStatus {
     status: OperationState,
 }
 
-async fn list(rest: &Rest, req: &Request, namespace: &NamespaceName) -> Answer<Json<Vec<String>>> {
+async fn list(rest: &Rest, req: &Request, namespace: &NamespaceName) -> RestResult<Json<Vec<String>>> {
     let mode =
         if req.domain()? == Domain::Persistent { DomainMode::Persistent } else { DomainMode::NonPersistent };
     Ok(names(all_topics(rest, namespace, mode).await?))
 }
 
-async fn list_in_bundle(rest: &Rest, req: &Request, namespace: &NamespaceName) -> Answer<Json<Vec<String>>> {
+async fn list_in_bundle(
+    rest: &Rest,
+    req: &Request,
+    namespace: &NamespaceName,
+) -> RestResult<Json<Vec<String>>> {
     let text = req.param("range");
     let range = BundleRange::parse(text)
         .map_err(|_| RestError::precondition(format!("Invalid bundle range: {text}")))?;
@@ -79,7 +83,7 @@ async fn list_in_bundle(rest: &Rest, req: &Request, namespace: &NamespaceName) -
     Ok(names(topics))
 }
 
-async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let properties = req.properties()?;
     let local = topic.local();
@@ -108,7 +112,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
         other => drop(other?),
     }
     match rest.broker.create_topic(topic).await {
-        Err(ApiError::Exists(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
+        Err(ApiError::Conflict(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
         other => other?,
     }
     if !properties.is_empty() {
@@ -121,7 +125,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
     Ok(NoContent)
 }
 
-async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> Answer {
+async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     if partitions_of(rest, topic).is_some() {
         return Err(RestError::conflict(format!(
             "{topic} is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic."
@@ -144,51 +148,56 @@ pub(super) async fn delete_metadata(rest: &Rest, req: &Request, topic: &TopicNam
     Ok(())
 }
 
-async fn unload(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+async fn unload(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
     for target in targets(rest, topic) {
         or_unused(rest, &target, rest.broker.unload_topic(&target).await, || ())?;
     }
     Ok(NoContent)
 }
 
-async fn truncate(rest: &Rest, _: &Request, topic: &TopicName) -> Answer {
+async fn truncate(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
     for target in targets(rest, topic) {
         or_unused(rest, &target, rest.broker.truncate_topic(&target).await, || ())?;
     }
     Ok(NoContent)
 }
 
-async fn trim(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<EmptyOk> {
+async fn trim(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<EmptyOk> {
     for target in targets(rest, topic) {
         or_unused(rest, &target, rest.broker.trim_topic(&target).await, || ())?;
     }
     Ok(EmptyOk)
 }
 
-async fn compaction_status(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<CompactionStatus>> {
-    plain_only(rest, topic, "Compaction status of a partitioned topic is not allowed")?;
+async fn compaction_status(
+    rest: &Rest,
+    _: &Request,
+    topic: &TopicName,
+) -> RestResult<Json<CompactionStatus>> {
+    refuse_partitioned(rest, topic, "Compaction status of a partitioned topic is not allowed")?;
     rest.namespaces.check_known(topic).await?;
     Ok(Json(CompactionStatus { last_error: String::new(), status: OperationState::NotRun }))
 }
 
-async fn terminate_plain(rest: &Rest, _: &Request, topic: &TopicName) -> Answer<Json<MessageId>> {
-    plain_only(rest, topic, "Termination of a partitioned topic is not allowed")?;
+async fn terminate_plain(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult<Json<MessageId>> {
+    refuse_partitioned(rest, topic, "Termination of a partitioned topic is not allowed")?;
     Ok(Json(message_id(terminate(rest, topic).await?)))
 }
 
-/// Terminates a plain topic or one partition. A partition that was never used is created first, to store the flag.
-pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<Place, ApiError> {
+/// Terminates a plain topic or one partition. A partition that was never used is created first, to store the
+/// flag.
+pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<PartialPosition, ApiError> {
     match rest.broker.terminate_topic(topic).await {
         Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}
         other => return other,
     }
     match rest.broker.create_topic(topic).await {
-        Ok(()) | Err(ApiError::Exists(_)) => rest.broker.terminate_topic(topic).await,
+        Ok(()) | Err(ApiError::Conflict(_)) => rest.broker.terminate_topic(topic).await,
         Err(error) => Err(error),
     }
 }
 
-/// Replaces "not found" with `unused()` for a partition that exists by count but was never used.
+/// Replaces "not found" with `unused()` for a partition that is within the count but was never used.
 pub(super) fn or_unused<T>(
     rest: &Rest,
     topic: &TopicName,
@@ -221,7 +230,7 @@ pub(super) fn targets(rest: &Rest, topic: &TopicName) -> Vec<TopicName> {
 }
 
 /// Refuses a partitioned topic with 405, as Pulsar does for these operations.
-pub(super) fn plain_only(rest: &Rest, topic: &TopicName, refusal: &str) -> Result<(), RestError> {
+pub(super) fn refuse_partitioned(rest: &Rest, topic: &TopicName, refusal: &str) -> Result<(), RestError> {
     match partitions_of(rest, topic) {
         Some(_) => Err(RestError::not_allowed(refusal)),
         None => Ok(()),
@@ -229,7 +238,7 @@ pub(super) fn plain_only(rest: &Rest, topic: &TopicName, refusal: &str) -> Resul
 }
 
 /// Refuses a partitioned topic with 404, as Pulsar does for these operations.
-pub(super) fn hide_partitioned(rest: &Rest, topic: &TopicName) -> Answer<()> {
+pub(super) fn hide_partitioned(rest: &Rest, topic: &TopicName) -> RestResult<()> {
     match partitions_of(rest, topic) {
         Some(_) => Err(RestError::not_found(format!("Topic {topic} not found"))),
         None => Ok(()),

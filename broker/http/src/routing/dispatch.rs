@@ -3,7 +3,7 @@
 use super::{gzip, table};
 use crate::header_case;
 use crate::request::{Request, path_segments};
-use crate::response::{Answer, HttpResponse, RestError, empty_response};
+use crate::response::{HttpResponse, RestError, RestResult, empty_response};
 use crate::state::Rest;
 use axum::Router;
 use axum::extract::State;
@@ -45,7 +45,7 @@ async fn dispatch(
     dispatcher: &Dispatcher,
     method: &Method,
     request: axum::extract::Request,
-) -> Answer<HttpResponse> {
+) -> RestResult<HttpResponse> {
     let mut req = Request::read(request).await?;
     if method == Method::OPTIONS
         && let Some(response) = options(&req.segments)
@@ -104,7 +104,7 @@ fn error_response(dispatcher: &Dispatcher, method: &Method, uri: &Uri, error: Re
     {
         tracing::warn!(status = error.status.as_u16(), reason = %error.reason, others, "rest request failed");
     }
-    let location = error.elsewhere.as_ref().map(|url| format!("{url}{uri}"));
+    let location = error.redirect_to.as_ref().map(|url| format!("{url}{uri}"));
     let mut response = error.into_response();
     if let Some(location) = location {
         set_header(&mut response, header::LOCATION, &location);

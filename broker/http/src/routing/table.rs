@@ -1,7 +1,8 @@
 //! The route table. The first route that matches a request serves it.
 //!
 //! The table is an ordered list and not a tree because Pulsar's paths overlap. For example,
-//! `GET …/{namespace}/partitioned` lists topics, while `PUT` on that path creates a topic named `partitioned`.
+//! `GET …/{namespace}/partitioned` lists topics, while `PUT` on that path creates a topic named
+//! `partitioned`.
 
 use super::openapi;
 use crate::request::Request;
@@ -10,7 +11,7 @@ use crate::resources::{
     namespaces, offload, partitions, permissions, policies, properties, schemas, server, subscriptions,
     tenants, topic_stats, topics,
 };
-use crate::response::{Answer, Json};
+use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
 use crate::state::Rest;
 use axum::http::Method;
@@ -74,7 +75,7 @@ fn openapi_routes() -> Vec<Route> {
     ]
 }
 
-async fn document(rest: &Rest, _: &Request, _: &()) -> Answer<Json<Value>> {
+async fn document(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<Value>> {
     // The table and the version are constant for the life of the process.
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
     Ok(Json(DOCUMENT.get_or_init(|| openapi::document(&ROUTES, &rest.version)).clone()))

@@ -1,10 +1,12 @@
-//! A broker that keeps topics and subscriptions in memory, and the real REST server over it.
+//! A fake broker that keeps topics and subscriptions in memory, and the real REST server on top of it.
 
 use super::super::api::*;
 use super::super::stats::{InternalStats, SubscriptionStats, TopicStats};
 use crate::server::HttpServer;
 use crate::state::Rest;
 use bytes::BytesMut;
+use geminga_broker_core::TopicError;
+use geminga_broker_core::auth::Permission;
 use geminga_broker_core::namespace::{Defaults, Namespaces};
 use geminga_broker_core::schema::SchemaRegistry;
 use geminga_common::clock::ManualClock;
@@ -18,6 +20,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
 pub(super) type Subs = BTreeMap<String, BTreeMap<String, String>>;
 
 pub(super) struct Fake {
@@ -26,7 +29,7 @@ pub(super) struct Fake {
     pub(super) namespaces: Namespaces,
     pub(super) driver: Mutex<Option<&'static str>>,
     /// A topic that another broker serves.
-    pub(super) away: Mutex<Option<TopicName>>,
+    pub(super) remote_topic: Mutex<Option<TopicName>>,
 }
 
 impl Fake {
@@ -59,13 +62,13 @@ impl Fake {
     }
 }
 
-pub(super) fn ready<'a, T: Send + 'a>(answer: Result<T, ApiError>) -> Answer<'a, T> {
+pub(super) fn ready<'a, T: Send + 'a>(answer: Result<T, ApiError>) -> ApiFuture<'a, T> {
     Box::pin(async move { answer })
 }
 
 impl BrokerApi for Fake {
-    fn this_broker(&self) -> Served {
-        Served {
+    fn this_broker(&self) -> BrokerAddresses {
+        BrokerAddresses {
             broker_id: "h:8080".into(),
             broker_url: "pulsar://h:6650".into(),
             broker_url_tls: None,
@@ -73,26 +76,26 @@ impl BrokerApi for Fake {
             http_url_tls: None,
         }
     }
-    fn brokers(&self) -> Answer<'_, Vec<String>> {
+    fn brokers(&self) -> ApiFuture<'_, Vec<String>> {
         ready(Ok(vec!["h:8080".into()]))
     }
-    fn leader(&self) -> Answer<'_, Served> {
+    fn leader(&self) -> ApiFuture<'_, BrokerAddresses> {
         ready(Ok(self.this_broker()))
     }
-    fn bookies(&self) -> Answer<'_, Vec<String>> {
+    fn bookies(&self) -> ApiFuture<'_, Vec<String>> {
         ready(Ok(vec!["b1".into()]))
     }
-    fn health(&self) -> Answer<'_, ()> {
+    fn health(&self) -> ApiFuture<'_, ()> {
         ready(Ok(()))
     }
-    fn lookup<'a>(&'a self, _: &'a TopicName, _: Option<&'a str>) -> Answer<'a, Served> {
+    fn lookup<'a>(&'a self, _: &'a TopicName, _: Option<&'a str>) -> ApiFuture<'a, BrokerAddresses> {
         ready(Ok(self.this_broker()))
     }
     fn unload_bundles<'a>(
         &'a self,
         namespace: &'a NamespaceName,
         range: Option<BundleRange>,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         self.calls
             .lock()
             .push(format!("unload {namespace} {}", range.map_or("all".into(), |r| r.to_string())));
@@ -105,10 +108,10 @@ impl BrokerApi for Fake {
         let all = self.topics.lock().iter().map(|(t, s)| (t.clone(), Fake::stats(s))).collect();
         Box::pin(async move { all })
     }
-    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+    fn create_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
         Box::pin(async move {
             if self.topics.lock().contains_key(topic) {
-                return Err(ApiError::Exists("there".into()));
+                return Err(ApiError::Conflict("exists".into()));
             }
             self.topics.lock().insert(topic.clone(), Subs::new());
             if topic.is_persistent() {
@@ -119,15 +122,15 @@ impl BrokerApi for Fake {
             Ok(())
         })
     }
-    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> Answer<'a, ()> {
+    fn delete_topic<'a>(&'a self, topic: &'a TopicName, force: bool) -> ApiFuture<'a, ()> {
         Box::pin(async move {
-            if self.away.lock().as_ref() == Some(topic) {
-                return Err(ApiError::Elsewhere("http://other:8080".into()));
+            if self.remote_topic.lock().as_ref() == Some(topic) {
+                return Err(ApiError::NotOwner("http://other:8080".into()));
             }
-            // A producer that was sent away comes back while the others are being deleted.
+            // Simulates a producer that reconnects while other partitions are being deleted.
             if topic.partition_index().is_some() && self.namespaces.topic_creation_guard(topic).await.is_ok()
             {
-                self.calls.lock().push(format!("{} could be made anew", topic.local()));
+                self.calls.lock().push(format!("{} could be recreated", topic.local()));
             }
             if topic.local().contains("busy") && !force {
                 return Err(ApiError::Busy("Topic has active producers/subscriptions".into()));
@@ -139,53 +142,53 @@ impl BrokerApi for Fake {
             Ok(())
         })
     }
-    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+    fn unload_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
         ready(self.with(topic, |_| Ok(())))
     }
-    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place> {
+    fn terminate_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, PartialPosition> {
         ready(self.with(topic, |_| Ok(Position::new(LedgerId(3), EntryId(2)).into())))
     }
-    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+    fn truncate_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
         ready(self.with(topic, |_| Ok(())))
     }
-    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, ()> {
+    fn trim_topic<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, ()> {
         ready(self.with(topic, |_| Ok(())))
     }
     fn offload_store(&self) -> Option<OffloadStore> {
         let driver = (*self.driver.lock())?;
         Some(OffloadStore { driver, bucket: "tier".to_owned(), endpoint: "http://s3:9000".to_owned() })
     }
-    fn offload_topic<'a>(&'a self, _: &'a TopicName, _: Position) -> Answer<'a, ()> {
+    fn offload_topic<'a>(&'a self, _: &'a TopicName, _: Position) -> ApiFuture<'a, ()> {
         ready(Ok(()))
     }
-    fn offload_status<'a>(&'a self, _: &'a TopicName) -> Answer<'a, OffloadStatus> {
+    fn offload_status<'a>(&'a self, _: &'a TopicName) -> ApiFuture<'a, OffloadStatus> {
         ready(Ok(OffloadStatus::default()))
     }
-    fn topic_stats<'a>(&'a self, topic: &'a TopicName, _: StatsOptions) -> Answer<'a, TopicStats> {
+    fn topic_stats<'a>(&'a self, topic: &'a TopicName, _: StatsOptions) -> ApiFuture<'a, TopicStats> {
         ready(self.with(topic, |subs| Ok(Fake::stats(subs))))
     }
-    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, InternalStats> {
+    fn internal_stats<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, InternalStats> {
         ready(self.with(topic, |_| Ok(InternalStats::default())))
     }
-    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Place> {
-        ready(self.with(topic, |_| Ok(Place { ledger: Some(LedgerId(3)), entry: None })))
+    fn last_message_id<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, PartialPosition> {
+        ready(self.with(topic, |_| Ok(PartialPosition { ledger: Some(LedgerId(3)), entry: None })))
     }
-    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since: u64) -> Answer<'a, Place> {
+    fn find_by_time<'a>(&'a self, topic: &'a TopicName, since: u64) -> ApiFuture<'a, PartialPosition> {
         ready(self.with(topic, |_| Ok(Position::new(LedgerId(3), EntryId(since)).into())))
     }
-    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> Answer<'a, StoredEntry> {
+    fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> ApiFuture<'a, StoredEntry> {
         ready(self.with(topic, |_| match at.entry.0 {
             0 => Ok(entry(at)),
             _ => Err(ApiError::MessageNotFound("Message not found".into())),
         }))
     }
-    fn examine<'a>(&'a self, topic: &'a TopicName, _: bool, _: u64) -> Answer<'a, Option<StoredEntry>> {
+    fn examine<'a>(&'a self, topic: &'a TopicName, _: bool, _: u64) -> ApiFuture<'a, Option<StoredEntry>> {
         ready(self.with(topic, |_| Ok(None)))
     }
-    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, _: Place) -> Answer<'a, u64> {
+    fn backlog_bytes_from<'a>(&'a self, topic: &'a TopicName, _: PartialPosition) -> ApiFuture<'a, u64> {
         ready(self.with(topic, |_| Ok(102)))
     }
-    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> Answer<'a, Vec<String>> {
+    fn subscriptions<'a>(&'a self, topic: &'a TopicName) -> ApiFuture<'a, Vec<String>> {
         ready(self.with(topic, |subs| Ok(subs.keys().cloned().collect())))
     }
     fn create_subscription<'a>(
@@ -194,22 +197,22 @@ impl BrokerApi for Fake {
         sub: &'a SubscriptionName,
         at: Target,
         properties: BTreeMap<String, String>,
-    ) -> Answer<'a, ()> {
-        if self.away.lock().as_ref() == Some(topic) {
-            return ready(Err(ApiError::Elsewhere("http://other:8080".into())));
+    ) -> ApiFuture<'a, ()> {
+        if self.remote_topic.lock().as_ref() == Some(topic) {
+            return ready(Err(ApiError::NotOwner("http://other:8080".into())));
         }
         self.calls.lock().push(format!("create {sub} {at:?}"));
         let mut topics = self.topics.lock();
         let subs = topics.entry(topic.clone()).or_default();
         let old = subs.insert(sub.to_string(), properties);
-        ready(if old.is_some() { Err(ApiError::Exists("there".into())) } else { Ok(()) })
+        ready(if old.is_some() { Err(ApiError::Conflict("exists".into())) } else { Ok(()) })
     }
     fn delete_subscription<'a>(
         &'a self,
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
         _: bool,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         let found = self.on_sub("delete", topic, sub);
         ready(found.and_then(|()| {
             self.with(topic, |subs| {
@@ -218,10 +221,10 @@ impl BrokerApi for Fake {
             })
         }))
     }
-    fn skip_all<'a>(&'a self, topic: &'a TopicName, sub: &'a SubscriptionName) -> Answer<'a, ()> {
+    fn skip_all<'a>(&'a self, topic: &'a TopicName, sub: &'a SubscriptionName) -> ApiFuture<'a, ()> {
         ready(self.on_sub("skip_all", topic, sub))
     }
-    fn skip<'a>(&'a self, topic: &'a TopicName, sub: &'a SubscriptionName, n: u64) -> Answer<'a, ()> {
+    fn skip<'a>(&'a self, topic: &'a TopicName, sub: &'a SubscriptionName, n: u64) -> ApiFuture<'a, ()> {
         ready(self.on_sub(&format!("skip {n}"), topic, sub))
     }
     fn expire_by_age<'a>(
@@ -229,7 +232,7 @@ impl BrokerApi for Fake {
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
         s: u64,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         let found = self.on_sub("expire", topic, sub);
         ready(found.and_then(|()| if s > 99 { Err(ApiError::NothingToDo("nothing".into())) } else { Ok(()) }))
     }
@@ -238,7 +241,7 @@ impl BrokerApi for Fake {
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
         end: Target,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         ready(self.on_sub(&format!("expire_to {end:?}"), topic, sub))
     }
     fn reset_cursor<'a>(
@@ -246,7 +249,7 @@ impl BrokerApi for Fake {
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
         to: Target,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         ready(self.on_sub(&format!("reset {to:?}"), topic, sub))
     }
     fn peek<'a>(
@@ -254,7 +257,7 @@ impl BrokerApi for Fake {
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
         nth: u64,
-    ) -> Answer<'a, StoredEntry> {
+    ) -> ApiFuture<'a, StoredEntry> {
         let found = self.on_sub("peek", topic, sub);
         ready(found.and_then(|()| match nth {
             1 => Ok(entry(Position::new(LedgerId(3), EntryId(0)))),
@@ -265,7 +268,7 @@ impl BrokerApi for Fake {
         &'a self,
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
-    ) -> Answer<'a, BacklogAnalysis> {
+    ) -> ApiFuture<'a, BacklogAnalysis> {
         ready(self.on_sub("analyze", topic, sub).map(|()| BacklogAnalysis {
             entries: 2,
             messages: 3,
@@ -276,7 +279,7 @@ impl BrokerApi for Fake {
         &'a self,
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
-    ) -> Answer<'a, BTreeMap<String, String>> {
+    ) -> ApiFuture<'a, BTreeMap<String, String>> {
         let found = self.on_sub("properties", topic, sub);
         ready(found.and_then(|()| self.with(topic, |subs| Ok(subs[sub.as_str()].clone()))))
     }
@@ -285,7 +288,7 @@ impl BrokerApi for Fake {
         topic: &'a TopicName,
         sub: &'a SubscriptionName,
         properties: BTreeMap<String, String>,
-    ) -> Answer<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         let found = self.on_sub("set", topic, sub);
         ready(found.and_then(|()| {
             self.with(topic, |subs| {
@@ -319,7 +322,14 @@ pub(super) struct Server {
     pub(super) rest: Rest,
 }
 
+/// Starts a server that allows every request.
 pub(super) async fn server() -> Server {
+    server_with_authorizer(|_| Ok(())).await
+}
+
+pub(super) async fn server_with_authorizer(
+    check: impl Fn(Permission) -> Result<(), TopicError> + Send + Sync + 'static,
+) -> Server {
     let clock = Arc::new(ManualClock::at_wall_ms(1000));
     let store: Arc<dyn MetadataStore> = Arc::new(MemoryStore::new(clock.clone()));
     let tasks = TaskGroup::new();
@@ -330,7 +340,7 @@ pub(super) async fn server() -> Server {
         calls: Mutex::default(),
         namespaces: namespaces.clone(),
         driver: Mutex::default(),
-        away: Mutex::default(),
+        remote_topic: Mutex::default(),
     });
     let rest = Rest {
         namespaces,
@@ -346,14 +356,14 @@ pub(super) async fn server() -> Server {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let granted = rest.clone();
-    let authorize = Box::new(move |_, _: &_| Ok(granted.clone()));
+    let authorize = Box::new(move |permission, _: &_| check(permission).map(|()| granted.clone()));
     let server = HttpServer { authorize, clock: rest.clock.clone(), limiter: rest.limiters.http.clone() };
     tasks.spawn("rest", OnFailure::Log, server.serve(listener, tasks.token()));
     Server { port, tasks, fake, rest }
 }
 
 impl Server {
-    /// The status, the head and the body.
+    /// Sends a request. Returns the status, the response head in lower case, and the body.
     pub(super) async fn ask(
         &self,
         method: &str,
@@ -375,6 +385,8 @@ impl Server {
         (head[9..12].parse().unwrap(), head.to_lowercase(), body.to_owned())
     }
 
+    /// Checks rows of method, path, body, expected status and expected text. The response must contain the
+    /// text, or equal it if the text starts with `=`.
     pub(super) async fn table(&self, rows: &[(&str, &str, &str, u16, &str)]) {
         for (method, path, body, status, wanted) in rows {
             let path =

@@ -1,14 +1,17 @@
 //! Properties of the route table as a whole, and of the OpenAPI document that is generated from it.
 
-use super::fake::server;
+use super::fake::{server, server_with_authorizer};
 use crate::pattern::Segment;
 use crate::route::Route;
 use crate::routing::openapi;
 use crate::routing::table::{self, METHODS, ROUTES};
 use axum::http::Method;
+use geminga_broker_core::TopicError;
 use geminga_broker_core::auth::{Permission, PolicyOperation};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Replaces the parameters of a path template with the names of existing resources, or with `1`.
 fn fill(template: &str) -> Vec<String> {
@@ -24,22 +27,45 @@ fn fill(template: &str) -> Vec<String> {
     segments.map(value).collect()
 }
 
-fn is_reached(route: &Route, template: &str) -> bool {
+/// A method and path that match the template and that the table resolves to this route.
+fn request_for(route: &Route, template: &str) -> Option<(Method, String)> {
     let methods = route.method.clone().map_or_else(|| [&METHODS[..], &[Method::PATCH]].concat(), |m| vec![m]);
     let extra_max = if route.pattern.open_ended { 3 } else { 0 };
-    (0..=extra_max).any(|extra| {
+    (0..=extra_max).find_map(|extra| {
         let path = [fill(template), vec!["1".to_owned(); extra]].concat();
-        methods
-            .iter()
-            .any(|method| table::find(method, &path).is_some_and(|found| std::ptr::eq(found, route)))
+        let reaches =
+            |method: &&Method| table::find(method, &path).is_some_and(|found| std::ptr::eq(found, route));
+        Some((methods.iter().find(reaches)?.clone(), format!("/{}", path.join("/"))))
     })
+}
+
+/// A handler that ran would replace the authorizer's reason with its own response, or change the broker.
+#[tokio::test]
+async fn every_route_answers_403_without_running_its_handler_when_authorization_fails() {
+    let checked = Arc::new(Mutex::new(Vec::new()));
+    let log = checked.clone();
+    let s = server_with_authorizer(move |permission| {
+        log.lock().push(permission);
+        Err(TopicError::Forbidden("denied".into()))
+    })
+    .await;
+    for route in ROUTES.iter() {
+        for template in route.pattern.templates() {
+            let (method, path) = request_for(route, &template).unwrap();
+            let (status, _, body) = s.ask(method.as_str(), &path, "", "").await;
+            assert_eq!((status, body.as_str()), (403, r#"{"reason":"denied"}"#), "{method} {path}");
+            assert_eq!(std::mem::take(&mut *checked.lock()), [route.permission], "{method} {path}");
+        }
+    }
+    assert!(s.fake.calls.lock().is_empty() && s.fake.topics.lock().is_empty());
+    s.tasks.stop();
 }
 
 #[test]
 fn no_route_is_shadowed_by_an_earlier_one() {
     for route in ROUTES.iter() {
         for template in route.pattern.templates() {
-            assert!(is_reached(route, &template), "{:?} {template} is unreachable", route.method);
+            assert!(request_for(route, &template).is_some(), "{:?} {template} is unreachable", route.method);
         }
     }
 }
