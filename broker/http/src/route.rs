@@ -1,14 +1,15 @@
 //! One row of the route table, and the builder that resource files use.
 
-use super::pattern::Pattern;
 use crate::extract::Extract;
+use crate::pattern::Pattern;
+use crate::query::Query;
 use crate::request::Request;
-use crate::response::{Answer, HttpResponse, Refused, Reply, ResponseSpec, RestError};
+use crate::response::{HttpResponse, Refused, Reply, ResponseSpec, RestError, RestResult, SchemaFn};
 use crate::state::Rest;
 use axum::http::Method;
 use futures::future::BoxFuture;
 use geminga_broker_core::auth::Permission;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::{JsonSchema, SchemaGenerator};
 
 pub(crate) const GET: Option<Method> = Some(Method::GET);
 pub(crate) const PUT: Option<Method> = Some(Method::PUT);
@@ -17,11 +18,8 @@ pub(crate) const DELETE: Option<Method> = Some(Method::DELETE);
 /// Every method that no earlier route matches.
 pub(crate) const ANY: Option<Method> = None;
 
-/// Generates the JSON schema of a body.
-pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
-
 type Handler =
-    Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, Answer<HttpResponse>> + Send + Sync>;
+    Box<dyn for<'a> Fn(&'a Rest, &'a Request) -> BoxFuture<'a, RestResult<HttpResponse>> + Send + Sync>;
 
 /// A method and path, the permission that they require, and their handler.
 pub(crate) struct Route {
@@ -50,37 +48,10 @@ pub(crate) struct RequestBody {
     pub(crate) required: bool,
 }
 
-/// An optional query parameter.
-#[derive(Clone, Copy)]
-pub(crate) struct Query {
-    pub(crate) name: &'static str,
-    pub(crate) kind: QueryKind,
-    pub(crate) description: &'static str,
-}
-
-/// The type of a query parameter.
-#[derive(Clone, Copy)]
-pub(crate) enum QueryKind {
-    Flag { default: bool },
-    Integer,
-    Text,
-    OneOf(&'static [&'static str]),
-}
-
-impl Query {
-    pub(crate) const fn new(name: &'static str, kind: QueryKind, description: &'static str) -> Self {
-        Self { name, kind, description }
-    }
-
-    /// A boolean that is false by default.
-    pub(crate) const fn flag(name: &'static str, description: &'static str) -> Self {
-        Self::new(name, QueryKind::Flag { default: false }, description)
-    }
-}
-
-/// An `async fn(&Rest, &Request, &A) -> Answer<R>`. The trait names the future, which borrows the arguments.
+/// An `async fn(&Rest, &Request, &A) -> RestResult<R>`. The trait names the future, which borrows the
+/// arguments.
 pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
-    type Future: Future<Output = Answer<R>> + Send + 'a;
+    type Future: Future<Output = RestResult<R>> + Send + 'a;
 
     fn run(self, rest: &'a Rest, req: &'a Request, target: &'a A) -> Self::Future;
 }
@@ -88,7 +59,7 @@ pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
 impl<'a, A: 'static, R, F, Fut> HandlerFn<'a, A, R> for F
 where
     F: Fn(&'a Rest, &'a Request, &'a A) -> Fut + Copy + Send + Sync + 'static,
-    Fut: Future<Output = Answer<R>> + Send + 'a,
+    Fut: Future<Output = RestResult<R>> + Send + 'a,
 {
     type Future = Fut;
 
