@@ -48,7 +48,7 @@ fn a_flipped_bit_in_a_segment_is_named_in_the_log() -> Result<()> {
     let named = |log: &str| -> Vec<String> {
         let name = segment.display().to_string();
         let met = |line: &&str| {
-            line.contains("WARN") && line.contains(" a block does not check") && line.contains(&name)
+            line.contains("WARN") && line.contains(" corrupt block: ") && line.contains(&name)
         };
         log.lines().filter(met).map(str::to_owned).collect()
     };
@@ -67,7 +67,7 @@ fn a_flipped_bit_in_a_segment_is_named_in_the_log() -> Result<()> {
         ensure!(wait.contains(word), "`{word}` is missing in what consumers wait for: {wait:?}");
     }
     ensure!(lines.len() == 1, "once, not {} times: {lines:?}", lines.len());
-    for word in ["WARN", "GM-4005", "offset=", "ledger=", "entry=", "does not check"] {
+    for word in ["WARN", "GM-4005", "offset=", "ledger=", "entry=", "corrupt block"] {
         ensure!(lines[0].contains(word), "`{word}` is missing in {}", lines[0]);
     }
     Ok(())

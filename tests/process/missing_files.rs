@@ -32,7 +32,7 @@ impl Killed {
         for _ in 0..2 {
             let said = refused(&self.data(), &self.args())?;
             ensure!(said.lines().count() == 1, "one line was wanted: {said}");
-            says(&said, &["GM-4005", named, "Nothing was changed", "from a copy", "--serve-damaged"])?;
+            says(&said, &["GM-4005", named, "Nothing was changed", "from a backup", "--serve-damaged"])?;
         }
         ensure!(how != How::Gone || !path.exists(), "the refused start made another {named}");
         if path.is_dir() {
@@ -184,7 +184,7 @@ fn a_directory_in_the_place_of_a_file_is_named_and_left_alone() -> Result<()> {
         let said = refused(&killed.data(), &killed.args())?;
         ensure!(said.lines().count() == 1, "one line was wanted: {said}");
         let named = path.to_str().context("a path of text")?;
-        says(&said, &["GM-6009", named, "a directory lies where a file belongs", "from a copy"])?;
+        says(&said, &["GM-6009", named, "expected a file but found a directory", "from a backup"])?;
         std::fs::remove_dir(&path)?;
         copy(&killed.kept().join(part), &path)?;
         killed.is_whole().with_context(|| part.display().to_string())?;

@@ -93,7 +93,7 @@ async fn copy_of_a_running_store_is_refused_and_the_original_is_unharmed() {
     let before = record(&metadata, "b1").await;
     let refused = start(copy.path(), &metadata).await.err().unwrap();
     assert_eq!(refused.code(), Code::BOOKIE_NAME_TAKEN);
-    assert!(refused.to_string().contains(&format!("alive at {}", node.address())), "{refused}");
+    assert!(refused.to_string().contains(&format!("already running at {}", node.address())), "{refused}");
     assert_eq!(record(&metadata, "b1").await, before);
     assert!(matches!(asked_for_nothing(&node).await, ReadAnswer::NotFound(_)));
     node.stop().await;

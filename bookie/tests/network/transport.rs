@@ -116,7 +116,9 @@ async fn hung_bookie_yields_unknown_at_the_deadline() {
         (config.add_deadline, config.read_deadline, config.control_deadline) = (short, short, short);
     });
     let to = server.to();
-    send(&rpc, &to, 1, vec![entry(1, 0, 10)]).await.unwrap().unwrap();
+    // On a busy machine, connecting and the first sync can take longer than the short deadline.
+    let stored = async { while send(&rpc, &to, 1, vec![entry(1, 0, 10)]).await.unwrap().is_err() {} };
+    tokio::time::timeout(Duration::from_secs(20), stored).await.expect("the first entry is stored");
     proxy.set(Mode::Hold);
     let before = tokio::time::Instant::now();
     let told: Vec<_> = (1..100).map(|id| send(&rpc, &to, 1, vec![entry(1, id, 10)])).collect();

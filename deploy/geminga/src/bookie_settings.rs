@@ -171,7 +171,7 @@ mod tests {
         assert!(refused.contains("write_cache is 2TiB, it must be at most 1TiB"), "{refused}");
         settings.write_cache = ByteSize(64 << 20);
         let refused = settings.config("/d".into(), "c", 64 << 20).unwrap_err().to_string();
-        for word in ["GM-6004", "journal_file_size is 33554432 bytes", "are needed", "max_message_size"] {
+        for word in ["GM-6004", "journal_file_size is 33554432 bytes", "needs", "max_message_size"] {
             assert!(refused.contains(word), "`{word}` is missing in {refused}");
         }
     }
