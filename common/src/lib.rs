@@ -1,25 +1,25 @@
-//! Words and tools that every room of Geminga shares.
+//! Types and utilities that all Geminga crates share.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
 //! | [`ids`] | newtypes for every id; [`ids::Position`] |
-//! | [`names`] | tenant, namespace, topic and subscription names: valid by construction |
-//! | [`error`] | the catalogue of coded errors, `GM-nnnn` |
+//! | [`names`] | validated tenant, namespace, topic and subscription names |
+//! | [`error`] | error codes (`GM-nnnn`) and their catalogue |
 //! | [`config`] | layered configuration: flags > environment > file > default |
-//! | [`clock`], [`rng`] | the seams for time and randomness |
-//! | [`disk`] | the seam for files: real and simulated |
-//! | [`metadata`] | the seam for cluster metadata: redb and in-memory |
-//! | [`museum`] | the switch for known bugs that tests bring back |
+//! | [`clock`], [`rng`] | time and randomness, replaceable in tests |
+//! | [`disk`] | the file system trait, with real and simulated implementations |
+//! | [`metadata`] | the metadata store trait, with etcd, redb and in-memory implementations |
+//! | [`museum`] | injected bugs, which tests switch on to show that they are caught |
 //! | [`tasks`] | named tasks and threads, phased shutdown |
-//! | [`lane`] | threads of a lower priority, for what no acknowledgement waits for |
-//! | [`watermark`], [`budget`], [`retry`] | progress that only moves forward, byte budgets, backoff |
+//! | [`lane`] | a low-priority thread pool for work that no acknowledgement waits for |
+//! | [`watermark`], [`budget`], [`retry`] | monotonic progress markers, byte budgets, backoff |
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`connections`] | connection limits for listeners |
 //! | [`http`] | an HTTP server with a connection limit and a header read timeout |
 //! | [`metrics`] | Prometheus encoding, histograms, process metrics |
 //! | [`log_limit`] | rate limiting for log lines |
-//! | [`ports`] | free ports for processes that come back on the same one |
-//! | [`copies`] | counts payload bytes that are copied, for tests |
+//! | [`ports`] | free ports for processes that must restart on the same port |
+//! | [`copies`] | a counter of copied payload bytes, for tests |
 
 pub mod budget;
 pub mod checksum;

@@ -1,11 +1,11 @@
-//! A broker's settings. The doc comments of the fields are the reference for users.
+//! A broker's settings. `docs/configuration.md` is generated from the doc comments of the fields.
 
 use crate::dispatch::DispatchConfig;
 use geminga_common::config::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A larger size is certainly a typing error.
+/// Upper limit of size settings. A larger value is almost certainly a typo.
 const SIZE_MAX: u64 = 1 << 40;
 /// Bytes that an entry may have in addition to its message. Brokers and bookies use the same value.
 pub const AROUND_MESSAGE: usize = 64 << 10;
@@ -13,45 +13,48 @@ pub const AROUND_MESSAGE: usize = 64 << 10;
 pub(crate) const MESSAGE_MAX_LEAST: usize = 1 << 10;
 
 /// A broker's settings.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Name of the cluster. Default `standalone`. Part of every metadata key: it must not change later.
+    /// Name of the cluster. It is part of every metadata key, so it must never change. In a cluster,
+    /// `broker.cluster` overrides this key.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     pub cluster: String,
-    /// Largest message in bytes. Default 5 MiB, 1 KiB to 64 MiB. Clients split and batch by it; the store must take entries this
-    /// large.
+    /// Maximum message size, 1 KiB to 64 MiB. Clients use it to limit batches and chunks. Bookies must accept
+    /// messages of this size.
     pub max_message_size: ByteSize,
-    /// Bytes of messages that may wait for storage over all connections. Default 64 MiB, the largest message to 1 TiB. Above it
-    /// connections are not read until messages are stored. Frames above 64 KiB that have not arrived whole may take as
-    /// much again; beyond it, those that come slower than 64 KiB a second end their connections.
+    /// Maximum total size of messages that wait to be stored, from `max_message_size` to 1 TiB. At the limit,
+    /// the broker stops reading from connections. Partly received frames above 64 KiB have a second budget of
+    /// the same size; when that is used up, connections that send such a frame at less than 64 KiB/s are
+    /// closed.
     pub publish_budget: ByteSize,
-    /// Bytes of recent messages kept for consumers at the tail. Default 32 MiB, 0 to 1 TiB; 0 turns the cache off.
+    /// Size of the cache of recent messages for tailing consumers, 0 to 1 TiB. 0 disables the cache.
     pub cache: ByteSize,
-    /// The keep-alive interval in milliseconds. Default 30 000, 100 to 300 000. A client that is silent for two intervals
-    /// is disconnected.
+    /// Keep-alive interval in milliseconds, 100 to 300000. A client that is silent for two intervals is
+    /// disconnected.
     pub keep_alive_ms: u64,
-    /// Milliseconds in which a client must answer a ping when another wants its producer name or exclusive subscription.
-    /// Default 5 000, 10 to 60 000.
+    /// Milliseconds in which a client must answer a ping when another client asks for its producer name or
+    /// exclusive subscription, 10 to 60000.
     pub liveness_timeout_ms: u64,
-    /// The longest delay, in milliseconds, before an acknowledgement without a receipt is written. Default 1 000, 1 to
-    /// 60 000. A crash redelivers messages that were acknowledged within this time.
+    /// Maximum delay in milliseconds before an acknowledgement without a receipt is stored, 1 to 60000. After
+    /// a crash, messages that were acknowledged within this time may be redelivered.
     pub cursor_write_ms: u64,
-    /// A ledger is closed when it holds this many bytes. Default 1 GiB, 4 KiB to 1 TiB. Once a topic has about 2 000 ledgers,
-    /// new ones grow beyond this limit and `ledger_entries`, so that the topic record fits into one transaction.
+    /// Size at which a ledger is rolled over, 4 KiB to 1 TiB. Once a topic has about 2000 ledgers, new
+    /// ledgers grow beyond this limit and `ledger_entries`, so that the topic's metadata fits into one
+    /// transaction.
     pub ledger_size: ByteSize,
-    /// A ledger is closed when it holds this many entries. Default 1 000 000, at least 1.
+    /// Number of entries at which a ledger is rolled over, at least 1.
     pub ledger_entries: u64,
-    /// A cursor log's ledger is replaced by one that begins with a snapshot when it holds this many bytes. Default 64 MiB, 4 KiB
-    /// to 1 TiB.
+    /// Size at which a cursor log's ledger is rolled over, 4 KiB to 1 TiB. The new ledger starts with a
+    /// snapshot.
     pub cursor_ledger_size: ByteSize,
-    /// The size limit of one subscription's individually acknowledged ranges. Default 4 MiB, 256 bytes to 64 MiB. Above
-    /// it no new messages are delivered until the oldest are acknowledged; nothing acknowledged is lost.
+    /// Maximum size of one subscription's individually acknowledged ranges, 256 bytes to 64 MiB. Above it, no
+    /// new messages are delivered until the oldest are acknowledged. No acknowledgement is dropped.
     pub ack_state_max: ByteSize,
-    /// Milliseconds after which a connection that has not sent CONNECT is closed. Default 30 000, 100 to 300 000.
+    /// Milliseconds after which a connection that has not sent CONNECT is closed, 100 to 300000.
     pub handshake_timeout_ms: u64,
-    /// Milliseconds before a new active Failover consumer is served. Default 1 000, 0 to 60 000. This gives the previous
-    /// one time to acknowledge its messages.
+    /// Milliseconds before a new active Failover consumer receives messages, 0 to 60000. The delay lets the
+    /// previous consumer acknowledge its messages.
     pub failover_delay_ms: u64,
 }
 
@@ -77,7 +80,7 @@ impl Default for Config {
 
 /// A setting outside of its range.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{key} is {value}, it must lie in {range}")]
+#[error("{key} is {value}; the allowed range is {range}")]
 pub struct OutOfRange {
     key: &'static str,
     value: u64,
@@ -157,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_has_a_name_that_keys_can_hold() {
+    fn the_cluster_name_is_validated() {
         for bad in ["", "a/b", "../../esc", "..", "two words", &"x".repeat(256)] {
             let error = serde_json::from_value::<Config>(serde_json::json!({ "cluster": bad })).unwrap_err();
             assert!(error.to_string().contains("is not a valid cluster name"), "{error}");
@@ -167,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_no_machine_has_are_refused() {
+    fn oversized_values_are_rejected() {
         let error = Config { cache: ByteSize(2 << 40), ..Config::default() }.validate().unwrap_err();
-        assert_eq!(error.to_string(), "cache is 2199023255552, it must lie in 0 to 1 TiB");
+        assert_eq!(error.to_string(), "cache is 2199023255552; the allowed range is 0 to 1 TiB");
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Tiered storage settings. Offloading is disabled unless `url` is set.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// The object store: `s3://bucket/prefix`, `gs://bucket/prefix` (Google), `az://container/prefix` (Azure)

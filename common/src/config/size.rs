@@ -11,7 +11,8 @@ use std::str::FromStr;
 /// A bare number is bytes. `K`, `M`, `G` and `T` are powers of 1024, as in Pulsar, and so are the `Ki` and
 /// `KiB` forms. `KB`, `MB`, `GB` and `TB` are powers of 1000. Case is ignored. A fraction needs a unit and is
 /// rounded down to whole bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, schemars::JsonSchema)]
+#[schemars(with = "String", extend("format" = "size"))]
 pub struct ByteSize(pub u64);
 
 impl ByteSize {

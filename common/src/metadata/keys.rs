@@ -1,38 +1,39 @@
-//! The only place where metadata key paths are spelled.
+//! Builds and parses metadata keys. No other file contains key paths.
 //!
-//! Owner: this file. Everything lies under `/geminga/{cluster}/v1/`:
+//! All keys of a cluster are under `/geminga/{cluster}/v1/`:
 //!
 //! | Key | Holds |
 //! |---|---|
-//! | `id` | the cluster's id, drawn by its first bookie: 16 hex digits |
+//! | `id` | the cluster's random id, chosen by its first bookie: 16 hex digits |
 //! | `b/{id}` | a bookie's record, not leased |
-//! | `live/b/{id}`, `live/r/{id}` | liveness of a bookie, of a broker; leased |
-//! | `seen/{id}` | what a bookie has seen of these metadata, not leased |
-//! | `owner/{tenant}/{ns}/{range}` | who owns a bundle; leased |
+//! | `live/b/{id}`, `live/r/{id}` | liveness of a bookie and of a broker; leased |
+//! | `seen/{id}` | a bookie's marker for metadata rollback detection, not leased |
+//! | `owner/{tenant}/{ns}/{range}` | the owner of a bundle; leased |
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
 //! | `tn/{tenant}`, `ns/{tenant}/{ns}` | tenant; namespace |
 //! | `pt/{tenant}/{ns}/{topic}` | partition count |
 //! | `tp/{tenant}/{ns}/{topic}` | policies and properties of one topic, shared by its partitions |
 //! | `cl/{tenant}/{ns}/{range}` | ledgers of a bundle's cursor log |
-//! | `t/{tenant}/{ns}/{hash}/{topic}` | a topic; ordered by hash, so a bundle is a key range and a split moves nothing |
-//! | `ts/{topic id}/{chunk}` | further segments of a topic with very many |
+//! | `t/{tenant}/{ns}/{hash}/{topic}` | a topic; ordered by hash, so that a bundle is a key range |
+//! | `ts/{topic id}/{chunk}` | overflow chunks of a topic's segment list |
 //! | `l/{id}` | a ledger, while open, recovering or under-replicated |
-//! | `del/{id}` | tombstone |
-//! | `was/{id}/{bookie}` | a bookie that held copies of a ledger until repair replaced it: its incarnation, 8 bytes, big endian |
-//! | `leader/repair` | which broker repairs; leased |
-//! | `dob/{attempt}` | an object that is to be removed from the object store |
-//! | `store` | which object store the cluster's closed ledgers go to |
-//! | `older` | the highest ledger id of the time before older metadata were accepted |
-//! | `ids`, `tids` | next block of ledger ids; of topic ids |
-//! | `wm_create`, `wm` | dead-id watermarks: obeyed by creators; obeyed by bookies |
+//! | `del/{id}` | the tombstone of a ledger that is being deleted |
+//! | `was/{id}/{bookie}` | a bookie that repair replaced in a ledger: its incarnation, 8 bytes, big endian |
+//! | `leader/repair` | the broker that runs repair; leased |
+//! | `dob/{attempt}` | an object that is scheduled for deletion from the object store |
+//! | `store` | the identity of the cluster's object store |
+//! | `older` | the highest ledger id from before an accepted metadata rollback |
+//! | `ids`, `tids` | the next block of ledger ids and of topic ids |
+//! | `wm_create`, `wm` | dead-id watermarks, checked by ledger creators and by bookies respectively |
 //! | `level/cluster` | the cluster level ([`super::level`]) |
 //! | `level/b/{id}`, `level/r/{id}` | the level that a bookie or a broker supports; a broker's is leased |
 //! | `level/joined` | rewritten by every node that starts, so that a concurrent raise of the level fails |
 //! | `cfg/{name}` | cluster-wide settings |
 //! | `sch/{tenant}/{ns}/{topic}` | schemas, shared by the partitions and domains of a topic, as in Pulsar |
 //!
-//! Numbers are decimal of fixed width (20 digits), so that key order is number order; hashes are 8 hex digits. `{topic}` is the
-//! local name percent-encoded; a non-persistent topic's ends with `~np`, which no encoded name does.
+//! Numbers have 20 decimal digits, so that keys sort numerically. Hashes have 8 hex digits. `{topic}` is the
+//! percent-encoded local name. Non-persistent topics get the suffix `~np`, which cannot occur in an encoded
+//! name.
 
 use super::Record;
 use crate::ids::{BookieId, LedgerId, TopicId};
@@ -45,25 +46,26 @@ pub const ALL_CLUSTERS: &str = "/geminga/";
 
 const NON_PERSISTENT_MARK: &str = "~np";
 
-/// Spells and reads the keys of one cluster. Cheap to clone.
+/// Builds and parses the keys of one cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Keys {
     root: Arc<str>,
 }
 
-/// The topics of one bundle as a stretch of keys: list `prefix` from `after` on and stop where [`TopicRange::contains`] ends.
+/// The key range of one bundle's topics. List `prefix` starting at `after`, and stop at the first record for
+/// which [`TopicRange::contains`] is false.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TopicRange {
-    /// To list by.
+    /// The prefix to list.
     pub prefix: String,
-    /// Where to begin, exclusive.
+    /// The exclusive lower bound.
     pub after: String,
-    /// First key beyond; `None` when the prefix ends the range.
+    /// The exclusive upper bound, or `None` if the range extends to the end of the prefix.
     end: Option<String>,
 }
 
 impl TopicRange {
-    /// Whether a key of the listing is still inside.
+    /// Whether a listed record is below the upper bound.
     #[must_use]
     pub fn contains(&self, record: &Record) -> bool {
         self.end.as_ref().is_none_or(|end| record.key < *end)
@@ -106,7 +108,7 @@ impl Keys {
         key.starts_with(Self::new(&name).root()).then_some(name)
     }
 
-    /// What every key of the cluster starts with.
+    /// The prefix of all keys of the cluster.
     #[must_use]
     pub fn root(&self) -> &str {
         &self.root
@@ -121,7 +123,7 @@ impl Keys {
         rest.split('/').collect::<Vec<_>>().try_into().ok()
     }
 
-    /// What tells the cluster from others of its name.
+    /// The id that distinguishes the cluster from others with the same name.
     #[must_use]
     pub fn cluster_id(&self) -> String {
         self.at(format_args!("id"))
@@ -146,13 +148,13 @@ impl Keys {
         BookieId::new(id)
     }
 
-    /// What a bookie has seen of the metadata.
+    /// A bookie's marker for metadata rollback detection.
     #[must_use]
     pub fn seen(&self, id: &BookieId) -> String {
         self.at(format_args!("seen/{id}"))
     }
 
-    /// What all bookies have seen of the metadata.
+    /// The rollback detection markers of all bookies.
     #[must_use]
     pub fn seen_prefix(&self) -> String {
         self.at(format_args!("seen/"))
@@ -203,19 +205,19 @@ impl Keys {
         percent_decode(broker)
     }
 
-    /// Who owns a bundle.
+    /// The owner of a bundle.
     #[must_use]
     pub fn owner(&self, bundle: &Bundle) -> String {
         self.at(format_args!("owner/{bundle}"))
     }
 
-    /// Who owns the bundles of a namespace.
+    /// The owners of a namespace's bundles.
     #[must_use]
     pub fn owners_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("owner/{namespace}/"))
     }
 
-    /// Who owns what, in the whole cluster.
+    /// The owners of all bundles.
     #[must_use]
     pub fn all_owners_prefix(&self) -> String {
         self.at(format_args!("owner/"))
@@ -384,13 +386,13 @@ impl Keys {
         (format!("{:08x}", topic_hash(&topic)) == hash).then_some(topic)
     }
 
-    /// A further chunk of a topic's segments.
+    /// An overflow chunk of a topic's segment list.
     #[must_use]
     pub fn topic_segments(&self, topic: TopicId, chunk: u64) -> String {
         self.at(format_args!("ts/{:020}/{chunk:020}", topic.0))
     }
 
-    /// All further chunks of a topic's segments, in order.
+    /// All overflow chunks of a topic's segment list, in order.
     #[must_use]
     pub fn topic_segments_prefix(&self, topic: TopicId) -> String {
         self.at(format_args!("ts/{:020}/", topic.0))
@@ -434,43 +436,43 @@ impl Keys {
         number_of(id).map(LedgerId)
     }
 
-    /// Every cursor log there is.
+    /// All cursor logs.
     #[must_use]
     pub fn all_cursor_logs_prefix(&self) -> String {
         self.at(format_args!("cl/"))
     }
 
-    /// Every topic there is.
+    /// All topics.
     #[must_use]
     pub fn all_topics_prefix(&self) -> String {
         self.at(format_args!("t/"))
     }
 
-    /// Which broker repairs; leased.
+    /// The broker that runs repair; leased.
     #[must_use]
     pub fn repair_leader(&self) -> String {
         self.at(format_args!("leader/repair"))
     }
 
-    /// What an attempt at an offload left in the object store.
+    /// The deletion record for the object of an offload attempt.
     #[must_use]
     pub fn object_garbage(&self, attempt: u64) -> String {
         self.at(format_args!("dob/{attempt:020}"))
     }
 
-    /// Which object store closed ledgers go to.
+    /// The identity of the cluster's object store.
     #[must_use]
     pub fn object_store(&self) -> String {
         self.at(format_args!("store"))
     }
 
-    /// All that is to be removed from the object store.
+    /// All deletion records for objects.
     #[must_use]
     pub fn object_garbage_prefix(&self) -> String {
         self.at(format_args!("dob/"))
     }
 
-    /// Says that a bookie held copies of a ledger before repair put another in its place.
+    /// Records that a bookie held copies of a ledger before repair replaced it.
     #[must_use]
     pub fn former_holder(&self, ledger: LedgerId, bookie: &BookieId) -> String {
         self.at(format_args!("was/{:020}/{bookie}", ledger.0))
@@ -489,7 +491,7 @@ impl Keys {
         Some((LedgerId(number_of(ledger)?), BookieId::new(bookie)?))
     }
 
-    /// Up to which ledger older metadata were accepted.
+    /// The highest ledger id from before an accepted metadata rollback.
     #[must_use]
     pub fn older(&self) -> String {
         self.at(format_args!("older"))
@@ -507,13 +509,13 @@ impl Keys {
         self.at(format_args!("tids"))
     }
 
-    /// The dead-id watermark that creators of ledgers compare.
+    /// The dead-id watermark that the transaction to create a ledger checks.
     #[must_use]
     pub fn wm_create(&self) -> String {
         self.at(format_args!("wm_create"))
     }
 
-    /// The dead-id watermark that bookies obey.
+    /// The dead-id watermark that bookies enforce.
     #[must_use]
     pub fn wm(&self) -> String {
         self.at(format_args!("wm"))
@@ -591,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_spelt_as_designed() {
+    fn keys_match_the_documented_layout() {
         let keys = Keys::new("c1");
         let name = topic("a/b/x y");
         let hash = format!("{:08x}", topic_hash(&name));
@@ -607,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_spelt_is_read_back() {
+    fn keys_round_trip() {
         let keys = Keys::new("c1");
         for text in ["a/b/c", "non-persistent://a/b/c~np", "a/b/c~np", "a/b/.. %zz", "x-partition-3"] {
             let name = topic(text);
@@ -649,14 +651,15 @@ mod tests {
                 let name = TopicName::new(Domain::Persistent, namespace.clone(), &format!("t{i}")).unwrap();
                 let key = keys.topic(&name);
                 for range in bundles.ranges() {
-                    let stretch = keys.topics_of_bundle(&Bundle { namespace: namespace.clone(), range });
+                    let key_range = keys.topics_of_bundle(&Bundle { namespace: namespace.clone(), range });
                     let record = Record {
                         key: key.clone(),
                         value: Default::default(),
                         mod_revision: Default::default(),
                     };
-                    let inside =
-                        key.starts_with(&stretch.prefix) && key > stretch.after && stretch.contains(&record);
+                    let inside = key.starts_with(&key_range.prefix)
+                        && key > key_range.after
+                        && key_range.contains(&record);
                     assert_eq!(inside, range.contains(topic_hash(&name)), "{key} in {range}");
                 }
             }

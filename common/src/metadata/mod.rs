@@ -1,8 +1,10 @@
-//! The seam for cluster metadata: small records, compare-and-set transactions, watches as hints, leases for liveness.
+//! The metadata store interface: small records, compare-and-set transactions, watches and leases.
 //!
-//! Implementations: [`memory::MemoryStore`], [`redb::RedbStore`] (standalone), [`etcd::EtcdStore`] (cluster). One conformance
-//! suite holds for all. Nothing hot lives here: no call is made per message. A transaction whose answer is lost has an
-//! *unknown* outcome ([`MetaError::Unknown`]): read back and compare the `op_id` you wrote, never guess.
+//! The implementations are [`memory::MemoryStore`], [`redb::RedbStore`] (standalone) and [`etcd::EtcdStore`]
+//! (cluster). All pass the same conformance suite. The store is not on the per-message path.
+//!
+//! If the response to a transaction is lost, its outcome is unknown ([`MetaError::Unknown`]). The caller must
+//! then read the record back and compare the `op_id` that it wrote.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -24,7 +26,7 @@ mod watches;
 
 pub use pages::{Pages, list_all};
 
-/// A store-wide revision: every committed transaction that writes takes the next one. 0 is before the first.
+/// A store-wide revision. Every committed transaction that writes increments it. An empty store is at 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Revision(pub u64);
 
@@ -34,7 +36,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// A lease: its keys vanish when it is not kept alive.
+/// A lease. Its keys are deleted when it expires.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeaseId(pub u64);
 
@@ -60,12 +62,12 @@ pub enum Compare {
     ModRevision(String, Revision),
     /// The key holds exactly this value.
     ValueIs(String, Bytes),
-    /// The key holds a value below this one, byte by byte; an absent key counts as below everything.
+    /// The key's value is below this one in byte order, or the key is absent.
     ValueBelow(String, Bytes),
 }
 
 impl Compare {
-    /// The key it looks at.
+    /// The key that is compared.
     #[must_use]
     pub fn key(&self) -> &str {
         match self {
@@ -75,7 +77,7 @@ impl Compare {
         }
     }
 
-    /// Whether it holds for what the key has now.
+    /// Evaluates the condition against the key's current revision and value.
     #[must_use]
     pub fn holds(&self, current: Option<(Revision, &[u8])>) -> bool {
         match self {
@@ -91,16 +93,16 @@ impl Compare {
 /// A write of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
-    /// Stores a value; `lease` ties it to a lease's life.
+    /// Stores a value.
     Put {
         /// Key.
         key: String,
         /// Value.
         value: Bytes,
-        /// Lease, if the key must vanish with its writer.
+        /// If set, the key is deleted when this lease ends.
         lease: Option<LeaseId>,
     },
-    /// Removes a key; absent is fine.
+    /// Deletes a key. It is not an error if the key is absent.
     Delete {
         /// Key.
         key: String,
@@ -121,8 +123,9 @@ impl Op {
     }
 }
 
-/// All `compares` hold → all `ops` happen, atomically; else nothing happens. No key may be written twice in one transaction.
-/// One that changes nothing (no ops, or deletes of absent keys only) takes no revision and answers the current one.
+/// A transaction. If all `compares` hold, all `ops` are applied atomically; otherwise none is. A key may be
+/// written only once. A transaction that changes nothing (it has no ops, or only deletes absent keys) returns
+/// the current revision without incrementing it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Txn {
     /// Conditions.
@@ -131,18 +134,18 @@ pub struct Txn {
     pub ops: Vec<Op>,
 }
 
-/// Most writes, and most conditions, one transaction may hold (etcd's default).
+/// Maximum number of writes, and of conditions, in one transaction. This is etcd's default.
 pub const TXN_OPS_MAX: usize = 128;
-/// Most bytes of keys and values in one transaction: below etcd's request limit of 1.5 MiB, so that what a standalone process
-/// may write a cluster may too.
+/// Maximum bytes of keys and values in one transaction. It is below etcd's request limit of 1.5 MiB, and
+/// applies to every store so that a standalone server and a cluster accept the same writes.
 pub const TXN_BYTES_MAX: usize = 1_400_000;
 
 impl Txn {
-    /// Whether any store may be asked to run it. Stores call this before they look at anything.
+    /// Validates the transaction. Every store calls this first.
     ///
     /// # Errors
-    /// [`MetaError::TooLarge`] when its keys and values have more than [`TXN_BYTES_MAX`] bytes; [`MetaError::Invalid`] when it has
-    /// too many writes, writes a key twice or names an empty key.
+    /// [`MetaError::TooLarge`] if its keys and values exceed [`TXN_BYTES_MAX`]. [`MetaError::Invalid`] if it
+    /// has too many writes or conditions, writes a key twice or has an empty key.
     pub fn check(&self) -> Result<(), MetaError> {
         if self.ops.len() > TXN_OPS_MAX || self.compares.len() > TXN_OPS_MAX {
             return Err(MetaError::Invalid("more than 128 writes or conditions in one transaction"));
@@ -175,7 +178,7 @@ impl Txn {
         Ok(())
     }
 
-    /// The leases its writes hang on.
+    /// The leases that its writes use.
     pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> + '_ {
         self.ops.iter().filter_map(|op| match op {
             Op::Put { lease, .. } => *lease,
@@ -184,7 +187,7 @@ impl Txn {
     }
 }
 
-/// How a transaction ended, when that is known.
+/// The known outcome of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TxnOutcome {
     /// All conditions held; the writes are durable at this revision.
@@ -193,7 +196,8 @@ pub enum TxnOutcome {
     CompareFailed,
 }
 
-/// A change, as a watch tells it. A hint: it may come late, twice or not at all; what counts is read back.
+/// A change reported by a watch. It is only a hint: events may be late, duplicated or lost, so read the key
+/// before acting on one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEvent {
     /// A key was written.
@@ -216,24 +220,25 @@ impl WatchEvent {
     }
 }
 
-/// Why a metadata call did not give its answer.
+/// Why a metadata call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MetaError {
     /// The store could not be reached or is shutting down; nothing was written.
     #[error("metadata store is unavailable: {0}")]
     Unavailable(String),
-    /// The outcome of the transaction is not known; read back.
+    /// The transaction may or may not have committed. Read the record back to find out.
     #[error("outcome of the metadata transaction is unknown: {0}")]
     Unknown(String),
-    /// The request itself is malformed (too many ops, a key twice, an empty key): a defect of the caller.
+    /// The request is malformed, which is a bug in the caller.
     #[error("metadata request refused: {0}")]
     Invalid(&'static str),
-    /// The request holds so many bytes, more than [`TXN_BYTES_MAX`]; nothing was written, and asking again does not help.
+    /// The request has this many bytes, more than [`TXN_BYTES_MAX`]. Nothing was written; do not retry.
     #[error(
-        "{0} bytes are more than one metadata change may hold ({TXN_BYTES_MAX}); nothing was changed, send less"
+        "{0} bytes are more than one metadata change may hold ({TXN_BYTES_MAX}); nothing was changed. Send \
+         less data"
     )]
     TooLarge(usize),
-    /// The lease has expired or never was.
+    /// The lease has expired or never existed.
     #[error("lease {} is gone", .0.0)]
     LeaseGone(LeaseId),
 }
@@ -241,15 +246,15 @@ pub enum MetaError {
 /// A watch: events in revision order.
 pub type WatchStream = tokio::sync::mpsc::Receiver<WatchEvent>;
 
-/// An answer of the store, on its way.
+/// The future that a store's methods return.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, MetaError>>;
 
-/// The store. Cheap to share as `Arc<dyn MetadataStore>`; reads are linearizable.
+/// A metadata store, shared as `Arc<dyn MetadataStore>`. Reads are linearizable.
 pub trait MetadataStore: Send + Sync + 'static {
     /// The record of a key.
     fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>>;
-    /// Records whose key starts with `prefix` and is above `after` (exclusive), in key order, at most `limit`, all from
-    /// one revision.
+    /// Lists at most `limit` records whose keys start with `prefix` and are greater than `after`, in key
+    /// order. All come from one revision.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Record>>;
     /// Runs a transaction.
     fn txn(&self, txn: Txn) -> Answer<'_, TxnOutcome>;

@@ -5,8 +5,8 @@
 //! nothing. The store's part is [`geminga_bookie::accept_loss`].
 
 use crate::cli::AcceptLossArgs;
+use crate::data_dir_check::DataDirCheck;
 use crate::failure;
-use crate::halves::Halves;
 use crate::standalone::Offline;
 use anyhow::Context as _;
 use geminga_bookie::{Config, Lost, OpenError, Seen, View, accept_loss, view_loss};
@@ -86,10 +86,10 @@ type Incarnations = Mutex<BTreeSet<Incarnation>>;
 pub(crate) async fn main(args: AcceptLossArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let data_dir = args.data_dir.as_deref();
-    let Offline { dir, settings, metadata, halves, checked, lock } =
+    let Offline { dir, settings, metadata, dir_check, checked, lock } =
         crate::standalone::offline(args.config.as_deref(), data_dir, &tasks).await?;
-    let named: Incarnations = Mutex::new(Halves::counted_on(&checked).into_iter().collect());
-    let reported = report(&settings, &halves, &named, &*metadata, &dir).await;
+    let named: Incarnations = Mutex::new(DataDirCheck::expected_incarnation(&checked).into_iter().collect());
+    let reported = report(&settings, &dir_check, &named, &*metadata, &dir).await;
     let outcome = match reported {
         Ok(Report::Nothing) => Ok(()),
         Ok(Report::Lost(seen)) if args.yes => accept(settings, &named, &dir, seen),
@@ -129,26 +129,26 @@ fn progress() -> impl FnMut(u64, u64) {
 /// Scans the store and prints what is lost.
 async fn report(
     settings: &Config,
-    halves: &Halves,
+    dir_check: &DataDirCheck,
     named: &Incarnations,
     metadata: &dyn MetadataStore,
     dir: &Path,
 ) -> anyhow::Result<Report> {
     let view = match view_loss(settings.clone(), disk(), SystemClock::shared(), &mut progress()) {
         Err(OpenError::Lost(losses)) => {
-            owners_of(halves, named, metadata, &Unscanned).await?;
+            owners_of(dir_check, named, metadata, &Unscanned).await?;
             losses.0.iter().try_for_each(|lost| print(&format!("lost: {}", lost.line())))?;
             print("the affected entries cannot be listed until the loss is accepted")?;
             return Ok(Report::Lost(None));
         }
         other => {
-            other.map_err(|error| failure::about(&error, "scanning the store in", &halves.store_path))?
+            other.map_err(|error| failure::about(&error, "scanning the store in", &dir_check.store_path))?
         }
     };
-    let mut owners = owners_of(halves, named, metadata, &Scanned { view: &view, cut: false }).await?;
-    let cut = cut(&view, &owners, &halves.store_path);
+    let mut owners = owners_of(dir_check, named, metadata, &Scanned { view: &view, cut: false }).await?;
+    let cut = cut(&view, &owners, &dir_check.store_path);
     if cut.is_some() {
-        owners = owners_of(halves, named, metadata, &Scanned { view: &view, cut: true }).await?;
+        owners = owners_of(dir_check, named, metadata, &Scanned { view: &view, cut: true }).await?;
     }
     if view.lost.is_empty() && cut.is_none() {
         let path = dir.display();
@@ -198,20 +198,21 @@ fn cut(view: &View, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
 /// Surveys the losses of all topics and cursor logs, and adds the incarnations that their ledgers name to
 /// `named`.
 async fn owners_of(
-    halves: &Halves,
+    dir_check: &DataDirCheck,
     named: &Incarnations,
     metadata: &dyn MetadataStore,
     left: &(dyn Survivors + Sync),
 ) -> anyhow::Result<Vec<OwnerLoss>> {
     let me = |member: &BookieRef| {
-        let mine = member.id == halves.id;
+        let mine = member.id == dir_check.id;
         if mine {
             named.lock().insert(member.incarnation);
         }
         mine
     };
-    survey(metadata, &halves.keys, &me, left).await.map_err(|error| {
-        let text = format!("determining the losses of the store in {}: {error}", halves.store_path.display());
+    survey(metadata, &dir_check.keys, &me, left).await.map_err(|error| {
+        let text =
+            format!("determining the losses of the store in {}: {error}", dir_check.store_path.display());
         failure::coded(error.code(), text)
     })
 }

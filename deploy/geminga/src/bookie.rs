@@ -1,5 +1,8 @@
-//! `geminga bookie`: a storage node as a process of its own. Start: configuration, metadata, store, registration, service, ready
-//! line. Stop (SIGTERM or SIGINT): the liveness key goes, streams end once what is open is answered, the store closes.
+//! `geminga bookie`: a storage node of a cluster.
+//!
+//! Start-up order: configuration, HTTP port, metadata store, bookie store, registration, gRPC service, ready
+//! line. On SIGTERM or SIGINT, the liveness key is deleted, streams end after their pending requests are
+//! answered, and the store closes.
 
 use crate::cli::{BookieArgs, BookieCommand};
 use crate::{failure, metadata, process};
@@ -19,42 +22,47 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Settings of `bookie`, table `[bookie]` of the configuration file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
-    /// Directory that holds everything. Default `data`.
+    /// Directory for the bookie's data. It is created if it is missing.
     data_dir: PathBuf,
-    /// Name of the cluster. Default `standalone`. A store of another cluster is refused, as are callers of another one.
+    /// Name of the cluster. The bookie rejects a data directory or a broker of another cluster.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     cluster: String,
-    /// Address to listen on. Default 127.0.0.1.
+    /// Address to listen on. A non-loopback address needs `insecure`.
     bind: IpAddr,
-    /// Port of the bookie service, 0 for any. Default 3181.
+    /// Port of the bookie service. 0 picks a free port.
     port: u16,
-    /// Port of `/metrics`, `/health` and `/ready`, on the `bind` address. Default 0: any free port, which is
+    /// Port of `/metrics`, `/health` and `/ready`, on the `bind` address. 0 picks a free port, which is
     /// logged at start.
     http_port: u16,
-    /// `host:port` that others reach it by. Default none: the address it listens on, which 0.0.0.0 and `::` are not.
+    /// The `host:port` that brokers connect to. If empty, the listening address is used. Required if `bind`
+    /// is `0.0.0.0` or `::`.
     advertised: String,
-    /// What to log. Default `info`.
+    /// Log filter: a level, or directives such as `info,geminga_bookie=debug`.
     log: String,
-    /// Allow another bind address than the loopback although nobody is authenticated. Default false.
+    /// Allow a non-loopback `bind` address, although peers are not authenticated.
     insecure: bool,
-    /// Threads that serve connections, 0 for half of the cores. Default 0, at most 256. The store has threads of its own.
+    /// Threads that serve connections, at most 256. 0 uses half of the cores. The storage engine has its own
+    /// threads.
     threads: usize,
-    /// Availability zone; ledgers are spread over zones first. Default none.
+    /// Availability zone. A ledger's bookies are spread over zones first.
     zone: String,
-    /// Rack within the zone; ledgers are spread over racks second. Default none.
+    /// Rack within the zone. A ledger's bookies are spread over racks after zones.
     rack: String,
-    /// Size of the data volume. Default 0, not told. Of two bookies that would do, the larger is chosen more often.
+    /// Size of the data volume, or 0 if unspecified. Among equally suitable bookies, larger ones get more
+    /// ledgers.
     capacity: ByteSize,
-    /// Life of the lease, in milliseconds. Default 10 000, 1 000 to 60 000. Shorter notices a death sooner and takes a stall for one.
+    /// TTL of the bookie's etcd lease in milliseconds, 1000 to 60000. A shorter lease detects a crash sooner,
+    /// but also expires during shorter stalls.
     lease_ms: u64,
-    /// Largest message of the cluster's brokers. Default 5 MiB, as theirs. Brokers take no larger one than the bookie with the least does, and say so.
+    /// Maximum message size. Use the same value as on the brokers. Brokers lower their limit to the smallest
+    /// value of any bookie, and log that.
     max_message_size: ByteSize,
-    /// Metadata of the cluster.
+    /// The connection to etcd.
     metadata: metadata::Settings,
-    /// The store. Its `id` is the bookie's name: every bookie of a cluster has its own.
+    /// The storage engine, and the bookie's name (`id`).
     store: crate::bookie_settings::Settings,
 }
 
@@ -81,10 +89,10 @@ impl Default for Config {
     }
 }
 
-/// How long the metadata's tasks may take to end.
+/// How long the remaining tasks may take to end at shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs until told to stop.
+/// Runs the bookie until SIGTERM or SIGINT.
 pub(crate) fn main(mut args: BookieArgs) -> anyhow::Result<()> {
     if let Some(BookieCommand::Inspect(args)) = args.command.take() {
         return crate::bookie_inspect::main(args);
@@ -144,12 +152,12 @@ impl Config {
         let port = self.advertised.rsplit_once(':').and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
         anyhow::ensure!(
             self.advertised.is_empty() || port.is_some(),
-            "GM-6004: bookie.advertised (--advertised) is `{}`; it is host:port",
+            "GM-6004: bookie.advertised (--advertised) is `{}`; expected host:port",
             self.advertised
         );
         let message_max =
             usize::try_from(self.max_message_size.0).context("max_message_size is too large")?;
-        // As in standalone, so that its data can grow into a cluster.
+        // The layout is the same as a standalone server's, so that its data can become part of a cluster.
         let mut node =
             node::Config::new(self.store.config(dir.join("bookie"), &self.cluster, message_max)?);
         node.listen = SocketAddr::new(self.bind, self.port);
@@ -162,7 +170,7 @@ impl Config {
 }
 
 async fn run(config: Config) -> anyhow::Result<()> {
-    let mut told = process::Stop::listen()?;
+    let mut signals = process::StopSignals::listen()?;
     let tasks = TaskGroup::new();
     let dir = process::absolute(&config.data_dir)?;
     let node = config.node(&dir)?;
@@ -175,7 +183,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     };
     let metadata = tokio::select! {
         opened = open => opened?,
-        () = told.told() => return Ok(()),
+        () = signals.received() => return Ok(()),
     };
     let parts = node::Parts { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };
     let shutdown = CancellationToken::new();
@@ -183,18 +191,18 @@ async fn run(config: Config) -> anyhow::Result<()> {
     tokio::pin!(running);
     let ended = tokio::select! {
         ended = &mut running => ended,
-        () = told.told() => {
-            tracing::info!("stopping: streams end");
+        () = signals.received() => {
+            tracing::info!("stopping: closing streams");
             shutdown.cancel();
             running.await
         }
     };
     tasks.stop();
     for late in tasks.join(STOP_DEADLINE).await {
-        tracing::warn!(task = %late, "still running at the deadline");
+        tracing::warn!(task = %late, "task is still running at the shutdown deadline");
     }
     match ended {
-        // Told to stop while it still waited for metadata: that is a clean end.
+        // A signal arrived while the node was waiting for metadata. That is a clean exit.
         Ok(()) | Err(NodeError::Stopped) => Ok(()),
         Err(error) if error.code() == Code::DATA_LOSS => Err(failure::coded(
             error.code(),
@@ -209,10 +217,11 @@ fn how_to_start_empty(store: &geminga_bookie::Config) -> String {
     let with = if further.is_empty() {
         String::new()
     } else {
-        format!(", and with it {} (unless another bookie's data lie there)", further.join(", "))
+        format!(", together with {} (unless they hold another bookie's data)", further.join(", "))
     };
     format!(
-        "or move the whole directory away{with}: the bookie then starts empty, and gets the other bookies' copies"
+        "or move the whole directory away{with}: the bookie then starts empty and is repaired from the other \
+         bookies"
     )
 }
 
@@ -221,11 +230,17 @@ fn how_to_start_empty(store: &geminga_bookie::Config) -> String {
 async fn serve_http(config: &Config, tasks: &TaskGroup) -> anyhow::Result<HttpServer> {
     let listener = process::listen(config.bind, config.http_port).await?;
     tracing::info!("serving /metrics, /health and /ready on http://{}", listener.local_addr()?);
-    Ok(HttpServer::start(listener, &config.cluster, process::bounds().http, SystemClock::shared(), tasks))
+    Ok(HttpServer::start(
+        listener,
+        &config.cluster,
+        process::connection_limits().http,
+        SystemClock::shared(),
+        tasks,
+    ))
 }
 
 fn ready(node: &Node, http: &HttpServer, dir: &Path) {
     http.attach(node);
     let (id, address) = (node.bookie().id(), node.address());
-    process::say_ready(format_args!("bookie {id} {address} data {}", dir.display()));
+    process::print_ready(format_args!("bookie {id} {address} data {}", dir.display()));
 }

@@ -1,4 +1,4 @@
-//! Settings of the store in a configuration file, table `[standalone.bookie]` or `[bookie.store]`.
+//! Settings of the bookie's storage engine: table `[standalone.bookie]` or `[bookie.store]`.
 
 use crate::failure;
 use anyhow::Context as _;
@@ -9,48 +9,56 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What the bookie can be told.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// The configurable subset of [`geminga_bookie::Config`].
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
-    /// Name of the bookie. Default `bookie-0`. Ledgers name it: it must not change later.
+    /// Name of the bookie, unique in the cluster. Ledger metadata refers to it, so it must never change.
     id: String,
-    /// Journal writes under way at once. Default 4, 1 to 8. More helps disks with a long sync.
+    /// Maximum concurrent journal writes, 1 to 8. Higher values help on disks with slow syncs.
     journal_in_flight: usize,
-    /// Size of a journal file. Default 32 MiB, the largest entry and 84 KiB more to 64 GiB. A start after a crash reads these files from
-    /// what was sorted last; when small batches were filled up to whole pages with half a file, what is in memory is sorted to disk.
-    /// A new file is zeroed first. When adds wait meanwhile, one above 32 MiB and four of the largest entries ends early, and stays that short.
+    /// Size of a journal file: a multiple of 4 KiB, from the largest entry plus 84 KiB to 64 GiB.
+    ///
+    /// After a crash, the journal is
+    /// replayed from the last flush. The write cache is also flushed whenever the padding of small batches to
+    /// whole pages adds up to half a file.
+    ///
+    /// A new file is zeroed before use. If writes are waiting for it, zeroing stops once the file has 32 MiB
+    /// and room for four of the largest entries, and the file keeps that size.
     journal_file_size: ByteSize,
-    /// Bytes of entries in memory. Default 64 MiB, 4 KiB to 1 TiB. At half of it they are sorted to disk; when it is full, adds wait.
+    /// Size of the write cache, 4 KiB to 1 TiB. It is flushed to disk when half full. Writes wait while it is
+    /// full.
     write_cache: ByteSize,
-    /// Longest an entry stays unsorted, in milliseconds. Default 60 000, 10 to 3 600 000.
+    /// Maximum time that an entry stays in the write cache, in milliseconds, 10 to 3600000.
     flush_ms: u64,
-    /// Bytes of the cache of blocks read from disk. Default 8 MiB, at most 1 TiB.
+    /// Size of the cache of blocks read from disk, at most 1 TiB.
     block_cache: ByteSize,
-    /// Bytes of memory for the tables that tell where entries lie on disk. Default 512 MiB, at most 1 TiB; taken as reads need it. Where many
-    /// topics share a large disk and this is too little, reading what is old, and recovery, read tables again and again.
+    /// Maximum size of the cache of segment index tables, at most 1 TiB. Memory is allocated as reads need
+    /// it. If it is too small for many topics on a large disk, catch-up reads and recovery reload tables
+    /// repeatedly.
     table_cache: ByteSize,
-    /// Shards, each with a journal and threads of its own. Default 1, 1 to 64. Fixed when the store is made.
+    /// Number of shards, 1 to 64. Each has its own journal and threads. Fixed when the store is created.
     shards: u16,
-    /// Further data directories, on volumes of their own: shards are dealt out over `data_dir` and these. Default none; fewer than there
-    /// are shards. Fixed when the store is made: another number of them is refused.
+    /// Additional data directories on separate volumes. Shards are spread over `data_dir` and these, so there
+    /// must be fewer of them than shards. Their number is fixed when the store is created.
     more_data_dirs: Vec<PathBuf>,
-    /// Directories for journals, on volumes of their own. Default none: each journal lies beside its data. At most one per shard; fixed
-    /// when the store is made.
+    /// Journal directories on separate volumes, at most one per shard. If empty, each journal is in its
+    /// shard's data directory. Fixed when the store is created.
     journal_dirs: Vec<PathBuf>,
-    /// Bytes held in reserve for the day the disk is full, so that deleting still works then. Default 64 MiB, at most 1 TiB; 0 holds none, and a full
-    /// disk may keep deletions waiting. One journal file's size per shard is held beside it.
+    /// Disk space reserved so that deletion still works on a full disk, at most 1 TiB. With 0, a full disk
+    /// may block deletions. The size of one journal file per shard is reserved in addition.
     disk_reserve: ByteSize,
-    /// With so many free bytes nothing is refused, however full the disk is in percent. Default 0, percents alone decide; of a standalone
-    /// 8 GiB, because the disk of a developer's machine is often nearly full of other things.
+    /// Free space above which the `disk_*_percent` limits are ignored. 0 always applies them. The standalone
+    /// default is not 0 because a developer's disk is often nearly full of other data.
     disk_enough: ByteSize,
-    /// From this share of the disk on the store is no place for new ledgers, in percent. Default 85.
+    /// Disk usage in percent at which new ledgers are no longer placed on this bookie. Placement resumes 5
+    /// points lower.
     disk_warn_percent: u8,
-    /// From this share on publishing is refused, in percent. Default 92; it is taken up again 2 below.
+    /// Disk usage in percent at which publishing is rejected. It resumes 2 points lower.
     disk_refuse_percent: u8,
-    /// From this share on not even recovery may write, in percent. Default 97.
+    /// Disk usage in percent at which recovery writes are rejected too. They resume 2 points lower.
     disk_stop_percent: u8,
-    /// Days in which every stored byte is read and checked once. Default 14, 1 to 365.
+    /// Period of the scrub, which verifies all stored data, in days, 1 to 365.
     scrub_days: u64,
 }
 
@@ -78,12 +86,12 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Defaults of the bookie in a standalone.
+    /// The defaults for a standalone server.
     pub(crate) fn standalone() -> Self {
         Self { disk_enough: ByteSize(8 << 30), ..Self::default() }
     }
 
-    /// The store's configuration.
+    /// Validates the settings and builds the store's configuration.
     pub(crate) fn config(
         &self,
         dir: PathBuf,
@@ -91,7 +99,7 @@ impl Settings {
         message_max: usize,
     ) -> anyhow::Result<geminga_bookie::Config> {
         self.check(dir, cluster, message_max).map_err(|error| {
-            failure::coded(Code::CONFIG_INVALID, format_args!("settings of the store: {error:#}"))
+            failure::coded(Code::CONFIG_INVALID, format_args!("invalid store settings: {error:#}"))
         })
     }
 
@@ -101,8 +109,8 @@ impl Settings {
         cluster: &str,
         message_max: usize,
     ) -> anyhow::Result<geminga_bookie::Config> {
-        let id =
-            BookieId::new(&self.id).context("id is not a name: 1 to 255 bytes, no white space, no `/`")?;
+        let id = BookieId::new(&self.id)
+            .context("id is not a valid name: use 1 to 255 bytes, without white space or `/`")?;
         anyhow::ensure!((10..=3_600_000).contains(&self.flush_ms), "flush_ms must be 10 to 3600000");
         let sizes = [
             ("journal_file_size", self.journal_file_size, 64 << 30, "64GiB"),
@@ -137,9 +145,9 @@ impl Settings {
         };
         anyhow::ensure!((1..=365).contains(&self.scrub_days), "scrub_days must be 1 to 365");
         config.scrub_period = Duration::from_secs(self.scrub_days * 24 * 3600);
-        // Whatever a producer may send must fit, with the metadata around it.
+        // An entry holds the largest message plus its metadata.
         config.entry_bytes_max = message_max + geminga_broker::AROUND_MESSAGE;
-        // Small, because a first start waits for it; but large messages make it larger.
+        // The first file is small because the first start waits for it, but it must fit the largest entry.
         let first = config.journal_file_size_first.max(config.journal_file_min());
         config.journal_file_size_first = first.min(config.journal_file_size);
         config.validate()?;
@@ -151,7 +159,7 @@ impl Settings {
 mod tests {
     use super::*;
 
-    /// Tests and measurements of the store take its own defaults.
+    /// The store's tests and benchmarks use its own defaults, so the shipped ones must be the same.
     #[test]
     fn the_defaults_are_those_of_the_store() {
         let shipped = Settings::default().config("/d".into(), "c", 5 << 20).unwrap();
@@ -160,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_journal_file_holds_whatever_the_others_hold() {
+    fn the_first_journal_file_fits_the_largest_entry() {
         let mut settings = Settings { journal_file_size: ByteSize(128 << 20), ..Settings::default() };
         let config = settings.config("/d".into(), "c", 64 << 20).unwrap();
         assert_eq!(config.journal_file_size_first, config.journal_file_min());

@@ -1,7 +1,8 @@
-//! `geminga broker`: serves topics over the bookies and the metadata of a cluster. Keeps nothing on disk.
+//! `geminga broker`: a broker of a cluster. It keeps no state on local disk.
 //!
-//! Start: configuration, metadata (waits for it), listeners, lease, bookies, broker, ready line. Stop (SIGTERM or SIGINT): topics
-//! unload, the lease ends, so that other brokers serve them at once.
+//! Start-up order: configuration, metadata store (waits for etcd), listeners, lease, bookie registry, broker,
+//! ready line. On SIGTERM or SIGINT, topics are unloaded and the lease is revoked, so that other brokers can
+//! take them over immediately.
 
 use crate::admin::Storage;
 use crate::cli::BrokerArgs;
@@ -32,47 +33,51 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Settings of `broker`, table `[broker]` of the configuration file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
-    /// Name of the cluster. Default `standalone`. Part of every metadata key; brokers and bookies of a cluster agree on it, and it must
-    /// not change later. It replaces `service.cluster`.
+    /// Name of the cluster. All brokers and bookies must use the same name. It is part of every metadata key,
+    /// so it must never change. It overrides `service.cluster`.
     #[serde(deserialize_with = "geminga_common::names::deserialize_cluster")]
     cluster: String,
-    /// Address to listen on. Default 127.0.0.1.
+    /// Address to listen on. A non-loopback address needs `insecure`.
     bind: IpAddr,
-    /// Host that clients and other brokers reach this one by. Default empty: the address it listens on, which 0.0.0.0 and `::` are not.
+    /// Host name or address that clients and other brokers connect to. If empty, `bind` is used. Required if
+    /// `bind` is `0.0.0.0` or `::`.
     advertised_host: String,
-    /// Port of the Pulsar protocol, 0 for any. Default 6650.
+    /// Port of the Pulsar protocol. 0 picks a free port.
     pulsar_port: u16,
-    /// Port of REST and metrics, 0 for any. Default 8080.
+    /// Port of the REST API and metrics. 0 picks a free port.
     http_port: u16,
-    /// What to log. Default `info`.
+    /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
     log: String,
-    /// Allow another bind address than the loopback although nobody is authenticated. Default false.
+    /// Allow a non-loopback `bind` address, although clients are not authenticated.
     insecure: bool,
-    /// Threads that serve connections and topics, 0 for half of the cores. Default 0, at most 256.
+    /// Threads that serve connections and topics, at most 256. 0 uses half of the cores.
     threads: usize,
-    /// Where metadata is.
+    /// The connection to etcd.
     metadata: metadata::Settings,
     /// Compaction of etcd's history.
     etcd_compaction: compaction::Settings,
-    /// Life of the lease in milliseconds. Default 10 000, 3 000 to 120 000, and at least three of `metadata.call_timeout_ms`. A
-    /// shorter one notices a dead broker sooner and a stalled one too.
+    /// TTL of the broker's etcd lease in milliseconds, 3000 to 120000, and at least three times
+    /// `metadata.call_timeout_ms`. A shorter lease detects a crash sooner, but also expires during shorter
+    /// stalls.
     lease_ms: u64,
-    /// Milliseconds a bookie may be without its lease before open ledgers that have it look for another. Default 5 000, 0 to 600 000.
-    /// With a short one a bookie that restarts costs every such ledger a change of its ensemble; with a long one an idle topic
-    /// lacks a copy for longer. Topics that are published to notice by themselves.
+    /// Milliseconds after a bookie's lease ends before open ledgers replace it, 0 to 600000. With a short
+    /// time, every bookie restart causes ensemble changes. With a long time, idle topics stay
+    /// under-replicated for longer. Active topics detect the failure from their own writes.
     bookie_grace_ms: u64,
-    /// Copies of new ledgers: bookies of an ensemble, copies of an entry, copies that acknowledge. Default `3/3/2`. With fewer
-    /// bookies than the first number copies are missing, and are made up for later; below the last nothing is acknowledged.
+    /// Ensemble size, write quorum and ack quorum of new ledgers. With fewer bookies than the ensemble size,
+    /// ledgers are under-replicated and are repaired later. With fewer than the ack quorum, no message is
+    /// acknowledged.
     quorum: String,
-    /// How long a bookie may be away, in milliseconds, before what it held is copied to others. Default 600 000, 1 000 to 86 400 000.
-    /// Shorter copies much for a bookie that only restarts; longer leaves fewer copies for longer.
+    /// Milliseconds that a bookie may be unreachable before its ledgers are re-replicated, 1000 to 86400000.
+    /// A short time causes needless copying when a bookie restarts. A long time leaves ledgers
+    /// under-replicated for longer.
     repair_after_ms: u64,
-    /// Where closed ledgers go, table `[broker.offload]`; off by default. The keys: `broker/offload/src/config.rs`.
+    /// Tiered storage. Offloading is disabled unless `url` is set.
     offload: geminga_offload::Config,
-    /// Topics and connections.
+    /// Settings for topics and connections.
     service: geminga_broker::Config,
 }
 
@@ -100,7 +105,7 @@ impl Default for Config {
 }
 
 impl Config {
-    fn patience(&self) -> Patience {
+    fn absence_timeouts(&self) -> Patience {
         let [grace, repair_after] = [self.bookie_grace_ms, self.repair_after_ms].map(Duration::from_millis);
         Patience { grace, repair_after }
     }
@@ -113,7 +118,8 @@ impl Config {
         };
         spec.with_context(|| {
             format!(
-                "GM-6004: quorum is `{}`; it is ensemble/write/ack, such as 3/3/2, none above the one before or {ENSEMBLE_MAX}",
+                "GM-6004: quorum is `{}`; expected ensemble/write/ack, such as 3/3/2, with 1 <= ack <= write \
+                 <= ensemble <= {ENSEMBLE_MAX}",
                 self.quorum
             )
         })
@@ -135,7 +141,8 @@ impl Config {
         );
         anyhow::ensure!(
             (3_000..=120_000).contains(&self.lease_ms) && self.lease_ms >= 3 * self.metadata.call_timeout_ms,
-            "GM-6004: lease_ms is {}; it must be 3000 to 120000 and at least three times metadata.call_timeout_ms",
+            "GM-6004: lease_ms is {}; it must be 3000 to 120000 and at least three times \
+             metadata.call_timeout_ms",
             self.lease_ms
         );
         anyhow::ensure!(
@@ -147,7 +154,7 @@ impl Config {
     }
 }
 
-/// Runs until told to stop.
+/// Runs the broker until SIGTERM or SIGINT.
 pub(crate) fn main(args: BrokerArgs) -> anyhow::Result<()> {
     let mut config = load(&args)?;
     config.service.cluster.clone_from(&config.cluster);
@@ -181,7 +188,7 @@ fn load(args: &BrokerArgs) -> anyhow::Result<Config> {
     process::load("broker", args.config.as_deref(), flags)
 }
 
-/// Opens the metadata of a cluster, for whoever looks after it.
+/// Opens a cluster's metadata for an admin command.
 pub(crate) async fn storage(file: Option<&Path>, tasks: &TaskGroup) -> anyhow::Result<Storage> {
     let config: Config = process::load("broker", file, [])?;
     let metadata = metadata::open(&config.metadata, &config.cluster, tasks).await?;
@@ -190,43 +197,44 @@ pub(crate) async fn storage(file: Option<&Path>, tasks: &TaskGroup) -> anyhow::R
 }
 
 async fn run(config: Config) -> anyhow::Result<()> {
-    let mut told_to_stop = process::Stop::listen()?;
-    let (tasks, below) = (TaskGroup::new(), TaskGroup::new());
+    let mut signals = process::StopSignals::listen()?;
+    let (tasks, base_tasks) = (TaskGroup::new(), TaskGroup::new());
     let start = async {
-        let metadata = metadata::open(&config.metadata, &config.cluster, &below).await?;
+        let metadata = metadata::open(&config.metadata, &config.cluster, &base_tasks).await?;
         metadata::check_cluster_name(&metadata, &config.cluster, metadata::Expect::Bookies).await;
-        let (broker, addresses, session) = start_broker(&config, metadata.clone(), &tasks, &below).await?;
+        let (broker, addresses, session) =
+            start_broker(&config, metadata.clone(), &tasks, &base_tasks).await?;
         let identity = (Keys::new(&config.cluster), addresses.member().id);
         compaction::start(&config.etcd_compaction, metadata.clone(), identity, SystemClock::shared(), &tasks);
         let Addresses { pulsar, http, .. } = &addresses;
-        process::say_ready(format_args!("{pulsar} {http} metadata {}", config.metadata.url));
+        process::print_ready(format_args!("{pulsar} {http} metadata {}", config.metadata.url));
         anyhow::Ok((broker, metadata, session))
     };
     let (broker, metadata, session) = tokio::select! {
         started = start => started?,
-        () = told_to_stop.told() => return Ok(()),
+        () = signals.received() => return Ok(()),
     };
     let keys = Keys::new(&config.cluster);
     let outcome = tokio::select! {
-        () = told_to_stop.told() => Ok(()),
+        () = signals.received() => Ok(()),
         error = cluster_level::recheck_after_lease_loss(&*metadata, &keys, &session) => Err(error),
     };
-    process::stop(&broker, &tasks, &below).await;
+    process::stop(&broker, &tasks, &base_tasks).await;
     outcome
 }
 
-/// The way to bookies, which knows of older metadata if such were ever accepted.
-async fn after_older(
+/// Wraps the bookie client to handle ledgers from before a metadata rollback, if one was ever accepted.
+async fn with_rollback_handling(
     rpc: Arc<GrpcBookies>,
     metadata: &dyn MetadataStore,
     keys: &Keys,
     offloads: bool,
 ) -> anyhow::Result<Arc<dyn BookieRpc>> {
-    let asking = "GM-5001: asking whether older metadata were accepted";
-    let Some(up_to) = seen::accepted(metadata, keys).await.context(asking)? else { return Ok(rpc) };
-    let offloads = offloads || metadata.get(&keys.object_store()).await.context(asking)?.is_some();
+    let doing = "GM-5001: checking for an accepted metadata rollback";
+    let Some(up_to) = seen::accepted(metadata, keys).await.context(doing)? else { return Ok(rpc) };
+    let offloads = offloads || metadata.get(&keys.object_store()).await.context(doing)?.is_some();
     let end_empty = match offloads {
-        true => Some(geminga_broker::cursor::open_cursor_logs(metadata, keys).await.context(asking)?),
+        true => Some(geminga_broker::cursor::open_cursor_logs(metadata, keys).await.context(doing)?),
         false => None,
     };
     Ok(Arc::new(Older::new(rpc, up_to, end_empty)))
@@ -262,14 +270,14 @@ async fn start_broker(
     config: &Config,
     metadata: Arc<dyn MetadataStore>,
     tasks: &TaskGroup,
-    below: &TaskGroup,
+    base_tasks: &TaskGroup,
 ) -> anyhow::Result<(Arc<Broker>, Addresses, Session)> {
     let clock = SystemClock::shared();
     let pulsar = process::listen(config.bind, config.pulsar_port).await?;
     let http = process::listen(config.bind, config.http_port).await?;
     let addresses = process::addresses(&pulsar, &http, &config.advertised_host)?;
     let (keys, member) = (Keys::new(&config.cluster), addresses.member());
-    let session = take_lease(config, &metadata, &clock, &member, below).await?;
+    let session = take_lease(config, &metadata, &clock, &member, base_tasks).await?;
     let registry = Registry::start(metadata.clone(), keys.clone(), tasks)
         .await
         .context("GM-5001: listing the bookies")?;
@@ -283,11 +291,11 @@ async fn start_broker(
         rpc: rpc.clone(),
         registry: registry.clone(),
         placement: placement.clone(),
-        grace: config.patience().repair_after,
+        grace: config.absence_timeouts().repair_after,
     };
     let ledgers = LedgerClient::new(Parts {
         placement,
-        rpc: after_older(rpc, &*metadata, &keys, config.offload.enabled()).await?,
+        rpc: with_rollback_handling(rpc, &*metadata, &keys, config.offload.enabled()).await?,
         meta: Arc::new(GatedStore::new(metadata.clone(), session.clone())),
         keys,
         quorum,
@@ -311,7 +319,7 @@ async fn start_broker(
         session: session.clone(),
         ledgers: Arc::new(ledgers),
         tasks: tasks.clone(),
-        catch_up: process::catch_up(below)?,
+        catch_up: process::catch_up_pool(base_tasks)?,
         bookies: Vec::new(),
         boot: Rng::from_system().next_u64(),
         addresses: addresses.clone(),
@@ -319,8 +327,8 @@ async fn start_broker(
         repair: Some(repair),
     };
     let broker = Broker::start(config.service.clone(), deps).await.context("starting the broker")?;
-    broker.follow_bookies(&registry, config.patience());
-    broker.serve(pulsar, http, process::bounds());
+    broker.follow_bookies(&registry, config.absence_timeouts());
+    broker.serve(pulsar, http, process::connection_limits());
     Ok((broker, addresses, session))
 }
 
@@ -329,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_be_are_refused_by_name() {
+    fn errors_name_the_invalid_key() {
         let refused = |config: Config| format!("{:#}", config.validate().unwrap_err());
         for quorum in ["3/2", "2/3/2", "a/b/c", "3/3/0", ""] {
             let config = Config { quorum: quorum.into(), ..Config::default() };

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line. The doc comments here are the `--help` text and the source of `docs/cli.md`.
 
 use clap::{Args, Parser, Subcommand};
 use geminga_common::config::ByteSize;
@@ -7,126 +7,157 @@ use geminga_common::names::TopicName;
 use geminga_offload::identity::StoreId;
 use std::path::PathBuf;
 
-/// Geminga: messages that stay.
+/// A messaging system that speaks the Apache Pulsar protocol.
 #[derive(Parser)]
 #[command(name = "geminga", version, about)]
 pub(crate) struct Cli {
-    /// What to be.
     #[command(subcommand)]
-    pub(crate) role: Role,
+    pub(crate) command: Command,
 }
 
-/// What this process is.
+/// The top-level subcommands.
 #[derive(Subcommand)]
-pub(crate) enum Role {
-    /// A whole Geminga in one process: metadata, one bookie, one broker. Loopback only unless told otherwise.
+pub(crate) enum Command {
+    /// Run a standalone server: a broker, a bookie and the metadata store in one process.
     Standalone(Box<StandaloneArgs>),
-    /// A storage node of a cluster. Loopback only unless told otherwise.
+    /// Run a bookie, the storage node of a cluster.
     Bookie(Box<BookieArgs>),
-    /// Serve topics of a cluster, over its bookies and its metadata in etcd.
+    /// Run a broker of a cluster. It stores messages on bookies and metadata in etcd.
     Broker(Box<BrokerArgs>),
-    /// A whole cluster of processes on this machine.
+    /// Run a local cluster (etcd, bookies and a broker) for development and tests.
     #[command(subcommand)]
     Cluster(crate::cluster::Command),
-    /// Look after a cluster or a standalone.
+    /// Administer a cluster or a standalone server.
     #[command(subcommand)]
     Admin(AdminCommand),
-    /// Publish or consume load and report latencies.
+    /// Generate publish or consume load, and report throughput and latency.
     Perf(geminga_perf::Args),
+    /// Show the configuration keys.
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Print a generated page of the manual as Markdown.
+    #[command(hide = true)]
+    Docs {
+        /// The page.
+        page: crate::reference::Page,
+    },
     /// Print the completion script for a shell.
     Completions {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
 }
 
-/// Flags of `standalone`. A flag beats `GEMINGA_STANDALONE_<KEY>`, which beats the file, which beats the default.
+/// Subcommands of `config`.
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ConfigCommand {
+    /// Print every key with its default and description, as a valid configuration file.
+    Print {
+        /// Print only this role's keys. Default: all roles.
+        role: Option<Role>,
+    },
+}
+
+/// A server role. Each has its own table in the configuration file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub(crate) enum Role {
+    Standalone,
+    Broker,
+    Bookie,
+}
+
+/// Flags of `standalone`. They override `GEMINGA_STANDALONE_<KEY>` and the configuration file.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StandaloneArgs {
-    /// Where everything is stored. Default `data`, made if it is not there.
+    /// Directory for all data, created if it is missing. Default `data`.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
     /// Address to listen on. Default 127.0.0.1.
     #[arg(long)]
     pub(crate) bind: Option<String>,
-    /// Host that clients reach it by. Default: the address it listens on; 0.0.0.0 and `::` need one.
+    /// Host name or address that clients connect to. Default: the `--bind` address. Required if that is
+    /// `0.0.0.0` or `::`.
     #[arg(long)]
     pub(crate) advertised_host: Option<String>,
-    /// Port of the Pulsar protocol; 0 takes any free one. Default 6650.
+    /// Port of the Pulsar protocol; 0 picks a free port. Default 6650.
     #[arg(long)]
     pub(crate) pulsar_port: Option<u16>,
-    /// Port of REST and metrics; 0 takes any free one. Default 8080.
+    /// Port of the REST API and metrics; 0 picks a free port. Default 8080.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
     /// Configuration file (TOML, table `[standalone]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// What to log: `info`, or directives such as `geminga_broker=debug`. Default `info`.
+    /// Log filter: a level, or directives such as `info,geminga_broker=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a bind address other than the loopback although nobody is authenticated.
+    /// Allow a non-loopback `--bind` address, although clients are not authenticated.
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Start although the store lacks files that it had, and serve what is left of it.
+    /// Start even if the store has lost files, and serve the remaining data. Some effects are permanent: read
+    /// about `serve_damaged` in `geminga config print standalone` first.
     #[arg(long)]
     pub(crate) serve_damaged: bool,
 }
 
-/// Flags of `broker`. A flag beats `GEMINGA_BROKER_<KEY>`, which beats the file, which beats the default.
+/// Flags of `broker`. They override `GEMINGA_BROKER_<KEY>` and the configuration file.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BrokerArgs {
     /// Name of the cluster. Default `standalone`.
     #[arg(long)]
     pub(crate) cluster: Option<String>,
-    /// Metadata store: `etcd:http://host:port`, all members separated by commas. Default `etcd:http://127.0.0.1:2379`.
+    /// Metadata store URL, such as `etcd:http://a:2379,http://b:2379`. Default `etcd:http://127.0.0.1:2379`.
     #[arg(long)]
     pub(crate) metadata: Option<String>,
     /// Address to listen on. Default 127.0.0.1.
     #[arg(long)]
     pub(crate) bind: Option<String>,
-    /// Host that clients and other brokers reach this one by. Default: the address it listens on; 0.0.0.0 and `::` need one.
+    /// Host name or address that clients and other brokers connect to. Default: the `--bind` address.
+    /// Required if that is `0.0.0.0` or `::`.
     #[arg(long)]
     pub(crate) advertised_host: Option<String>,
-    /// Port of the Pulsar protocol; 0 takes any free one. Default 6650.
+    /// Port of the Pulsar protocol; 0 picks a free port. Default 6650.
     #[arg(long)]
     pub(crate) pulsar_port: Option<u16>,
-    /// Port of REST and metrics; 0 takes any free one. Default 8080.
+    /// Port of the REST API and metrics; 0 picks a free port. Default 8080.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
-    /// Copies of new ledgers, `ensemble/write/ack`. Default `3/3/2`.
+    /// Ensemble size, write quorum and ack quorum of new ledgers. Default `3/3/2`.
     #[arg(long)]
     pub(crate) quorum: Option<String>,
     /// Configuration file (TOML, table `[broker]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// What to log: `info`, or directives such as `geminga_broker=debug`. Default `info`.
+    /// Log filter: a level, or directives such as `info,geminga_broker=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a bind address other than the loopback although nobody is authenticated.
+    /// Allow a non-loopback `--bind` address, although clients are not authenticated.
     #[arg(long)]
     pub(crate) insecure: bool,
 }
 
-/// Flags of `bookie`. A flag beats `GEMINGA_BOOKIE_<KEY>`, which beats the file, which beats the default.
+/// Flags of `bookie`. They override `GEMINGA_BOOKIE_<KEY>` and the configuration file.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct BookieArgs {
-    /// Something else than serving.
+    /// An offline tool to run instead of the bookie.
     #[command(subcommand)]
     pub(crate) command: Option<BookieCommand>,
-    /// Shards, each with a journal and threads of its own. Default 1, 1 to 64. Fixed when the store is made.
+    /// Number of shards, 1 to 64. Each has its own journal and threads. Fixed when the store is created.
+    /// Default 1.
     #[arg(long)]
     pub(crate) shards: Option<u16>,
-    /// A further data directory, on a volume of its own; once for each. Fixed when the store is made.
+    /// An additional data directory on a separate volume. May be repeated. Fixed when the store is created.
     #[arg(long)]
     pub(crate) more_data_dir: Vec<PathBuf>,
-    /// A directory for journals, on a volume of its own; once for each. Default: beside the data. Fixed when the store is made.
+    /// A journal directory on a separate volume. May be repeated. Fixed when the store is created. Default:
+    /// journals are in the data directories.
     #[arg(long)]
     pub(crate) journal_dir: Vec<PathBuf>,
-    /// Where everything is stored. Default `data`, made if it is not there.
+    /// Directory for the bookie's data, created if it is missing. Default `data`.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Name of this bookie; every bookie of a cluster has its own, and keeps it. Default `bookie-0`.
+    /// Name of this bookie. It must be unique in the cluster and must never change. Default `bookie-0`.
     #[arg(long)]
     pub(crate) id: Option<String>,
     /// Name of the cluster. Default `standalone`.
@@ -135,64 +166,66 @@ pub(crate) struct BookieArgs {
     /// Address to listen on. Default 127.0.0.1.
     #[arg(long)]
     pub(crate) bind: Option<String>,
-    /// Port of the bookie service; 0 takes any free one. Default 3181.
+    /// Port of the bookie service; 0 picks a free port. Default 3181.
     #[arg(long)]
     pub(crate) port: Option<u16>,
     /// Port of `/metrics`, `/health` and `/ready`. Default 0: any free port, which is logged at start.
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
-    /// `host:port` that others reach it by. Default: the address it listens on; 0.0.0.0 and `::` need one.
+    /// The `host:port` that brokers connect to. Default: the listening address. Required if `--bind` is
+    /// `0.0.0.0` or `::`.
     #[arg(long)]
     pub(crate) advertised: Option<String>,
-    /// URL of the cluster's metadata, `etcd:http://host:port`.
+    /// Metadata store URL, such as `etcd:http://a:2379,http://b:2379`. Default `etcd:http://127.0.0.1:2379`.
     #[arg(long)]
     pub(crate) metadata: Option<String>,
-    /// Availability zone it stands in.
+    /// Availability zone of this bookie, used for ledger placement.
     #[arg(long)]
     pub(crate) zone: Option<String>,
-    /// Rack it stands in.
+    /// Rack of this bookie, used for ledger placement.
     #[arg(long)]
     pub(crate) rack: Option<String>,
     /// Configuration file (TOML, table `[bookie]`).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// What to log: `info`, or directives such as `geminga_bookie=debug`. Default `info`.
+    /// Log filter: a level, or directives such as `info,geminga_bookie=debug`. Default `info`.
     #[arg(long)]
     pub(crate) log: Option<String>,
-    /// Allow a bind address other than the loopback although nobody is authenticated.
+    /// Allow a non-loopback `--bind` address, although peers are not authenticated.
     #[arg(long)]
     pub(crate) insecure: bool,
 }
 
-/// What can be done with a bookie's store besides serving from it.
+/// Offline tools for a bookie's store.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum BookieCommand {
-    /// Look into a store that is not running: what lies in it, and whether every checksum holds. Changes nothing.
+    /// List the contents of a stopped bookie's store and verify all checksums. Changes nothing.
     Inspect(InspectArgs),
 }
 
 /// Flags of `bookie inspect`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct InspectArgs {
-    /// The bookie's first data directory, the one with `FORMAT` in it (of a standalone: `DATA-DIR/bookie`).
+    /// The store's directory, which contains the `FORMAT` file. This is `DATA-DIR/bookie`, for both a bookie
+    /// and a standalone server.
     pub(crate) dir: PathBuf,
-    /// A further data directory; once for each, in the order of the configuration.
+    /// An additional data directory. Repeat it for each, in the configured order.
     #[arg(long)]
     pub(crate) more_data_dir: Vec<PathBuf>,
-    /// A journal directory of its own; once for each, in the order of the configuration.
+    /// A journal directory. Repeat it for each, in the configured order.
     #[arg(long)]
     pub(crate) journal_dir: Vec<PathBuf>,
-    /// Show more than a line per file: `journal`, `segments` or `manifest`.
+    /// Show one part of the store in detail. Default: one line per file.
     #[arg(long, value_enum)]
-    pub(crate) show: Option<Shown>,
-    /// Show all that is stored of this ledger.
+    pub(crate) show: Option<InspectDetail>,
+    /// Show everything that is stored for this ledger id.
     #[arg(long, conflicts_with = "show")]
     pub(crate) ledger: Option<u64>,
 }
 
 /// What `bookie inspect` shows in full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub(crate) enum Shown {
+pub(crate) enum InspectDetail {
     /// Every batch of the journal.
     Journal,
     /// Every run of every segment.
@@ -201,22 +234,28 @@ pub(crate) enum Shown {
     Manifest,
 }
 
-/// What can be looked after.
+/// Subcommands of `admin`.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum AdminCommand {
-    /// The object store that closed ledgers go to.
+    /// Check the object store, or rebuild topics from it.
     #[command(subcommand)]
     Storage(StorageCommand),
-    /// Send the closed ledgers of a topic to the object store now, whatever policies say. The topic's broker has to run.
+    /// Offload a topic's closed ledgers to the object store now, regardless of policies. The topic's broker
+    /// must be running.
     Offload(OffloadArgs),
-    /// Give up a bookie whose machine or disk will never come back. Its copies are made anew from others, and deletions stop waiting for it. It
-    /// must not run, and its store is refused should it start again; with an empty directory it begins anew.
+    /// Decommission a bookie whose machine or disk is permanently lost.
+    ///
+    /// Its ledgers are re-replicated from the other bookies, and deletions stop waiting for it. The bookie
+    /// must be stopped. Afterwards it can rejoin only with an empty data directory.
     RemoveBookie(RemoveBookieArgs),
-    /// Go on with what is left of a standalone's store that lost files, when there is no copy to put back. Tells what that means; changes
-    /// nothing without `--yes`. The standalone must not run.
+    /// Let a standalone server continue after losing data that has no backup.
+    ///
+    /// Reports what is lost, and changes nothing without `--yes`. The server must be stopped.
     AcceptLoss(AcceptLossArgs),
-    /// Go on with cluster metadata that are older than what bookies have seen of them, when there are no newer ones to put back. Tells what
-    /// that means; changes nothing without `--yes`.
+    /// Let a cluster continue after its metadata was rolled back.
+    ///
+    /// Use this only if no newer metadata can be restored. Reports the consequences, and changes nothing
+    /// without `--yes`.
     AcceptMetadata(AcceptMetadataArgs),
     /// Show the cluster level and the level that each node supports, or raise the level after an upgrade.
     ClusterLevel(crate::cluster_level::Args),
@@ -225,19 +264,20 @@ pub(crate) enum AdminCommand {
 /// Flags of `admin offload`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct OffloadArgs {
-    /// The topic; of a partitioned one, all partitions.
+    /// The topic. For a partitioned topic, all partitions are offloaded.
     #[arg(value_parser = TopicName::parse)]
     pub(crate) topic: TopicName,
-    /// REST of a broker of the cluster.
+    /// URL of the REST API of any broker in the cluster.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
     pub(crate) http: String,
-    /// Leave the newest ledgers on bookies, up to so many bytes of each partition: `10GiB`. The ledger that is being written stays in any case.
+    /// Keep the newest ledgers on bookies, up to this size per partition, such as `10GiB`. The open ledger is
+    /// always kept.
     #[arg(long, value_name = "SIZE", default_value = "0B")]
     pub(crate) keep: ByteSize,
-    /// Wait for the end and tell how far it is. What stays behind is named, and the exit code is not 0.
+    /// Wait until the offload ends, and print its progress. The exit status is not 0 if it fails.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Ask for nothing new; only tell how the last one goes, or went.
+    /// Show the status of the latest offload instead of starting one.
     #[arg(long, conflicts_with = "keep")]
     pub(crate) status: bool,
 }
@@ -245,12 +285,12 @@ pub(crate) struct OffloadArgs {
 /// Flags of `admin remove-bookie`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RemoveBookieArgs {
-    /// Name of the bookie, as its settings had it.
+    /// Name of the bookie (its `--id`).
     pub(crate) id: String,
-    /// Configuration file (TOML) of a broker of the same cluster: table `[broker]` says where the metadata are.
+    /// A broker's configuration file. Its `[broker]` table gives the cluster name and the metadata store.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Also while another bookie is away: what only these two have is lost then.
+    /// Remove the bookie even if another bookie is unavailable. Entries that only those two hold may be lost.
     #[arg(long)]
     pub(crate) yes: bool,
 }
@@ -258,13 +298,13 @@ pub(crate) struct RemoveBookieArgs {
 /// Flags of `admin accept-loss`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AcceptLossArgs {
-    /// Configuration file (TOML, table `[standalone]`): the one that the standalone ran with.
+    /// The standalone server's configuration file.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Where the standalone stores everything. Default as in its settings.
+    /// The standalone server's data directory. Default: `data_dir` of its configuration.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Accept it, for good: a file that is put back later is not believed any more.
+    /// Accept the loss permanently. Files that are restored later are ignored.
     #[arg(long)]
     pub(crate) yes: bool,
 }
@@ -272,35 +312,39 @@ pub(crate) struct AcceptLossArgs {
 /// Flags of `admin accept-metadata`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AcceptMetadataArgs {
-    /// Configuration file (TOML) of a broker of the same cluster: table `[broker]` says where the metadata are.
+    /// A broker's configuration file. Its `[broker]` table gives the cluster name and the metadata store.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Accept them: what was changed since is given up.
+    /// Accept the rollback. All later metadata changes are discarded.
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// What can be done with the object store.
+/// Subcommands of `admin storage`.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum StorageCommand {
-    /// Hold the bucket against the metadata and report what differs. Removes nothing. A cluster may run meanwhile, a standalone
-    /// may not: its metadata is its own.
+    /// Compare the object store with the metadata and report the differences.
+    ///
+    /// Deletes nothing. A cluster may keep running. A standalone server must be stopped, because it locks its
+    /// metadata.
     Fsck(FsckArgs),
-    /// Attach the topics of a bucket again whose metadata are gone, from the bucket alone. Nothing in the bucket is changed, no topic
-    /// that is there is touched. No broker may run; a standalone has to have been started once, so that it has data.
+    /// Recreate topics from the object store after their metadata was lost.
+    ///
+    /// Changes neither the bucket nor existing topics. All brokers must be stopped. A standalone server must
+    /// have been started once, so that its data directory exists.
     Rebuild(RebuildArgs),
 }
 
-/// Where the metadata and the bucket are. Read as the role itself reads it.
+/// Flags that locate the metadata and the bucket. The configuration is loaded as the server loads it.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StorageArgs {
-    /// Whose settings to use: table `[broker]` or `[standalone]` of the file.
+    /// The table of the configuration file to read: `[broker]` or `[standalone]`.
     #[arg(long, value_enum)]
     pub(crate) role: StorageRole,
     /// Configuration file (TOML).
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Where a standalone stores everything. Default as in its settings.
+    /// A standalone server's data directory. Default: `data_dir` of its configuration.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
 }
@@ -310,7 +354,7 @@ pub(crate) struct StorageArgs {
 pub(crate) struct FsckArgs {
     #[command(flatten)]
     pub(crate) storage: StorageArgs,
-    /// Also read every referenced object whole and check every byte: as many bytes as the bucket holds.
+    /// Also download every referenced object and verify its checksums.
     #[arg(long)]
     pub(crate) verify: bool,
 }
@@ -320,37 +364,38 @@ pub(crate) struct FsckArgs {
 pub(crate) struct RebuildArgs {
     #[command(flatten)]
     pub(crate) storage: StorageArgs,
-    /// Say what would be done, and write nothing.
+    /// Print the plan and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// The bucket's identity, 32 hexadecimal digits as a dry run tells them: its old metadata are lost, and this cluster takes it over.
+    /// Take over the bucket with this identity, because its original metadata is lost. `--dry-run` prints the
+    /// identity (32 hexadecimal digits).
     #[arg(long, value_name = "ID", value_parser = store_id)]
     pub(crate) adopt: Option<StoreId>,
-    /// What a topic is called whose objects do not say (`offload.hide_names`), as TOPIC-ID=NAME; once for each.
+    /// The name of a topic whose objects hold no name (`offload.hide_names`). May be repeated.
     #[arg(long, value_name = "TOPIC-ID=NAME", value_parser = topic_name)]
     pub(crate) name: Vec<(TopicId, TopicName)>,
-    /// Read every object whole and check every byte first: as many bytes as the bucket holds.
+    /// First download every object and verify its checksums.
     #[arg(long)]
     pub(crate) verify: bool,
 }
 
 fn store_id(text: &str) -> Result<StoreId, String> {
-    let wrong = || "an identity has 32 hexadecimal digits; a dry run tells it".to_owned();
+    let wrong = || "expected 32 hexadecimal digits; --dry-run prints the identity".to_owned();
     let id = (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok()).flatten();
     id.map(StoreId).ok_or_else(wrong)
 }
 
 fn topic_name(text: &str) -> Result<(TopicId, TopicName), String> {
-    let (id, name) = text.split_once('=').ok_or("it is TOPIC-ID=persistent://tenant/namespace/topic")?;
-    let id = id.parse().map_err(|_| format!("{id} is no topic id; a dry run tells it"))?;
+    let (id, name) = text.split_once('=').ok_or("expected TOPIC-ID=persistent://tenant/namespace/topic")?;
+    let id = id.parse().map_err(|_| format!("{id} is not a topic id; --dry-run prints the ids"))?;
     Ok((TopicId(id), TopicName::parse(name).map_err(|error| format!("{name}: {error}"))?))
 }
 
-/// A role that offloads.
+/// A role that has a metadata store and an object store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum StorageRole {
     /// A cluster's broker.
     Broker,
-    /// A standalone that is not running.
+    /// A stopped standalone server.
     Standalone,
 }

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Table `[broker.etcd_compaction]`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
-    /// `auto` compacts only while etcd verifiably holds no keys outside `/geminga/`, `on` always, `off` never. Default `auto`.
+    /// `auto` compacts only while etcd verifiably holds no keys outside `/geminga/`, `on` always compacts,
+    /// and `off` never does.
     mode: Mode,
-    /// History to keep, in milliseconds. Default 3 600 000, 1 000 to 604 800 000.
+    /// History to keep, in milliseconds, 1000 to 604800000.
     history_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The one Geminga binary. Parses, sets up tracing, and calls one role.
+//! The `geminga` binary: parses the command line and runs one subcommand.
 
 mod accept_loss;
 mod accept_metadata;
@@ -11,12 +11,13 @@ mod cli;
 mod cluster;
 mod cluster_level;
 mod compaction;
+mod data_dir_check;
 mod failure;
-mod halves;
 mod log_format;
 mod metadata;
 mod offload;
 mod process;
+mod reference;
 mod standalone;
 
 use clap::{CommandFactory as _, Parser as _};
@@ -25,23 +26,25 @@ use std::io::Write as _;
 fn main() -> std::process::ExitCode {
     geminga_allocator::set_up();
     let cli = cli::Cli::parse();
-    let outcome = match cli.role {
-        cli::Role::Standalone(args) => standalone::main(*args),
-        cli::Role::Broker(args) => broker::main(*args),
-        cli::Role::Cluster(command) => cluster::main(command),
-        cli::Role::Bookie(args) => bookie::main(*args),
-        cli::Role::Admin(command) => return ended(admin::main(command)),
-        cli::Role::Perf(args) => perf(args),
-        cli::Role::Completions { shell } => completions(shell),
+    let outcome = match cli.command {
+        cli::Command::Standalone(args) => standalone::main(*args),
+        cli::Command::Broker(args) => broker::main(*args),
+        cli::Command::Cluster(command) => cluster::main(command),
+        cli::Command::Bookie(args) => bookie::main(*args),
+        cli::Command::Admin(command) => return exit_code(admin::main(command)),
+        cli::Command::Perf(args) => perf(args),
+        cli::Command::Config(cli::ConfigCommand::Print { role }) => reference::print_config(role),
+        cli::Command::Docs { page } => reference::print_page(page),
+        cli::Command::Completions { shell } => completions(shell),
     };
-    ended(outcome.map(|()| std::process::ExitCode::SUCCESS))
+    exit_code(outcome.map(|()| std::process::ExitCode::SUCCESS))
 }
 
-fn ended(outcome: anyhow::Result<std::process::ExitCode>) -> std::process::ExitCode {
+fn exit_code(outcome: anyhow::Result<std::process::ExitCode>) -> std::process::ExitCode {
     match outcome {
         Ok(code) => code,
         Err(error) => {
-            // For people: what failed, which object, what to do next; never a back-trace.
+            // Print one line, never a backtrace.
             let _stderr_may_be_closed = writeln!(std::io::stderr(), "geminga: {}", failure::line(&error));
             std::process::ExitCode::FAILURE
         }

@@ -1,4 +1,4 @@
-//! Opening the metadata store of a cluster by its URL: `etcd:http://host:port[,http://host:port...]`, or `https`.
+//! Settings for a cluster's etcd, and connecting to it.
 
 use anyhow::Context as _;
 use geminga_common::metadata::clusters;
@@ -10,27 +10,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where metadata is and how to log in, table `metadata` of a role. An empty text is none. Secrets come from files, never from flags,
-/// which others see.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// Table `metadata` of a broker or bookie. An empty string means not set. Secrets come from files, because
+/// other users can see a process's flags.
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
-    /// Default `etcd:http://127.0.0.1:2379`. List all members of the etcd cluster, separated by commas.
+    /// `etcd:` followed by the client URLs (`http` or `https`) of all etcd members, separated by commas.
     pub(crate) url: String,
-    /// User name, where etcd's authentication is on. Default none.
+    /// User name, if etcd has authentication enabled.
     pub(crate) user: String,
-    /// File with the user's password, one line. Needed with `user`.
+    /// File that contains the user's password on one line. Required with `user`.
     pub(crate) password_file: PathBuf,
-    /// File with the certificate (PEM) of the authority that signed etcd's. Needed for `https`.
+    /// PEM file with the CA certificate that signed etcd's certificate. Required for `https`.
     pub(crate) ca_file: PathBuf,
-    /// File with an own certificate (PEM), where etcd asks for one. Default none.
+    /// PEM file with a client certificate, if etcd requires mutual TLS.
     pub(crate) certificate_file: PathBuf,
-    /// File with its key (PEM). Needed with `certificate_file`.
+    /// PEM file with the client certificate's private key. Required with `certificate_file`.
     pub(crate) key_file: PathBuf,
-    /// Longest wait for one answer, in milliseconds. Default 2 000, 100 to 10 000; at most a third of the lease's life, else a slow
-    /// answer costs the lease.
+    /// Timeout of one etcd call in milliseconds, 100 to 10000. Keep it at or below a third of `lease_ms`, or
+    /// one slow call can let the lease expire.
     pub(crate) call_timeout_ms: u64,
-    /// Longest wait for etcd at start, in milliseconds. Default 30 000, 0 to 3 600 000.
+    /// How long to wait for etcd at start-up, in milliseconds, 0 to 3600000.
     pub(crate) start_timeout_ms: u64,
 }
 
@@ -49,48 +49,49 @@ impl Default for Settings {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // before anything runs that could be simulated
+#[allow(clippy::disallowed_methods)] // start-up only, never simulated
 fn read(what: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("GM-6005: {what} {} cannot be read", path.display()))
 }
 
-fn given(path: &Path) -> bool {
+fn is_set(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }
 
 impl Settings {
     fn etcd(&self) -> anyhow::Result<Config> {
         let endpoints = self.url.strip_prefix("etcd:").with_context(|| {
-            format!("GM-6004: metadata.url is `{}`; a cluster's is etcd:http://host:port", self.url)
+            format!("GM-6004: metadata.url is `{}`; expected etcd:http://host:port", self.url)
         })?;
         let mut config = Config::plain(endpoints.split(',').map(|url| url.trim().to_owned()).collect());
         anyhow::ensure!(
             (100..=10_000).contains(&self.call_timeout_ms) && self.start_timeout_ms <= 3_600_000,
-            "GM-6004: metadata.call_timeout_ms must be 100 to 10000, metadata.start_timeout_ms at most 3600000"
+            "GM-6004: metadata.call_timeout_ms must be 100 to 10000, metadata.start_timeout_ms at most \
+             3600000"
         );
         config.call_timeout = Duration::from_millis(self.call_timeout_ms);
         config.start_timeout = Duration::from_millis(self.start_timeout_ms);
         if !self.user.is_empty() {
-            anyhow::ensure!(given(&self.password_file), "GM-6004: metadata.user needs password_file");
+            anyhow::ensure!(is_set(&self.password_file), "GM-6004: metadata.user needs password_file");
             let password = String::from_utf8(read("the password file", &self.password_file)?);
-            let password = password.context("GM-6004: the password of metadata.user is not text")?;
+            let password = password.context("GM-6004: the password of metadata.user is not valid UTF-8")?;
             config.user = Some((self.user.clone(), password.trim_end_matches(['\r', '\n']).to_owned()));
         }
-        if given(&self.ca_file) {
-            let identity = match (given(&self.certificate_file), given(&self.key_file)) {
+        if is_set(&self.ca_file) {
+            let identity = match (is_set(&self.certificate_file), is_set(&self.key_file)) {
                 (true, true) => {
                     Some((read("the certificate", &self.certificate_file)?, read("the key", &self.key_file)?))
                 }
                 (false, false) => None,
-                _ => anyhow::bail!("GM-6004: metadata.certificate_file and key_file come together"),
+                _ => anyhow::bail!("GM-6004: metadata.certificate_file and key_file must be set together"),
             };
-            config.tls = Some(Tls { ca: read("the authority's certificate", &self.ca_file)?, identity });
+            config.tls = Some(Tls { ca: read("the CA certificate", &self.ca_file)?, identity });
         }
         Ok(config)
     }
 }
 
-/// Opens the store for a cluster; waits for etcd as long as the settings say. Its tasks end with `tasks`.
+/// Connects to etcd, waiting up to `start_timeout_ms`. The store's background tasks run in `tasks`.
 pub(crate) async fn open(
     settings: &Settings,
     cluster: &str,
@@ -128,7 +129,8 @@ pub(crate) async fn check_cluster_name(store: &EtcdStore, cluster: &str, expect:
         Err(error) => format!("The other clusters in this etcd cannot be listed ({error})"),
     };
     tracing::warn!(
-        "cluster {cluster:?} has no bookies yet. {held}. Unless the cluster is new, check --cluster and --metadata"
+        "cluster {cluster:?} has no bookies yet. {held}. Unless the cluster is new, check --cluster and \
+         --metadata"
     );
 }
 
@@ -137,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_that_is_none_and_a_secret_that_is_missing_are_named() {
+    fn errors_name_an_invalid_url_or_a_missing_secret() {
         let refused = |settings: Settings| format!("{:#}", settings.etcd().unwrap_err());
         let url = Settings { url: "zk:localhost:2181".into(), ..Settings::default() };
         assert!(refused(url).contains("zk:localhost:2181"));

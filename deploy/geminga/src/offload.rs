@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the command for a topic, or for each of its partitions.
 pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
     if !args.topic.is_persistent() {
-        let text = format_args!("{}: a topic that is not persistent has nothing to offload", args.topic);
+        let text = format_args!("{}: a non-persistent topic has nothing to offload", args.topic);
         return Err(failure::coded(Code::UNSUPPORTED, text));
     }
     let broker = Broker::new(&args.http)?;
@@ -42,7 +42,7 @@ pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
 fn describe(progress: &OffloadProgress) -> String {
     let state = match progress.status {
         OperationState::NotRun => {
-            return "nobody has asked for offloading since the topic was loaded".to_owned();
+            return "no offload was requested since the topic was loaded".to_owned();
         }
         OperationState::Running => "running",
         OperationState::Success => "done",
@@ -50,7 +50,7 @@ fn describe(progress: &OffloadProgress) -> String {
     };
     let detail = match (progress.status, &progress.wait_reason) {
         (OperationState::Error, _) => format!("; {}", progress.last_error),
-        (OperationState::Running, Some(reason)) => format!("; it waits: {reason}"),
+        (OperationState::Running, Some(reason)) => format!("; waiting: {reason}"),
         _ => String::new(),
     };
     let OffloadProgress { ledgers, offloaded_ledgers, .. } = progress;
@@ -61,11 +61,11 @@ fn describe(progress: &OffloadProgress) -> String {
 /// The first ledger to keep, so that at most `keep` bytes stay. The broker never offloads an open ledger.
 fn first_kept(ledgers: &[LedgerStats], keep: u64) -> u64 {
     let mut newer = 0;
-    let goes = ledgers.iter().rev().find(|ledger| {
+    let newest_offloaded = ledgers.iter().rev().find(|ledger| {
         newer += ledger.size;
         newer > keep
     });
-    goes.map_or(0, |newest| newest.ledger_id + 1)
+    newest_offloaded.map_or(0, |newest| newest.ledger_id + 1)
 }
 
 /// A client for one broker's REST API.
@@ -82,7 +82,7 @@ impl Broker {
     }
 
     /// Sends a request and returns the body of a successful response.
-    async fn ask(
+    async fn request(
         &self,
         method: Method,
         topic: &TopicName,
@@ -94,7 +94,7 @@ impl Broker {
         let sent = request.header("content-type", "application/json").body(body).send().await;
         let answer = sent.with_context(|| {
             let code = Code::SERVICE_NOT_READY;
-            format!("{code}: no broker answers at {}; --http is the address of its REST", self.http)
+            format!("{code}: no broker answers at {}. Pass the URL of its REST API with --http", self.http)
         })?;
         let status = answer.status();
         let text = answer.text().await?;
@@ -102,10 +102,13 @@ impl Broker {
     }
 
     async fn get<T: serde::de::DeserializeOwned>(&self, topic: &TopicName, what: &str) -> anyhow::Result<T> {
-        let text = self.ask(Method::GET, topic, what, String::new()).await?;
+        let text = self.request(Method::GET, topic, what, String::new()).await?;
         serde_json::from_str(&text).with_context(|| {
             let code = Code::UNSUPPORTED_VERSION;
-            format!("{code}: what answers at {} is no broker of this version ({what})", self.http)
+            format!(
+                "{code}: unexpected {what} response from {}. Check that it is a broker of this version",
+                self.http
+            )
         })
     }
 
@@ -119,7 +122,7 @@ impl Broker {
     async fn offload(&self, topic: &TopicName, keep: u64) -> anyhow::Result<()> {
         let InternalStats { ledgers, .. } = self.get(topic, "internalStats").await?;
         let before = MessageId::of_entry(i64::try_from(first_kept(&ledgers, keep))?, 0);
-        self.ask(Method::PUT, topic, "offload", serde_json::to_string(&before)?).await.map(drop)
+        self.request(Method::PUT, topic, "offload", serde_json::to_string(&before)?).await.map(drop)
     }
 
     async fn status(&self, topic: &TopicName) -> anyhow::Result<OffloadProgress> {
@@ -147,9 +150,10 @@ impl Broker {
                 }
                 OperationState::Error => (Code::PERSISTENCE, line),
                 OperationState::NotRun if last.is_none() => (Code::PRECONDITION_FAILED, line),
-                OperationState::NotRun => {
-                    (Code::NOT_OWNER, "the topic was loaded anew meanwhile; ask once more".to_owned())
-                }
+                OperationState::NotRun => (
+                    Code::NOT_OWNER,
+                    "the topic was reloaded during the offload. Run the command again".to_owned(),
+                ),
             };
             return Err(failure::coded(code, format_args!("{topic}: {why}")));
         }
@@ -159,7 +163,7 @@ impl Broker {
 /// Converts an error response to a coded error.
 fn refused(topic: &TopicName, status: StatusCode, body: &str) -> anyhow::Error {
     let why = serde_json::from_str::<ErrorBody>(body)
-        .map_or_else(|_| format!("the broker answers {status}"), |body| body.reason);
+        .map_or_else(|_| format!("the broker returned {status}"), |body| body.reason);
     let code = match status {
         StatusCode::NOT_FOUND => Code::TOPIC_NOT_FOUND,
         StatusCode::CONFLICT => Code::CONFLICT,

@@ -1,4 +1,5 @@
-//! What every serving role does alike: settings, log, runtime, listeners, the order of stopping.
+//! Start-up and shutdown steps that all server roles share: configuration, logging, runtime, listeners and
+//! signals.
 
 use crate::failure;
 use crate::log_format::EscapedFields;
@@ -24,25 +25,25 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(3);
 /// How long tasks may take to end.
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A directory of the settings, from the root on.
+/// Makes a configured data directory absolute.
 pub(crate) fn absolute(dir: &Path) -> anyhow::Result<PathBuf> {
     let refused = |error| {
         let shown = dir.display();
         failure::coded(
             Code::CONFIG_INVALID,
-            format_args!("the data directory \"{shown}\" cannot be used ({error}); name one"),
+            format_args!("the data directory \"{shown}\" cannot be used ({error}). Pass --data-dir"),
         )
     };
     std::path::absolute(dir).map_err(refused)
 }
 
-/// Settings of a role: flags beat the environment, which beats the table of that name in the file, which beats defaults.
+/// Loads a role's configuration. Precedence: flags, environment, the role's table in the file, defaults.
 pub(crate) fn load<T: Default + Serialize + DeserializeOwned, const N: usize>(
     role: &str,
     file: Option<&Path>,
     flags: [(&str, Option<toml::Value>); N],
 ) -> anyhow::Result<T> {
-    let text = file.map(checked).transpose()?;
+    let text = file.map(read_config).transpose()?;
     let given = flags.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
     let loaded = config::load(role, text.as_deref(), std::env::vars(), given.collect::<toml::Table>());
     loaded.map_err(|error| match file.filter(|_| error.is_in_file()) {
@@ -51,22 +52,22 @@ pub(crate) fn load<T: Default + Serialize + DeserializeOwned, const N: usize>(
     })
 }
 
-/// The text of a configuration file in which every table and key is known.
-pub(crate) fn checked(file: &Path) -> anyhow::Result<String> {
+/// Reads a configuration file and checks its tables and keys.
+pub(crate) fn read_config(file: &Path) -> anyhow::Result<String> {
     let text = read_file(file)?;
     check_file(&text).map_err(|error| failure::about(&error, "configuration file", file))?;
     Ok(text)
 }
 
-/// All of the file, the tables of other roles too: a name that is misspelt there would show only when that role starts.
-fn check_file(text: &str) -> Result<(), ConfigError> {
+/// Checks the tables of all roles. Otherwise a typo would show only when that role starts.
+pub(crate) fn check_file(text: &str) -> Result<(), ConfigError> {
     config::check_tables(text, &["standalone", "bookie", "broker"])?;
     config::check::<crate::standalone::Config>("standalone", text)?;
     config::check::<crate::bookie::Config>("bookie", text)?;
     config::check::<crate::broker::Config>("broker", text)
 }
 
-#[allow(clippy::disallowed_methods)] // before anything runs that could be simulated
+#[allow(clippy::disallowed_methods)] // start-up only, never simulated
 fn read_file(path: &Path) -> anyhow::Result<String> {
     let refused = |error: std::io::Error| {
         let text = format!("configuration file {} cannot be read: {error}; correct --config", path.display());
@@ -81,7 +82,7 @@ fn read_file(path: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Longest file of settings: what is longer is none.
+/// Maximum size of a configuration file.
 const CONFIG_MAX: u64 = 1 << 20;
 
 /// Logs to standard error.
@@ -90,24 +91,24 @@ pub(crate) fn start_log(directives: &str) -> anyhow::Result<()> {
         let help = "pass `info`, or directives such as `warn,geminga_broker=debug`";
         failure::coded(
             Code::CONFIG_INVALID,
-            format_args!("'log' is `{directives}`, no log filter ({error}); {help}"),
+            format_args!("'log' is `{directives}`, which is not a valid log filter ({error}); {help}"),
         )
     })?;
-    // Nobody may read the log any more: that is no reason to stop serving.
+    // Keep serving if standard error is closed.
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
     log.log_internal_errors(false).fmt_fields(EscapedFields::default()).init();
-    for target in targets_of_nobody(directives) {
-        let own = PARTS.join(", ");
+    for target in unknown_targets(directives) {
+        let own = LOG_CRATES.join(", ");
         tracing::warn!(
             target,
-            "'log' names no part of Geminga, only what a library may call itself; its parts are {own}"
+            "'log' has a target that matches no Geminga crate. Unless it names a library, use one of {own}"
         );
     }
     Ok(())
 }
 
-/// The crates whose names targets of log directives begin with.
-const PARTS: &[&str] = &[
+/// The crates that log. A log target starts with one of these names.
+const LOG_CRATES: &[&str] = &[
     "geminga",
     "geminga_bookie",
     "geminga_bookie_client",
@@ -120,9 +121,9 @@ const PARTS: &[&str] = &[
     "geminga_offload",
 ];
 
-/// Targets of directives under which none of Geminga's crates logs: a library's, or misspelt. A target stands for all that begin
-/// with it.
-fn targets_of_nobody(directives: &str) -> Vec<&str> {
+/// Returns the targets in `directives` that match none of Geminga's crates. They are misspelt or belong to a
+/// library. A target matches by prefix.
+fn unknown_targets(directives: &str) -> Vec<&str> {
     let targets =
         directives.split(',').map(str::trim).filter_map(|directive| match directive.find(['=', '[']) {
             Some(end) => directive.get(..end),
@@ -130,7 +131,7 @@ fn targets_of_nobody(directives: &str) -> Vec<&str> {
             None => directive.parse::<tracing::level_filters::LevelFilter>().is_err().then_some(directive),
         });
     let known = |target: &&str| {
-        PARTS.iter().any(|part| match target.strip_prefix(part) {
+        LOG_CRATES.iter().any(|part| match target.strip_prefix(part) {
             Some(rest) => rest.is_empty() || rest.starts_with("::"),
             None => part.starts_with(*target),
         })
@@ -138,7 +139,8 @@ fn targets_of_nobody(directives: &str) -> Vec<&str> {
     targets.filter(|target| !known(target)).collect()
 }
 
-/// Lets the process open as many files as it may: the usual soft limit, 1024, is for programs that use `select`.
+/// Raises the soft limit on open files to the hard limit. The usual soft limit of 1024 exists only for
+/// programs that use `select`.
 pub(crate) fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
@@ -149,68 +151,69 @@ pub(crate) fn raise_open_files() {
     let (from, to) = (shown(limit.current), shown(limit.maximum));
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => tracing::info!(%from, %to, "the limit on open files (`ulimit -n`) was raised"),
-        // The bounds follow from the limit that holds.
+        // Not fatal: the connection limits are derived from the limit in effect.
         Err(error) => tracing::warn!(%from, %to, %error, "the limit on open files could not be raised"),
     }
 }
 
-/// How many clients the limit on open files leaves room for.
-pub(crate) fn bounds() -> ConnectionLimits {
+/// Derives the connection limits from the limit on open files.
+pub(crate) fn connection_limits() -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let bounds = ConnectionLimits::of_open_files(limit);
-    tracing::debug!(limit, bounds.pulsar, bounds.http, "clients that may be connected at once");
-    bounds
+    let limits = ConnectionLimits::of_open_files(limit);
+    tracing::debug!(limit, limits.pulsar, limits.http, "connection limits");
+    limits
 }
 
-/// Says on standard output that the process serves. Nobody may listen there: that is no reason to stop serving.
-pub(crate) fn say_ready(line: std::fmt::Arguments<'_>) {
+/// Prints the ready line to standard output. The server keeps running if that fails.
+pub(crate) fn print_ready(line: std::fmt::Arguments<'_>) {
     let mut out = std::io::stdout().lock();
     if let Err(error) = writeln!(out, "ready: {line}").and_then(|()| out.flush()) {
-        tracing::warn!(%error, "standard output failed: the ready line could not be written; serving all the same: {line}");
+        tracing::warn!(%error, "cannot write the ready line to standard output; serving anyway: {line}");
     }
 }
 
-/// Refuses other addresses than the loopback unless they are meant.
+/// Rejects a non-loopback address unless `insecure` is set.
 pub(crate) fn check_bind(bind: IpAddr, insecure: bool) -> anyhow::Result<()> {
     anyhow::ensure!(
         bind.is_loopback() || insecure,
-        "GM-6007: {bind} is not a loopback address and nobody is authenticated; pass --insecure if that is meant"
+        "GM-6007: {bind} is not a loopback address, and clients are not authenticated. Pass --insecure or \
+         bind to 127.0.0.1"
     );
     Ok(())
 }
 
-/// Refuses an address that leads everyone to their own machine: listening on all addresses tells none that others could be told.
-/// `setting` is what tells one, with its flag.
+/// Rejects advertising `0.0.0.0` or `::`, which would make peers connect to their own machine. `setting`
+/// names the key and flag for the error message.
 pub(crate) fn check_advertised(bind: IpAddr, advertised: &str, setting: &str) -> anyhow::Result<()> {
-    let told = match advertised {
+    let address = match advertised {
         "" => Some(bind),
-        // With a port or without; a name is for whoever resolves it.
+        // The address may have a port. Host names are not resolved here.
         given => given.parse().or_else(|_| given.parse().map(|address: SocketAddr| address.ip())).ok(),
     };
-    match told {
+    match address {
         Some(address) if address.to_canonical().is_unspecified() => Err(failure::coded(
             Code::CONFIG_INVALID,
             format_args!(
-                "{address} is no address that others could reach this process by; name one in {setting}"
+                "cannot advertise {address}, because other machines cannot connect to it. Set {setting}"
             ),
         )),
         _ => Ok(()),
     }
 }
 
-/// Most threads of a runtime.
+/// Maximum number of worker threads.
 const THREADS_MAX: usize = 256;
 
-/// A runtime with so many threads; 0 is half of the cores.
+/// Builds a runtime with `threads` workers. 0 uses half of the cores.
 ///
 /// # Errors
-/// More than [`THREADS_MAX`], or the system refuses what it needs.
+/// If `threads` exceeds [`THREADS_MAX`], or the runtime cannot be created.
 pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if threads > THREADS_MAX {
         return Err(failure::coded(
             Code::CONFIG_INVALID,
-            format_args!("'threads' is {threads}, it must lie in 0 to {THREADS_MAX}"),
+            format_args!("'threads' is {threads}; the allowed range is 0 to {THREADS_MAX}"),
         ));
     }
     let threads = if threads == 0 { cores.div_ceil(2) } else { threads };
@@ -223,24 +226,25 @@ pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime>
     runtime.context("starting the runtime")
 }
 
-/// Threads for consumers far behind: one for four cores. `tasks` are to end behind the broker's own, whose last words go through here.
+/// Starts the low-priority pool for catch-up reads, with one thread per four cores. `tasks` must stop after
+/// the broker's tasks, which use the pool until they end.
 ///
 /// # Errors
-/// The system refuses them.
-pub(crate) fn catch_up(tasks: &TaskGroup) -> anyhow::Result<Lane> {
+/// If the threads cannot be started.
+pub(crate) fn catch_up_pool(tasks: &TaskGroup) -> anyhow::Result<Lane> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    Lane::new(tasks, "catch-up", cores.div_ceil(4)).context("starting the threads for old messages")
+    Lane::new(tasks, "catch-up", cores.div_ceil(4)).context("starting the catch-up read threads")
 }
 
-/// Listens; port 0 takes any free one.
+/// Binds a listener. Port 0 picks a free port.
 pub(crate) async fn listen(bind: IpAddr, port: u16) -> anyhow::Result<TcpListener> {
     let address = SocketAddr::new(bind, port);
     TcpListener::bind(address).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => failure::coded(
             Code::PORT_IN_USE,
             format_args!(
-                "cannot listen on {address}: another server is there, or a connection of this machine holds the port; \
-                 end it or take another port, 0 for any free one"
+                "cannot listen on {address}: address in use by another server or an outgoing connection. \
+                 Stop that process, or choose another port (0 picks a free one)"
             ),
         ),
         _ => failure::coded(
@@ -250,7 +254,7 @@ pub(crate) async fn listen(bind: IpAddr, port: u16) -> anyhow::Result<TcpListene
     })
 }
 
-/// Where clients reach a broker that listens there; `advertised` is the host that they know it by, if it is not empty.
+/// The addresses that a broker advertises. If `advertised` is not empty, it replaces the listeners' host.
 pub(crate) fn addresses(
     pulsar: &TcpListener,
     http: &TcpListener,
@@ -260,20 +264,20 @@ pub(crate) fn addresses(
 }
 
 /// SIGTERM and SIGINT.
-pub(crate) struct Stop(Signal, Signal);
+pub(crate) struct StopSignals(Signal, Signal);
 
-/// By which the system ends a process whose file grows beyond a limit (`ulimit -f`); the number is Linux's and the BSDs'.
+/// The signal that kills a process when a file exceeds `ulimit -f`. This is its number on Linux and BSD.
 const SIGXFSZ: i32 = 25;
 
-impl Stop {
+impl StopSignals {
     pub(crate) fn listen() -> anyhow::Result<Self> {
-        // Caught, for good, so that the write fails instead and the store says which file it was.
+        // The handler stays installed after the drop. The write then fails, and the store can name the file.
         drop(signal(SignalKind::from_raw(SIGXFSZ))?);
         Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
     }
 
-    /// Resolves when the process is to stop.
-    pub(crate) async fn told(&mut self) {
+    /// Waits for either signal.
+    pub(crate) async fn received(&mut self) {
         tokio::select! {
             _ = self.0.recv() => {}
             _ = self.1.recv() => {}
@@ -281,16 +285,19 @@ impl Stop {
     }
 }
 
-/// Topics unload, then tasks end, then what they stood on; each phase has a deadline and names who is late.
-pub(crate) async fn stop(broker: &Arc<Broker>, tasks: &TaskGroup, below: &TaskGroup) {
-    tracing::info!("stopping: topics unload");
+/// Unloads topics, stops `tasks`, and then stops `base_tasks`, which they depend on. Each phase has a
+/// deadline, and tasks that miss it are logged.
+pub(crate) async fn stop(broker: &Arc<Broker>, tasks: &TaskGroup, base_tasks: &TaskGroup) {
+    tracing::info!("stopping: unloading topics");
     if !broker.drain(DRAIN_DEADLINE).await {
-        tracing::warn!("topics took too long to unload; what they hold is recovered at the next start");
+        tracing::warn!(
+            "topics took too long to unload; their ledgers will be recovered when they are next loaded"
+        );
     }
-    for group in [tasks, below] {
+    for group in [tasks, base_tasks] {
         group.stop();
         for late in group.join(STOP_DEADLINE).await {
-            tracing::warn!(task = %late, "still running at the deadline");
+            tracing::warn!(task = %late, "task is still running at the shutdown deadline");
         }
     }
 }
@@ -300,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_leads_everyone_to_themselves_is_told_to_nobody() {
+    fn an_unspecified_address_cannot_be_advertised() {
         let check = |bind: &str, advertised| {
             check_advertised(bind.parse().unwrap(), advertised, "'advertised' (--advertised)")
         };
@@ -312,10 +319,10 @@ mod tests {
             ("10.0.0.1", "0.0.0.0:3181"),
             ("::", "[::]:3181"),
         ] {
-            let said = check(bind, advertised).unwrap_err().to_string();
+            let message = check(bind, advertised).unwrap_err().to_string();
             assert!(
-                said.starts_with("GM-6004: ") && said.contains("--advertised"),
-                "{bind} {advertised}: {said}"
+                message.starts_with("GM-6004: ") && message.contains("--advertised"),
+                "{bind} {advertised}: {message}"
             );
         }
         for (bind, advertised) in [
@@ -330,12 +337,12 @@ mod tests {
     }
 
     #[test]
-    fn a_log_target_that_is_in_no_part_of_geminga_is_found() {
-        assert_eq!(targets_of_nobody("info"), [""; 0]);
-        assert_eq!(targets_of_nobody("warn, geminga_broker=debug,geminga_bookie::engine=trace"), [""; 0]);
-        assert_eq!(targets_of_nobody("geminga=debug,geminga_b,[span]=info,debug"), [""; 0]);
+    fn unknown_log_targets_are_found() {
+        assert_eq!(unknown_targets("info"), [""; 0]);
+        assert_eq!(unknown_targets("warn, geminga_broker=debug,geminga_bookie::engine=trace"), [""; 0]);
+        assert_eq!(unknown_targets("geminga=debug,geminga_b,[span]=info,debug"), [""; 0]);
         assert_eq!(
-            targets_of_nobody("info,geminga_brokr=debug,h2,geminga_brokers::x"),
+            unknown_targets("info,geminga_brokr=debug,h2,geminga_brokers::x"),
             ["geminga_brokr", "h2", "geminga_brokers::x"]
         );
     }

@@ -1,12 +1,12 @@
-//! `geminga standalone`: a whole Geminga in one process. The same rooms as a cluster, wired differently: metadata in redb, one
-//! bookie behind the in-process `BookieRpc`.
+//! `geminga standalone`: a broker, a bookie and the metadata store in one process. It uses the same
+//! components as a cluster, with metadata in redb and the bookie behind an in-process `BookieRpc`.
 //!
-//! Start: configuration, lock, metadata, bookie, broker, listeners, ready line. Stop (SIGTERM or SIGINT): topics unload, the
-//! bookie flushes, tasks end; each phase has a deadline and names who is late.
+//! Start-up order: configuration, directory lock, metadata, bookie, broker, listeners, ready line. On SIGTERM
+//! or SIGINT, topics are unloaded, the bookie flushes and tasks end. Each phase has a deadline.
 
 use crate::admin::Storage;
 use crate::cli::StandaloneArgs;
-use crate::halves::{Checked, Halves};
+use crate::data_dir_check::{CheckResult, DataDirCheck};
 use crate::{cluster_level, failure, process};
 use anyhow::Context as _;
 use geminga_bookie::{Bookie, Health, InProcess, OpenError};
@@ -33,36 +33,39 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Settings of `standalone`, table `[standalone]` of the configuration file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Config {
-    /// Directory that holds everything. Default `data`.
+    /// Directory for all data. It is created if it is missing.
     data_dir: PathBuf,
-    /// Address to listen on. Default 127.0.0.1.
+    /// Address to listen on. A non-loopback address needs `insecure`.
     bind: IpAddr,
-    /// Host that clients reach it by. Default empty: the address it listens on, which 0.0.0.0 and `::` are not.
+    /// Host name or address that clients connect to. If empty, `bind` is used. Required if `bind` is
+    /// `0.0.0.0` or `::`.
     advertised_host: String,
-    /// Port of the Pulsar protocol, 0 for any. Default 6650.
+    /// Port of the Pulsar protocol. 0 picks a free port.
     pulsar_port: u16,
-    /// Port of REST and metrics, 0 for any. Default 8080.
+    /// Port of the REST API and metrics. 0 picks a free port.
     http_port: u16,
-    /// What to log. Default `info`.
+    /// Log filter: a level, or directives such as `info,geminga_broker=debug`.
     log: String,
-    /// Allow another bind address than the loopback although nobody is authenticated. Default false.
+    /// Allow a non-loopback `bind` address, although clients are not authenticated.
     insecure: bool,
-    /// Start although the store lacks files that it had, and serve what is left: for reading what can be read, once; `geminga admin
-    /// accept-loss` is for going on. Entries that were
-    /// in them are answered as not readable, never as absent, and topics that need them stay shut. After the loss of a journal file,
-    /// the manifest or an identity the store takes nothing any more, and a file put back later is not believed. An older copy of the
-    /// metadata is taken for good. Default false: the start is refused and nothing changed.
+    /// Start even if the store has lost files, in order to read the remaining data. To continue in normal
+    /// operation, use `geminga admin accept-loss` instead. If false, the server refuses to start and changes
+    /// nothing.
+    ///
+    /// Lost entries are reported as unreadable, never as absent, and topics that need them do not open. If a
+    /// journal file, the manifest or an identity file is lost, the store accepts no more writes, and ignores
+    /// the file if it is restored later. Rolled-back metadata is accepted permanently.
     serve_damaged: bool,
-    /// Threads that serve connections and topics, 0 for half of the cores. Default 0, at most 256.
+    /// Threads that serve connections and topics, at most 256. 0 uses half of the cores.
     threads: usize,
-    /// The broker.
+    /// Settings for topics and connections.
     broker: geminga_broker::Config,
-    /// Where closed ledgers go, table `[standalone.offload]`; off by default. The keys: `broker/offload/src/config.rs`.
+    /// Tiered storage. Offloading is disabled unless `url` is set.
     offload: geminga_offload::Config,
-    /// The bookie.
+    /// The bookie's storage engine.
     bookie: crate::bookie_settings::Settings,
 }
 
@@ -85,10 +88,10 @@ impl Default for Config {
     }
 }
 
-/// Life of the process's lease: nobody else could take over, so it need not be short.
+/// The lease's TTL. It can be long because no other process could take over.
 const LEASE: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Runs until told to stop.
+/// Runs the server until SIGTERM or SIGINT.
 pub(crate) fn main(args: StandaloneArgs) -> anyhow::Result<()> {
     let config = load(&args)?;
     process::start_log(&config.log)?;
@@ -123,7 +126,7 @@ fn load(args: &StandaloneArgs) -> anyhow::Result<Config> {
     process::load("standalone", args.config.as_deref(), flags)
 }
 
-/// Opens the metadata of a standalone that is not running, for whoever looks after it.
+/// Opens the metadata of a stopped standalone server for an admin command.
 pub(crate) fn storage(
     file: Option<&Path>,
     data_dir: Option<&Path>,
@@ -133,10 +136,10 @@ pub(crate) fn storage(
     let config: Config = process::load("standalone", file, [("data_dir", dir)])?;
     let dir = process::absolute(&config.data_dir)?;
     let path = dir.join("metadata.redb");
-    // Opening would make one.
+    // Opening the store would create the file.
     anyhow::ensure!(
         path.exists(),
-        "GM-6009: {} holds no standalone's data; pass --data-dir, or start it once there, which makes some",
+        "GM-6009: {} holds no standalone server's data. Pass --data-dir, or start the server there once",
         dir.display()
     );
     let lock = Some(lock(&RealDisk, &dir)?);
@@ -146,17 +149,17 @@ pub(crate) fn storage(
     Ok(Storage { metadata, cluster, offload, lock })
 }
 
-/// A standalone that is not running: its metadata, open, and its store, not.
+/// A stopped standalone server whose metadata is open. Its bookie store is not open.
 pub(crate) struct Offline {
     pub(crate) dir: PathBuf,
     pub(crate) settings: geminga_bookie::Config,
     pub(crate) metadata: Arc<dyn MetadataStore>,
-    pub(crate) halves: Halves,
-    pub(crate) checked: Checked,
+    pub(crate) dir_check: DataDirCheck,
+    pub(crate) checked: CheckResult,
     pub(crate) lock: Box<dyn std::any::Any + Send + Sync>,
 }
 
-/// Opens the metadata of a standalone whose store is to be looked after, if the two belong together.
+/// Opens the metadata of a stopped standalone server, and checks that it matches the bookie store.
 pub(crate) async fn offline(
     file: Option<&Path>,
     data_dir: Option<&Path>,
@@ -165,13 +168,14 @@ pub(crate) async fn offline(
     let data_dir = data_dir.map(|path| path.to_string_lossy().into_owned().into());
     let config: Config = process::load("standalone", file, [("data_dir", data_dir)])?;
     let dir = process::absolute(&config.data_dir)?;
-    // Opening would make them.
+    // Opening the store would create the file.
     if !dir.join("metadata.redb").exists() {
         return Err(failure::coded(
             Code::LOSS_NOT_ACCEPTED,
             format_args!(
-                "{} holds no metadata.redb, so no standalone's data. A bookie of a cluster has nothing to accept: started as it is, it \
-                 gets back what it lacks from the copies of others; of a standalone, pass the --data-dir that it was started with",
+                "{} has no metadata.redb, so it is not a standalone server's data directory. Pass the \
+                 server's --data-dir. A bookie of a cluster has no loss to accept: start it, and it is \
+                 repaired from the other bookies",
                 dir.display()
             ),
         ));
@@ -181,11 +185,11 @@ pub(crate) async fn offline(
     let mut settings = config.bookie.config(dir.join("bookie"), &config.broker.cluster, message_max)?;
     settings.only_copy = true;
     let lock = lock(disk.as_ref(), &dir)?;
-    let (metadata, halves, checked) =
+    let (metadata, dir_check, checked) =
         open_metadata(&settings, &disk, &SystemClock::shared(), &dir, tasks).await?;
-    settings.known = Halves::counted_on(&checked);
-    settings.known_boot = Halves::starts_known(&checked);
-    Ok(Offline { dir, settings, metadata, halves, checked, lock })
+    settings.known = DataDirCheck::expected_incarnation(&checked);
+    settings.known_boot = DataDirCheck::expected_boots(&checked);
+    Ok(Offline { dir, settings, metadata, dir_check, checked, lock })
 }
 
 async fn run(config: Config) -> anyhow::Result<()> {
@@ -194,28 +198,29 @@ async fn run(config: Config) -> anyhow::Result<()> {
 }
 
 async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
-    let mut told_to_stop = process::Stop::listen()?;
+    let mut signals = process::StopSignals::listen()?;
     let clock = SystemClock::shared();
     let storage_tasks = TaskGroup::new();
     let tasks = TaskGroup::new();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let message_max = config.broker.max_message_size.0 as usize;
     let mut settings = config.bookie.config(dir.join("bookie"), &config.broker.cluster, message_max)?;
-    // There is no other copy to heal from.
+    // There is no replica to repair from.
     settings.only_copy = true;
     settings.refuse_losses = !config.serve_damaged;
     let _lock = lock(disk.as_ref(), dir)?;
-    let (metadata, bookie) = open_halves(settings, &disk, &clock, dir, &storage_tasks).await?;
+    let (metadata, bookie) = open_stores(settings, &disk, &clock, dir, &storage_tasks).await?;
     let (labels, store) = (Labels::cluster(&config.broker.cluster), bookie.clone());
     let _metrics = metrics::register(move |page| geminga_bookie::add_metrics(page, &labels, &store));
     let (broker, addresses) =
         start_broker(&config, &bookie, metadata, clock, (&tasks, &storage_tasks)).await?;
-    process::say_ready(format_args!("{} {} data {}", addresses.pulsar, addresses.http, dir.display()));
+    process::print_ready(format_args!("{} {} data {}", addresses.pulsar, addresses.http, dir.display()));
     let mut health = bookie.health();
     tokio::select! {
-        () = told_to_stop.told() => {}
+        () = signals.received() => {}
         _ = health.wait_for(|health| *health == Health::Failed) => anyhow::bail!(
-            "{}: the store in {} has failed and takes nothing any more; see the log, then start again",
+            "{}: the store in {} has failed and accepts no more writes. Check the log, then restart the \
+             server",
             Code::DISK_FAILED,
             dir.display()
         ),
@@ -224,8 +229,8 @@ async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens metadata and store, if they belong together.
-async fn open_halves(
+/// Opens the metadata and the bookie store, and checks that they match.
+async fn open_stores(
     mut settings: geminga_bookie::Config,
     disk: &Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
@@ -233,48 +238,47 @@ async fn open_halves(
     tasks: &TaskGroup,
 ) -> anyhow::Result<(Arc<dyn MetadataStore>, Bookie)> {
     let store_path = settings.data_dir.clone();
-    let (metadata, halves, checked) = open_metadata(&settings, disk, clock, dir, tasks).await?;
-    settings.known = Halves::counted_on(&checked);
-    settings.known_boot = Halves::starts_known(&checked);
+    let (metadata, dir_check, checked) = open_metadata(&settings, disk, clock, dir, tasks).await?;
+    settings.known = DataDirCheck::expected_incarnation(&checked);
+    settings.known_boot = DataDirCheck::expected_boots(&checked);
     let serves_damaged = !settings.refuse_losses;
     let bookie = Bookie::open(settings, disk.clone(), clock.clone(), tasks)
         .map_err(|error| store_failure(&error, &store_path))?;
-    halves.register(&*metadata, checked, &bookie, serves_damaged).await?;
+    dir_check.register(&*metadata, checked, &bookie, serves_damaged).await?;
     Ok((metadata, bookie))
 }
 
-/// Opens metadata, if they and the store belong together as far as can be told before that is opened.
+/// Opens the metadata, and runs the checks that are possible before the bookie store is opened.
 async fn open_metadata(
     settings: &geminga_bookie::Config,
     disk: &Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
     dir: &Path,
     tasks: &TaskGroup,
-) -> anyhow::Result<(Arc<dyn MetadataStore>, Halves, Checked)> {
+) -> anyhow::Result<(Arc<dyn MetadataStore>, DataDirCheck, CheckResult)> {
     let (path, store_path) = (dir.join("metadata.redb"), settings.data_dir.clone());
-    let halves = Halves {
+    let dir_check = DataDirCheck {
         metadata_path: path.clone(),
         store_path: store_path.clone(),
         keys: Keys::new(&settings.cluster),
         id: settings.id.clone(),
     };
     let whose = geminga_bookie::whose(settings, &**disk)
-        .map_err(|error| failure::disk(&error, "looking at the store in", &store_path))?;
-    let names =
-        disk.list(dir).map_err(|error| failure::disk(&error, "looking at the data directory", dir))?;
-    // A file without a byte holds as much as none: opening would make metadata of it.
+        .map_err(|error| failure::disk(&error, "reading the store in", &store_path))?;
+    let names = disk.list(dir).map_err(|error| failure::disk(&error, "listing the data directory", dir))?;
+    // An empty file counts as missing, because opening it would initialise new metadata.
     let has_metadata = names.iter().any(|name| name == "metadata.redb")
         && !disk
             .open(&path, OpenMode::Read)
             .and_then(|file| file.is_empty())
-            .map_err(|error| failure::disk(&error, "looking at the metadata in", &path))?;
-    halves.check_files(has_metadata, &whose)?;
+            .map_err(|error| failure::disk(&error, "reading the metadata in", &path))?;
+    dir_check.check_files(has_metadata, &whose)?;
     let metadata = RedbStore::open(disk.clone(), &path, clock.clone(), tasks)
         .map_err(|error| metadata_failure(&error, &path))?;
     let metadata: Arc<dyn MetadataStore> = Arc::new(metadata);
-    level::check(&*metadata, &halves.keys).await.map_err(cluster_level::failed)?;
-    let checked = halves.check(&*metadata, &whose).await?;
-    Ok((metadata, halves, checked))
+    level::check(&*metadata, &dir_check.keys).await.map_err(cluster_level::failed)?;
+    let checked = dir_check.check(&*metadata, &whose).await?;
+    Ok((metadata, dir_check, checked))
 }
 
 fn store_failure(error: &OpenError, path: &Path) -> anyhow::Error {
@@ -282,8 +286,9 @@ fn store_failure(error: &OpenError, path: &Path) -> anyhow::Error {
     match error {
         OpenError::Lost(_) => {
             anyhow::anyhow!(
-                "{failure}. Without a copy, `geminga admin accept-loss` shows what is lost and goes on without it for good; \
-                 --serve-damaged serves what is left once, for reading it"
+                "{failure}. If there is no backup, `geminga admin accept-loss` shows what is lost and \
+                 continues without it permanently; --serve-damaged starts the server to read the remaining \
+                 data"
             )
         }
         _ => failure,
@@ -296,7 +301,8 @@ fn metadata_failure(error: &redb::OpenError, path: &Path) -> anyhow::Error {
         redb::OpenError::Database(_) => failure::coded(
             error.code(),
             format_args!(
-                "opening the metadata in {}: {error}; put the file back from a copy made together with the store",
+                "opening the metadata in {}: {error}. Restore the file and the store from the same \
+                 backup copy",
                 path.display()
             ),
         ),
@@ -304,9 +310,9 @@ fn metadata_failure(error: &redb::OpenError, path: &Path) -> anyhow::Error {
     }
 }
 
-/// One process per data directory.
+/// Creates the data directory and locks it against other processes.
 fn lock(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Box<dyn std::any::Any + Send + Sync>> {
-    disk.create_dir_all(dir).map_err(|error| failure::disk(&error, "making the data directory", dir))?;
+    disk.create_dir_all(dir).map_err(|error| failure::disk(&error, "creating the data directory", dir))?;
     disk.lock(&dir.join("LOCK")).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => failure::coded(
             Code::DATA_DIRECTORY_LOCKED,
@@ -329,7 +335,7 @@ async fn start_broker(
     let pulsar = process::listen(config.bind, config.pulsar_port).await?;
     let http = process::listen(config.bind, config.http_port).await?;
     let addresses = process::addresses(&pulsar, &http, &config.advertised_host)?;
-    // The store's leases end with this process and its former ones' are purged when it opens: nothing has to be kept alive.
+    // The lease needs no keys. The redb store purges the leases of earlier processes when it opens.
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
     let session = Session::start(metadata.clone(), clock.clone(), session, storage_tasks).await?;
     let one = QuorumSpec::new(1, 1, 1).expect("1/1/1 is a quorum");
@@ -365,7 +371,7 @@ async fn start_broker(
         session,
         ledgers: Arc::new(ledgers),
         tasks: tasks.clone(),
-        catch_up: process::catch_up(storage_tasks)?,
+        catch_up: process::catch_up_pool(storage_tasks)?,
         bookies: bookies.iter().map(|bookie| bookie.id.to_string()).collect(),
         boot: Rng::from_system().next_u64() >> 32,
         addresses: addresses.clone(),
@@ -373,6 +379,6 @@ async fn start_broker(
         repair: None,
     };
     let broker = Broker::start(config.broker.clone(), deps).await.context("starting the broker")?;
-    broker.serve(pulsar, http, process::bounds());
+    broker.serve(pulsar, http, process::connection_limits());
     Ok((broker, addresses))
 }

@@ -16,7 +16,9 @@ pub const BODY_MAX: usize = 1 << 30;
 const MAGIC: [u8; 4] = *b"GMBK";
 
 /// How bodies are compressed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize, schemars::JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
     /// No compression. Most producers already compress their batches.

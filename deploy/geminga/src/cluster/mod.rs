@@ -1,16 +1,17 @@
-//! `geminga cluster`: a real cluster of processes on this machine — etcd, bookies, a broker — for trying out and for tests.
+//! `geminga cluster`: runs etcd, bookies and a broker as local processes, for development and tests.
 //!
-//! | file | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | `state` | what is in the directory: ports, processes |
-//! | `process` | starting, watching and ending processes, by id and start time |
-//! | `up` | the order in which they start, and what they are waited for |
-//! | `settings` | the configuration file: what bookies cannot share, and the one for `geminga admin` |
+//! | `state` | `cluster.json`: ports and process ids |
+//! | `process` | starting, checking and stopping processes |
+//! | `up` | start-up order and readiness |
+//! | `settings` | the shared configuration file and `admin.toml` |
 //!
-//! Everything lies in one directory: `cluster.json`, `admin.toml`, `logs/`, `etcd/`, `bookie-N/`. `up` starts what is not running, so that it is
-//! also the way to start again what was killed; ports stay the same unless others are asked for. `down` ends broker, bookies, etcd, in this order; the data
-//! stays. Either takes names, for one process or some. Loopback only: nobody is authenticated.
-#![allow(clippy::disallowed_methods)] // real files, processes and clocks: a tool for people, nothing to simulate
+//! One directory holds everything: `cluster.json`, `admin.toml`, `logs/`, `etcd/` and `bookie-N/`. `up`
+//! starts the processes that are not running, so it also restarts killed ones, on the same ports unless flags
+//! change them. `down` stops the broker, the bookies and etcd in that order, and keeps the data. All
+//! processes listen on loopback, because there is no authentication.
+#![allow(clippy::disallowed_methods)] // manages real files and processes, and is never simulated
 
 mod process;
 mod settings;
@@ -19,60 +20,61 @@ mod up;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
-use process::Standing;
+use process::Status;
 use state::{Cluster, Kind};
 use std::io::{BufRead as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Longest wait for one process to end by itself.
-const END: Duration = Duration::from_secs(15);
+/// How long a process may take to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What to do.
+/// Subcommands of `cluster`.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Command {
-    /// Start etcd, bookies and a broker, or what of them does not run.
+    /// Start etcd, the bookies and a broker. Processes that are already running are left alone.
     Up(UpArgs),
-    /// Show which processes run and where they listen.
+    /// Show the state and ports of each process.
     Status(Dir),
-    /// Show the end of the processes' logs.
+    /// Show the last lines of each process's log.
     Logs(LogsArgs),
-    /// End all processes, or those named. The data stays.
+    /// Stop all processes, or the named ones. The data is kept.
     Down(DownArgs),
 }
 
-/// Which cluster.
+/// The flag that selects a cluster.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Dir {
-    /// Directory that holds everything.
+    /// Directory for the cluster's data, logs and state.
     #[arg(long, default_value = "cluster")]
     dir: PathBuf,
 }
 
-/// Flags of `up`. What is fixed at the first start is kept in the directory.
+/// Flags of `up`. Their values are saved in `cluster.json` for later starts.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UpArgs {
     #[command(flatten)]
     dir: Dir,
     /// Processes to start, such as `bookie-1`. Default: all.
     names: Vec<String>,
-    /// Bookies, 1 to 9. Entries go to three of them and are acknowledged by two; with fewer bookies there are fewer copies.
-    /// Default 3. Fixed at the first start.
+    /// Number of bookies, 1 to 9. Fixed at the first start. Default 3. The quorum is 3/3/2, or lower with
+    /// fewer than three bookies.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     bookies: Option<u16>,
-    /// Configuration file (TOML) of brokers and bookies, such as `[broker.offload]` for an object store. What this command gives by
-    /// itself (ports, metadata, copies) beats it. Kept for later starts until another is given.
+    /// Configuration file (TOML) for the broker and the bookies, for example with a `[broker.offload]` table.
+    /// This command overrides its ports, metadata URL and quorum. The path is remembered for later starts.
     #[arg(long)]
     config: Option<PathBuf>,
-    /// The etcd binary, 3.4 or above. Default: the one before, at first `etcd` on PATH.
+    /// Path of the etcd binary, version 3.4 or later. It is remembered for later starts. Default: `etcd` on
+    /// PATH.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Port of the Pulsar protocol, 0 for any free one. Default 6650 at the first start, then the one before. It can be changed while
-    /// the broker is down.
+    /// Port of the Pulsar protocol; 0 picks a free port. It is remembered, and can be changed while the
+    /// broker is stopped. Default 6650.
     #[arg(long)]
     pulsar_port: Option<u16>,
-    /// Port of REST and metrics, 0 for any free one. Default 8080 at the first start, then the one before. It can be changed while the
-    /// broker is down.
+    /// Port of the REST API and metrics; 0 picks a free port. It is remembered, and can be changed while the
+    /// broker is stopped. Default 8080.
     #[arg(long)]
     http_port: Option<u16>,
 }
@@ -82,7 +84,7 @@ pub(crate) struct UpArgs {
 pub(crate) struct DownArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Processes to end, such as `bookie-1`. Default: all.
+    /// Processes to stop, such as `bookie-1`. Default: all.
     names: Vec<String>,
 }
 
@@ -93,7 +95,7 @@ pub(crate) struct LogsArgs {
     dir: Dir,
     /// Processes to show, such as `broker` or `bookie-1`. Default: all.
     names: Vec<String>,
-    /// Lines of each.
+    /// Number of lines to show from each log.
     #[arg(long, default_value_t = 20)]
     lines: usize,
 }
@@ -108,7 +110,7 @@ pub(crate) fn main(command: Command) -> Result<()> {
     }
 }
 
-fn say(line: std::fmt::Arguments<'_>) -> Result<()> {
+fn print_line(line: std::fmt::Arguments<'_>) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     out.flush().context("writing to standard output")
@@ -118,7 +120,7 @@ fn existing(dir: &Path) -> Result<(PathBuf, Cluster)> {
     let absolute = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let cluster = Cluster::load(&absolute)?;
     let cluster = cluster.with_context(|| {
-        format!("there is no cluster in {}; `geminga cluster up --dir …` makes one", dir.display())
+        format!("there is no cluster in {}. Create one with `geminga cluster up --dir …`", dir.display())
     })?;
     Ok((absolute, cluster))
 }
@@ -127,20 +129,20 @@ fn status(dir: &Path) -> Result<()> {
     let (_, cluster) = existing(dir)?;
     let mut down = 0;
     for p in &cluster.processes {
-        let (standing, id) = match (process::standing(p), p.running) {
-            (Standing::Running, Some(running)) => ("running", running.id.to_string()),
-            (Standing::Stopped, Some(running)) => ("paused", running.id.to_string()),
-            (Standing::Ending, Some(running)) => ("ending", running.id.to_string()),
+        let (label, id) = match (process::status_of(p), p.running) {
+            (Status::Running, Some(running)) => ("running", running.id.to_string()),
+            (Status::Paused, Some(running)) => ("paused", running.id.to_string()),
+            (Status::Ending, Some(running)) => ("ending", running.id.to_string()),
             _ => ("down", "-".to_owned()),
         };
-        down += usize::from(standing != "running");
+        down += usize::from(label != "running");
         let has_http = p.kind != Kind::Etcd && p.second_port != 0;
         let http = if has_http { format!(" http://127.0.0.1:{}", p.second_port) } else { String::new() };
-        say(format_args!("{:<10} {standing:<8} process {id:<8} 127.0.0.1:{}{http}", p.name, p.port))?;
+        print_line(format_args!("{:<10} {label:<8} process {id:<8} 127.0.0.1:{}{http}", p.name, p.port))?;
     }
     anyhow::ensure!(
         down == 0,
-        "{down} of {} processes do not run; `up` starts them again",
+        "{down} of {} processes are not running. Start them with `geminga cluster up`",
         cluster.processes.len()
     );
     Ok(())
@@ -151,7 +153,7 @@ fn logs(args: &LogsArgs) -> Result<()> {
     for n in cluster.wanted(&args.names)? {
         let name = &cluster.processes[n].name;
         let path = state::log(&dir, name);
-        say(format_args!("== {name}: {}", path.display()))?;
+        print_line(format_args!("== {name}: {}", path.display()))?;
         let Ok(file) = std::fs::File::open(&path) else { continue };
         let mut last = std::collections::VecDeque::new();
         for line in std::io::BufReader::new(file).split(b'\n') {
@@ -161,7 +163,7 @@ fn logs(args: &LogsArgs) -> Result<()> {
             }
         }
         for line in last {
-            say(format_args!("{}", String::from_utf8_lossy(&line)))?;
+            print_line(format_args!("{}", String::from_utf8_lossy(&line)))?;
         }
     }
     Ok(())
@@ -170,17 +172,17 @@ fn logs(args: &LogsArgs) -> Result<()> {
 fn down(args: &DownArgs) -> Result<()> {
     let (dir, mut cluster) = existing(&args.dir.dir)?;
     let _lock = state::lock(&dir)?;
-    // What stands on others goes first.
+    // Stop in reverse start order, so that no process loses a dependency.
     for n in cluster.wanted(&args.names)?.into_iter().rev() {
         let name = cluster.processes[n].name.clone();
-        if let Some(how) = process::end(&cluster.processes[n], END)? {
-            say(format_args!("{name} {how}"))?;
+        if let Some(how) = process::stop(&cluster.processes[n], STOP_TIMEOUT)? {
+            print_line(format_args!("{name} {how}"))?;
         }
         cluster.processes[n].running = None;
         cluster.store(&dir)?;
     }
     if args.names.is_empty() {
-        say(format_args!("all is down; the data stays in {}", dir.display()))?;
+        print_line(format_args!("the cluster is stopped; its data is kept in {}", dir.display()))?;
     }
     Ok(())
 }

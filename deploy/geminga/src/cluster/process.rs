@@ -1,8 +1,8 @@
-//! The processes of a cluster: started apart from the command that starts them, recognised by id *and* start time, ended politely
-//! first.
+//! Starts, checks and stops the processes of a local cluster. They outlive the command that starts them. A
+//! process is identified by its id and its start time, because ids are reused.
 
 use super::state::{Cluster, Kind, Process, Running, log};
-use crate::process::Stop;
+use crate::process::StopSignals;
 use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
@@ -12,46 +12,51 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether a process runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(super) enum Status {
     Running,
     /// Paused by a signal.
-    Stopped,
-    /// Killed, or at its end, while some of its threads are not gone: its ports and its directory are still taken.
+    Paused,
+    /// Exiting, but some threads remain, so its ports and directory are still in use.
     Ending,
     Down,
 }
 
-/// Waits in small steps, and tells when somebody asked the command to end: what it started is written down by then.
-pub(super) struct Patience {
+/// Sleeps between polls, and fails once SIGINT or SIGTERM arrives. Signals take effect only here, when the
+/// started processes have already been saved.
+pub(super) struct Poller {
     runtime: tokio::runtime::Runtime,
-    stop: Stop,
-    told: bool,
+    stop: StopSignals,
+    signalled: bool,
 }
 
-impl Patience {
+impl Poller {
     pub(super) fn new() -> Result<Self> {
         let runtime = crate::process::runtime(1)?;
-        let stop = runtime.block_on(async { Stop::listen() })?;
-        Ok(Self { runtime, stop, told: false })
+        let stop = runtime.block_on(async { StopSignals::listen() })?;
+        Ok(Self { runtime, stop, signalled: false })
     }
 
-    /// A step, as long as nobody asks to end.
+    /// Sleeps for one poll interval, or fails if a signal has arrived.
     fn pause(&mut self) -> Result<()> {
         self.interrupted()?;
         let stop = &mut self.stop;
-        self.told = self.runtime.block_on(async { tokio::time::timeout(PAUSE, stop.told()).await }).is_ok();
+        self.signalled = self
+            .runtime
+            .block_on(async { tokio::time::timeout(POLL_INTERVAL, stop.received()).await })
+            .is_ok();
         self.interrupted()
     }
 
-    /// Fails once somebody asked to end.
+    /// Fails if a signal has arrived.
     pub(super) fn interrupted(&self) -> Result<()> {
         anyhow::ensure!(
-            !self.told,
-            "interrupted; what was started runs on: `geminga cluster status` shows it, `down` ends it"
+            !self.signalled,
+            "interrupted; the started processes keep running. List them with `geminga cluster status`, or \
+             stop them with `geminga cluster down`"
         );
         Ok(())
     }
@@ -63,7 +68,7 @@ pub(super) fn etcd_at(path: &Path) -> Result<PathBuf> {
     Ok(path.canonicalize()?)
 }
 
-/// The etcd binary that was named once, or that of PATH, or what to do about its absence.
+/// Returns the configured etcd binary, or else the one on PATH.
 fn find_etcd(named: Option<&Path>) -> Result<PathBuf> {
     if let Some(path) = named {
         return etcd_at(path);
@@ -76,27 +81,27 @@ fn find_etcd(named: Option<&Path>) -> Result<PathBuf> {
     )
 }
 
-/// State letter, threads that are not gone, and start time of a process, as the system tells them.
-fn look(id: u32) -> Option<(char, u32, u64)> {
+/// Reads a process's state letter, thread count and start time from `/proc`.
+fn read_stat(id: u32) -> Option<(char, u32, u64)> {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-    // The name, in brackets, may hold anything; fields count from behind it.
+    // The name in parentheses may contain any character, so count fields from its end.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let state = fields.next()?.chars().next()?;
     let threads = fields.nth(16)?.parse().ok()?;
     Some((state, threads, fields.nth(1)?.parse().ok()?))
 }
 
-pub(super) fn standing(process: &Process) -> Standing {
-    match process.running.and_then(|running| Some((running, look(running.id)?))) {
+pub(super) fn status_of(process: &Process) -> Status {
+    match process.running.and_then(|running| Some((running, read_stat(running.id)?))) {
         Some((running, (state, threads, started))) if running.started == started => match state {
-            // The state is that of its first thread. Others may wait for the disk, or for a processor at their low priority, and
-            // what the process has open is open as long as they are there.
-            'Z' | 'X' if threads > 1 => Standing::Ending,
-            'Z' | 'X' => Standing::Down,
-            'T' | 't' => Standing::Stopped,
-            _ => Standing::Running,
+            // The state letter describes the main thread. Other threads may still wait for the disk, or for a
+            // CPU at their low priority, and the process's files stay open until they exit.
+            'Z' | 'X' if threads > 1 => Status::Ending,
+            'Z' | 'X' => Status::Down,
+            'T' | 't' => Status::Paused,
+            _ => Status::Running,
         },
-        _ => Standing::Down,
+        _ => Status::Down,
     }
 }
 
@@ -119,7 +124,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
             command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
             command.args(["--initial-cluster", &format!("etcd={peers}")]);
-            // Old revisions serve nobody for longer than this.
+            // Geminga does not need older revisions.
             command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "10m"]);
             command
         }
@@ -148,7 +153,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
 /// Name of the cluster in metadata.
 pub(super) const CLUSTER: &str = "local";
 
-/// Starts a process of its own session of signals, logging to its file.
+/// Starts process `n` in its own process group, with its output appended to its log.
 pub(super) fn start(dir: &Path, cluster: &Cluster, n: usize) -> Result<Running> {
     let process = &cluster.processes[n];
     let path = log(dir, &process.name);
@@ -157,19 +162,20 @@ pub(super) fn start(dir: &Path, cluster: &Cluster, n: usize) -> Result<Running> 
     let mut command = command(dir, cluster, process)?;
     command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).current_dir(dir).process_group(0);
     let begun = path.metadata()?.len();
-    std::fs::write(mark(dir, &process.name), begun.to_string())?;
+    std::fs::write(log_offset_file(dir, &process.name), begun.to_string())?;
     let child = command.spawn().with_context(|| format!("starting {}", process.name))?;
-    let (_, _, started) = look(child.id()).with_context(|| format!("{} ended at once", process.name))?;
+    let (_, _, started) =
+        read_stat(child.id()).with_context(|| format!("{} exited immediately", process.name))?;
     Ok(Running { id: child.id(), started })
 }
 
-/// Remembers where in its log the present start of a process begins.
-fn mark(dir: &Path, name: &str) -> PathBuf {
+/// The file that holds the log offset at which the process's current run starts.
+fn log_offset_file(dir: &Path, name: &str) -> PathBuf {
     dir.join("logs").join(format!("{name}.start"))
 }
 
-fn said_since_start(dir: &Path, name: &str) -> Result<String> {
-    let begun = std::fs::read_to_string(mark(dir, name))?.trim().parse().unwrap_or(0);
+fn log_since_start(dir: &Path, name: &str) -> Result<String> {
+    let begun = std::fs::read_to_string(log_offset_file(dir, name))?.trim().parse().unwrap_or(0);
     let mut file = File::open(log(dir, name))?;
     file.seek(std::io::SeekFrom::Start(begun))?;
     let mut text = Vec::new();
@@ -177,72 +183,69 @@ fn said_since_start(dir: &Path, name: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Waits until a process serves: ours say so, etcd listens.
-pub(super) fn wait_ready(
-    dir: &Path,
-    process: &Process,
-    until: Instant,
-    patience: &mut Patience,
-) -> Result<()> {
+/// Waits until a broker or bookie prints its ready line, or etcd accepts connections.
+pub(super) fn wait_ready(dir: &Path, process: &Process, until: Instant, poller: &mut Poller) -> Result<()> {
     loop {
         let ready = match process.kind {
             Kind::Etcd => std::net::TcpStream::connect(("127.0.0.1", process.port)).is_ok(),
             Kind::Bookie | Kind::Broker => {
-                said_since_start(dir, &process.name)?.lines().any(|line| line.starts_with("ready:"))
+                log_since_start(dir, &process.name)?.lines().any(|line| line.starts_with("ready:"))
             }
         };
         if ready {
             return Ok(());
         }
-        if standing(process) == Standing::Down {
-            let said = said_since_start(dir, &process.name)?;
-            let last: Vec<&str> = said.lines().rev().take(5).collect();
-            anyhow::bail!("it ended: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
+        if status_of(process) == Status::Down {
+            let output = log_since_start(dir, &process.name)?;
+            let last: Vec<&str> = output.lines().rev().take(5).collect();
+            anyhow::bail!("it exited: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
         }
         if Instant::now() >= until {
-            let said = said_since_start(dir, &process.name)?;
-            let last = said.lines().last().unwrap_or("nothing");
-            anyhow::bail!("it runs and is not ready yet; it said last: {last}");
+            let output = log_since_start(dir, &process.name)?;
+            let last = output.lines().last().unwrap_or("(none)");
+            anyhow::bail!("it is running but not ready; its last log line is: {last}");
         }
-        patience.pause()?;
+        poller.pause()?;
     }
 }
 
-/// Waits until a process that is ending is gone.
-pub(super) fn wait_gone(process: &Process, limit: Duration, patience: &mut Patience) -> Result<()> {
+/// Waits until an exiting process has no threads left.
+pub(super) fn wait_exited(process: &Process, limit: Duration, poller: &mut Poller) -> Result<()> {
     let until = Instant::now() + limit;
-    while standing(process) == Standing::Ending {
+    while status_of(process) == Status::Ending {
         let id = process.running.map_or(0, |running| running.id);
         anyhow::ensure!(
             Instant::now() < until,
-            "{} was killed and is not gone after {} s: process {id} waits for its disk; try again",
+            "{} was killed and has not exited after {} s; process {id} may be waiting for its disk. Try \
+             again later",
             process.name,
             limit.as_secs()
         );
-        patience.pause()?;
+        poller.pause()?;
     }
     Ok(())
 }
 
-/// Ends a process that runs: asks, waits, kills. Tells how, `None` when it was down.
-pub(super) fn end(process: &Process, limit: Duration) -> Result<Option<&'static str>> {
-    let standing_now = standing(process);
-    let Some(running) = process.running.filter(|_| standing_now != Standing::Down) else { return Ok(None) };
-    let id = i32::try_from(running.id).ok().and_then(Pid::from_raw).context("a process id out of range")?;
-    let send = |signal| kill_process(id, signal).with_context(|| format!("ending {}", process.name));
+/// Sends SIGTERM, and SIGKILL after `limit`. Returns the outcome for display, or `None` if the process was
+/// not running.
+pub(super) fn stop(process: &Process, limit: Duration) -> Result<Option<&'static str>> {
+    let initial = status_of(process);
+    let Some(running) = process.running.filter(|_| initial != Status::Down) else { return Ok(None) };
+    let id = i32::try_from(running.id).ok().and_then(Pid::from_raw).context("process id out of range")?;
+    let send = |signal| kill_process(id, signal).with_context(|| format!("stopping {}", process.name));
     send(Signal::TERM)?;
-    if standing_now == Standing::Stopped {
+    if initial == Status::Paused {
         send(Signal::CONT)?;
     }
     let until = Instant::now() + limit;
-    while standing(process) != Standing::Down {
+    while status_of(process) != Status::Down {
         if Instant::now() >= until {
             send(Signal::KILL)?;
-            return Ok(Some("did not end and was killed"));
+            return Ok(Some("did not stop in time and was killed"));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    Ok(Some("ended"))
+    Ok(Some("stopped"))
 }
 
 #[cfg(test)]
@@ -255,16 +258,16 @@ mod tests {
     }
 
     #[test]
-    fn a_process_id_alone_is_no_process_of_ours() {
-        let (_, threads, started) = look(std::process::id()).unwrap();
+    fn a_reused_process_id_is_not_mistaken_for_ours() {
+        let (_, threads, started) = read_stat(std::process::id()).unwrap();
         assert!(threads >= 1);
-        assert_eq!(standing(&of_this_process(started)), Standing::Running);
+        assert_eq!(status_of(&of_this_process(started)), Status::Running);
         let another = of_this_process(started + 1);
-        assert_eq!(standing(&another), Standing::Down);
-        assert_eq!(end(&another, Duration::ZERO).unwrap(), None, "what only has the same id is not touched");
+        assert_eq!(status_of(&another), Status::Down);
+        assert_eq!(stop(&another, Duration::ZERO).unwrap(), None, "a reused id must not be signalled");
     }
 
-    /// Seen where a killed broker's other threads waited for a busy processor: its ports were taken still.
+    /// On a busy machine, a killed broker's remaining threads can keep its ports open.
     #[test]
     fn a_process_that_has_threads_left_is_not_down() {
         const FIRST_THREAD_ENDS: &str = "import ctypes, threading, time\n\
@@ -274,31 +277,34 @@ mod tests {
             Ok(child) => child,
             Err(error) => {
                 assert!(std::env::var_os("CI").is_none(), "python3: {error}");
-                return; // left out: nothing here ends its first thread alone
+                return; // Skipped: the test needs Python to exit only the main thread.
             }
         };
         let until = Instant::now() + Duration::from_secs(20);
         let started = loop {
             assert!(Instant::now() < until, "its first thread does not end");
-            match look(child.id()) {
+            match read_stat(child.id()) {
                 Some(('Z', _, started)) => break started,
                 _ => std::thread::sleep(Duration::from_millis(5)),
             }
         };
         let running = Some(Running { id: child.id(), started });
         let process = Process { running, ..of_this_process(0) };
-        assert_eq!(standing(&process), Standing::Ending);
-        let mut patience = Patience::new().unwrap();
+        assert_eq!(status_of(&process), Status::Ending);
+        let mut poller = Poller::new().unwrap();
         assert!(
-            wait_gone(&process, Duration::ZERO, &mut patience).unwrap_err().to_string().contains("not gone")
+            wait_exited(&process, Duration::ZERO, &mut poller)
+                .unwrap_err()
+                .to_string()
+                .contains("not exited")
         );
-        wait_gone(&process, Duration::from_secs(20), &mut patience).unwrap();
-        assert_eq!(standing(&process), Standing::Down);
+        wait_exited(&process, Duration::from_secs(20), &mut poller).unwrap();
+        assert_eq!(status_of(&process), Status::Down);
         child.wait().unwrap();
     }
 
     #[test]
-    fn an_etcd_that_is_not_there_is_named() {
+    fn the_error_names_a_missing_etcd_path() {
         let error = find_etcd(Some(Path::new("/nowhere/etcd"))).unwrap_err().to_string();
         assert!(error.contains("/nowhere/etcd"), "{error}");
     }

@@ -1,4 +1,4 @@
-//! The configuration file of a cluster: what its bookies cannot share, and what `geminga admin` of it needs.
+//! Checks a local cluster's shared configuration file, and writes `admin.toml`.
 
 use super::process;
 use super::state::{Cluster, Kind};
@@ -6,30 +6,34 @@ use anyhow::{Context as _, Result};
 use std::path::Path;
 use toml::{Table, Value};
 
-/// Settings of a bookie's own place: with the same file for all, each would take the other's.
-const OWN: [&str; 2] = ["more_data_dirs", "journal_dirs"];
+/// Keys that name a bookie's own directories. All bookies read the same file, so they would collide.
+const PER_BOOKIE_KEYS: [&str; 2] = ["more_data_dirs", "journal_dirs"];
 
 fn read(file: &Path) -> Result<Table> {
-    // It has been parsed to be checked.
-    Ok(crate::process::checked(file)?.parse()?)
+    // `read_config` has already parsed the text once.
+    Ok(crate::process::read_config(file)?.parse()?)
 }
 
-/// Refuses what nobody could start with, and what bookies cannot share.
+/// Rejects an invalid file, or one that would make bookies share a directory.
 pub(super) fn check(file: &Path) -> Result<()> {
     let settings = read(file)?;
     let store = settings.get("bookie").and_then(|bookie| bookie.get("store"));
-    for key in OWN {
+    // `geminga config print` writes these keys as empty lists.
+    let is_empty = |dirs: &Value| dirs.as_array().is_some_and(Vec::is_empty);
+    for key in PER_BOOKIE_KEYS {
         anyhow::ensure!(
-            store.and_then(|store| store.get(key)).is_none(),
-            "GM-6004: bookie.store.{key} in {} names directories that all bookies of this cluster would share; leave it out, or \
-             run `geminga bookie` for each with --journal-dir and --more-data-dir",
+            store.and_then(|store| store.get(key)).is_none_or(is_empty),
+            "GM-6004: bookie.store.{key} in {} names directories that all bookies of this cluster would \
+             share. Remove the key, or run each `geminga bookie` yourself with --journal-dir and \
+             --more-data-dir",
             file.display()
         );
     }
     Ok(())
 }
 
-/// Writes `admin.toml`: the file that the cluster is configured by, with where its metadata are, for `geminga admin … --config`.
+/// Writes `admin.toml` for `geminga admin … --config`: the cluster's configuration plus its name and metadata
+/// URL.
 pub(super) fn write_for_admin(dir: &Path, cluster: &Cluster) -> Result<()> {
     let mut settings = match &cluster.config {
         Some(file) => read(file)?,

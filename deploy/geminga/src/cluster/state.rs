@@ -1,4 +1,4 @@
-//! What the directory of a cluster says: `cluster.json`, replaced as a whole.
+//! The state of a local cluster, saved in `cluster.json`. The file is replaced atomically.
 
 use crate::failure;
 use anyhow::{Context as _, Result};
@@ -7,10 +7,10 @@ use geminga_common::ports;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// Layout of `cluster.json`.
+/// Format version of `cluster.json`.
 const VERSION: u32 = 1;
 
-/// What a process is.
+/// The role of a process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kind {
@@ -19,7 +19,7 @@ pub(super) enum Kind {
     Broker,
 }
 
-/// A process that was started: ids are given again, so that the start time belongs to it.
+/// A started process. Ids are reused, so the start time is part of its identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) id: u32,
@@ -39,7 +39,7 @@ pub(super) struct Process {
     pub(super) running: Option<Running>,
 }
 
-/// The cluster; processes in the order in which they start.
+/// A local cluster. Its processes are listed in start order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Cluster {
     version: u32,
@@ -47,7 +47,7 @@ pub(super) struct Cluster {
     /// Configuration file of brokers and bookies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) config: Option<PathBuf>,
-    /// The etcd binary, where one was named.
+    /// The etcd binary, if `--etcd` was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) etcd: Option<PathBuf>,
 }
@@ -61,21 +61,21 @@ fn file(dir: &Path) -> PathBuf {
     dir.join("cluster.json")
 }
 
-/// One command at a time.
+/// Locks the directory against other `geminga cluster` commands.
 pub(super) fn lock(dir: &Path) -> Result<std::fs::File> {
     let path = dir.join("LOCK");
     let file = std::fs::File::create(&path).map_err(|error| failure::disk(&error, "opening", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => {
-            anyhow::bail!("another `geminga cluster` command is at work in {}", dir.display())
+            anyhow::bail!("another `geminga cluster` command is running in {}", dir.display())
         }
         Err(std::fs::TryLockError::Error(error)) => Err(error.into()),
     }
 }
 
 impl Cluster {
-    /// A cluster that nothing runs of yet. Its ports are free now.
+    /// Creates and saves a cluster with no running process, on ports that are currently free.
     pub(super) fn new(dir: &Path, bookies: u16, pulsar_port: u16, http_port: u16) -> Result<Self> {
         let cluster = Self::on_free_ports(bookies, pulsar_port, http_port)?;
         std::fs::create_dir_all(dir.join("logs"))?;
@@ -86,7 +86,8 @@ impl Cluster {
     fn on_free_ports(bookies: u16, pulsar_port: u16, http_port: u16) -> Result<Self> {
         let process =
             |name: String, kind, port, second_port| Process { name, kind, port, second_port, running: None };
-        // In one go, for as many bookies as there may be: a second draw may bring a port of the first again.
+        // Pick the ports for the maximum number of bookies in one call, because two calls may return the same
+        // port.
         let [clients, peers, any_pulsar, any_http, of_bookies @ ..] = ports::free::<{ 4 + 9 }>()?;
         let mut processes = vec![process("etcd".into(), Kind::Etcd, clients, peers)];
         for (n, port) in of_bookies.into_iter().take(usize::from(bookies)).enumerate() {
@@ -107,10 +108,10 @@ impl Cluster {
             Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
         };
         let cluster: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is not what `geminga cluster` writes", path.display()))?;
+            .with_context(|| format!("{} is not a valid cluster state file", path.display()))?;
         anyhow::ensure!(
             cluster.version == VERSION,
-            "{} has layout {}, this program knows {VERSION}",
+            "{} has format version {}, but this build supports {VERSION}",
             path.display(),
             cluster.version
         );
@@ -141,13 +142,13 @@ impl Cluster {
         self.processes.iter().find(|p| p.kind == kind).expect("every cluster has etcd, a bookie and a broker")
     }
 
-    /// The processes of these names, in the order in which they start; all when none is named.
+    /// The indexes of the named processes in start order, or of all if `names` is empty.
     pub(super) fn wanted(&self, names: &[String]) -> Result<Vec<usize>> {
         let known = || self.processes.iter().map(|p| p.name.as_str());
         for name in names {
             anyhow::ensure!(
                 known().any(|known| known == name),
-                "there is no `{name}`; there are {}",
+                "there is no process `{name}`; the cluster has {}",
                 known().collect::<Vec<_>>().join(", ")
             );
         }
@@ -161,14 +162,14 @@ impl Cluster {
         self.processes.iter().filter(|p| p.kind == Kind::Bookie).count() as u32
     }
 
-    /// Refuses another number of bookies than there are.
-    pub(super) fn keep_bookies(&self, dir: &Path, given: Option<u16>) -> Result<()> {
+    /// Rejects a change of the number of bookies.
+    pub(super) fn check_bookie_count(&self, dir: &Path, given: Option<u16>) -> Result<()> {
         match given {
             Some(given) if u32::from(given) != self.bookies() => Err(failure::coded(
                 Code::CONFIG_INVALID,
                 format_args!(
-                    "--bookies is {given}, but the cluster in {} has {}, fixed at its first start; leave --bookies out, or make \
-                     another cluster with another --dir",
+                    "--bookies is {given}, but the cluster in {} has {}, which cannot change. Omit \
+                     --bookies, or create another cluster with a different --dir",
                     dir.display(),
                     self.bookies()
                 ),
@@ -177,7 +178,8 @@ impl Cluster {
         }
     }
 
-    /// Gives the broker the ports that are asked for, if it does not run. 0 keeps the one it has unless somebody else listens there.
+    /// Changes the broker's ports, which fails if it is running. 0 keeps the current port unless another
+    /// process uses it.
     pub(super) fn change_ports(
         &mut self,
         dir: &Path,
@@ -201,8 +203,8 @@ impl Cluster {
                 return Err(failure::coded(
                     Code::CONFIG_INVALID,
                     format_args!(
-                        "{flag} is {wanted}, but the broker of the cluster in {0} runs with {port}; end it first: \
-                         `geminga cluster down broker --dir {0}`",
+                        "{flag} is {wanted}, but the broker of the cluster in {0} is running on port {port}. \
+                         Stop it first with `geminga cluster down broker --dir {0}`",
                         dir.display()
                     ),
                 ));
@@ -229,7 +231,7 @@ mod tests {
 
     #[test]
     fn no_port_is_given_twice() {
-        // Of two draws, one pair in 600 has a port in common.
+        // Two separate calls would share a port about once in 600 times.
         for _ in 0..5000 {
             let processes = Cluster::on_free_ports(9, 0, 0).unwrap().processes;
             let ports = processes.iter().flat_map(|p| [p.port, p.second_port]).filter(|port| *port != 0);
@@ -255,13 +257,13 @@ mod tests {
         let (_, free) = ports(&cluster);
         assert_ne!(free, taken);
 
-        // What runs keeps its ports, and nobody is told otherwise.
+        // A running broker keeps its ports, and a request to change them fails.
         cluster.change_ports(&dir, Some(0), Some(free), true).unwrap();
         let refused = cluster.change_ports(&dir, None, Some(taken), true).unwrap_err().to_string();
         assert!(refused.starts_with("GM-6004: --http-port") && refused.contains("down broker"), "{refused}");
         assert_eq!(ports(&cluster), (pulsar, free));
-        cluster.keep_bookies(&dir, Some(3)).unwrap();
-        let refused = cluster.keep_bookies(&dir, Some(5)).unwrap_err().to_string();
+        cluster.check_bookie_count(&dir, Some(3)).unwrap();
+        let refused = cluster.check_bookie_count(&dir, Some(5)).unwrap_err().to_string();
         assert!(refused.starts_with("GM-6004: --bookies is 5") && refused.contains("--dir"), "{refused}");
         std::fs::remove_dir_all(&dir).unwrap();
     }
