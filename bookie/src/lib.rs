@@ -1,5 +1,5 @@
 //! The storage node. It stores entries durably; all quorum logic is in the client. See
-//! `docs/bookie-storage.md`.
+//! `docs/bookie-engine.md`.
 //!
 //! | Module | Contents |
 //! |---|---|

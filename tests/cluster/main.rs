@@ -92,7 +92,7 @@ impl Cluster {
 
     fn down(&self) -> Result<()> {
         let (good, said) = run(&["cluster", "down"], self.dir.path())?;
-        ensure!(good && said.contains("all is down"), "{said}");
+        ensure!(good && said.contains("the cluster is stopped"), "{said}");
         Ok(())
     }
 
@@ -277,9 +277,9 @@ fn refuses_what_is_paused_or_unknown(cluster: &Cluster) -> Result<()> {
     let refused = cluster.start_only(&["bookie-2"]).map_err(|error| error.to_string());
     ensure!(refused.as_ref().is_err_and(|said| said.contains("is paused")), "{refused:?}");
     let (good, said) = run(&["cluster", "down", "bookie-2"], cluster.dir.path())?;
-    ensure!(good && said.contains("bookie-2 ended") && !said.contains("broker"), "{said}");
+    ensure!(good && said.contains("bookie-2 stopped") && !said.contains("broker"), "{said}");
     let refused = cluster.start_only(&["bookie-9"]).map_err(|error| error.to_string());
-    ensure!(refused.as_ref().is_err_and(|said| said.contains("there is no `bookie-9`")), "{refused:?}");
+    ensure!(refused.as_ref().is_err_and(|said| said.contains("no process `bookie-9`")), "{refused:?}");
     Ok(())
 }
 
@@ -295,7 +295,7 @@ fn failed_cluster_up_gives_advice_that_works() -> Result<()> {
     let args =
         ["cluster", "up", "--etcd", etcd_path, "--bookies", "1", "--pulsar-port", "0", "--http-port", &taken];
     let (good, said) = run(&args, cluster.dir.path())?;
-    ensure!(!good && said.contains("GM-6006") && said.contains("0 for any free one"), "{said}");
+    ensure!(!good && said.contains("GM-6006") && said.contains("0 picks a free one"), "{said}");
     cluster.start()?;
     ensure!(!cluster.http.ends_with(&taken), "{}", cluster.http);
     let (good, said) = run(&["cluster", "up", "--etcd", etcd_path, "--bookies", "5"], cluster.dir.path())?;

@@ -141,7 +141,7 @@ impl Killed {
     /// Checks the count of lost entries in the dry run's output, the log, the stats and the metrics.
     fn tells(&self, server: &Standalone, log: &Path, lost: u64, told: &str) -> Result<()> {
         let log = std::fs::read_to_string(log)?;
-        says(&log, &["GM-4019", "this store has lost something, and that was accepted"])?;
+        says(&log, &["GM-4019", "this store has an accepted data loss"])?;
         let count: Option<u64> = told.lines().find_map(|line| {
             let (count, rest) = line.split_once(" entries of ")?;
             rest.contains("topics are known to be lost").then(|| count.parse().ok())?
@@ -229,7 +229,7 @@ fn accept_loss_refuses_a_bookie_directory() -> Result<()> {
     let store = killed.data().join("bookie").display().to_string();
     let (good, _, error) = run(&["admin", "accept-loss", "--data-dir", &store, "--yes"])?;
     ensure!(!good, "it was accepted");
-    says(&error, &["GM-6014", "copies of others"])
+    says(&error, &["GM-6014", "repaired from the other bookies"])
 }
 
 /// Ledgers still name the incarnations from before each loss. If the store loses its record of those or its

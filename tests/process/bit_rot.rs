@@ -47,9 +47,8 @@ fn a_flipped_bit_in_a_segment_is_named_in_the_log() -> Result<()> {
     while wire.message_within(Duration::from_secs(1))?.is_some() {}
     let named = |log: &str| -> Vec<String> {
         let name = segment.display().to_string();
-        let met = |line: &&str| {
-            line.contains("WARN") && line.contains(" corrupt block: ") && line.contains(&name)
-        };
+        let met =
+            |line: &&str| line.contains("WARN") && line.contains(" corrupt block: ") && line.contains(&name);
         log.lines().filter(met).map(str::to_owned).collect()
     };
     eventually(Duration::from_secs(10), || Ok(!named(&std::fs::read_to_string(&log)?).is_empty()))?;

@@ -48,7 +48,7 @@ fn manual_offload_reports_its_progress() -> Result<()> {
     ensure!(status == 204, "{status} {body}");
     closed_ledgers(&server, "kept", 3)?;
     let (shown, _) = said(&offload(&server, "kept", &["--status"])?);
-    says(&shown, &["persistent://public/default/kept", "nobody has asked"])?;
+    says(&shown, &["persistent://public/default/kept", "no offload was requested"])?;
 
     let some = offload(&server, "kept", &["--wait", "--keep", "150KiB"])?;
     let (shown, told) = said(&some);

@@ -123,7 +123,7 @@ fn unwritable_stdout_is_logged_and_the_server_keeps_running() -> Result<()> {
             .spawn()?;
         drop(child.stdout.take()); // nobody reads
         let text = || std::fs::read_to_string(&log).unwrap_or_default();
-        let told = eventually(Duration::from_secs(10), || Ok(text().contains("standard output failed")));
+        let told = eventually(Duration::from_secs(10), || Ok(text().contains("cannot write the ready line")));
         std::thread::sleep(Duration::from_millis(500));
         let ended = child.try_wait()?;
         child.kill()?;

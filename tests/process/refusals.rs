@@ -60,7 +60,7 @@ fn metadata_and_a_store_that_do_not_belong_together_are_refused() -> Result<()> 
     used(&others)?;
     let (metadata, store) = (ours.join("metadata.redb"), ours.join("bookie"));
     let aside = |path: &Path| path.with_extension("aside");
-    let paths = [text(&metadata), text(&store), "do not belong together", "Put back"];
+    let paths = [text(&metadata), text(&store), "do not belong together", "Restore both"];
 
     std::fs::rename(&metadata, aside(&metadata))?;
     refusal(&refused(&ours, &[])?, "GM-6008", &paths)?;
@@ -101,7 +101,7 @@ fn rolled_back_metadata_is_refused_without_serve_damaged() -> Result<()> {
     copy(&metadata, &older)?;
     publish(&[])?;
     copy(&older, &metadata)?;
-    let words = [text(&metadata), "an older copy", "Put back", "--serve-damaged"];
+    let words = [text(&metadata), "an older copy", "Restore both", "--serve-damaged"];
     refusal(&refused(dir.path(), &[])?, "GM-6008", &words)?;
     // New messages go to new ledgers, and later starts need no flag.
     publish(&["--serve-damaged"])?;
@@ -115,7 +115,7 @@ fn empty_metadata_file_counts_as_missing() -> Result<()> {
     std::fs::write(&metadata, "")?;
     fresh(dir.path())?; // succeeds, because no store exists yet
     std::fs::write(&metadata, "")?;
-    let words = [text(&metadata), "missing beside a store", "Put back"];
+    let words = [text(&metadata), "metadata file is missing", "Restore both"];
     refusal(&refused(dir.path(), &[])?, "GM-6008", &words)?;
     ensure!(std::fs::metadata(&metadata)?.len() == 0, "the refused start made metadata");
     Ok(())
@@ -192,12 +192,12 @@ fn invalid_configuration_files_are_reported() -> Result<()> {
             "GM-6004",
             &["journal_file_size is 1048576 bytes", "5394432 are needed", "max_message_size"],
         ),
-        ("[standalone.bookie]\nid = 'a b'\n", "GM-6004", &["id is not a name"]),
+        ("[standalone.bookie]\nid = 'a b'\n", "GM-6004", &["id is not a valid name"]),
     ];
     for (content, code, words) in table {
         let (file, said) = with_config(dir.path(), content)?;
         refusal(&said, code, words).with_context(|| (*content).to_owned())?;
-        let in_file = !said.contains("settings of the store") && !said.contains("[standalone.broker]");
+        let in_file = !said.contains("invalid store settings") && !said.contains("[standalone.broker]");
         ensure!(!in_file || said.contains(text(&file)), "the file is not named: {said}");
     }
     ensure!(!dir.path().join("data").exists(), "a refused start wrote something");

@@ -156,7 +156,7 @@ codes! {
         resumes automatically.";
     4010 OBJECT_STORE_REFUSED: "the object store denied the request", pulsar 2, http 500, grpc 9,
         retry false, advice "Correct the credentials, bucket, region or permissions. Keys in environment \
-        variables need a restart. See [Tiered storage](tiered-storage.md).";
+        variables need a restart. See [Tiered storage](tiering.md).";
     4011 OBJECT_MISSING: "the object of an offloaded ledger is missing", pulsar 2, http 500, grpc 15,
         retry false, advice "Restore the object from a version or backup of the bucket. If bookies still \
         have the ledger, it is uploaded again automatically.";
@@ -257,7 +257,7 @@ codes! {
         retry false, advice "Check the path, its owner, mode and attributes (`lsattr`), and the mount.";
     6010 OBJECT_STORE_FOREIGN: "the object store belongs to another cluster", pulsar 0, http 500, grpc 9,
         retry false, advice "Correct `offload.url`. If this cluster's metadata was lost, run `geminga admin \
-        storage rebuild`. See [Tiered storage](tiered-storage.md).";
+        storage rebuild`. See [Tiered storage](tiering.md).";
     6011 OBJECT_STORE_EMPTY: "the object store lacks this cluster's identity", pulsar 0, http 500, grpc 9,
         retry false, advice "Correct `offload.url` and `offload.endpoint`, or mount the file system that \
         holds the store.";
