@@ -5,8 +5,8 @@ use futures::future::{BoxFuture, ready};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::{Sink, pull};
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, Doubt, IdRange, LedgerStat, Presence, Read,
-    ReadAnswer, Replicate, ReplicateError, Replicated, Tail,
+    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read,
+    ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ impl InProcess {
     /// `find`, which adds use, this also matches a former incarnation whose loss was accepted.
     fn holder(&self, to: &BookieRef, ledger: LedgerId) -> Result<(Bookie, bool), ControlError> {
         let bookie = self.bookies.get(&to.id).ok_or(ControlError::Unknown("no such bookie"))?;
-        let lacks = bookie.may_lack(to.incarnation, ledger).ok_or(ControlError::WrongIncarnation)?;
+        let lacks = bookie.has_accepted_loss(to.incarnation, ledger).ok_or(ControlError::WrongIncarnation)?;
         Ok((bookie.clone(), lacks))
     }
 
@@ -88,9 +88,9 @@ impl BookieRpc for InProcess {
                 }
             }),
             Err(ControlError::WrongIncarnation) => {
-                Box::pin(ready(ReadAnswer::Unknown(Doubt::WrongIncarnation)))
+                Box::pin(ready(ReadAnswer::Unknown(UnknownReason::WrongIncarnation)))
             }
-            Err(_) => Box::pin(ready(ReadAnswer::Unknown(Doubt::Unreachable))),
+            Err(_) => Box::pin(ready(ReadAnswer::Unknown(UnknownReason::Unreachable))),
         }
     }
 
@@ -103,7 +103,7 @@ impl BookieRpc for InProcess {
     ) -> BoxFuture<'static, Result<Tail, ControlError>> {
         self.control((to, ledger), move |bookie, lacks| async move {
             let tail = bookie.fence_tail(ledger, term, from).await?;
-            Ok(Tail { lacks, ..tail })
+            Ok(Tail { loss_accepted: lacks, ..tail })
         })
     }
 
@@ -134,7 +134,7 @@ impl BookieRpc for InProcess {
         Box::pin(async move { pull(&peers, &found?, &request).await })
     }
 
-    fn may_lack(&self, to: &BookieRef, ledger: LedgerId) -> bool {
+    fn has_accepted_loss(&self, to: &BookieRef, ledger: LedgerId) -> bool {
         self.holder(to, ledger).is_ok_and(|(_, lacks)| lacks)
     }
 
@@ -156,13 +156,13 @@ impl BookieRpc for InProcess {
 async fn lost(bookie: &Bookie, read: Read) -> ReadAnswer {
     let ids = IdRange { first: read.first, last: read.last };
     let Ok(Presence { present, doubtful }) = bookie.presence(read.ledger, ids).await else {
-        return ReadAnswer::Unknown(Doubt::Unreachable);
+        return ReadAnswer::Unknown(UnknownReason::Unreachable);
     };
     match present.iter().chain(&doubtful).map(|run| run.first).min() {
         None => ReadAnswer::Lost { last: read.last },
         Some(next) if next > read.first => ReadAnswer::Lost { last: EntryId(next.0 - 1) },
         // The entry has arrived since the read.
-        Some(_) => ReadAnswer::Unknown(Doubt::Damaged),
+        Some(_) => ReadAnswer::Unknown(UnknownReason::Damaged),
     }
 }
 

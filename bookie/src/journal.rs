@@ -7,8 +7,8 @@
 //! skipped silently.
 
 use crate::format::journal::{self as format, Owner, Record};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::JournalRow;
-use crate::mutant::{Mutant, active};
 use crate::shard::JournalFile;
 use crate::store::ShardPaths;
 use geminga_common::disk::{AlignedBuf, Disk, OpenMode};
@@ -117,7 +117,7 @@ pub(crate) struct Replay {
     pub(crate) damaged: bool,
     /// Files and the highest batch in each.
     pub(crate) files: Vec<(JournalFile, u64)>,
-    /// File index and end offset of the last replayed batch. Only for [`Mutant::ReplayedFileAppended`].
+    /// File index and end offset of the last replayed batch. Only for [`InjectedBug::ReplayedFileAppended`].
     pub(crate) end: Option<(usize, u64)>,
 }
 
@@ -174,8 +174,8 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> JournalScan {
     let resume_at = highest + 2;
     let mut replay =
         Replay { records: Vec::new(), stopped, resume_at, damaged, files: Vec::new(), end: None };
-    let skip = active(Mutant::BadRecordSkipped);
-    if skip || active(Mutant::ChecksumTruncates) {
+    let skip = active(InjectedBug::BadRecordSkipped);
+    if skip || active(InjectedBug::ChecksumTruncates) {
         replay.damaged = false;
     }
     let beyond = replay.damaged || skip;

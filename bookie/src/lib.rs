@@ -11,7 +11,7 @@
 //! | [`add_metrics`] | the store's Prometheus metrics |
 //! | [`promote`] | gives a store that lost data a new incarnation |
 //! | [`accept_loss`] | the same for a store that holds the only copy |
-//! | [`Room`] | disk usage levels with hysteresis (no I/O) |
+//! | [`DiskSpace`] | disk usage levels with hysteresis (no I/O) |
 //! | `store` | opening a store; single steps of flush, garbage collection, merge and scrub |
 //! | `gc` | finds dead blocks and merge candidates (no I/O) |
 //! | `shard` | the state machine: admission, write cache, batches, flush plans (no I/O) |
@@ -22,7 +22,7 @@
 //! | [`inspect`] | offline inspection |
 //! | `format` | on-disk formats |
 //! | `fuzz` | fuzz entry points |
-//! | `mutant` | injected bugs, for tests |
+//! | `injected_bugs` | injected bugs, for tests |
 
 mod config;
 mod engine;
@@ -31,11 +31,11 @@ mod format;
 pub mod fuzz;
 mod gc;
 mod in_process;
+pub mod injected_bugs;
 pub mod inspect;
 mod journal;
 mod manifest;
 mod metrics;
-pub mod mutant;
 pub mod node;
 mod query;
 #[cfg(any(test, feature = "test-util"))]
@@ -54,6 +54,8 @@ pub use engine::{Bookie, Health, accept_loss, promote, view_loss};
 pub use format::losses::AcceptedLoss;
 pub use in_process::InProcess;
 pub use metrics::add_metrics;
-pub use space::{Room, Watermarks};
-pub use stats::Figures;
-pub use store::{Accepted, Losses, Lost, OpenError, Progress, Seen, View, Whose, whose};
+pub use space::{DiskSpace, Watermarks};
+pub use stats::StoreStats;
+pub use store::{
+    Accepted, LossFindings, LossView, Losses, Lost, OpenError, Progress, StoreIdentity, identify_store,
+};

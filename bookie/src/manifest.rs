@@ -33,10 +33,10 @@
 
 use crate::format::Fields;
 use crate::format::row::LedgerRow;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::SegmentRow;
 use crate::shard::FlushPlan;
-use geminga_common::disk::{Disk, Doubts, RedbFile};
+use geminga_common::disk::{Disk, RedbFile, WriteTracker};
 use geminga_common::ids::{LedgerId, Term};
 use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, StorageBackend, TableDefinition, WriteTransaction,
@@ -65,7 +65,7 @@ pub(crate) struct Manifest {
 #[derive(Clone, Default)]
 pub(crate) struct History {
     /// Ranges that may be in the page cache but not on the disk.
-    doubts: Doubts,
+    doubts: WriteTracker,
     /// Number of committed transactions.
     commits: Cell<u64>,
 }
@@ -195,7 +195,7 @@ impl Manifest {
     }
 
     fn on(file: RedbFile) -> Result<(Self, Content), ManifestError> {
-        let doubts = file.doubts();
+        let doubts = file.tracker();
         let (mut manifest, content) = Self::over(file).map_err(|error| match error {
             // Treat an unreadable page like a corrupt one.
             ManifestError::Io(_) if doubts.unreadable() => ManifestError::Corrupt,
@@ -312,7 +312,7 @@ impl Manifest {
             let mut ledgers = txn.open_table(LEDGERS)?;
             for (id, row, _) in &plan.ledgers {
                 let mut row = row.clone();
-                if active(Mutant::FenceLost) {
+                if active(InjectedBug::FenceLost) {
                     row.term = Term(0);
                 }
                 ledgers.insert(id.0, row.encode().as_slice())?;

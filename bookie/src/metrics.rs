@@ -1,6 +1,6 @@
 //! The store's Prometheus metrics.
 
-use crate::{Bookie, Figures, Health};
+use crate::{Bookie, Health, StoreStats};
 use geminga_common::metrics::{Labels, LatencyHistogram, Metric, Page, SizeHistogram};
 
 /// Shared by all shards. Each is recorded once per journal batch or read request, never per entry.
@@ -11,7 +11,7 @@ pub(crate) struct Histograms {
     pub(crate) read: LatencyHistogram,
 }
 
-const STORE: &[Metric<Figures>] = &[
+const STORE: &[Metric<StoreStats>] = &[
     Metric::gauge(
         "geminga_bookie_disk_pressure",
         "Disk watermark reached: 0 none, 1 no new ledgers, 2 recovery writes only, 3 cursor writes only.",
@@ -67,7 +67,7 @@ const STORE: &[Metric<Figures>] = &[
 /// ledgers.
 pub fn add_metrics(page: &mut Page, cluster: &Labels, bookie: &Bookie) {
     let labels = cluster.with("bookie", bookie.id());
-    page.add_all(STORE, &labels, &bookie.figures());
+    page.add_all(STORE, &labels, &bookie.stats());
     let data_loss = *bookie.health().borrow() == Health::DataLoss;
     page.gauge(
         "geminga_bookie_data_loss",

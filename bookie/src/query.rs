@@ -1,14 +1,14 @@
 //! The read side of a store: entries, ledger tails and ledger stats. Each query takes a consistent snapshot
 //! of the write cache and the segment set.
 
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::{Lookup, SegmentSet};
 use crate::shard::cache::{join, range, without};
 use crate::shard::{Op, Status, Stored};
 use crate::store::Store;
 use geminga_bookie_client::rpc::{
-    Add, AddError, ControlError, Doubt, IdRange, LedgerStat, Presence, Proof, Read, ReadAnswer, ReadClass,
-    Tail,
+    AbsenceProof, Add, AddError, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, ReadClass,
+    Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
@@ -32,14 +32,14 @@ impl Store {
     pub(crate) fn read_start(&self, mut read: Read) -> ReadStart {
         let shard = self.shard.lock();
         if shard.status == Status::Failed {
-            return ReadStart::Answered(ReadAnswer::Unknown(Doubt::Damaged));
+            return ReadStart::Answered(ReadAnswer::Unknown(UnknownReason::Damaged));
         }
         if let Some(answer) = shard.read_cached(&read) {
             return ReadStart::Answered(answer);
         }
         if let Some(ledger) = shard.ledgers.get(&read.ledger) {
             if !ledger.visible(read.first) {
-                return ReadStart::Answered(ReadAnswer::Unknown(Doubt::DataLoss));
+                return ReadStart::Answered(ReadAnswer::Unknown(UnknownReason::DataLoss));
             }
             if let Some(Some(last)) = ledger.row.sealed {
                 read.last = read.last.min(last);
@@ -52,18 +52,18 @@ impl Store {
     pub(crate) fn read_segments(&self, segments: &SegmentSet, read: &Read) -> ReadAnswer {
         match segments.read(read.ledger, read.first..=read.last, read.bytes_max, &self.blocks) {
             Lookup::Found(entries) => ReadAnswer::Found(entries),
-            Lookup::Absent if self.intact() => ReadAnswer::NotFound(Proof::from_intact_index()),
-            Lookup::Absent => ReadAnswer::Unknown(Doubt::DataLoss),
-            Lookup::Corrupt if active(Mutant::UnreadableNotFound) => {
-                ReadAnswer::NotFound(Proof::from_intact_index())
+            Lookup::Absent if self.intact() => ReadAnswer::NotFound(AbsenceProof::from_intact_index()),
+            Lookup::Absent => ReadAnswer::Unknown(UnknownReason::DataLoss),
+            Lookup::Corrupt if active(InjectedBug::UnreadableNotFound) => {
+                ReadAnswer::NotFound(AbsenceProof::from_intact_index())
             }
-            Lookup::Corrupt => ReadAnswer::Unknown(Doubt::Damaged),
-            Lookup::Transient => ReadAnswer::Unknown(Doubt::Unreachable),
+            Lookup::Corrupt => ReadAnswer::Unknown(UnknownReason::Damaged),
+            Lookup::Transient => ReadAnswer::Unknown(UnknownReason::Unreachable),
         }
     }
 
     fn intact(&self) -> bool {
-        self.shard.lock().intact() || active(Mutant::AmnesiacNotFound)
+        self.shard.lock().intact() || active(InjectedBug::AmnesiacNotFound)
     }
 
     /// Runs both steps of a read. Blocks on the disk.
@@ -153,7 +153,10 @@ impl Store {
             attributes: row.attributes.clone(),
         };
         let (lac, lafr, attributes) = (row.lac, row.lafr, row.attributes);
-        Ok((stat, Tail { lac, lafr, present, doubtful, entries: Vec::new(), attributes, lacks: false }))
+        Ok((
+            stat,
+            Tail { lac, lafr, present, doubtful, entries: Vec::new(), attributes, loss_accepted: false },
+        ))
     }
 
     pub(crate) fn stat(&self, id: LedgerId) -> Result<LedgerStat, ControlError> {

@@ -2,17 +2,17 @@
 //!
 //! Each level is entered at one threshold and left only below a lower one, so that the level does not flap.
 
-pub use geminga_bookie_client::registry::record::Room;
+pub use geminga_bookie_client::registry::record::DiskSpace;
 use geminga_common::disk::Space;
 
 /// Disk usage thresholds, in percent of the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watermarks {
-    /// Usage at which placement avoids this bookie ([`Room::NoNewLedgers`]). Default 85.
+    /// Usage at which placement avoids this bookie ([`DiskSpace::NoNewLedgers`]). Default 85.
     pub no_new_ledgers: u8,
-    /// Usage at which ordinary adds are rejected ([`Room::RecoveryOnly`]). Default 92.
+    /// Usage at which ordinary adds are rejected ([`DiskSpace::RecoveryOnly`]). Default 92.
     pub recovery_only: u8,
-    /// Usage at which recovery writes are rejected too ([`Room::Nothing`]). Default 97.
+    /// Usage at which recovery writes are rejected too ([`DiskSpace::Nothing`]). Default 97.
     pub nothing: u8,
     /// Usage below which new ledgers are placed here again. Default 80.
     pub reopen_new_ledgers: u8,
@@ -51,27 +51,27 @@ impl Watermarks {
     }
 
     /// Returns the next level, given the current level and the free space.
-    pub(crate) fn next(&self, now: Room, space: Space) -> Room {
+    pub(crate) fn next(&self, now: DiskSpace, space: Space) -> DiskSpace {
         if self.enough_free > 0 && space.available >= self.enough_free {
-            return Room::Open;
+            return DiskSpace::Open;
         }
         let used = u128::from(space.total.saturating_sub(space.available)) * 100;
         let reaches = |percent: u8| used >= u128::from(percent) * u128::from(space.total);
         let entered = if reaches(self.nothing) {
-            Room::Nothing
+            DiskSpace::Nothing
         } else if reaches(self.recovery_only) {
-            Room::RecoveryOnly
+            DiskSpace::RecoveryOnly
         } else if reaches(self.no_new_ledgers) {
-            Room::NoNewLedgers
+            DiskSpace::NoNewLedgers
         } else {
-            Room::Open
+            DiskSpace::Open
         };
         let mut level = now;
         while level > entered {
             level = match level {
-                Room::Nothing if !reaches(self.reopen_recovery) => Room::RecoveryOnly,
-                Room::RecoveryOnly if !reaches(self.reopen_adds) => Room::NoNewLedgers,
-                Room::NoNewLedgers if !reaches(self.reopen_new_ledgers) => Room::Open,
+                DiskSpace::Nothing if !reaches(self.reopen_recovery) => DiskSpace::RecoveryOnly,
+                DiskSpace::RecoveryOnly if !reaches(self.reopen_adds) => DiskSpace::NoNewLedgers,
+                DiskSpace::NoNewLedgers if !reaches(self.reopen_new_ledgers) => DiskSpace::Open,
                 _ => return level,
             };
         }
@@ -86,15 +86,15 @@ mod tests {
     #[test]
     fn levels_are_entered_at_their_mark_and_left_below_a_lower_one() {
         let marks = Watermarks::default();
-        let mut now = Room::Open;
-        let mut story = |percents: &[u64]| -> Vec<Room> {
+        let mut now = DiskSpace::Open;
+        let mut story = |percents: &[u64]| -> Vec<DiskSpace> {
             let step = |percent: &u64| {
                 now = marks.next(now, Space { total: 1000, available: 1000 - percent * 10 });
                 now
             };
             percents.iter().map(step).collect()
         };
-        use Room::{NoNewLedgers, Nothing, Open, RecoveryOnly};
+        use DiskSpace::{NoNewLedgers, Nothing, Open, RecoveryOnly};
         assert_eq!(
             story(&[84, 85, 91, 92, 96, 97, 100]),
             [Open, NoNewLedgers, NoNewLedgers, RecoveryOnly, RecoveryOnly, Nothing, Nothing]
@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn enough_free_bytes_outweigh_shares() {
         let marks = Watermarks { enough_free: 100, ..Watermarks::default() };
-        assert_eq!(marks.next(Room::Nothing, Space { total: 10_000, available: 100 }), Room::Open);
-        assert_eq!(marks.next(Room::Open, Space { total: 10_000, available: 99 }), Room::Nothing);
+        assert_eq!(marks.next(DiskSpace::Nothing, Space { total: 10_000, available: 100 }), DiskSpace::Open);
+        assert_eq!(marks.next(DiskSpace::Open, Space { total: 10_000, available: 99 }), DiskSpace::Nothing);
         assert!(marks.is_valid());
         assert!(!Watermarks { reopen_adds: 92, ..marks }.is_valid());
     }

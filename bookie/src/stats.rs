@@ -1,15 +1,15 @@
 //! Statistics of a store.
 
-use crate::Room;
+use crate::DiskSpace;
 use crate::store::Store;
 use std::iter::Sum;
 use std::sync::atomic::Ordering;
 
 /// Gauges, and counters since the store started, summed over shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct StoreStats {
     /// How full the disk is.
-    pub room: Room,
+    pub room: DiskSpace,
     /// Known ledgers, including tombstones.
     pub ledgers: u64,
     /// The highest known ledger id or the dead-id watermark, whichever is higher; 0 if there is neither.
@@ -44,7 +44,7 @@ pub struct Figures {
     pub scrub_passes: u64,
 }
 
-impl Sum for Figures {
+impl Sum for StoreStats {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |a, b| Self {
             room: a.room.max(b.room),
@@ -74,7 +74,7 @@ impl Store {
     }
 
     /// Returns the statistics of this shard. Does not load any footer.
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn stats(&self) -> StoreStats {
         let (set, room, ledgers, highest_ledger, tombstones, cached_bytes) = {
             let shard = self.shard.lock();
             let tombstones = shard.ledgers.values().filter(|l| l.row.tombstone).count() as u64;
@@ -84,7 +84,7 @@ impl Store {
             (shard.segments.clone(), shard.room, ledgers, highest, tombstones, shard.cached_bytes() as u64)
         };
         let count = |word: &std::sync::atomic::AtomicU64| word.load(Ordering::Relaxed);
-        Figures {
+        StoreStats {
             room,
             ledgers,
             highest_ledger,

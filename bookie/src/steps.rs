@@ -1,10 +1,10 @@
 //! A store without threads, for crash tests and simulations that control the order of its steps.
 
-use crate::format::losses::may_lack;
-use crate::mutant::{Mutant, active};
+use crate::format::losses::has_accepted_loss;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::shard::{Admitted, Batch, Op, answer};
 use crate::store::{Flushed, OpenError, Store, open_all};
-use crate::{Config, Health, Room};
+use crate::{Config, DiskSpace, Health};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{
     Add, AddDone, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, Tail,
@@ -59,8 +59,8 @@ impl Steps {
     /// Whether an accepted loss may affect a ledger written to `incarnation`. `None` if that is not a former
     /// incarnation of this store.
     #[must_use]
-    pub fn may_lack(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
-        may_lack(&self.of(ledger).accepted, incarnation, ledger)
+    pub fn has_accepted_loss(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
+        has_accepted_loss(&self.of(ledger).accepted, incarnation, ledger)
     }
 
     /// Admits a fence.
@@ -156,7 +156,7 @@ impl Steps {
         answers.into_iter().for_each(answer);
         if flushed == Flushed::Done {
             let others = self.stores.iter().enumerate().filter(|(other, _)| *other != at);
-            let shared = others.filter(|_| active(Mutant::MarkShared));
+            let shared = others.filter(|_| active(InjectedBug::MarkShared));
             shared.for_each(|(_, store)| store.adopt_mark());
         }
         self.stores[at].check_disk_space();
@@ -271,14 +271,14 @@ impl Steps {
 
     /// The usage level of the fullest disk.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn disk_space(&self) -> DiskSpace {
         self.stores.iter().map(|store| store.shard.lock().room).max().unwrap_or_default()
     }
 
     /// Statistics summed over all shards.
     #[must_use]
-    pub fn figures(&self) -> crate::Figures {
-        self.stores.iter().map(Store::figures).sum()
+    pub fn stats(&self) -> crate::StoreStats {
+        self.stores.iter().map(Store::stats).sum()
     }
 
     /// Incarnation of the store.
@@ -290,7 +290,7 @@ impl Steps {
     /// Number of segments.
     #[must_use]
     pub fn segments(&self) -> usize {
-        self.figures().segments as usize
+        self.stats().segments as usize
     }
 
     /// Like [`Steps::collect`], but with at most `pieces` truncation steps of deleted files.

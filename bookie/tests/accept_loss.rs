@@ -8,7 +8,7 @@ use geminga_bookie::steps::Steps;
 use geminga_bookie::{Bookie, Config, Health, InProcess, OpenError, accept_loss, view_loss};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::rpc::{
-    Add, AddError, BookieRef, BookieRpc as _, Doubt, IdRange, Read, ReadAnswer, ReadClass,
+    Add, AddError, BookieRef, BookieRpc as _, IdRange, Read, ReadAnswer, ReadClass, UnknownReason,
 };
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::sim::SimDisk;
@@ -70,7 +70,7 @@ impl Server {
 
     async fn flushed(&self, segments: u64) {
         self.bookie.flush_soon();
-        while self.bookie.figures().segments < segments {
+        while self.bookie.stats().segments < segments {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
@@ -145,18 +145,21 @@ async fn old_incarnation_reads_missing_entries_as_lost_and_rejects_adds() {
     };
     assert_eq!(found[..], left[..found.len()]);
     let tail = server.rpc.fence_tail(&was, LEDGER, Term(2), EntryId(0)).await.unwrap();
-    assert!(tail.lacks && tail.doubtful.is_empty(), "{tail:?}");
+    assert!(tail.loss_accepted && tail.doubtful.is_empty(), "{tail:?}");
     assert_eq!(tail.present, [IdRange { first: EntryId(10), last: EntryId(29) }]);
     // The lost segment held no entries of `OTHER`, so a missing entry of that ledger never existed.
     let tail = server.rpc.fence_tail(&was, OTHER, Term(2), EntryId(0)).await.unwrap();
-    assert!(!tail.lacks, "{tail:?}");
+    assert!(!tail.loss_accepted, "{tail:?}");
     assert!(matches!(server.read(&was, OTHER, 3, 3).await, ReadAnswer::NotFound(_)));
     // The old incarnation rejects adds. The new one behaves like any healthy store.
     assert_eq!(server.add(&was, LEDGER, 30..31).await, Err(AddError::WrongIncarnation));
     server.add(&server.me(), LedgerId(5), 0..3).await.unwrap();
     assert!(matches!(server.read(&server.me(), LedgerId(5), 3, 3).await, ReadAnswer::NotFound(_)));
     let stranger = BookieRef { incarnation: Incarnation(77), ..was.clone() };
-    assert_eq!(server.read(&stranger, LEDGER, 10, 10).await, ReadAnswer::Unknown(Doubt::WrongIncarnation));
+    assert_eq!(
+        server.read(&stranger, LEDGER, 10, 10).await,
+        ReadAnswer::Unknown(UnknownReason::WrongIncarnation)
+    );
     server.stop().await;
     assert!(matches!(accept(&disk, &[]), Err(OpenError::NotLost)), "it is accepted");
 }
@@ -255,7 +258,11 @@ async fn accepting_a_bit_flip_usually_loses_at_most_one_entry() {
                 let answer = read(&steps, *at).unwrap_or_else(|| panic!("byte {byte}: {at:?} stays unknown"));
                 if !answer {
                     lost += 1;
-                    assert_eq!(steps.may_lack(was.incarnation, at.0), Some(true), "byte {byte}: {at:?}");
+                    assert_eq!(
+                        steps.has_accepted_loss(was.incarnation, at.0),
+                        Some(true),
+                        "byte {byte}: {at:?}"
+                    );
                 }
             }
             match lost {
@@ -306,14 +313,14 @@ async fn corrupt_entry_is_reported_and_is_the_only_one_lost() {
     // In the payload of the sixth of ten entries.
     disk.flip(&path, 16 + 5 * 156 + 100, 1);
     let server = Server::start(&disk).unwrap();
-    assert_eq!(server.read(&was, LEDGER, 5, 5).await, ReadAnswer::Unknown(Doubt::Damaged));
+    assert_eq!(server.read(&was, LEDGER, 5, 5).await, ReadAnswer::Unknown(UnknownReason::Damaged));
     let told = server.rpc.only_copy_damaged(&was, LEDGER).unwrap();
     assert!(told.contains(path.to_str().unwrap()) && told.contains("offset 0"), "{told}");
     assert_eq!(server.rpc.only_copy_damaged(&was, OTHER), None);
     // A read error may be transient. The read wakes the maintenance thread, which checks the block again.
     server.bookie.damage().wait_for(|blocks| *blocks > 0).await.unwrap();
     let tail = server.rpc.fence_tail(&was, LEDGER, Term(2), EntryId(0)).await.unwrap();
-    assert!(!tail.doubtful.is_empty() && !tail.lacks, "{tail:?}");
+    assert!(!tail.doubtful.is_empty() && !tail.loss_accepted, "{tail:?}");
     server.stop().await;
     let mut progress = Vec::new();
     let view = view_loss(config(), Arc::new(disk.clone()), SystemClock::shared(), &mut |done, all| {
@@ -333,9 +340,9 @@ async fn corrupt_entry_is_reported_and_is_the_only_one_lost() {
     let ReadAnswer::Found(found) = server.read(&was, LEDGER, 6, 29).await else { panic!("6 is intact") };
     assert_eq!(found[0], entry(LEDGER, 6));
     let tail = server.rpc.fence_tail(&was, LEDGER, Term(3), EntryId(0)).await.unwrap();
-    assert!(tail.lacks && tail.doubtful.is_empty(), "{tail:?}");
+    assert!(tail.loss_accepted && tail.doubtful.is_empty(), "{tail:?}");
     assert_eq!(tail.present, [ids(0, 4), ids(6, 29)]);
-    assert!(!server.rpc.fence_tail(&was, OTHER, Term(2), EntryId(0)).await.unwrap().lacks);
+    assert!(!server.rpc.fence_tail(&was, OTHER, Term(2), EntryId(0)).await.unwrap().loss_accepted);
     assert_eq!(server.rpc.only_copy_damaged(&was, LEDGER), None);
     server.stop().await;
     assert!(matches!(accept(&disk, &[]), Err(OpenError::NotLost)), "it is accepted");

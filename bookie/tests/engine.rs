@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // a test
 
-use geminga_bookie::node::obey_watermark;
+use geminga_bookie::node::follow_watermark;
 use geminga_bookie::samples::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
@@ -211,7 +211,7 @@ async fn ledgers_below_the_watermark_reject_adds() {
     let (meta, keys) = (Arc::new(MemoryStore::new(SystemClock::shared())), Keys::new("test"));
     assert_eq!(watermark::run(&*meta, &keys, LedgerId(5)).await.unwrap(), Some(LedgerId(5)));
     let node = Node::start(config(dir.path()));
-    obey_watermark(meta, keys, &node.bookie, &node.tasks);
+    follow_watermark(meta, keys, &node.bookie, &node.tasks);
     for nth in 0..1000 {
         let told = node.send(5, 1, vec![entry(5, nth, 9)]).await.unwrap();
         if told == Err(AddError::Tombstoned) {
@@ -259,10 +259,10 @@ async fn a_lost_volume_is_noticed_and_a_promotion_gives_a_new_incarnation() {
 }
 
 /// Waits until the store's counters satisfy `done`.
-async fn shows(bookie: &Bookie, done: impl Fn(&geminga_bookie::Figures) -> bool) {
+async fn shows(bookie: &Bookie, done: impl Fn(&geminga_bookie::StoreStats) -> bool) {
     let limit = Duration::from_secs(20);
     let shown = async {
-        while !done(&bookie.figures()) {
+        while !done(&bookie.stats()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -408,7 +408,7 @@ async fn a_bad_block_is_found_by_the_scrub_and_answers_unknown() {
     disk.flip(&segment.0, 5200, 2);
     let tasks = TaskGroup::new();
     let bookie = open(&tasks);
-    assert_eq!(bookie.figures().bad_blocks, 1);
+    assert_eq!(bookie.stats().bad_blocks, 1);
     assert!(matches!(read(&bookie, 5).await, ReadAnswer::Unknown(_)));
     assert!(matches!(read(&bookie, 4).await, ReadAnswer::Found(_)));
     assert!(matches!(read(&bookie, 6).await, ReadAnswer::Found(_)));

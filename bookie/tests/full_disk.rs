@@ -6,7 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
 use geminga_bookie::samples::patterned;
-use geminga_bookie::{Bookie, Config, Health, OpenError, Room};
+use geminga_bookie::{Bookie, Config, DiskSpace, Health, OpenError};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
 use geminga_bookie_client::rpc::{Add, AddError, ControlError, Read, ReadAnswer, ReadClass};
@@ -80,7 +80,7 @@ async fn holds(bookie: &Bookie, ledger: u64, id: u64) -> bool {
 async fn fill(bookie: &Bookie) -> (u64, bool) {
     let (mut id, mut seen_no_new) = (0, false);
     loop {
-        seen_no_new |= *bookie.room().borrow() == Room::NoNewLedgers;
+        seen_no_new |= *bookie.disk_space().borrow() == DiskSpace::NoNewLedgers;
         for ledger in [1, 2] {
             match tokio::time::timeout(Duration::from_secs(60), add(bookie, ledger, 1, id)).await.unwrap() {
                 Ok(()) => {}
@@ -97,11 +97,11 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     let tasks = TaskGroup::new();
     let bookie = Bookie::open(config(dir), disk.clone(), SystemClock::shared(), &tasks).unwrap();
     let (count, seen_no_new) = fill(&bookie).await;
-    println!("full after 2 x {count} entries: {:?}, {:?}", *bookie.room().borrow(), bookie.figures());
+    println!("full after 2 x {count} entries: {:?}, {:?}", *bookie.disk_space().borrow(), bookie.stats());
     assert!(seen_no_new, "placement was warned before anything was refused");
     assert!(count > 20 && *bookie.health().borrow() == Health::Serving);
     // Recovery write-backs, which have a higher term, may still use the reserve.
-    if *bookie.room().borrow() == Room::RecoveryOnly {
+    if *bookie.disk_space().borrow() == DiskSpace::RecoveryOnly {
         assert_eq!(add(&bookie, 3, 2, 0).await, Ok(()), "a write-back within the reserve");
     }
     for id in 0..3 {
@@ -118,8 +118,8 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     bookie.delete(LedgerId(1)).await.unwrap();
     assert_eq!(bookie.stat(LedgerId(1)).await.map(drop), Err(ControlError::Tombstoned));
     // The store accepts adds again without a restart.
-    let mut room = bookie.room();
-    tokio::time::timeout(Duration::from_secs(30), room.wait_for(|room| *room < Room::RecoveryOnly))
+    let mut room = bookie.disk_space();
+    tokio::time::timeout(Duration::from_secs(30), room.wait_for(|room| *room < DiskSpace::RecoveryOnly))
         .await
         .unwrap()
         .unwrap();
@@ -134,7 +134,7 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     for id in 0..count {
         assert!(holds(&bookie, 2, id).await, "entry {id} of the ledger that lives");
     }
-    println!("after the deletion: {:?}", bookie.figures());
+    println!("after the deletion: {:?}", bookie.stats());
     tasks.stop();
     assert!(tasks.join(Duration::from_secs(30)).await.is_empty());
     // Entries and fences survive a restart.

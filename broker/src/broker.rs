@@ -4,14 +4,14 @@
 //! clients are still connected, and stopping the task group then ends the listeners and the connections.
 
 use geminga_bookie_client::registry::Registry;
-use geminga_bookie_client::registry::absence::Patience;
+use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::namespace::NamespaceError;
 use geminga_broker_core::{Config, Core, Deps, Plugins};
 use geminga_broker_http::HttpServer;
 use geminga_broker_pulsar::PulsarFormat;
 use geminga_common::connections::{ConnectionLimits, PortLimiters};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 /// A broker.
 pub struct Broker {
     pub(crate) core: Arc<Core>,
-    catch_up: Lane,
+    catch_up: LowPriorityPool,
     metadata_url: String,
 }
 
@@ -36,7 +36,7 @@ impl Broker {
     }
 
     /// See [`Core::follow_bookies`].
-    pub fn follow_bookies(&self, registry: &Registry, timeouts: Patience) {
+    pub fn follow_bookies(&self, registry: &Registry, timeouts: AbsenceTimeouts) {
         self.core.follow_bookies(registry, timeouts);
     }
 

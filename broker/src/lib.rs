@@ -10,7 +10,7 @@ pub use addresses::advertised_addresses;
 pub use broker::Broker;
 pub use geminga_broker_core::namespace::ownership::{GatedStore, Member};
 pub use geminga_broker_core::{
-    AROUND_MESSAGE, Addresses, Config, Deps, Full, Narrowest, OutOfRange, namespace,
+    Addresses, Config, Deps, ENTRY_OVERHEAD_MAX, IsDiskFull, LowestEntryLimit, OutOfRange, namespace,
 };
 pub use geminga_broker_http as http;
 pub use geminga_broker_storage::{cursor, managed_ledger, repair};

@@ -20,7 +20,7 @@ pub struct Code(u16);
 
 /// A code's entry in the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Meaning {
+pub struct CatalogueEntry {
     /// The code.
     pub code: Code,
     /// The name of its constant.
@@ -46,7 +46,7 @@ pub trait Coded: std::error::Error {
 
     /// Whether the same request may succeed if it is retried.
     fn is_retryable(&self) -> bool {
-        self.code().meaning().retryable
+        self.code().catalogue_entry().retryable
     }
 }
 
@@ -65,7 +65,7 @@ impl Code {
 
     /// Returns the code's catalogue entry.
     #[must_use]
-    pub fn meaning(self) -> &'static Meaning {
+    pub fn catalogue_entry(self) -> &'static CatalogueEntry {
         let at = CATALOGUE.binary_search_by_key(&self, |m| m.code);
         &CATALOGUE[at.expect("every code is in the sorted catalogue")]
     }
@@ -79,7 +79,7 @@ impl fmt::Display for Code {
 
 impl fmt::Debug for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self} {}", self.meaning().name)
+        write!(f, "{self} {}", self.catalogue_entry().name)
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
             assert!((1..=16).contains(&m.grpc_status), "{m:?}");
             assert!(!m.text.is_empty() && !m.text.ends_with('.'), "{m:?}");
             assert_eq!(Code::of_number(m.code.number()), Some(m.code));
-            assert_eq!(m.code.meaning(), m);
+            assert_eq!(m.code.catalogue_entry(), m);
             // Clients do not retry these statuses.
             assert!(!(m.retryable && matches!(m.http_status, 401 | 403 | 405 | 412)), "{m:?}");
             assert!(m.advice.ends_with('.'), "{m:?}");

@@ -11,7 +11,7 @@
 //! | [`metadata`] | the metadata store trait, with etcd, redb and in-memory implementations |
 //! | [`museum`] | injected bugs, which tests switch on to show that they are caught |
 //! | [`tasks`] | named tasks and threads, phased shutdown |
-//! | [`lane`] | a low-priority thread pool for work that no acknowledgement waits for |
+//! | [`low_priority`] | a low-priority thread pool for work that no acknowledgement waits for |
 //! | [`watermark`], [`budget`], [`retry`] | monotonic progress markers, byte budgets, backoff |
 //! | [`checksum`] | CRC32C over several slices |
 //! | [`connections`] | connection limits for listeners |
@@ -31,8 +31,8 @@ pub mod disk;
 pub mod error;
 pub mod http;
 pub mod ids;
-pub mod lane;
 pub mod log_limit;
+pub mod low_priority;
 pub mod metadata;
 pub mod metrics;
 pub mod museum;

@@ -110,7 +110,7 @@ pub struct Reminders {
 
 impl Reminders {
     /// Maximum interval between two log lines.
-    pub const SILENCE_MAX: Duration = Duration::from_secs(30);
+    pub const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
     /// Whether to log now, given the time `since` the problem began.
     pub fn due(&mut self, since: Duration) -> bool {
@@ -118,14 +118,14 @@ impl Reminders {
             return false;
         }
         let interval = Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(self.logged));
-        self.next = since + interval.min(Self::SILENCE_MAX);
+        self.next = since + interval.min(Self::INTERVAL_MAX);
         self.logged += 1;
         true
     }
 
     /// Whether the problem was logged, in which case its end should be logged too.
     #[must_use]
-    pub fn has_spoken(&self) -> bool {
+    pub fn has_logged(&self) -> bool {
         self.logged > 0
     }
 }
@@ -148,13 +148,13 @@ mod tests {
     #[test]
     fn reminders_start_at_once_and_back_off() {
         let mut reminders = Reminders::default();
-        assert!(!reminders.has_spoken());
+        assert!(!reminders.has_logged());
         // Asked five times a second, for five minutes.
         let asked = (0..1500).map(|n| Duration::from_millis(n * 200));
         let logged_at: Vec<u64> =
             asked.filter(|since| reminders.due(*since)).map(|at| at.as_secs()).collect();
         assert_eq!(logged_at, [0, 1, 3, 7, 15, 31, 61, 91, 121, 151, 181, 211, 241, 271]);
-        assert!(reminders.has_spoken());
+        assert!(reminders.has_logged());
     }
 
     const QUICK: Backoff =

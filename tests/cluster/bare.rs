@@ -8,7 +8,9 @@ use super::{Cluster, payload};
 use anyhow::{Context as _, Result, bail, ensure};
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_bookie_client::grpc::{self, GrpcBookies};
-use geminga_bookie_client::ledgers::{LedgerClient, Ledgers as _, NewEntry, Parts, Writer, WriterEvent};
+use geminga_bookie_client::ledgers::{
+    LedgerClient, LedgerClientDeps, Ledgers as _, NewEntry, Writer, WriterEvent,
+};
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerKind};
@@ -70,7 +72,7 @@ impl Bare {
         let rpc = GrpcBookies::new(grpc::Config::new("local", "bare"), registry.resolve(), tasks.clone());
         let quorum = QuorumSpec::new(3, 3, 2)?;
         let health = Some(rpc.health().clone());
-        let client = LedgerClient::new(Parts {
+        let client = LedgerClient::new(LedgerClientDeps {
             placement: Arc::new(ZonePlacement::new(registry, health, quorum.write(), Rng::from_system())),
             rpc: Arc::new(rpc),
             meta: meta.clone(),

@@ -6,8 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord};
 use geminga_bookie_client::registry::record::NodeState;
-use geminga_bookie_client::registry::{Known, Registry};
-use geminga_bookie_client::repair::plan::{Job, Standing, first_missing, ids_of, needs};
+use geminga_bookie_client::registry::{BookieEntry, Registry};
+use geminga_bookie_client::repair::plan::{Job, MemberStatus, first_missing, ids_of, needs};
 use geminga_bookie_client::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
 use geminga_broker::cursor::chain::Chain;
 use geminga_broker::managed_ledger::record as topic_record;
@@ -63,7 +63,7 @@ impl Auditor {
     #[must_use]
     pub fn states(&self) -> BTreeMap<String, (Incarnation, NodeState)> {
         let view = self.registry.view();
-        let one = |(id, known): (&BookieId, &Known)| {
+        let one = |(id, known): (&BookieId, &BookieEntry)| {
             let record = known.record.as_ref()?;
             Some((id.to_string(), (record.incarnation, record.state)))
         };
@@ -101,10 +101,10 @@ impl Auditor {
         let standing = |member: &BookieRef| {
             let record = view.bookies.get(&member.id).and_then(|known| known.record.as_ref());
             match record {
-                Some(record) if record.incarnation != member.incarnation => Standing::Gone,
-                Some(record) if record.state == NodeState::ReadWrite => Standing::Sound,
-                Some(_) => Standing::Damaged,
-                None => Standing::Gone,
+                Some(record) if record.incarnation != member.incarnation => MemberStatus::Gone,
+                Some(record) if record.state == NodeState::ReadWrite => MemberStatus::Healthy,
+                Some(_) => MemberStatus::Damaged,
+                None => MemberStatus::Gone,
             }
         };
         for ledger in self.ledgers().await? {

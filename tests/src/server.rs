@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, Result};
 use geminga_bookie::{Bookie, InProcess};
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_broker::{Broker, Config, Deps};
@@ -39,7 +39,7 @@ impl Server {
         let bookie = Bookie::open(store, Arc::new(RealDisk), clock.clone(), &tasks)?;
         let metadata: Arc<dyn MetadataStore> = Arc::new(MemoryStore::new(clock.clone()));
         let rpc = InProcess::new([bookie]);
-        let ledgers = LedgerClient::new(Parts {
+        let ledgers = LedgerClient::new(LedgerClientDeps {
             placement: Arc::new(StaticPlacement::new(rpc.refs())),
             rpc: Arc::new(rpc),
             meta: metadata.clone(),

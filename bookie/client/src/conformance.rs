@@ -5,7 +5,8 @@
 use crate::entry::{Entry, Header, Kind};
 use crate::record::{LedgerAttributes, LedgerKind};
 use crate::rpc::{
-    Add, AddError, BookieRef, BookieRpc, ControlError, Doubt, IdRange, Read, ReadAnswer, ReadClass, Tail,
+    Add, AddError, BookieRef, BookieRpc, ControlError, IdRange, Read, ReadAnswer, ReadClass, Tail,
+    UnknownReason,
 };
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -120,7 +121,11 @@ async fn absence_is_proved_only_by_the_expected_incarnation(c: Case) {
     c.add(1, &[0]).await.expect("an add");
     assert!(matches!(c.read(1, 1).await, ReadAnswer::NotFound(_)), "an id beyond the end is provably absent");
     let answer = c.read_from(&c.wrong_incarnation(), 1, 1, 1).await;
-    assert_eq!(answer, ReadAnswer::Unknown(Doubt::WrongIncarnation), "another incarnation proves nothing");
+    assert_eq!(
+        answer,
+        ReadAnswer::Unknown(UnknownReason::WrongIncarnation),
+        "another incarnation proves nothing"
+    );
 }
 
 async fn terms_only_rise(c: Case) {

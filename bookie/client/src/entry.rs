@@ -125,7 +125,7 @@ impl Payload {
     /// Wraps bytes whose CRC32C is already known; `crc` returns it. `crc` is not called for short payloads,
     /// where recomputing the checksum is cheaper than combining it.
     #[must_use]
-    pub fn summed(bytes: Bytes, crc: impl FnOnce() -> u32) -> Self {
+    pub fn with_known_crc(bytes: Bytes, crc: impl FnOnce() -> u32) -> Self {
         let crc = (bytes.len() >= CRC_CACHE_MIN_BYTES).then(crc);
         Self { bytes, crc }
     }
@@ -206,7 +206,7 @@ impl Entry {
         let crc = payload.add_to(head).value();
         // Cache the payload's CRC, derived from the entry CRC that was just computed.
         let len = payload.len() as u32;
-        let payload = Payload::summed(payload.bytes, || head.tail_of(crc, len));
+        let payload = Payload::with_known_crc(payload.bytes, || head.tail_of(crc, len));
         Self { id, crc, header, payload }
     }
 
@@ -269,7 +269,7 @@ mod tests {
         for len in [0, 1, CRC_CACHE_MIN_BYTES - 1, CRC_CACHE_MIN_BYTES, 100_000] {
             let bytes: Bytes = (0..len).map(|n| (n * n / 5) as u8).collect();
             let passed = entry(bytes.clone());
-            let known = entry(Payload::summed(bytes.clone(), || crc32c(&bytes)));
+            let known = entry(Payload::with_known_crc(bytes.clone(), || crc32c(&bytes)));
             assert_eq!(passed, known);
             assert!(passed.verify(LedgerId(1)) && !passed.verify(LedgerId(2)));
             // An entry received from a peer has no cached payload CRC.

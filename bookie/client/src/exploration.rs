@@ -189,14 +189,15 @@ fn a_crash_amid_write_backs_leaves_no_entry_below_its_quorum() {
 #[cfg(feature = "museum")]
 mod museum {
     use super::*;
-    use crate::mutant::Mutant;
-    use geminga_common::museum::bring_back;
+    use crate::injected_bugs::InjectedBug;
+    use geminga_common::museum::inject;
 
     /// The explorer detects each of these injected bugs within 20 000 seeds.
     #[test]
     fn every_mutant_is_caught() {
-        for mutant in [Mutant::FenceWithoutTerm, Mutant::TrustAmnesiac, Mutant::ProgressAsLac] {
-            let back = bring_back(mutant);
+        for mutant in [InjectedBug::FenceWithoutTerm, InjectedBug::TrustAmnesiac, InjectedBug::ProgressAsLac]
+        {
+            let back = inject(mutant);
             let caught = first_failure(0..20_000);
             drop(back);
             let (seed, error) = caught.unwrap_or_else(|| panic!("{mutant:?} was not caught"));

@@ -10,13 +10,13 @@ pub mod read;
 #[cfg(test)]
 mod tests;
 
-pub use client::{LedgerClient, Parts};
-pub use ids::{ID_LIFE, next_unleased, raise as raise_ids};
+pub use client::{LedgerClient, LedgerClientDeps};
+pub use ids::{ID_LIFETIME, next_unleased, raise as raise_ids};
 
 use crate::entry::{Entry, Header, Payload};
 use crate::quorum::QuorumSpec;
 use crate::record::{ClosedLedger, Fragment, LedgerAttributes};
-use crate::registry::absence::Suspect;
+use crate::registry::suspects::Suspect;
 use crate::rpc::{IdRange, ReadClass};
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId, Term};
@@ -175,7 +175,7 @@ pub type WriterEvents = Arc<dyn Fn(WriterEvent) + Send + Sync>;
 
 /// Replication status of the acknowledged entries of an open ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Copies {
+pub enum ReplicationStatus {
     /// No copies are known to be missing.
     Full,
     /// A slot is vacant. Entries stay under-replicated, including new ones, until a bookie fills the slot.
@@ -200,7 +200,7 @@ pub struct Progress {
     /// conditional on the record's revision, so one of them would fail.
     pub changing: bool,
     /// Replication status, based on the ledger record and on the suspects passed to [`Writer::probe`].
-    pub copies: Copies,
+    pub copies: ReplicationStatus,
     /// Set once the writer has failed permanently.
     pub failed: Option<AppendError>,
 }
@@ -267,7 +267,7 @@ pub struct Recovered {
 /// The ledger operations available to an owner of ledgers.
 pub trait Ledgers: Send + Sync + 'static {
     /// Returns an unused id greater than `above`, from this process's leased block. Use it within
-    /// [`ID_LIFE`].
+    /// [`ID_LIFETIME`].
     fn allocate_id(&self, above: Option<LedgerId>) -> BoxFuture<'static, Result<LedgerId, MetaError>>;
     /// Chooses an ensemble. Nothing is written.
     ///
@@ -290,7 +290,7 @@ pub trait Ledgers: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Vec<Entry>, ReadError>>;
     /// Returns whether an operator has accepted a loss that may affect this ledger, so that it may be
     /// incomplete.
-    fn may_lack(&self, _view: &LedgerView) -> bool {
+    fn has_accepted_loss(&self, _view: &LedgerView) -> bool {
         false
     }
     /// Deletes a ledger whose tombstone is committed from all bookies in its fragments and from its former

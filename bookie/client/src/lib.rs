@@ -14,9 +14,9 @@
 //! | [`repair`] | re-replication of closed ledgers |
 //! | [`ledgers`] | [`ledgers::Ledgers`], the interface for managed ledgers, and [`ledgers::LedgerClient`] |
 //! | [`grpc`] | [`grpc::GrpcBookies`], the transport to remote bookies |
-//! | [`older`] | access to bookies after an accepted metadata rollback |
+//! | [`rollback`] | access to bookies after an accepted metadata rollback |
 //! | [`watermark`] | the dead-id watermark, below which bookies reject adds |
-//! | [`mutant`] | bugs that tests can inject |
+//! | [`injected_bugs`] | bugs that tests can inject |
 //! | `conformance` (feature `test-util`) | tests that every [`rpc::BookieRpc`] must pass |
 //! | `memory` (feature `test-util`) | in-memory bookies for tests |
 
@@ -26,17 +26,17 @@ pub mod entry;
 #[cfg(test)]
 mod exploration;
 pub mod grpc;
+pub mod injected_bugs;
 pub mod ledgers;
 #[cfg(any(test, feature = "test-util"))]
 pub mod memory;
-pub mod mutant;
-pub mod older;
 pub mod placement;
 pub mod quorum;
 pub mod record;
 pub mod recovery;
 pub mod registry;
 pub mod repair;
+pub mod rollback;
 pub mod rpc;
 #[cfg(test)]
 mod samples;

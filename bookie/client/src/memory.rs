@@ -11,8 +11,8 @@ mod tests;
 use crate::entry::Entry;
 use crate::repair::pull::{Sink, pull};
 use crate::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, Doubt, IdRange, LedgerStat, Presence, Read,
-    ReadAnswer, Replicate, ReplicateError, Replicated, Tail,
+    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read,
+    ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -237,7 +237,7 @@ impl BookieRpc for MemoryBookies {
 
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer> {
         let what = format!("read {}:{}", read.ledger, read.first);
-        let unknown = || ReadAnswer::Unknown(Doubt::Unreachable);
+        let unknown = || ReadAnswer::Unknown(UnknownReason::Unreachable);
         self.ask(to, what, unknown, move |store, me| store.read(me, read))
     }
 

@@ -26,15 +26,15 @@ pub trait Placement: Send + Sync + 'static {
         // A fixed placement has no policy to violate.
         None
     }
-    /// A counter that changes when writers should call [`Placement::instead_of_slow`] for their members.
-    fn slow_told(&self) -> u64 {
+    /// A counter that changes when writers should call [`Placement::replacement_for_slow`] for their members.
+    fn slow_generation(&self) -> u64 {
         // A placement without latency measurements reports no slow bookies.
         0
     }
     /// Returns a replacement for `member` if it is slow. `keep` contains the members that stay, and `exclude`
     /// all members. Returns `None` if `member` is not slow or no better bookie exists, because a slow bookie
     /// is better than a vacant slot.
-    fn instead_of_slow(
+    fn replacement_for_slow(
         &self,
         member: &BookieRef,
         keep: &[BookieRef],
@@ -55,7 +55,7 @@ pub trait Placement: Send + Sync + 'static {
     }
     /// Returns whether a bookie has been permanently removed, so that deletions need not wait for it. Being
     /// unreachable is not enough.
-    fn given_up(&self, bookie: &BookieRef) -> bool {
+    fn is_removed(&self, bookie: &BookieRef) -> bool {
         // This requires the registry.
         let _ = bookie;
         false
@@ -80,7 +80,7 @@ pub(crate) fn without_full_bookies(
 
 /// Placement statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct PlacementStats {
     /// How the most recent ensemble violates the placement policy, if it does.
     pub degraded: Option<Degraded>,
     /// Number of slow bookie quarantines since startup.

@@ -1,7 +1,7 @@
 //! The ledger record in the metadata store, and the summary that the owner keeps once the ledger is closed.
 //! The `stored` submodule defines their encoding.
 
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::rpc::BookieRef;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId};
@@ -156,7 +156,7 @@ impl ClosedLedger {
     /// Returns whether `other` differs from this ledger at most in ensemble members and repair ranges, which
     /// are all that repair may change.
     #[must_use]
-    pub fn is_repaired(&self, other: &Self) -> bool {
+    pub fn differs_only_by_repair(&self, other: &Self) -> bool {
         let shape = |l: &Self| l.fragments.iter().map(|f| (f.first, f.ensemble.len())).collect::<Vec<_>>();
         (self.id, self.last, self.length, self.term, self.quorum)
             == (other.id, other.last, other.length, other.term, other.quorum)
@@ -198,7 +198,7 @@ impl LedgerRecord {
     #[must_use]
     pub fn replacing(&self, key: String, over: Revision) -> Txn {
         let unchanged = Compare::ModRevision(key.clone(), over);
-        let compares = if active(Mutant::StaleWriter) { Vec::new() } else { vec![unchanged] };
+        let compares = if active(InjectedBug::StaleWriter) { Vec::new() } else { vec![unchanged] };
         Txn { compares, ops: vec![Op::put(key, self.encode())] }
     }
 

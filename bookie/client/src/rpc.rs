@@ -124,12 +124,12 @@ pub struct Read {
 /// A token that shows that an intact index was consulted. [`ReadAnswer::NotFound`] cannot be built without
 /// one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Proof(());
+pub struct AbsenceProof(());
 
-impl Proof {
+impl AbsenceProof {
     /// Creates the token. Call this only after an index lookup that has checked that its shard is intact and
     /// the range is not corrupt, or to relay such a result: the gRPC decoder relays "not found", and
-    /// [`crate::older`] relays a bookie's tombstone.
+    /// [`crate::rollback`] relays a bookie's tombstone.
     #[must_use]
     pub fn from_intact_index() -> Self {
         Self(())
@@ -138,7 +138,7 @@ impl Proof {
 
 /// Why a read returned [`ReadAnswer::Unknown`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Doubt {
+pub enum UnknownReason {
     /// Reading failed or the bytes do not match their checksum.
     Damaged,
     /// The store lost data it once held.
@@ -156,9 +156,9 @@ pub enum ReadAnswer {
     /// requested.
     Found(Vec<Entry>),
     /// An intact index shows that this bookie does not have the first requested entry.
-    NotFound(Proof),
+    NotFound(AbsenceProof),
     /// The bookie may or may not have stored the first requested entry.
-    Unknown(Doubt),
+    Unknown(UnknownReason),
     /// The only copy of the entries from the first requested id up to `last` was lost, and an operator has
     /// accepted the loss. This is not proof that they were never written. Only the in-process transport
     /// returns it.
@@ -197,7 +197,7 @@ pub struct Tail {
     pub attributes: Option<Arc<LedgerAttributes>>,
     /// This is the only copy, it lost data, and an operator has accepted the loss. An id that is in neither
     /// `present` nor `doubtful` may then have existed. Only the in-process transport sets this.
-    pub lacks: bool,
+    pub loss_accepted: bool,
 }
 
 /// Why a control call did not succeed.
@@ -325,7 +325,7 @@ pub trait BookieRpc: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Replicated, ReplicateError>>;
     /// Returns whether an operator has accepted a loss that may affect this ledger on this store. Applies to
     /// unreplicated ledgers and to ledgers from before a metadata rollback.
-    fn may_lack(&self, _to: &BookieRef, _ledger: LedgerId) -> bool {
+    fn has_accepted_loss(&self, _to: &BookieRef, _ledger: LedgerId) -> bool {
         false
     }
     /// Describes the location of known corruption in this ledger, if this store holds the only copy. It only

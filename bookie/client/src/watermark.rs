@@ -12,7 +12,7 @@
 //!
 //! A record that cannot be decoded counts as an open ledger.
 
-use crate::ledgers::ID_LIFE;
+use crate::ledgers::ID_LIFETIME;
 use crate::ledgers::client::watermark_value;
 use crate::record::{LedgerRecord, LedgerState};
 use bytes::Bytes;
@@ -179,11 +179,12 @@ pub async fn run(
 /// will still create a ledger with them. Safety does not depend on this timing. If the estimate is wrong, a
 /// creation fails and is retried with a new id.
 #[derive(Clone, Debug, Default)]
-pub struct Leased(VecDeque<(Mono, LedgerId)>);
+pub struct LeaseHistory(VecDeque<(Mono, LedgerId)>);
 
-impl Leased {
-    /// A block may be held for [`ID_LIFE`], and an id from it for another `ID_LIFE`. The third is a margin.
-    const LONG: Duration = ID_LIFE.saturating_mul(3);
+impl LeaseHistory {
+    /// A block may be held for [`ID_LIFETIME`], and an id from it for another `ID_LIFETIME`. The third is a
+    /// margin.
+    const LONG: Duration = ID_LIFETIME.saturating_mul(3);
 
     /// Records the current first unleased id. Returns the highest id that was leased long enough ago, if any.
     pub fn saw(&mut self, now: Mono, next: LedgerId) -> Option<LedgerId> {

@@ -3,11 +3,11 @@
 use super::Core;
 use super::flush_pacer::FlushPacer;
 use super::low_priority::Completion;
-use crate::Room;
+use crate::DiskSpace;
 use crate::segments::{BlockCache, SegmentSet};
 use crate::shard::{Answer, Status};
 use crate::store::{Flushed, STEP, Store};
-use geminga_bookie_client::rpc::{Doubt, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::clock::Mono;
 use geminga_common::disk::exhausted;
 use geminga_common::error::Code;
@@ -105,7 +105,7 @@ impl Core {
     pub(super) fn verify_suspects_soon(&self, answer: &ReadAnswer, segments: &SegmentSet) {
         let is_new =
             || Store::has_suspects(segments) || self.store.damage() != self.node.damage_of(self.number);
-        if matches!(answer, ReadAnswer::Unknown(Doubt::Damaged)) && is_new() {
+        if matches!(answer, ReadAnswer::Unknown(UnknownReason::Damaged)) && is_new() {
             self.background.lock().maintain = true;
             self.maintainer.notify_one();
         }
@@ -256,7 +256,7 @@ impl Core {
             let shard = self.store.shard.lock();
             (shard.room, shard.waits_for_space())
         };
-        due.look = (room > Room::Open || full).then_some(now + FULL_RETRY);
+        due.look = (room > DiskSpace::Open || full).then_some(now + FULL_RETRY);
         if changed {
             self.node.room(self.number, room);
         }

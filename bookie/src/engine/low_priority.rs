@@ -18,7 +18,7 @@ use futures::executor::block_on;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{Add, AddDone, Read, ReadClass};
 use geminga_common::clock::Clock;
-use geminga_common::lane::step_aside;
+use geminga_common::low_priority::lower_thread_priority;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ pub(super) fn start(core: &Arc<Core>, ends: Receivers, tasks: &TaskGroup) {
     for (n, queue) in ends.into_iter().enumerate() {
         let (core, sender) = (core.clone(), sender.clone());
         tasks.thread(format!("far-{}-{n}", core.number), OnFailure::StopProcess, move || {
-            step_aside();
+            lower_thread_priority();
             run(&core, queue, &sender);
         });
     }

@@ -15,12 +15,12 @@ mod read_throttle;
 mod reads;
 
 use crate::config::Config;
-use crate::format::losses::{AcceptedLoss, may_lack};
+use crate::format::losses::{AcceptedLoss, has_accepted_loss};
 use crate::metrics::Histograms;
 use crate::query::ReadStart;
 use crate::shard::{ControlDone, Op, Status};
-use crate::store::{Accepted, OpenError, Progress, Seen, Store, View, open_all};
-use crate::{Figures, Room};
+use crate::store::{Accepted, LossFindings, LossView, OpenError, Progress, Store, open_all};
+use crate::{DiskSpace, StoreStats};
 use background::Background;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{
@@ -69,8 +69,8 @@ struct Inbox {
 /// Status aggregated over all shards.
 struct SharedStatus {
     health: watch::Sender<Health>,
-    rooms: Mutex<Vec<Room>>,
-    room: watch::Sender<Room>,
+    rooms: Mutex<Vec<DiskSpace>>,
+    room: watch::Sender<DiskSpace>,
     /// Per shard.
     damages: Mutex<Vec<u64>>,
     damage: watch::Sender<u64>,
@@ -94,7 +94,7 @@ impl SharedStatus {
         self.damages.lock()[shard]
     }
 
-    fn room(&self, shard: usize, room: Room) {
+    fn room(&self, shard: usize, room: DiskSpace) {
         let mut rooms = self.rooms.lock();
         rooms[shard] = room;
         let fullest = rooms.iter().copied().max().unwrap_or_default();
@@ -151,7 +151,7 @@ impl Bookie {
             let shard = store.shard.lock();
             (shard.status == Status::DataLoss, shard.room)
         };
-        let (losses, rooms): (Vec<bool>, Vec<Room>) = stores.iter().map(state).unzip();
+        let (losses, rooms): (Vec<bool>, Vec<DiskSpace>) = stores.iter().map(state).unzip();
         let health = if losses.contains(&true) { Health::DataLoss } else { Health::Serving };
         let fullest = rooms.iter().copied().max().unwrap_or_default();
         let damages: Vec<u64> = stores.iter().map(Store::damage).collect();
@@ -192,11 +192,11 @@ impl Bookie {
 
     /// Whether an accepted loss may affect a ledger written to `incarnation`. `None` if this store never had
     /// that incarnation.
-    pub(crate) fn may_lack(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
+    pub(crate) fn has_accepted_loss(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
         if incarnation == self.incarnation() {
             return Some(false);
         }
-        may_lack(self.accepted_losses(), incarnation, ledger)
+        has_accepted_loss(self.accepted_losses(), incarnation, ledger)
     }
 
     /// Describes where a ledger is corrupt, if this store holds the only copy.
@@ -283,7 +283,7 @@ impl Bookie {
             ReadStart::Answered(answer) => return answer,
             ReadStart::Segments(segments, read) => (segments, read),
         };
-        let unreachable = ReadAnswer::Unknown(geminga_bookie_client::rpc::Doubt::Unreachable);
+        let unreachable = ReadAnswer::Unknown(geminga_bookie_client::rpc::UnknownReason::Unreachable);
         if read.class != ReadClass::Tail {
             // Retry once after loading footers. If they were evicted again, fall back to a normal reader.
             for _ in 0..2 {
@@ -359,9 +359,9 @@ impl Bookie {
         self.shards.iter().for_each(|core| core.signal(true, false));
     }
 
-    /// Watches the usage level of the fullest disk. Placement avoids a store that is not [`Room::Open`].
+    /// Watches the usage level of the fullest disk. Placement avoids a store that is not [`DiskSpace::Open`].
     #[must_use]
-    pub fn room(&self) -> watch::Receiver<Room> {
+    pub fn disk_space(&self) -> watch::Receiver<DiskSpace> {
         self.node.room.subscribe()
     }
 
@@ -380,8 +380,8 @@ impl Bookie {
 
     /// Returns the store's statistics. Visits every ledger; not for hot paths.
     #[must_use]
-    pub fn figures(&self) -> Figures {
-        self.shards.iter().map(|core| core.store.figures()).sum()
+    pub fn stats(&self) -> StoreStats {
+        self.shards.iter().map(|core| core.store.stats()).sum()
     }
 
     pub(crate) fn histograms(&self) -> &Histograms {
@@ -515,7 +515,7 @@ pub fn accept_loss(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     known: &[Incarnation],
-    seen: Option<Seen>,
+    seen: Option<LossFindings>,
 ) -> Result<Accepted, OpenError> {
     crate::store::accept(config, disk, clock, known, seen)
 }
@@ -530,6 +530,6 @@ pub fn view_loss(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     progress: Progress<'_>,
-) -> Result<View, OpenError> {
+) -> Result<LossView, OpenError> {
     crate::store::view(config, disk, clock, progress)
 }

@@ -68,7 +68,11 @@ impl AcceptedLoss {
 
 /// Whether an accepted loss may affect a ledger written to `incarnation`. Losses of later incarnations count
 /// too. Returns `None` if `incarnation` is not a former incarnation of this store.
-pub(crate) fn may_lack(all: &[AcceptedLoss], incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
+pub(crate) fn has_accepted_loss(
+    all: &[AcceptedLoss],
+    incarnation: Incarnation,
+    ledger: LedgerId,
+) -> Option<bool> {
     let at = all.iter().position(|loss| loss.incarnation == incarnation)?;
     Some(all[at..].iter().any(|loss| loss.has(ledger)))
 }
@@ -159,7 +163,7 @@ mod tests {
     #[test]
     fn a_loss_also_affects_earlier_incarnations() {
         let all = [loss(1, &[(5, 5)]), loss(2, &[(8, 9)])];
-        let lack = |incarnation, ledger| may_lack(&all, Incarnation(incarnation), LedgerId(ledger));
+        let lack = |incarnation, ledger| has_accepted_loss(&all, Incarnation(incarnation), LedgerId(ledger));
         assert_eq!((lack(1, 5), lack(1, 8), lack(1, 6)), (Some(true), Some(true), Some(false)));
         assert_eq!((lack(2, 5), lack(2, 8), lack(3, 5)), (Some(false), Some(true), None));
     }

@@ -1,4 +1,5 @@
-//! `SEEN`: the store's counter for metadata rollback detection (see `node::history`). Replaced periodically.
+//! `SEEN`: the store's counter for metadata rollback detection (see `node::rollback_detection`). Replaced
+//! periodically.
 //!
 //! Layout: magic `GMSEEN01` (8 bytes), count u64, bookie name (length u32 + UTF-8), CRC32C u32 of all
 //! preceding bytes. The count is valid only for a bookie of that name.

@@ -370,11 +370,11 @@ mod tests {
         let look = || super::super::look(&disk, &place(), STORE, (Range::whole(1), 0)).expect("look");
         assert!(!look().damaged());
         let path = |generation| place().journal_dir.join(format!("{generation:016x}.jnl"));
-        disk.spoil(&path(1), 9 * PAGE as u64);
+        disk.make_unreadable(&path(1), 9 * PAGE as u64);
         assert!(!look().damaged(), "later batches are in the next file");
-        disk.spoil(&path(2), 3 * PAGE as u64);
+        disk.make_unreadable(&path(2), 3 * PAGE as u64);
         assert!(!look().damaged(), "nothing was written there");
-        disk.spoil(&path(1), 2 * PAGE as u64);
+        disk.make_unreadable(&path(1), 2 * PAGE as u64);
         assert_eq!(look().chain.keys().copied().collect::<Vec<_>>(), [1, 3, 4]);
         assert_eq!(look().unreadable(), Some(("0000000000000001.jnl", 2 * PAGE as u64)));
         assert!(look().damaged());

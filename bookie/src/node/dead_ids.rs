@@ -13,7 +13,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Polls the watermark and applies it to `bookie` until `tasks` stop.
-pub fn obey_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
+pub fn follow_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("dead-id watermark", OnFailure::Log, async move {
         let mut applied = None;

@@ -50,7 +50,7 @@ pub(super) async fn wait_for_name(
         }
         if waited >= ttl * 2 {
             return Err(match other.filter(|other| other.incarnation == mine.incarnation) {
-                Some(twin) => NodeError::TwinLives { id: id.to_string(), address: twin.address },
+                Some(twin) => NodeError::CloneRunning { id: id.to_string(), address: twin.address },
                 None => NodeError::NameTaken(id.to_string()),
             });
         }

@@ -29,7 +29,7 @@ pub enum NodeError {
          been cloned. Nothing was registered. Give a clone an empty data directory and a unique name; if \
          nothing runs at that address, start this bookie again"
     )]
-    TwinLives {
+    CloneRunning {
         /// The name that both use.
         id: String,
         /// Where the other one listens.
@@ -41,7 +41,7 @@ pub enum NodeError {
          so both are marked as having lost data. Run only one of the two; it is repaired from the other \
          bookies"
     )]
-    TwinStarted {
+    CloneStarted {
         /// The name that both use.
         id: String,
         /// Where the other one listens.
@@ -52,7 +52,7 @@ pub enum NodeError {
         "a copy of the store of bookie {0} ran at the same time, so this store lacks the entries that the \
          copy acknowledged"
     )]
-    Condemned(String),
+    MarkedDataLoss(String),
     /// Another store has registered under this name. The node restarts, and is refused if the other one is
     /// alive.
     #[error("another store has registered as bookie {0}")]
@@ -108,7 +108,7 @@ pub enum NodeError {
     Released,
     /// The metadata was rolled back while the node was running. The node restarts and waits.
     #[error("metadata rollback detected: bookie {0} has seen newer metadata")]
-    MetadataOlder(String),
+    MetadataRollback(String),
     /// Shutdown was requested before the node was ready.
     #[error("stopped before it was ready")]
     Stopped,
@@ -135,16 +135,17 @@ impl Coded for NodeError {
             Self::OtherBookie { .. } | Self::OtherCluster { .. } | Self::ClusterUnknown => {
                 Code::DATA_DIRECTORY_FOREIGN
             }
-            Self::NameTaken(_) | Self::Replaced(_) | Self::TwinLives { .. } | Self::TwinStarted { .. } => {
-                Code::BOOKIE_NAME_TAKEN
-            }
+            Self::NameTaken(_)
+            | Self::Replaced(_)
+            | Self::CloneRunning { .. }
+            | Self::CloneStarted { .. } => Code::BOOKIE_NAME_TAKEN,
             Self::Retired(_) => Code::BOOKIE_RETIRED,
             Self::Record(_) => Code::FORMAT_TOO_NEW,
             Self::Level(error) => error.code(),
             Self::Metadata(_) => Code::METADATA_UNAVAILABLE,
             Self::Failed => Code::DISK_FAILED,
-            Self::Released | Self::Condemned(_) => Code::DATA_LOSS,
-            Self::MetadataOlder(_) => Code::METADATA_OLDER,
+            Self::Released | Self::MarkedDataLoss(_) => Code::DATA_LOSS,
+            Self::MetadataRollback(_) => Code::METADATA_OLDER,
             Self::Stopped => Code::SHUTTING_DOWN,
             Self::Service(_) => Code::INTERNAL,
         }

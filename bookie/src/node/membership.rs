@@ -8,7 +8,7 @@
 //! | an id | the same id | the node starts |
 //! | an id | another id | refused before either side is written |
 //! | none | an id | the store adopts it (a new store, or one from a version without ids) |
-//! | an id | none | the metadata adopts it, after rollback detection ([`super::history`]) passes |
+//! | an id | none | the metadata adopts it, after rollback detection ([`super::rollback_detection`]) passes |
 //! | none | none | a new id is drawn |
 //! | unreadable | any | treated as none if this store is registered; otherwise refused |
 //!
@@ -16,7 +16,7 @@
 //! cluster's metadata count as the same cluster.
 
 use super::registration::with_retries;
-use super::{NodeError, Parts, on_thread};
+use super::{NodeDeps, NodeError, on_thread};
 use crate::Bookie;
 use crate::format::cluster as format;
 use crate::store::{read_file, replace_file};
@@ -31,7 +31,7 @@ const FILE: &str = "CLUSTER";
 
 /// A store whose cluster id does not conflict with the metadata.
 pub(super) struct Membership<'a> {
-    parts: &'a Parts,
+    parts: &'a NodeDeps,
     tasks: &'a TaskGroup,
     data_dir: &'a Path,
     key: String,
@@ -44,7 +44,7 @@ impl<'a> Membership<'a> {
     /// Fails if the store belongs to another cluster. Read-only.
     pub(super) async fn check(
         config: &'a crate::Config,
-        parts: &'a Parts,
+        parts: &'a NodeDeps,
         tasks: &'a TaskGroup,
     ) -> Result<Self, NodeError> {
         let (disk, file) = (parts.disk.clone(), config.data_dir.join(FILE));

@@ -1,8 +1,8 @@
 //! A bookie as a cluster member: store, gRPC service, registration and liveness.
 //!
 //! Startup opens the store (unless it belongs to another cluster or bookie), binds the address, checks for a
-//! metadata rollback ([`history`]), registers ([`registration`]), starts the service and writes the liveness
-//! key.
+//! metadata rollback ([`rollback_detection`]), registers ([`registration`]), starts the service and writes
+//! the liveness key.
 //!
 //! Shutdown removes the liveness key first, so that no new ledgers are placed here. Streams then end after
 //! their pending requests are answered, and the store closes.
@@ -14,7 +14,7 @@
 //! | `http` | the HTTP port: metrics, health and readiness |
 //! | `membership` | checks the cluster id |
 //! | `duplicate` | detects another process with the same name or a clone of the store |
-//! | `history` | metadata rollback detection |
+//! | `rollback_detection` | metadata rollback detection |
 //! | `registration` | reconciles the store with its record `b/{id}` at startup |
 //! | `status_report` | publishes corruption and disk usage in that record |
 //! | `liveness` | the leased key `live/b/{id}` |
@@ -22,19 +22,19 @@
 mod dead_ids;
 mod duplicate;
 mod error;
-pub mod history;
 mod http;
 mod liveness;
 mod membership;
 pub mod registration;
+pub mod rollback_detection;
 mod status_report;
 
-pub use dead_ids::obey_watermark;
+pub use dead_ids::follow_watermark;
 pub use error::NodeError;
 pub use http::HttpServer;
 
 use crate::service::{self, Service};
-use crate::{Bookie, Health, OpenError, Whose};
+use crate::{Bookie, Health, OpenError, StoreIdentity};
 use duplicate::Conflict;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
@@ -93,7 +93,7 @@ impl Config {
 
 /// The dependencies of a node.
 #[derive(Clone)]
-pub struct Parts {
+pub struct NodeDeps {
     /// Cluster metadata.
     pub metadata: Arc<dyn MetadataStore>,
     /// Disk.
@@ -122,7 +122,7 @@ pub struct Node {
     storage_tasks: TaskGroup,
     ended: watch::Receiver<Option<String>>,
     registry: Registry,
-    counting: history::Counting,
+    counting: rollback_detection::Counting,
     probe: Arc<http::Probe>,
 }
 
@@ -133,7 +133,7 @@ pub struct Node {
 /// It did not start, or its store failed.
 pub async fn run(
     config: Config,
-    parts: Parts,
+    parts: NodeDeps,
     ready: impl Fn(&Node),
     shutdown: CancellationToken,
 ) -> Result<(), NodeError> {
@@ -158,7 +158,11 @@ pub async fn run(
         };
         match end {
             Err(NodeError::Released) => renew(&config.store, &parts).await?,
-            Err(error @ (NodeError::MetadataOlder(_) | NodeError::Condemned(_) | NodeError::Replaced(_))) => {
+            Err(
+                error @ (NodeError::MetadataRollback(_)
+                | NodeError::MarkedDataLoss(_)
+                | NodeError::Replaced(_)),
+            ) => {
                 tracing::error!(code = %error.code(), "{error}; restarting the bookie");
                 if matches!(error, NodeError::Replaced(_)) {
                     // The liveness key may have been deleted with this node's lease. Wait for the other node
@@ -177,7 +181,7 @@ pub async fn run(
 }
 
 /// Promotes a store that lost data to a new incarnation, keeping its readable entries.
-async fn renew(config: &crate::Config, parts: &Parts) -> Result<(), NodeError> {
+async fn renew(config: &crate::Config, parts: &NodeDeps) -> Result<(), NodeError> {
     // The previous node may hold the store's lock for a moment.
     let mut left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
     loop {
@@ -206,7 +210,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`NodeError`].
-    pub async fn start(config: Config, parts: Parts) -> Result<Self, NodeError> {
+    pub async fn start(config: Config, parts: NodeDeps) -> Result<Self, NodeError> {
         let (service_tasks, storage_tasks) = (TaskGroup::new(), TaskGroup::new());
         let started = Self::start_in(config, parts, service_tasks.clone(), storage_tasks.clone()).await;
         if started.is_err() {
@@ -219,7 +223,7 @@ impl Node {
 
     async fn start_in(
         config: Config,
-        parts: Parts,
+        parts: NodeDeps,
         service_tasks: TaskGroup,
         storage_tasks: TaskGroup,
     ) -> Result<Self, NodeError> {
@@ -238,7 +242,8 @@ impl Node {
             address: advertised,
             process: Rng::from_system().next_u64(),
         };
-        let detector = history::RollbackDetector::new(&config.store, &parts, &bookie, &storage_tasks);
+        let detector =
+            rollback_detection::RollbackDetector::new(&config.store, &parts, &bookie, &storage_tasks);
         let seen = detector.current().await?;
         duplicate::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         membership.join().await?;
@@ -262,7 +267,7 @@ impl Node {
         });
         let counting = detector.keep_counting(seen);
         status_report::spawn_reporter(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
-        obey_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
+        follow_watermark(parts.metadata.clone(), keys.clone(), &bookie, &service_tasks);
         let (metadata, key) = (parts.metadata, keys.live_bookie(bookie.id()));
         let liveness =
             liveness::Liveness::start(metadata.clone(), key, live.encode(), config.lease_ttl, &storage_tasks);
@@ -321,7 +326,7 @@ impl Node {
             () = released => NodeError::Released,
             error = self.conflicted() => error,
             _ = health.wait_for(|health| *health == Health::Failed) => NodeError::Failed,
-            () = self.counting.behind() => NodeError::MetadataOlder(id.to_string()),
+            () = self.counting.behind() => NodeError::MetadataRollback(id.to_string()),
             ended = ended.wait_for(Option::is_some) => {
                 NodeError::Service(ended.ok().and_then(|why| why.clone()).unwrap_or_default())
             }
@@ -336,7 +341,7 @@ impl Node {
         match self.registry.until(|view| conflict(view).is_some()).await.and_then(|view| conflict(&view)) {
             None => std::future::pending().await,
             Some(Conflict::Replaced) => NodeError::Replaced(id.to_string()),
-            Some(Conflict::DataLoss) => NodeError::Condemned(id.to_string()),
+            Some(Conflict::DataLoss) => NodeError::MarkedDataLoss(id.to_string()),
             Some(Conflict::Twin(address)) => {
                 // Mark the local store first: that needs no metadata, and takes effect even if the write
                 // fails.
@@ -344,7 +349,10 @@ impl Node {
                 let receiver =
                     duplicate::mark_data_loss(&*self.metadata, &self.keys, id, self.bookie.incarnation())
                         .await;
-                declared.and(receiver).err().unwrap_or(NodeError::TwinStarted { id: id.to_string(), address })
+                declared
+                    .and(receiver)
+                    .err()
+                    .unwrap_or(NodeError::CloneStarted { id: id.to_string(), address })
             }
         }
     }
@@ -373,7 +381,7 @@ impl Drop for Node {
 }
 
 /// Builds the registration of a store that has just opened.
-fn own_registration(config: &Config, bookie: &Bookie, advertised: &str) -> registration::Mine {
+fn own_registration(config: &Config, bookie: &Bookie, advertised: &str) -> registration::LocalState {
     let record = BookieRecord {
         incarnation: bookie.incarnation(),
         boot: bookie.boot(),
@@ -383,9 +391,9 @@ fn own_registration(config: &Config, bookie: &Bookie, advertised: &str) -> regis
         capacity_bytes: config.capacity_bytes,
         entry_bytes_max: Some(config.store.entry_bytes_max as u64),
         damage: *bookie.damage().borrow(),
-        room: *bookie.room().borrow(),
+        room: *bookie.disk_space().borrow(),
     };
-    registration::Mine { data_loss: *bookie.health().borrow() == Health::DataLoss, record }
+    registration::LocalState { data_loss: *bookie.health().borrow() == Health::DataLoss, record }
 }
 
 async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), NodeError> {
@@ -396,8 +404,8 @@ async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), Nod
 /// Registers a store whose `SEEN` counter is `seen`. A loss that only the cluster can detect is persisted in
 /// the store.
 async fn register(
-    detector: &history::RollbackDetector,
-    mut mine: registration::Mine,
+    detector: &rollback_detection::RollbackDetector,
+    mut mine: registration::LocalState,
     seen: u64,
 ) -> Result<NodeState, NodeError> {
     let declare = || declare_data_loss(&detector.bookie, &detector.tasks);
@@ -427,14 +435,15 @@ async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Res
 }
 
 /// Opens the store unless it belongs to another bookie. Uses a thread, because journal replay blocks.
-async fn open(config: &crate::Config, parts: &Parts, tasks: &TaskGroup) -> Result<Bookie, NodeError> {
+async fn open(config: &crate::Config, parts: &NodeDeps, tasks: &TaskGroup) -> Result<Bookie, NodeError> {
     let keys = Keys::new(&config.cluster);
     let check_not_another_bookie =
         |store| registration::check_not_another_bookie(&*parts.metadata, &keys, &config.id, store);
     // Check before opening: a store opened with the wrong directories would record them as lost.
     let (looked_at, disk) = (config.clone(), parts.disk.clone());
-    let whose = on_thread(tasks, "bookie-whose", move || Ok(crate::whose(&looked_at, &*disk)?)).await;
-    if let Ok(Whose::Store { incarnation, .. }) = whose {
+    let whose =
+        on_thread(tasks, "bookie-whose", move || Ok(crate::identify_store(&looked_at, &*disk)?)).await;
+    if let Ok(StoreIdentity::Store { incarnation, .. }) = whose {
         check_not_another_bookie(incarnation).await?;
     }
     let (opened, disk, clock, group) =

@@ -30,7 +30,7 @@ pub(super) const BACKOFF: Backoff =
 
 /// A store's own view of its state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Mine {
+pub struct LocalState {
     /// The record that the store would write.
     pub record: BookieRecord,
     /// Whether the store has lost data.
@@ -50,7 +50,7 @@ pub enum Start {
 
 /// Decides the outcome from the record `known` in metadata; see the table in the module documentation.
 #[must_use]
-pub fn decide(known: Option<&BookieRecord>, mine: &Mine) -> Start {
+pub fn decide(known: Option<&BookieRecord>, mine: &LocalState) -> Start {
     let same = known.filter(|known| known.incarnation == mine.record.incarnation);
     let state = match same {
         Some(known) if known.state == NodeState::Lost && mine.data_loss => return Start::Released,
@@ -84,7 +84,7 @@ pub(super) async fn register(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
-    mine: &Mine,
+    mine: &LocalState,
 ) -> Result<NodeState, NodeError> {
     with_retries(async || attempt(meta, keys, id, mine).await).await
 }
@@ -93,7 +93,7 @@ async fn attempt(
     meta: &dyn MetadataStore,
     keys: &Keys,
     id: &BookieId,
-    mine: &Mine,
+    mine: &LocalState,
 ) -> Result<Option<NodeState>, NodeError> {
     let key = keys.bookie(id);
     let stored = meta.get(&key).await?;
@@ -164,7 +164,7 @@ async fn other_name_of(
 }
 
 /// Warns if this store replaces another one under the same name, unless the old one was decommissioned.
-fn warn_if_replaced(id: &BookieId, known: &BookieRecord, mine: &Mine) {
+fn warn_if_replaced(id: &BookieId, known: &BookieRecord, mine: &LocalState) {
     let decommissioned = matches!(known.state, NodeState::Gone | NodeState::Lost);
     if known.incarnation != mine.record.incarnation && !decommissioned {
         tracing::warn!(
@@ -234,11 +234,11 @@ mod tests {
         }
     }
 
-    fn mine(incarnation: u64, boot: u64) -> Mine {
-        Mine { record: record(incarnation, boot, NodeState::ReadWrite), data_loss: false }
+    fn mine(incarnation: u64, boot: u64) -> LocalState {
+        LocalState { record: record(incarnation, boot, NodeState::ReadWrite), data_loss: false }
     }
 
-    fn after(known: Option<(u64, u64, NodeState)>, mine: &Mine) -> Option<(u64, u64, NodeState)> {
+    fn after(known: Option<(u64, u64, NodeState)>, mine: &LocalState) -> Option<(u64, u64, NodeState)> {
         let known = known.map(|(incarnation, boot, state)| record(incarnation, boot, state));
         match decide(known.as_ref(), mine) {
             Start::Write(r) => Some((r.incarnation.0, r.boot, r.state)),
@@ -267,7 +267,7 @@ mod tests {
             Some((1, 10, DataLoss)),
             "a higher boot count does not clear it"
         );
-        let damaged = Mine { data_loss: true, ..mine(1, 8) };
+        let damaged = LocalState { data_loss: true, ..mine(1, 8) };
         assert_eq!(after(Some((1, 7, Draining)), &damaged), Some((1, 8, DataLoss)));
     }
 
@@ -277,7 +277,7 @@ mod tests {
         for state in [ReadWrite, DataLoss, Gone, Lost] {
             assert_eq!(after(Some((1, 9, state)), &mine(2, 1)), Some((2, 1, ReadWrite)));
         }
-        let damaged = Mine { data_loss: true, ..mine(1, 10) };
+        let damaged = LocalState { data_loss: true, ..mine(1, 10) };
         assert_eq!(
             decide(Some(&record(1, 9, Lost)), &damaged),
             Start::Released,

@@ -3,7 +3,7 @@
 
 use super::NodeError;
 use super::registration::{BACKOFF, amend};
-use crate::{Bookie, Room};
+use crate::{Bookie, DiskSpace};
 use geminga_bookie_client::registry::record::BookieRecord;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
@@ -14,12 +14,12 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct StatusReport {
     damage: u64,
-    room: Room,
+    room: DiskSpace,
 }
 
 /// Keeps the record up to date until the group stops.
 pub(super) fn spawn_reporter(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
-    let (mut damage, mut room) = (bookie.damage(), bookie.room());
+    let (mut damage, mut room) = (bookie.damage(), bookie.disk_space());
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("bookie-news", OnFailure::Log, async move {
         let reporting = async {

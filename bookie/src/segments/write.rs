@@ -3,7 +3,7 @@
 use super::{SegmentRow, path};
 use crate::Config;
 use crate::format::segment::{Block, Footer, OpenBlock, Run};
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::shard::{FlushPlan, cost};
 use geminga_bookie_client::entry::Entry;
 use geminga_common::disk::{DirectAppend, Disk};
@@ -101,7 +101,7 @@ impl<'a> Writer<'a> {
         let file = self.file.finish()?;
         if let Err(error) = file.sync_data() {
             // A failed sync is fatal. Only the injected bug retries.
-            if !active(Mutant::SyncRetried) || file.sync_data().is_err() {
+            if !active(InjectedBug::SyncRetried) || file.sync_data().is_err() {
                 return Err(error);
             }
         }

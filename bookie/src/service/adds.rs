@@ -9,7 +9,7 @@
 
 use super::hello::{HELLO_TIMEOUT, refused};
 use super::incoming::Incoming;
-use super::{Answered, Answers, Serves, Shared};
+use super::{Answered, Answers, Backend, Shared};
 use futures::Stream;
 use geminga_bookie_client::grpc::convert::add_refusal;
 use geminga_bookie_client::grpc::table::{ReceivedAdd, unpack_adds, wire_size};
@@ -34,7 +34,7 @@ pub(super) const SHARE_MIN: u64 = 256 << 10;
 const PENDING_OUTCOMES_MAX: usize = 16_384;
 
 /// Opens a stream.
-pub(super) async fn open<S: Serves>(
+pub(super) async fn open<S: Backend>(
     shared: Arc<Shared<S>>,
     mut incoming: Incoming<wire::AddRequest>,
 ) -> Answered<Answers<wire::AddAnswers>> {
@@ -63,7 +63,7 @@ pub(super) async fn open<S: Serves>(
 }
 
 /// Takes an eighth of the remaining budget as credit, so that streams opened later also get a share.
-fn share(shared: &Shared<impl Serves>) -> Result<Permit, Status> {
+fn share(shared: &Shared<impl Backend>) -> Result<Permit, Status> {
     let (config, adds) = (&shared.config, &shared.adds);
     let least = SHARE_MIN.min(config.add_stream_bytes);
     let left = config.add_bytes.saturating_sub(adds.used());
@@ -73,7 +73,7 @@ fn share(shared: &Shared<impl Serves>) -> Result<Permit, Status> {
 }
 
 /// Submits batches to the store until the client ends the stream or violates the protocol.
-async fn take<S: Serves>(
+async fn take<S: Backend>(
     shared: &Shared<S>,
     incoming: &mut Incoming<wire::AddRequest>,
     outcomes: &Arc<Outcomes>,
@@ -95,7 +95,7 @@ async fn take<S: Serves>(
     }
 }
 
-fn offer<S: Serves>(
+fn offer<S: Backend>(
     shared: &Shared<S>,
     to: Incarnation,
     number: u64,

@@ -1,4 +1,4 @@
-//! [`Serves`]: the store interface behind the gRPC service. [`Bookie`] implements it, and so does the
+//! [`Backend`]: the store interface behind the gRPC service. [`Bookie`] implements it, and so does the
 //! threadless store of the simulations.
 
 use crate::Bookie;
@@ -8,7 +8,7 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::Future;
 
 /// A store that the service can expose. [`Sink`] provides its identity, presence queries and repair writes.
-pub trait Serves: Sink + 'static {
+pub trait Backend: Sink + 'static {
     /// See [`geminga_bookie_client::rpc::BookieRpc::add`]. `done` is called once, possibly from another
     /// thread.
     fn add(&self, add: Add, done: AddDone);
@@ -33,7 +33,7 @@ pub trait Serves: Sink + 'static {
     fn stat(&self, ledger: LedgerId) -> impl Future<Output = Result<LedgerStat, ControlError>> + Send;
 }
 
-impl Serves for Bookie {
+impl Backend for Bookie {
     fn add(&self, add: Add, done: AddDone) {
         Bookie::add(self, add, done);
     }

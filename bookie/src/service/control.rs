@@ -2,7 +2,7 @@
 //! bookie fails with a gRPC status.
 
 use super::hello::refused;
-use super::{Answered, Serves, Shared};
+use super::{Answered, Backend, Shared};
 use geminga_bookie_client::grpc::convert::{
     add_refusal, control_refusal, minus_one, plus_one, range_in, ranges_out, replicate_in,
 };
@@ -24,7 +24,7 @@ struct Admitted<'s> {
     _permit: SemaphorePermit<'s>,
 }
 
-fn admit<'s, S: Serves>(
+fn admit<'s, S: Backend>(
     shared: &'s Shared<S>,
     target: Option<&wire::Target>,
 ) -> Result<Result<Admitted<'s>, ControlError>, Status> {
@@ -45,8 +45,8 @@ fn done(result: Result<(), ControlError>) -> Answered<wire::ControlAnswer> {
     Ok(Response::new(wire::ControlAnswer { refusal: result.err().as_ref().map(control_refusal) }))
 }
 
-/// See [`Serves::fence_tail`].
-pub(super) async fn fence_tail<S: Serves>(
+/// See [`Backend::fence_tail`].
+pub(super) async fn fence_tail<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::FenceTailRequest,
 ) -> Answered<wire::FenceTailAnswer> {
@@ -64,8 +64,8 @@ pub(super) async fn fence_tail<S: Serves>(
     Ok(Response::new(wire::FenceTailAnswer { kind: Some(kind) }))
 }
 
-/// See [`Serves::seal`].
-pub(super) async fn seal<S: Serves>(
+/// See [`Backend::seal`].
+pub(super) async fn seal<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::SealRequest,
 ) -> Answered<wire::ControlAnswer> {
@@ -75,8 +75,8 @@ pub(super) async fn seal<S: Serves>(
     }
 }
 
-/// See [`Serves::delete`].
-pub(super) async fn delete<S: Serves>(
+/// See [`Backend::delete`].
+pub(super) async fn delete<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::DeleteRequest,
 ) -> Answered<wire::ControlAnswer> {
@@ -86,8 +86,8 @@ pub(super) async fn delete<S: Serves>(
     }
 }
 
-/// See [`Serves::stat`].
-pub(super) async fn stat<S: Serves>(
+/// See [`Backend::stat`].
+pub(super) async fn stat<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::StatRequest,
 ) -> Answered<wire::StatAnswer> {
@@ -103,7 +103,7 @@ pub(super) async fn stat<S: Serves>(
 }
 
 /// See [`geminga_bookie_client::rpc::BookieRpc::replicate`]. The copies come from the peers of this node.
-pub(super) async fn replicate<S: Serves>(
+pub(super) async fn replicate<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::ReplicateRequest,
 ) -> Answered<wire::ReplicateAnswer> {
@@ -130,7 +130,7 @@ pub(super) async fn replicate<S: Serves>(
 }
 
 /// See [`Sink::presence`](geminga_bookie_client::repair::pull::Sink::presence).
-pub(super) async fn presence<S: Serves>(
+pub(super) async fn presence<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::PresenceRequest,
 ) -> Answered<wire::PresenceAnswer> {

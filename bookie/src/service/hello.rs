@@ -2,7 +2,7 @@
 //! incarnation is sent in the welcome and compared in every batch, because it may change while a stream is
 //! open.
 
-use super::{Serves, Shared};
+use super::{Backend, Shared};
 use geminga_bookie_client::grpc::PROTOCOL;
 use geminga_common::error::Code;
 use geminga_common::ids::Incarnation;
@@ -15,10 +15,10 @@ pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A gRPC status whose message begins with a code.
 pub(super) fn refused(code: Code, what: &str) -> Status {
-    Status::new(tonic::Code::from_i32(code.meaning().grpc_status), format!("{code}: {what}"))
+    Status::new(tonic::Code::from_i32(code.catalogue_entry().grpc_status), format!("{code}: {what}"))
 }
 
-impl<S: Serves> Shared<S> {
+impl<S: Backend> Shared<S> {
     fn is_me(&self, cluster: &str, bookie: &str) -> Result<(), Status> {
         if cluster != self.cluster {
             let ours = &self.cluster;

@@ -19,7 +19,7 @@ mod hello;
 mod incoming;
 mod reads;
 
-pub use backend::Serves;
+pub use backend::Backend;
 
 use futures::Stream;
 use geminga_bookie_client::grpc::{CONNECTION_WINDOW, STREAM_WINDOW};
@@ -76,7 +76,7 @@ impl Config {
 }
 
 /// The gRPC service for one store.
-pub struct Service<S: Serves> {
+pub struct Service<S: Backend> {
     shared: Arc<Shared<S>>,
 }
 
@@ -94,7 +94,7 @@ struct Shared<S> {
     peers: Arc<dyn BookieRpc>,
 }
 
-impl<S: Serves> Service<S> {
+impl<S: Backend> Service<S> {
     /// Creates the service. Its streams run in `tasks`, and repair copies are fetched from `peers`.
     #[must_use]
     pub fn new(
@@ -161,7 +161,7 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 type Answered<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl<S: Serves> bookie_server::Bookie for Service<S> {
+impl<S: Backend> bookie_server::Bookie for Service<S> {
     type AddStreamStream = Answers<wire::AddAnswers>;
     type ReadStreamStream = Answers<wire::ReadAnswers>;
 

@@ -5,12 +5,12 @@
 //! A client that does not consume responses stalls only its own stream.
 
 use super::hello::{HELLO_TIMEOUT, refused};
-use super::{Answered, Answers, Serves, Shared};
+use super::{Answered, Answers, Backend, Shared};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use geminga_bookie_client::grpc::convert::{class_in, doubt_out};
 use geminga_bookie_client::grpc::table::pack_entries;
-use geminga_bookie_client::rpc::{Doubt, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::budget::{Budget, Permit};
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};
@@ -33,7 +33,7 @@ const COST_MIN: u64 = 4 << 10;
 type Out = (wire::ReadAnswers, Option<Permit>);
 
 /// Opens a stream.
-pub(super) async fn open<S: Serves>(
+pub(super) async fn open<S: Backend>(
     shared: Arc<Shared<S>>,
     mut incoming: Streaming<wire::ReadRequest>,
 ) -> Answered<Answers<wire::ReadAnswers>> {
@@ -69,7 +69,7 @@ pub(super) async fn open<S: Serves>(
     Ok(Response::new(Box::pin(stream)))
 }
 
-async fn answer<S: Serves>(
+async fn answer<S: Backend>(
     shared: &Shared<S>,
     class: ReadClass,
     budget: &Budget,
@@ -104,7 +104,7 @@ async fn answer<S: Serves>(
     Ok(())
 }
 
-async fn one<S: Serves>(shared: &Shared<S>, class: ReadClass, budget: &Budget, read: wire::Read) -> Out {
+async fn one<S: Backend>(shared: &Shared<S>, class: ReadClass, budget: &Budget, read: wire::Read) -> Out {
     let most = shared.config.read_bytes_max;
     let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX).min(most);
     let permit = budget.take((bytes_max as u64).max(COST_MIN)).await;
@@ -112,14 +112,14 @@ async fn one<S: Serves>(shared: &Shared<S>, class: ReadClass, budget: &Budget, r
     let answer = if Incarnation(read.incarnation) == shared.me.incarnation {
         shared.bookie.read(Read { ledger, first, last, bytes_max, class }).await
     } else {
-        ReadAnswer::Unknown(Doubt::WrongIncarnation)
+        ReadAnswer::Unknown(UnknownReason::WrongIncarnation)
     };
     let kind = match answer {
         ReadAnswer::Found(entries) => Outcome::Found(pack_entries(ledger, &entries)),
         ReadAnswer::NotFound(_) => Outcome::NotFound(wire::NotFound {}),
         ReadAnswer::Unknown(doubt) => Outcome::Unknown(doubt_out(doubt).into()),
         // `Lost` follows an accepted loss, which applies only to in-process stores.
-        ReadAnswer::Lost { .. } => Outcome::Unknown(doubt_out(Doubt::DataLoss).into()),
+        ReadAnswer::Lost { .. } => Outcome::Unknown(doubt_out(UnknownReason::DataLoss).into()),
     };
     let answer = wire::ReadAnswer { number: read.number, kind: Some(kind) };
     (wire::ReadAnswers { kind: Some(Sent::Answer(answer)) }, Some(permit))

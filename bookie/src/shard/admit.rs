@@ -3,10 +3,10 @@
 
 use super::{Admitted, Done, Op, Shard, Status, cost};
 use crate::format::journal::Record;
-use crate::mutant::{Mutant, active};
-use crate::space::Room;
+use crate::injected_bugs::{InjectedBug, active};
+use crate::space::DiskSpace;
 use geminga_bookie_client::entry::Entry;
-use geminga_bookie_client::mutant::Mutant as Protocol;
+use geminga_bookie_client::injected_bugs::InjectedBug as Protocol;
 use geminga_bookie_client::record::LedgerKind;
 use geminga_bookie_client::rpc::{Add, AddError};
 use geminga_common::clock::Mono;
@@ -35,7 +35,7 @@ impl Shard {
         }
         match op {
             Op::Add { .. } => self.admit_add(op, now),
-            Op::Barrier { done } if active(Mutant::ListedEarly) => {
+            Op::Barrier { done } if active(InjectedBug::ListedEarly) => {
                 Admitted::Answered((Done::Control(done), Ok(())))
             }
             Op::Barrier { done } => self.queue(Done::Control(done)),
@@ -136,7 +136,7 @@ impl Shard {
                 Some(_) => return Admitted::Answered((Done::Add(done), Err(AddError::Conflict(entry.id)))),
             }
         }
-        if fresh.is_empty() && !add.entries.is_empty() && active(Mutant::DuplicateAckedEarly) {
+        if fresh.is_empty() && !add.entries.is_empty() && active(InjectedBug::DuplicateAckedEarly) {
             return Admitted::Answered((Done::Add(done), Ok(())));
         }
         let reserve = self.reserve(&add, copies);
@@ -147,19 +147,19 @@ impl Shard {
     /// Whether messages are rejected for lack of disk space, or soon will be because no journal file can be
     /// created.
     pub(crate) fn refuses_messages(&self) -> bool {
-        self.waits_for_space() || self.room >= Room::RecoveryOnly
+        self.waits_for_space() || self.room >= DiskSpace::RecoveryOnly
     }
 
     /// Above the second watermark, admits only recovery write-backs (term above 1), repair copies and cursor
     /// log entries, each up to its reserve. Cursor log entries are admitted above the third watermark too,
     /// because deletion depends on them.
     fn disk_refusal(&self, add: &Add, copies: bool, bytes: usize) -> Result<(), AddError> {
-        if add.entries.is_empty() || self.room < Room::RecoveryOnly {
+        if add.entries.is_empty() || self.room < DiskSpace::RecoveryOnly {
             return Ok(());
         }
         let left = match self.reserve(add, copies) {
             Reserve::Cursors => self.cursors_left,
-            Reserve::Recovery if self.room == Room::RecoveryOnly => self.recovery_left,
+            Reserve::Recovery if self.room == DiskSpace::RecoveryOnly => self.recovery_left,
             Reserve::Recovery | Reserve::None => 0,
         };
         if bytes as u64 <= left { Ok(()) } else { Err(AddError::DiskFull) }
@@ -213,7 +213,7 @@ impl Shard {
         if !fresh.is_empty() || hint || add.attributes.is_some() {
             self.touch(id, now);
         }
-        if self.room >= Room::RecoveryOnly {
+        if self.room >= DiskSpace::RecoveryOnly {
             let bytes = fresh.iter().map(cost).sum::<usize>() as u64;
             match reserve {
                 Reserve::Cursors => self.cursors_left = self.cursors_left.saturating_sub(bytes),
@@ -259,7 +259,7 @@ impl Shard {
                 self.insert(ledger, entry);
             }
             Record::Term { ledger, term } => {
-                if !active(Mutant::FenceLost) {
+                if !active(InjectedBug::FenceLost) {
                     self.touch(ledger, now);
                     let row = &mut self.ledgers.entry(ledger).or_default().row;
                     row.term = row.term.max(term);

@@ -4,9 +4,9 @@
 use super::cache::{Frozen, ids_of};
 use super::{Answer, Shard, Status, cost};
 use crate::format::row::LedgerRow;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::SegmentSet;
-use geminga_bookie_client::rpc::{IdRange, Proof, Read, ReadAnswer};
+use geminga_bookie_client::rpc::{AbsenceProof, IdRange, Read, ReadAnswer};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Shard {
         changed.sort_unstable();
         let mut ledgers = Vec::with_capacity(changed.len());
         for id in changed {
-            if active(Mutant::MarkAheadOfFlush) && id.0 % 2 == self.flushes % 2 {
+            if active(InjectedBug::MarkAheadOfFlush) && id.0 % 2 == self.flushes % 2 {
                 self.changed.push(id);
                 continue;
             }
@@ -174,7 +174,7 @@ impl Shard {
 
     /// Reads from the write cache. Returns `None` if the segments must be searched.
     pub(crate) fn read_cached(&self, read: &Read) -> Option<ReadAnswer> {
-        let absent = || self.intact().then(|| ReadAnswer::NotFound(Proof::from_intact_index()));
+        let absent = || self.intact().then(|| ReadAnswer::NotFound(AbsenceProof::from_intact_index()));
         let Some(ledger) = self.ledgers.get(&read.ledger) else { return absent() };
         if !ledger.visible(read.first) {
             return absent();

@@ -17,7 +17,7 @@ use crate::Config;
 use crate::format::journal::{BatchHead, Record, batch_len};
 use crate::format::row::LedgerRow;
 use crate::segments::SegmentSet;
-use crate::space::Room;
+use crate::space::DiskSpace;
 use cache::{Cache, ENTRY_COST, Frozen};
 pub(crate) use flush::FlushPlan;
 use geminga_bookie_client::entry::Entry;
@@ -250,7 +250,7 @@ pub(crate) struct Shard {
     pub(crate) dead_below_durable: Option<LedgerId>,
     /// Some ledger state below the watermark may be ready to drop.
     pub(crate) covered_due: bool,
-    pub(crate) room: Room,
+    pub(crate) room: DiskSpace,
     /// Remaining bytes of the recovery reserve.
     recovery_left: u64,
     /// Remaining bytes of the cursor log reserve.
@@ -294,7 +294,7 @@ impl Shard {
             dead_below: None,
             dead_below_durable: None,
             covered_due: false,
-            room: Room::Open,
+            room: DiskSpace::Open,
         }
     }
 
@@ -380,8 +380,8 @@ impl Shard {
     }
 
     /// Sets the disk usage level. Returns whether it changed.
-    pub(crate) fn set_room(&mut self, room: Room) -> bool {
-        if room < Room::RecoveryOnly {
+    pub(crate) fn set_room(&mut self, room: DiskSpace) -> bool {
+        if room < DiskSpace::RecoveryOnly {
             self.recovery_left = self.config.recovery_reserve;
             self.cursors_left = self.config.cursor_reserve;
         }

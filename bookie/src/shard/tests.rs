@@ -239,13 +239,13 @@ fn reserves_let_recoveries_and_cursors_write_on_a_full_disk_and_end() {
     let config =
         Config { recovery_reserve: one + 100, cursor_reserve: 2 * one + 100, ..(*shard.config).clone() };
     shard.config = Arc::new(config);
-    shard.set_room(Room::NoNewLedgers);
+    shard.set_room(DiskSpace::NoNewLedgers);
     assert!(add(shard, 1, 0, 1), "a warning refuses nothing");
-    shard.set_room(Room::RecoveryOnly);
+    shard.set_room(DiskSpace::RecoveryOnly);
     assert!(!add(shard, 1, 1, 1) && add(shard, 1, 1, 2) && !add(shard, 1, 2, 2), "one write-back fits");
     assert!(add(shard, 5, 0, 1));
-    shard.set_room(Room::Nothing);
+    shard.set_room(DiskSpace::Nothing);
     assert!(!add(shard, 1, 2, 3) && add(shard, 5, 1, 1) && !add(shard, 5, 2, 1), "acknowledgements go on");
-    shard.set_room(Room::Open);
+    shard.set_room(DiskSpace::Open);
     assert!(add(shard, 1, 2, 3) && add(shard, 5, 2, 1));
 }

@@ -34,8 +34,8 @@ use super::promote::rename;
 use super::{Lost, OpenError, Store};
 use crate::Config;
 use crate::format::losses::{self, AcceptedLoss};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::Change;
-use crate::mutant::{Mutant, active};
 use crate::shard::cache::{join, without};
 use geminga_bookie_client::rpc::{IdRange, LedgerStat, Presence};
 use geminga_common::clock::Clock;
@@ -56,13 +56,13 @@ pub struct Accepted {
 
 /// The losses that were shown to the operator and are to be accepted.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct LossFindings {
     damage: Vec<Corruption>,
     lacking: Vec<Lost>,
 }
 
 /// A read-only view of a store's remaining data.
-pub struct View {
+pub struct LossView {
     /// Missing files and corrupt data. A journal tail that the disk lost after syncing it is not listed,
     /// because the store cannot detect that.
     pub lost: Vec<Lost>,
@@ -70,13 +70,13 @@ pub struct View {
     stores: Vec<Store>,
 }
 
-impl std::fmt::Debug for View {
+impl std::fmt::Debug for LossView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("View").field("lost", &self.lost).finish_non_exhaustive()
     }
 }
 
-impl View {
+impl LossView {
     fn of(&self, ledger: LedgerId) -> &Store {
         &self.stores[(ledger.0 % self.stores.len() as u64) as usize]
     }
@@ -89,8 +89,8 @@ impl View {
 
     /// Converts the view into the input of [`accept`]. `lacking` adds losses that are known from metadata.
     #[must_use]
-    pub fn into_seen(self, lacking: Vec<Lost>) -> Seen {
-        Seen { damage: self.damage, lacking }
+    pub fn into_findings(self, lacking: Vec<Lost>) -> LossFindings {
+        LossFindings { damage: self.damage, lacking }
     }
 
     /// The ranges of a ledger's intact entries within corrupt blocks and segments.
@@ -135,7 +135,7 @@ pub(crate) fn view(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     progress: Progress<'_>,
-) -> Result<View, OpenError> {
+) -> Result<LossView, OpenError> {
     let (stores, mut lost) = open_for(Purpose::View, config, disk, clock)?;
     let all = stores.iter().map(Store::readable_bytes).sum();
     let (mut done, mut damage) = (0, Vec::new());
@@ -146,7 +146,7 @@ pub(crate) fn view(
         }));
     }
     merge_findings(&mut lost, &damage);
-    Ok(View { lost, damage, stores })
+    Ok(LossView { lost, damage, stores })
 }
 
 /// Adds the corruption findings to `lost`. They replace the less detailed finding for a truncated file.
@@ -179,14 +179,14 @@ pub(crate) fn accept(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     known: &[Incarnation],
-    seen: Option<Seen>,
+    seen: Option<LossFindings>,
 ) -> Result<Accepted, OpenError> {
     let mut rng = config.seed.map_or_else(Rng::from_system, |seed| Rng::seeded(seed ^ 3));
-    let Seen { damage, lacking } = match seen {
+    let LossFindings { damage, lacking } = match seen {
         Some(seen) => seen,
         None => match view(config.clone(), disk.clone(), clock.clone(), &mut |_, _| {}) {
-            Ok(view) => view.into_seen(Vec::new()),
-            Err(OpenError::Lost(_)) => Seen::default(),
+            Ok(view) => view.into_findings(Vec::new()),
+            Err(OpenError::Lost(_)) => LossFindings::default(),
             Err(error) => return Err(error),
         },
     };
@@ -232,7 +232,7 @@ fn record(stores: &[Store], lost: &[Lost], known: &[Incarnation]) -> Vec<Accepte
 
 impl Store {
     fn write_losses(&self, all: &[AcceptedLoss]) -> io::Result<()> {
-        if active(Mutant::LossForgotten) {
+        if active(InjectedBug::LossForgotten) {
             return Ok(());
         }
         let bytes = losses::encode(self.id, all);

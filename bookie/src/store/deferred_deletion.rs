@@ -8,7 +8,7 @@
 mod tests;
 
 use super::Store;
-use crate::Room;
+use crate::DiskSpace;
 use crate::segments::{self, Segment};
 use crate::shard::Status;
 use geminga_common::disk::OpenMode;
@@ -110,7 +110,7 @@ impl Store {
     /// Whether the disk is so full that files should be removed immediately.
     fn is_low_on_space(&self) -> bool {
         let shard = self.shard.lock();
-        shard.room > Room::Open || shard.status == Status::DiskFull
+        shard.room > DiskSpace::Open || shard.status == Status::DiskFull
     }
 
     /// Truncates or removes a file. Returns whether it was removed.

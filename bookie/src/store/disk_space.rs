@@ -5,7 +5,7 @@
 //! allocated again once twice its size is free.
 
 use super::{ShardPaths, Store};
-use crate::space::Room;
+use crate::space::DiskSpace;
 use geminga_common::disk::{Disk, DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ impl Store {
         let room = self.config.watermarks.next(shard.room, space);
         let changed = shard.set_room(room);
         drop(shard);
-        if changed && room > Room::Open {
+        if changed && room > DiskSpace::Open {
             tracing::warn!(
                 ?room,
                 free = space.available,

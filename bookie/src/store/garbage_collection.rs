@@ -7,8 +7,8 @@
 
 use super::{Store, is_full};
 use crate::gc;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::{Change, Manifest};
-use crate::mutant::{Mutant, active};
 use crate::segments::{Segment, SegmentSet, Transient};
 use crate::shard::Ledger;
 use geminga_common::disk::OpenMode;
@@ -51,7 +51,7 @@ impl Store {
                 Ok(footer) => footer,
                 Err(why) => {
                     transient |= why == Transient;
-                    if active(Mutant::UnparsedCollected) {
+                    if active(InjectedBug::UnparsedCollected) {
                         change.forget.push(segment.row.id);
                     }
                     continue;
@@ -172,7 +172,7 @@ impl Store {
                 return Ok(());
             }
             let to = shard.dead_below_durable;
-            let any = active(Mutant::TombstoneForgotten);
+            let any = active(InjectedBug::TombstoneForgotten);
             let covered = |(id, l): &(&LedgerId, &Ledger)| (any || Some(**id) <= to) && is_free(l);
             let ids: Vec<(LedgerId, bool)> =
                 shard.ledgers.iter().filter(covered).map(|(id, l)| (*id, l.row.flushed.is_some())).collect();
@@ -213,6 +213,6 @@ impl Store {
 /// Whether a ledger below the watermark can be dropped, judging by its own state: it is deleted or never had
 /// entries.
 fn is_free(ledger: &Ledger) -> bool {
-    let any = active(Mutant::TombstoneForgotten);
+    let any = active(InjectedBug::TombstoneForgotten);
     ledger.settled() && (ledger.deleted || (ledger.row.flushed.is_none() && !any))
 }

@@ -21,14 +21,14 @@ mod tests;
 use crate::Config;
 use crate::format::journal::{batch_len, encode_batch};
 use crate::format::losses::AcceptedLoss;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::journal;
 use crate::manifest::{Change, JournalRow, Manifest, ManifestError};
-use crate::mutant::{Mutant, active};
 use crate::segments::{self, BlockCache, HandleCache, Pause, Segment, SegmentRow};
 #[cfg(any(test, feature = "test-util"))]
 use crate::shard::{Admitted, Op};
 use crate::shard::{Answer, Batch, FlushPlan, JournalFile, Shard};
-pub use accept::{Accepted, Seen, View};
+pub use accept::{Accepted, LossFindings, LossView};
 pub(crate) use accept::{accept, read as accepted_losses, view};
 pub use corruption::Progress;
 use disk_space::Ballast;
@@ -39,7 +39,7 @@ use geminga_common::error::Code;
 use geminga_common::ids::Incarnation;
 use ids::SegmentIds;
 pub use loss::{Losses, Lost};
-pub use open::{OpenError, Whose, whose};
+pub use open::{OpenError, StoreIdentity, identify_store};
 pub(crate) use open::{ShardPaths, check_directories, open_all, shard_paths};
 use parking_lot::Mutex;
 pub(crate) use promote::promote;
@@ -142,7 +142,7 @@ impl Store {
         let bytes = &buf.as_slice()[..total];
         let written = match batch.file.write_all_at(bytes, batch.offset) {
             // Only the injected bug retries.
-            Err(_) if active(Mutant::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
+            Err(_) if active(InjectedBug::SyncRetried) => batch.file.write_all_at(bytes, batch.offset),
             other => other,
         };
         self.counts.journal_writes.fetch_add(1, Ordering::Relaxed);

@@ -9,8 +9,8 @@ use super::open::write_identity;
 use super::{OpenError, Store, open_all};
 use crate::Config;
 use crate::format::identity::Identity;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::{Change, Manifest};
-use crate::mutant::{Mutant, active};
 use crate::segments::{self, SegmentRow};
 use crate::shard::{FlushPlan, Status};
 use geminga_common::clock::Clock;
@@ -45,7 +45,7 @@ pub(crate) fn promote(
 pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation> {
     let old = stores.iter().map(|store| store.incarnation).max().unwrap_or(Incarnation(0));
     let mut incarnation = old;
-    let kept = active(Mutant::IncarnationKept);
+    let kept = active(InjectedBug::IncarnationKept);
     let had = |incarnation: Incarnation| {
         incarnation == old || stores.iter().any(|s| s.accepted.iter().any(|l| l.incarnation == incarnation))
     };

@@ -53,7 +53,7 @@ fn a_manifest_is_rewritten_after_its_sync_hit_a_full_disk() {
         add(&mut steps, 0..30);
         fence(&mut steps);
         steps.write_all();
-        disk.no_room_at_sync_of("redb", n);
+        disk.fail_sync_as_full("redb", n);
         assert!(steps.flush() || steps.flush(), "there is room again");
         if disk.armed() {
             assert!(n > 1, "only {n} syncs");

@@ -34,7 +34,7 @@ const CALLS: [&str; 14] = [
     ".create_with_backend(",
 ];
 /// Marks lines that only an injected bug reaches.
-const DEFECT: &str = "Mutant::SyncRetried";
+const DEFECT: &str = "InjectedBug::SyncRetried";
 /// A line that no scenario reaches: another process takes the free space just before the ballast file does.
 const RACE: (&str, &str) = ("store/disk_space.rs", "file.set_len(0)?;");
 /// Maximum number of stack traces per scenario for each kind of call and file.

@@ -60,7 +60,7 @@ fn recover(disk: &SimDisk, run: &Recorded, expected: &Expected, dice: u64) -> Ve
         // Flush, merge, scrub and garbage collection must not change any answer.
         let good = steps.flush() && steps.merge() && steps.scrub(u64::MAX) && steps.collect();
         found = check(&mut steps, expected, Excuse::Crash);
-        let bad = steps.figures().bad_blocks + steps.figures().bad_footers;
+        let bad = steps.stats().bad_blocks + steps.stats().bad_footers;
         if !good || bad > 0 {
             found.push(format!("keeping house after a crash: good {good}, bad blocks and footers {bad}"));
         }

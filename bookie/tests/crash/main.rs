@@ -19,7 +19,7 @@ mod workload;
 use check::open;
 use crashes::crashes;
 use damage::{damage, unlisted_files_stay, unparsed_segments_stay};
-use geminga_bookie::{Config, Figures};
+use geminga_bookie::{Config, StoreStats};
 use geminga_common::disk::sim::SimDisk;
 use std::collections::BTreeMap;
 use workload::{Asked, Run, What, config, sharded};
@@ -72,7 +72,7 @@ struct Recorded {
     story: Vec<Asked>,
     config: Config,
     /// The store's counters, summed over the run.
-    done: Figures,
+    done: StoreStats,
 }
 
 fn record(config: &Config, seed: u64, fault: Fault) -> Recorded {
@@ -153,7 +153,7 @@ fn files_that_nothing_lists_stay() {
 #[test]
 fn workloads_reach_every_path() {
     let (mut rolled, mut recycled, mut flushed, mut deleted) = (0, 0, 0, 0);
-    let (mut done, mut full) = (Figures::default(), 0);
+    let (mut done, mut full) = (StoreStats::default(), 0);
     for seed in 1..=40 {
         let run = record(&config(), seed, Fault::None);
         let files = run.end.files();

@@ -3,13 +3,13 @@
 use crate::config;
 use crate::damage::{unlisted_files_stay, unparsed_segments_stay};
 use crate::enumerate;
-use geminga_bookie::mutant::Mutant;
-use geminga_common::museum::bring_back;
+use geminga_bookie::injected_bugs::InjectedBug;
+use geminga_common::museum::inject;
 
 /// Asserts that the enumeration detects `mutant`, starting at workload seed `first`. A bug that few workloads
 /// expose starts at one that does. `GEMINGA_CRASH_FROM` overrides `first`.
-fn caught(mutant: Mutant, first: u64) {
-    let _back = bring_back(mutant);
+fn caught(mutant: InjectedBug, first: u64) {
+    let _back = inject(mutant);
     let first = std::env::var("GEMINGA_CRASH_FROM").ok().and_then(|n| n.parse().ok()).unwrap_or(first);
     let (report, seed) = enumerate(&config(), 100_000, first, None);
     assert!(!report.violations.is_empty(), "{mutant:?} was not caught in {} states", report.states);
@@ -23,19 +23,19 @@ fn caught(mutant: Mutant, first: u64) {
 
 #[test]
 fn removing_an_unparsable_segment_is_caught() {
-    let _back = bring_back(Mutant::UnparsedCollected);
+    let _back = inject(InjectedBug::UnparsedCollected);
     assert!(!unparsed_segments_stay(&config()).is_empty());
 }
 
 #[test]
 fn removing_an_unlisted_segment_is_caught() {
-    let _back = bring_back(Mutant::UnlistedRemoved);
+    let _back = inject(InjectedBug::UnlistedRemoved);
     assert!(!unlisted_files_stay(&config()).is_empty());
 }
 
 #[test]
 fn forgetting_an_accepted_loss_is_caught() {
-    let _back = bring_back(Mutant::LossForgotten);
+    let _back = inject(InjectedBug::LossForgotten);
     let mut report = crate::Report::default();
     crate::rare_operations::ceremonies(&config(), 3, &mut report);
     assert!(!report.violations.is_empty(), "not caught in {} states", report.states);
@@ -46,7 +46,7 @@ macro_rules! caught {
     ($($test:ident: $mutant:ident from $first:literal)*) => {
         $(#[test]
         fn $test() {
-            caught(Mutant::$mutant, $first);
+            caught(InjectedBug::$mutant, $first);
         })*
     };
 }

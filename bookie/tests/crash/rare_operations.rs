@@ -7,7 +7,7 @@ use crate::crashes::go_on;
 use crate::damage::lose;
 use crate::workload::{Run, clock};
 use crate::{Fault, Recorded, Report, record};
-use geminga_bookie::{Accepted, Health, OpenError, Whose, accept_loss, promote, whose};
+use geminga_bookie::{Accepted, Health, OpenError, StoreIdentity, accept_loss, identify_store, promote};
 use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
 use geminga_common::checksum::crc32c;
 use geminga_common::disk::sim::{Crash, SimDisk};
@@ -165,8 +165,8 @@ fn after(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u64) -> Vec<S
 }
 
 fn incarnation(disk: &SimDisk, run: &Recorded) -> Option<Incarnation> {
-    match whose(&run.config, disk) {
-        Ok(Whose::Store { incarnation, .. }) => Some(incarnation),
+    match identify_store(&run.config, disk) {
+        Ok(StoreIdentity::Store { incarnation, .. }) => Some(incarnation),
         _ => None,
     }
 }
@@ -212,7 +212,7 @@ fn after_acceptance(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u6
         found.push("it answers under the incarnation that lost something".to_owned());
     }
     for (ledger, id) in Expected::at(&run.story, usize::MAX).lost(&steps) {
-        if steps.may_lack(was, LedgerId(ledger)) != Some(true) {
+        if steps.has_accepted_loss(was, LedgerId(ledger)) != Some(true) {
             found.push(format!("{ledger}:{id} was acknowledged, is gone, and is not known to be lost"));
         }
     }

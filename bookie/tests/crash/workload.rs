@@ -4,7 +4,7 @@
 use crate::call_sites::on;
 use bytes::Bytes;
 use geminga_bookie::steps::Steps;
-use geminga_bookie::{Config, Figures};
+use geminga_bookie::{Config, StoreStats};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::rpc::Add;
 use geminga_common::clock::{Clock, ManualClock};
@@ -93,7 +93,7 @@ pub(crate) struct Run {
     config: Config,
     next: BTreeMap<u64, u64>,
     terms: BTreeMap<u64, u64>,
-    done: Figures,
+    done: StoreStats,
 }
 
 impl Run {
@@ -107,7 +107,7 @@ impl Run {
             config,
             next: BTreeMap::new(),
             terms: BTreeMap::new(),
-            done: Figures::default(),
+            done: StoreStats::default(),
         }
     }
 
@@ -165,8 +165,8 @@ impl Run {
     }
 
     /// Returns the store's counters, summed over all restarts.
-    pub(crate) fn done(&self) -> Figures {
-        [self.done, self.steps.figures()].into_iter().sum()
+    pub(crate) fn done(&self) -> StoreStats {
+        [self.done, self.steps.stats()].into_iter().sum()
     }
 
     fn reopen(&mut self) {

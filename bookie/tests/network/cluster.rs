@@ -9,7 +9,8 @@ use geminga_bookie::node::Node;
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::ledgers::{
-    LedgerClient, LedgerView, Ledgers, NewEntry, Parts, Progress, RecoverError, Writer, WriterEvent,
+    LedgerClient, LedgerClientDeps, LedgerView, Ledgers, NewEntry, Progress, RecoverError, Writer,
+    WriterEvent,
 };
 use geminga_bookie_client::placement::Placement as _;
 use geminga_bookie_client::placement::zones::ZonePlacement;
@@ -49,7 +50,7 @@ async fn client_over(
     let rpc = GrpcBookies::new(grpc::Config::new(CLUSTER, "tests"), way(registry.resolve()), tasks.clone());
     let (health, rng) = (rpc.health().clone(), Rng::seeded(1));
     let placement = Arc::new(ZonePlacement::new(registry.clone(), Some(health), 3, rng));
-    let ledgers = LedgerClient::new(Parts {
+    let ledgers = LedgerClient::new(LedgerClientDeps {
         rpc: Arc::new(rpc),
         meta: metadata.clone(),
         keys,

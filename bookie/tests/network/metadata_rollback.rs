@@ -6,7 +6,7 @@ use crate::support::{CLUSTER, entry, id, send};
 use geminga_bookie::InProcess;
 use geminga_bookie::node::{Node, NodeError};
 use geminga_bookie_client::ledgers::raise_ids;
-use geminga_bookie_client::registry::seen::{self, SeenRecord, Waiting};
+use geminga_bookie_client::registry::rollback_detection::{self, RollbackRecord, Waiting};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::keys::Keys;
@@ -47,7 +47,7 @@ async fn write(node: &Node, ledger: u64) {
 /// Waits until at least one bookie reports a rollback, and returns the reports.
 async fn waits(metadata: &MemoryStore) -> Vec<Waiting> {
     loop {
-        let all = seen::waiting(metadata, &Keys::new(CLUSTER)).await.unwrap();
+        let all = rollback_detection::waiting(metadata, &Keys::new(CLUSTER)).await.unwrap();
         if !all.is_empty() {
             return all;
         }
@@ -78,10 +78,10 @@ async fn node_serves_only_after_a_rollback_is_accepted() {
         _ = &mut beside => panic!("another one serves"),
         () = tokio::time::sleep(Duration::from_secs(2)) => {}
     }
-    seen::accept(&*older, &keys, &all).await.unwrap();
+    rollback_detection::accept(&*older, &keys, &all).await.unwrap();
     starting.await;
     beside.await.unwrap().stop().await;
-    assert_eq!(seen::waiting(&*older, &keys).await.unwrap(), []);
+    assert_eq!(rollback_detection::waiting(&*older, &keys).await.unwrap(), []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,13 +107,14 @@ async fn rollback_stops_a_running_node() {
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7).await;
     // Wait until the node has advanced its counter once.
-    while seen::read(&*metadata, &keys.seen(&id("b1"))).await.unwrap().0.count == 0 {
+    while rollback_detection::read(&*metadata, &keys.seen(&id("b1"))).await.unwrap().0.count == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let older = Op::put(keys.seen(&id("b1")), SeenRecord { count: 1, ..SeenRecord::default() }.encode());
+    let older =
+        Op::put(keys.seen(&id("b1")), RollbackRecord { count: 1, ..RollbackRecord::default() }.encode());
     metadata.txn(Txn { compares: vec![], ops: vec![older] }).await.unwrap();
     let why = node.failure().await;
-    assert!(matches!(why, NodeError::MetadataOlder(_)), "{why}");
+    assert!(matches!(why, NodeError::MetadataRollback(_)), "{why}");
     assert_eq!(why.code(), Code::METADATA_OLDER);
     assert_eq!(waits(&metadata).await[0].known, 1);
     node.stop().await;

@@ -2,14 +2,14 @@
 
 use crate::nodes::{change, config, metadata, parts, record};
 use crate::support::{CLUSTER, entry, id};
-use geminga_bookie::node::{Node, NodeError, Parts, run};
+use geminga_bookie::node::{Node, NodeDeps, NodeError, run};
 use geminga_bookie_client::registry::record::{LiveRecord, NodeState};
-use geminga_bookie_client::rpc::{Doubt, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{Answer, MetaError, MetadataStore, Op, Record, Txn, list_all};
+use geminga_common::metadata::{MetaError, MetaFuture, MetadataStore, Op, Record, Txn, list_all};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -108,9 +108,9 @@ struct Outage {
 }
 
 impl MetadataStore for Outage {
-    geminga_common::pass_on!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases);
 
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>> {
+    fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         Box::pin(async move {
             match key.contains("/live/").then(|| self.looks.fetch_add(1, Ordering::Relaxed)) {
                 Some(1) => {
@@ -139,7 +139,7 @@ async fn lease_prolonged_by_a_metadata_outage_is_not_a_duplicate_node() {
     inner.txn(Txn { compares: vec![], ops: vec![dead] }).await.unwrap();
     let config = config("b1", dir.path());
     let metadata = Arc::new(Outage { inner: inner.clone(), looks: AtomicU32::new(0), ttl: config.lease_ttl });
-    Node::start(config, Parts { metadata, ..parts(&inner) }).await.unwrap().stop().await;
+    Node::start(config, NodeDeps { metadata, ..parts(&inner) }).await.unwrap().stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,11 +180,11 @@ async fn duplicate_node_puts_both_stores_in_data_loss() {
         }
         let second = start(copy.path(), &metadata).await.unwrap();
         let ended = timeout(PATIENCE, node.failure()).await.unwrap();
-        assert!(matches!(ended, NodeError::TwinStarted { .. }), "{ended}");
-        assert_eq!(asked_for_nothing(&node).await, ReadAnswer::Unknown(Doubt::DataLoss));
+        assert!(matches!(ended, NodeError::CloneStarted { .. }), "{ended}");
+        assert_eq!(asked_for_nothing(&node).await, ReadAnswer::Unknown(UnknownReason::DataLoss));
         assert_eq!(record(&metadata, "b1").await.state, NodeState::DataLoss);
         let ended = timeout(PATIENCE, second.failure()).await.unwrap();
-        assert!(matches!(ended, NodeError::Condemned(_)), "{ended}");
+        assert!(matches!(ended, NodeError::MarkedDataLoss(_)), "{ended}");
         tokio::join!(node.stop(), second.stop());
     }
 }

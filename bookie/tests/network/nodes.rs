@@ -2,12 +2,12 @@
 
 use crate::support::{CLUSTER, entry, id, send};
 use futures::FutureExt as _;
-use geminga_bookie::node::{Config, Node, NodeError, Parts};
-use geminga_bookie::{Bookie, InProcess, Room};
+use geminga_bookie::node::{Config, Node, NodeDeps, NodeError};
+use geminga_bookie::{Bookie, DiskSpace, InProcess};
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
-use geminga_bookie_client::rpc::{Doubt, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::sim::SimDisk;
 use geminga_common::disk::{Disk as _, RealDisk};
@@ -31,8 +31,8 @@ pub(crate) fn metadata() -> Arc<MemoryStore> {
     metadata
 }
 
-pub(crate) fn parts(metadata: &Arc<MemoryStore>) -> Parts {
-    Parts { metadata: metadata.clone(), disk: RealDisk::shared(), clock: SystemClock::shared() }
+pub(crate) fn parts(metadata: &Arc<MemoryStore>) -> NodeDeps {
+    NodeDeps { metadata: metadata.clone(), disk: RealDisk::shared(), clock: SystemClock::shared() }
 }
 
 pub(crate) fn config(name: &str, dir: &Path) -> Config {
@@ -92,23 +92,23 @@ async fn bookie_record_reports_disk_space() {
     let (metadata, tasks) = (metadata(), TaskGroup::new());
     let registry = Registry::start(metadata.clone(), Keys::new(CLUSTER), &tasks).await.unwrap();
     let disk = SimDisk::new();
-    let parts = Parts { disk: Arc::new(disk.clone()), ..parts(&metadata) };
+    let parts = NodeDeps { disk: Arc::new(disk.clone()), ..parts(&metadata) };
     let node = Node::start(config("b1", Path::new("/sim")), parts).await.unwrap();
-    let told = async |wanted: &dyn Fn(Room) -> bool| {
+    let told = async |wanted: &dyn Fn(DiskSpace) -> bool| {
         let there = |view: &View| {
             let record = view.bookies.get(&id("b1")).and_then(|known| known.record.as_ref());
             record.is_some_and(|record| wanted(record.room))
         };
         tokio::time::timeout(Duration::from_secs(20), registry.until(there)).await.unwrap().unwrap();
     };
-    told(&|room| room == Room::Open).await;
+    told(&|room| room == DiskSpace::Open).await;
     disk.capacity(Some(1 << 20));
     let rpc = InProcess::new([node.bookie().clone()]);
     let _full = send(&rpc, &rpc.refs()[0], 1, vec![entry(1, 0, 1000)]).await;
     node.bookie().flush_soon();
-    told(&|room| room > Room::NoNewLedgers).await;
+    told(&|room| room > DiskSpace::NoNewLedgers).await;
     disk.capacity(None);
-    told(&|room| room == Room::Open).await;
+    told(&|room| room == DiskSpace::Open).await;
     assert_eq!(
         record(&metadata, "b1").await.state,
         NodeState::ReadWrite,
@@ -128,7 +128,7 @@ async fn rolled_back_volume_never_answers_not_found() {
     for boot in [9, 9] {
         let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
         assert_eq!(node.state(), NodeState::DataLoss);
-        assert_eq!(node.bookie().read(read).await, ReadAnswer::Unknown(Doubt::DataLoss));
+        assert_eq!(node.bookie().read(read).await, ReadAnswer::Unknown(UnknownReason::DataLoss));
         assert_eq!(record(&metadata, "b1").await.state, NodeState::DataLoss);
         assert_eq!(record(&metadata, "b1").await.boot, boot);
         node.stop().await;
@@ -168,7 +168,7 @@ async fn released_store_restarts_under_a_new_incarnation() {
     node.bookie().store_copies(LedgerId(7), vec![kept.clone()]).await.unwrap();
     let bookie = node.bookie().clone();
     bookie.flush_soon();
-    while bookie.figures().segments == 0 {
+    while bookie.stats().segments == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     drop(bookie);
@@ -210,10 +210,10 @@ async fn released_store_restarts_under_a_new_incarnation() {
 /// Stores an entry and waits until it is flushed to a segment.
 async fn flushed(node: &Node, ledger: u64) {
     let bookie = node.bookie().clone();
-    let before = bookie.figures().segments;
+    let before = bookie.stats().segments;
     bookie.store_copies(LedgerId(ledger), vec![entry(ledger, 0, 100)]).await.unwrap();
     bookie.flush_soon();
-    while bookie.figures().segments == before {
+    while bookie.stats().segments == before {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -233,7 +233,7 @@ async fn missing_segment_is_reported_at_start_until_its_file_returns() {
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     assert_eq!(node.state(), NodeState::ReadWrite, "the others of its ledgers are sound");
     assert_eq!(record(&metadata, "b1").await.damage, 1, "repair is told before anybody reads");
-    assert_eq!(node.bookie().read(read).await, ReadAnswer::Unknown(Doubt::Damaged));
+    assert_eq!(node.bookie().read(read).await, ReadAnswer::Unknown(UnknownReason::Damaged));
     // Store a copy, as repair would.
     node.bookie().store_copies(ledger, vec![entry(7, 0, 100)]).await.unwrap();
     assert_eq!(node.bookie().read(read).await, ReadAnswer::Found(vec![entry(7, 0, 100)]));

@@ -3,7 +3,9 @@
 
 use crate::support::{Mode, Proxy, Server, client, client_with, entry, send};
 use geminga_bookie_client::conformance;
-use geminga_bookie_client::rpc::{AddError, BookieRpc, ControlError, Doubt, Read, ReadAnswer, ReadClass};
+use geminga_bookie_client::rpc::{
+    AddError, BookieRpc, ControlError, Read, ReadAnswer, ReadClass, UnknownReason,
+};
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
@@ -125,7 +127,7 @@ async fn hung_bookie_yields_unknown_at_the_deadline() {
     for answer in told {
         assert!(matches!(answer.await.unwrap(), Err(AddError::Unknown(_))));
     }
-    let unreachable = ReadAnswer::Unknown(Doubt::Unreachable);
+    let unreachable = ReadAnswer::Unknown(UnknownReason::Unreachable);
     assert_eq!(rpc.read(&to, read_of(1, 0, 0)).await, unreachable, "never `NotFound`");
     let fenced = rpc.fence_tail(&to, LedgerId(1), Term(2), EntryId(0)).await;
     assert!(matches!(fenced, Err(ControlError::Unknown(_))));
@@ -159,7 +161,7 @@ async fn refused_connection_yields_unknown_immediately() {
         assert!(matches!(answer.await.unwrap(), Err(AddError::Unknown(_))));
     }
     assert!(before.elapsed() < Duration::from_secs(2), "no deadline was waited for");
-    assert_eq!(rpc.read(&to, read_of(1, 0, 0)).await, ReadAnswer::Unknown(Doubt::Unreachable));
+    assert_eq!(rpc.read(&to, read_of(1, 0, 0)).await, ReadAnswer::Unknown(UnknownReason::Unreachable));
     tasks.stop();
     assert!(tasks.join(Duration::from_secs(5)).await.is_empty());
     let late = send(&rpc, &to, 1, vec![entry(1, 0, 10)]).await.unwrap();
@@ -174,7 +176,10 @@ async fn wrong_cluster_or_bookie_yields_unknown() {
     let elsewhere = client_with(server.address, &tasks, |config| config.cluster = "other".to_owned());
     let add = send(&elsewhere, &server.to(), 1, vec![entry(1, 0, 10)]).await.unwrap();
     assert!(matches!(add, Err(AddError::Unknown(_))), "{add:?}");
-    assert_eq!(elsewhere.read(&server.to(), read_of(1, 0, 0)).await, ReadAnswer::Unknown(Doubt::Unreachable));
+    assert_eq!(
+        elsewhere.read(&server.to(), read_of(1, 0, 0)).await,
+        ReadAnswer::Unknown(UnknownReason::Unreachable)
+    );
     let mut other = server.to();
     other.id = crate::support::id("b2");
     let rpc = client(server.address, &tasks);

@@ -14,8 +14,8 @@ use crate::slow::Told;
 use crate::world::{Cx, Inbox};
 use crate::writer::{Event, Shell};
 use bytes::Bytes;
+use geminga_bookie_client::injected_bugs::{InjectedBug, active};
 use geminga_bookie_client::ledgers::AppendError;
-use geminga_bookie_client::mutant::{Mutant, active};
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{
     ClosedLedger, Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId, RepairRange,
@@ -119,7 +119,7 @@ async fn take_over(cx: &Cx, alive: &Rc<Cell<bool>>) -> Option<(u64, Bytes)> {
         Ok(_) | Err(MetaError::LeaseGone(_)) => return None,
         Err(_) => get_patiently(cx, OWNER).await.filter(|r| r.value == value)?.mod_revision,
     };
-    let epoch = if active(Mutant::EpochOfRevision) { revision.0 } else { epoch };
+    let epoch = if active(InjectedBug::EpochOfRevision) { revision.0 } else { epoch };
     let (within, alive) = (cx.clone(), alive.clone());
     cx.spawn(async move {
         // Renew the lease until the broker gives up the topic.
@@ -425,7 +425,7 @@ impl Owner {
             readmit_due: false,
             readmit_after: SECOND,
             planned: None,
-            slow_told: Told::default(),
+            slow_generation: Told::default(),
             leaving_slow: false,
             sent: VecDeque::new(),
         };

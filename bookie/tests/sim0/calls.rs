@@ -4,8 +4,8 @@ use crate::meta::MetaReply;
 use crate::plan::{SECOND, Us};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{
-    Add, AddError, ControlError, Doubt, IdRange, LedgerStat, Presence, Read, ReadAnswer, Replicate,
-    ReplicateError, Replicated, Tail,
+    Add, AddError, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer, Replicate, ReplicateError,
+    Replicated, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use geminga_common::metadata::MetaError;
@@ -83,8 +83,8 @@ impl Req {
                 _ => AddError::Failed,
             })),
             Self::Read(_) => Outcome::Read(ReadAnswer::Unknown(match error {
-                ControlError::WrongIncarnation => Doubt::WrongIncarnation,
-                _ => Doubt::Unreachable,
+                ControlError::WrongIncarnation => UnknownReason::WrongIncarnation,
+                _ => UnknownReason::Unreachable,
             })),
             Self::Fence { .. } => Outcome::Tail(Err(error)),
             Self::Seal { .. } | Self::Delete { .. } | Self::Watermark { .. } => Outcome::Control(Err(error)),

@@ -9,9 +9,9 @@ use crate::plan::{MS, SECOND};
 use crate::repair::look;
 use crate::world::Cx;
 use bytes::Bytes;
-use geminga_bookie_client::mutant::{Mutant, active};
+use geminga_bookie_client::injected_bugs::{InjectedBug, active};
 use geminga_bookie_client::record::ClosedLedger;
-use geminga_bookie_client::repair::standing::Absences;
+use geminga_bookie_client::repair::status::Absences;
 use geminga_bookie_client::rpc::ControlError;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::{Compare, Op, Txn, TxnOutcome};
@@ -38,7 +38,7 @@ pub(crate) async fn run(cx: Cx) {
     let mut absences = Absences::default();
     loop {
         cx.nap(500 * MS + cx.below(2 * SECOND)).await;
-        if active(Mutant::GcByListing) {
+        if active(InjectedBug::GcByListing) {
             delete_unlisted(&cx, &bookies).await;
         }
         look(&cx, &bookies, &mut absences).await;
@@ -100,7 +100,7 @@ async fn raise_watermark(cx: &Cx) -> Option<()> {
     let lowest = alive().await?;
     let ids = get(cx, &keys.ids()).await.ok()??;
     let to = (watermark_of(&ids) - 1).min(lowest - 1);
-    if active(Mutant::OneWatermark) {
+    if active(InjectedBug::OneWatermark) {
         raise(keys.wm_create(), to).await;
         return raise(keys.wm(), to).await.then_some(());
     }

@@ -219,7 +219,7 @@ async fn attempt(cx: &Cx, record: LedgerRecord, bookies: &Bookies) -> Result<Dec
                 }
                 state.on_added(slot, generation, ids, result, &mut effects);
             }
-            Happened::Patience => state.on_patience_over(&mut effects),
+            Happened::Patience => state.on_slow_bookie_timeout(&mut effects),
             Happened::Deadline => state.on_deadline(&mut effects),
         }
     }
@@ -293,5 +293,5 @@ pub(crate) async fn read_run(
             format!("S1: a read of {}:{first} ends although {unasked} holders were not asked", record.id);
         cx.check(|c| c.broken(text));
     }
-    if matches!(plan.verdict(), ReadError::NoSuchEntry(_)) { Ok(None) } else { Err(()) }
+    if matches!(plan.error(), ReadError::NoSuchEntry(_)) { Ok(None) } else { Err(()) }
 }

@@ -4,10 +4,10 @@
 use crate::check::Checker;
 use bytes::Bytes;
 use futures::FutureExt as _;
-use geminga_bookie::node::registration::{Mine, Start, decide};
+use geminga_bookie::node::registration::{LocalState, Start, decide};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
-use geminga_bookie_client::registry::seen::{SeenRecord, Sight};
+use geminga_bookie_client::registry::rollback_detection::{ObservedMetadata, RollbackRecord};
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::clock::{Clock as _, ManualClock};
 use geminga_common::ids::{BookieId, LedgerId};
@@ -140,7 +140,7 @@ impl Meta {
 
     /// Whether a bookie whose counter is at `count` would detect `content` as rolled back.
     pub(crate) fn is_behind(&self, content: &[Record], id: &BookieId, count: u64) -> bool {
-        let mine = Sight { count, ..Sight::default() };
+        let mine = ObservedMetadata { count, ..ObservedMetadata::default() };
         seen_in(content, &self.keys.seen(id)).is_behind(NO_LEDGER, None, mine)
     }
 
@@ -163,7 +163,7 @@ impl Meta {
             damage: 0,
             room: Default::default(),
         };
-        let start = decide(self.record_of(&me.id).as_ref(), &Mine { record, data_loss });
+        let start = decide(self.record_of(&me.id).as_ref(), &LocalState { record, data_loss });
         if let Start::Write(record) = &start {
             self.put(self.keys.bookie(&me.id), Some(record.encode()));
         }
@@ -196,9 +196,11 @@ impl Meta {
 /// Disables the rollback check that compares stored ledger ids with leased ones.
 const NO_LEDGER: LedgerId = LedgerId(u64::MAX);
 
-fn seen_in(content: &[Record], key: &str) -> SeenRecord {
+fn seen_in(content: &[Record], key: &str) -> RollbackRecord {
     let stored = content.iter().find(|stored| stored.key == key);
-    stored.map_or_else(SeenRecord::default, |s| SeenRecord::decode(&s.value).expect("only records are there"))
+    stored.map_or_else(RollbackRecord::default, |s| {
+        RollbackRecord::decode(&s.value).expect("only records are there")
+    })
 }
 
 /// Decodes a stored watermark.

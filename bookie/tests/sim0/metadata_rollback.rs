@@ -4,7 +4,7 @@
 use crate::node::{Node, NodeEvent, data_dir};
 use crate::plan::{MS, SECOND, Us};
 use crate::world::{Ev, World};
-use geminga_bookie::node::history::{remember, remembered};
+use geminga_bookie::node::rollback_detection::{read_counter, write_counter};
 use geminga_common::metadata::Record;
 
 /// Copies of the metadata.
@@ -73,7 +73,7 @@ impl World {
     /// The rollback check of a starting node: whether metadata is at least as new as the store's counter.
     pub(crate) fn are_current(&self, node: usize) -> bool {
         let n = &self.nodes[node];
-        let count = remembered(&n.disk, &data_dir(), &n.id).unwrap_or(0);
+        let count = read_counter(&n.disk, &data_dir(), &n.id).unwrap_or(0);
         !self.meta.is_behind(&self.meta.peek_all(""), &n.id, count)
     }
 
@@ -82,7 +82,7 @@ impl World {
         let n = &self.nodes[node];
         let count = self.meta.count(&n.id);
         // A failed write only leaves an older counter on disk.
-        if remember(&n.disk, &data_dir(), &n.id, count).is_ok() {
+        if write_counter(&n.disk, &data_dir(), &n.id, count).is_ok() {
             self.nodes[node].counted = count;
         }
     }

@@ -5,47 +5,47 @@
 
 use crate::checkpoint::replace;
 use crate::run;
-use geminga_bookie::mutant::Mutant as StoreMutant;
-use geminga_bookie_client::mutant::Mutant;
+use geminga_bookie::injected_bugs::InjectedBug as StoreMutant;
+use geminga_bookie_client::injected_bugs::InjectedBug;
 use geminga_common::museum;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug)]
 enum Back {
-    Protocol(Mutant),
+    Protocol(InjectedBug),
     Store(StoreMutant),
 }
 
 /// Each row has a label, the bug, the maximum number of seeds, and the allowed prefixes of the violation.
 const MUSEUM: [(&str, Back, u64, &[&str]); 31] = [
-    ("1", Back::Protocol(Mutant::FenceWithoutTerm), 2000, &["I2", "I5"]),
-    ("2", Back::Protocol(Mutant::RecoverFromBelow), 2000, &["I2", "I10", "I20", "S1"]),
-    ("3", Back::Protocol(Mutant::TrustAmnesiac), 4000, &["I1", "I2", "I15", "S1"]),
+    ("1", Back::Protocol(InjectedBug::FenceWithoutTerm), 2000, &["I2", "I5"]),
+    ("2", Back::Protocol(InjectedBug::RecoverFromBelow), 2000, &["I2", "I10", "I20", "S1"]),
+    ("3", Back::Protocol(InjectedBug::TrustAmnesiac), 4000, &["I1", "I2", "I15", "S1"]),
     ("3", Back::Store(StoreMutant::AmnesiacNotFound), 4000, &["I7"]),
-    ("4", Back::Protocol(Mutant::WaitForAll), 8000, &["I20"]),
+    ("4", Back::Protocol(InjectedBug::WaitForAll), 8000, &["I20"]),
     ("5", Back::Store(StoreMutant::UnreadableNotFound), 6000, &["I7", "S1"]),
     ("6", Back::Store(StoreMutant::FenceLost), 2000, &["I5", "I2"]),
-    ("7", Back::Protocol(Mutant::StaleWriter), 2000, &["I3", "I12", "I10", "I2"]),
+    ("7", Back::Protocol(InjectedBug::StaleWriter), 2000, &["I3", "I12", "I10", "I2"]),
     ("8", Back::Store(StoreMutant::TombstoneForgotten), 4000, &["I7", "I5", "I2", "I14"]),
     ("9", Back::Store(StoreMutant::UnparsedCollected), 8000, &["I7", "S1"]),
-    ("10", Back::Protocol(Mutant::GcByListing), 4000, &["I13"]),
+    ("10", Back::Protocol(InjectedBug::GcByListing), 4000, &["I13"]),
     ("11", Back::Store(StoreMutant::BadRecordSkipped), 6000, &["I7", "I5", "S9"]),
-    ("13", Back::Protocol(Mutant::DamageEndsRead), 2000, &["S1"]),
+    ("13", Back::Protocol(InjectedBug::DamageEndsRead), 2000, &["S1"]),
     ("14", Back::Store(StoreMutant::MarkAheadOfFlush), 4000, &["I7", "I5"]),
     ("15", Back::Store(StoreMutant::IdentityMissingOk), 4000, &["I7", "I5", "b"]),
-    ("26", Back::Protocol(Mutant::LagUnbounded), 2000, &["I16"]),
+    ("26", Back::Protocol(InjectedBug::LagUnbounded), 2000, &["I16"]),
     ("38", Back::Store(StoreMutant::SyncRetried), 6000, &["I7", "S9"]),
     ("39", Back::Store(StoreMutant::ChecksumTruncates), 6000, &["I7", "I5"]),
-    ("40", Back::Protocol(Mutant::ResendDrained), 2000, &["I4"]),
-    ("own", Back::Protocol(Mutant::OneWatermark), 8000, &["I14"]),
-    ("own", Back::Protocol(Mutant::EpochOfRevision), 4000, &["I20", "S2"]),
-    ("own", Back::Protocol(Mutant::ProgressAsLac), 20_000, &["I1", "I2", "I15", "S1"]),
-    ("own", Back::Protocol(Mutant::WindowFromLafr), 2000, &["I16", "I20"]),
-    ("own", Back::Protocol(Mutant::ReleaseUnchecked), 8000, &["I15"]),
-    ("own", Back::Protocol(Mutant::SlowKeepsAcks), 2000, &["I15", "I1"]),
-    ("own", Back::Protocol(Mutant::SlowOwesNothing), 2000, &["I15", "I1"]),
-    ("own", Back::Protocol(Mutant::LateLossForgotten), 20_000, &["I15"]),
+    ("40", Back::Protocol(InjectedBug::ResendDrained), 2000, &["I4"]),
+    ("own", Back::Protocol(InjectedBug::OneWatermark), 8000, &["I14"]),
+    ("own", Back::Protocol(InjectedBug::EpochOfRevision), 4000, &["I20", "S2"]),
+    ("own", Back::Protocol(InjectedBug::ProgressAsLac), 20_000, &["I1", "I2", "I15", "S1"]),
+    ("own", Back::Protocol(InjectedBug::WindowFromLafr), 2000, &["I16", "I20"]),
+    ("own", Back::Protocol(InjectedBug::ReleaseUnchecked), 8000, &["I15"]),
+    ("own", Back::Protocol(InjectedBug::SlowKeepsAcks), 2000, &["I15", "I1"]),
+    ("own", Back::Protocol(InjectedBug::SlowOwesNothing), 2000, &["I15", "I1"]),
+    ("own", Back::Protocol(InjectedBug::LateLossForgotten), 20_000, &["I15"]),
     ("own", Back::Store(StoreMutant::IncarnationKept), 2000, &["I7"]),
     ("own", Back::Store(StoreMutant::OlderMetadataTrusted), 2000, &["S13"]),
     ("own", Back::Store(StoreMutant::ListedEarly), 8000, &["I7", "I15"]),
@@ -53,10 +53,10 @@ const MUSEUM: [(&str, Back, u64, &[&str]); 31] = [
 ];
 
 impl Back {
-    fn bring_back(self) -> museum::Back {
+    fn inject(self) -> museum::InjectionGuard {
         match self {
-            Back::Protocol(mutant) => museum::bring_back(mutant),
-            Back::Store(mutant) => museum::bring_back(mutant),
+            Back::Protocol(mutant) => museum::inject(mutant),
+            Back::Store(mutant) => museum::inject(mutant),
         }
     }
 }
@@ -70,7 +70,7 @@ struct Run {
 }
 
 fn run(back: Back, base: u64, most: u64) -> Run {
-    let _back = back.bring_back();
+    let _back = back.inject();
     let caught = (0..most).find_map(|n| run::seed(base + n, false).broken.map(|broken| (n + 1, broken)));
     let (seeds, broken) = caught.unzip();
     Run { seeds, broken: broken.unwrap_or_default().replace('\n', " ") }

@@ -14,11 +14,11 @@ use futures::FutureExt as _;
 use geminga_bookie_client::placement::{Placement, StaticPlacement};
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId, RepairRange};
 use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord};
-use geminga_bookie_client::registry::{Known, View};
-use geminga_bookie_client::repair::drive::{self, Means};
+use geminga_bookie_client::registry::{BookieEntry, View};
+use geminga_bookie_client::repair::drive::{self, RepairDeps};
 use geminga_bookie_client::repair::plan::{self, Job};
-use geminga_bookie_client::repair::release::{Releases, letting_go};
-use geminga_bookie_client::repair::standing::{Absences, Standings};
+use geminga_bookie_client::repair::release::{Releases, release_txn};
+use geminga_bookie_client::repair::status::{Absences, BookieStatuses};
 use geminga_bookie_client::rpc::{BookieRef, Replicate};
 use geminga_common::clock::Clock as _;
 use geminga_common::ids::LedgerId;
@@ -34,7 +34,7 @@ const LINGERS: u64 = 10 * SECOND;
 /// The state of one repair scan.
 struct Look<'l> {
     cx: &'l Cx,
-    standings: Standings,
+    standings: BookieStatuses,
     placement: StaticPlacement,
     releases: Releases,
     /// Whether the outcome of every commit in this scan is known.
@@ -79,7 +79,7 @@ async fn view(cx: &Cx) -> Option<View> {
     }
     for stored in live {
         let id = keys.live_bookie_of_key(&stored.key)?;
-        view.bookies.entry(id).or_insert_with(Known::default).live =
+        view.bookies.entry(id).or_insert_with(BookieEntry::default).live =
             Some(LiveRecord::decode(&stored.value).ok()?);
     }
     Some(view)
@@ -96,7 +96,7 @@ impl Look<'_> {
             // The owner has not yet moved the closed ledger into the topic record.
             return self.closed(&closed, false).await;
         }
-        self.releases.look_at_open(&record, |member| self.standings.of(member));
+        self.releases.check_open_ledger(&record, |member| self.standings.of(member));
         if record.state == LedgerState::Open && record.fragments.len() > 1 {
             self.repair_open(record, revision).await;
         }
@@ -106,10 +106,10 @@ impl Look<'_> {
     async fn closed(&mut self, ledger: &ClosedLedger, in_chain: bool) {
         let calls = Calls::default();
         let standing = |member: &BookieRef| self.standings.of(member);
-        let means = Means {
+        let means = RepairDeps {
             rpc: &calls,
             placement: &self.placement,
-            standing: &standing,
+            status: &standing,
             copied: &|_, _| (),
             note: &|_| async { true }.boxed(),
         };
@@ -131,7 +131,7 @@ impl Look<'_> {
                 counted.push(store);
             }
         }
-        counted.iter().for_each(|store| self.releases.counted_on(store, ledger.id));
+        counted.iter().for_each(|store| self.releases.mark_needed(store, ledger.id));
         if next != *ledger {
             self.settled &= publish(self.cx, ledger, next).await;
         }
@@ -140,7 +140,7 @@ impl Look<'_> {
     async fn let_go(&mut self) {
         for store in self.releases.open() {
             let Ok(Some(stored)) = get(self.cx, &keys().bookie(&store.id)).await else { continue };
-            let Some(txn) = letting_go(&store, &stored) else { continue };
+            let Some(txn) = release_txn(&store, &stored) else { continue };
             let answer = self.cx.meta(MetaOp::Txn(txn)).await;
             self.settled &= answer.is_ok();
             self.cx.note("let go", store.incarnation.0, 0, || format!("{store} is let go of: {answer:?}"));

@@ -7,8 +7,8 @@ use futures::future::BoxFuture;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::Sink;
 use geminga_bookie_client::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, Doubt, IdRange, LedgerStat, Presence, Read,
-    ReadAnswer, Replicate, ReplicateError, Replicated, Tail,
+    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read,
+    ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::{Future, poll_fn};
@@ -84,7 +84,7 @@ impl BookieRpc for Calls {
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer> {
         self.ask(to, Req::Read(read), |outcome| match outcome {
             Outcome::Read(answer) => answer,
-            _ => ReadAnswer::Unknown(Doubt::Unreachable),
+            _ => ReadAnswer::Unknown(UnknownReason::Unreachable),
         })
     }
 

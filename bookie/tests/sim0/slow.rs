@@ -56,7 +56,7 @@ impl World {
         self.slow.until.get(&bookie.id).is_some_and(|until| self.now < *until)
     }
 
-    fn slow_told(&self) -> Told {
+    fn slow_generation(&self) -> Told {
         let stands = self.slow.until.values().any(|until| self.now < *until);
         Told(self.slow.passed, if stands { self.now / TOLD_EVERY } else { 0 })
     }
@@ -65,11 +65,11 @@ impl World {
 impl Shell {
     /// Replaces one slow member, if there is a replacement. Never leaves the slot vacant.
     pub(crate) fn leave_slow(&mut self) {
-        let told = self.cx.sim.w.borrow().slow_told();
-        if told == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
+        let told = self.cx.sim.w.borrow().slow_generation();
+        if told == self.slow_generation || self.state.changing() || *self.state.status() != Status::Open {
             return;
         }
-        self.slow_told = told;
+        self.slow_generation = told;
         let slow = |bookie: &BookieRef| self.cx.sim.w.borrow().is_slow(bookie);
         let members: Vec<BookieRef> = self.state.members().cloned().collect();
         for slot in 0..self.state.record().quorum.ensemble() {

@@ -43,7 +43,7 @@ pub(crate) struct Shell {
     /// The last placement, until its commit begins.
     pub(crate) planned: Option<Planned>,
     /// The quarantine token at the last check for slow members.
-    pub(crate) slow_told: Told,
+    pub(crate) slow_generation: Told,
     /// The current ensemble change only replaces a slow member.
     pub(crate) leaving_slow: bool,
     /// Messages sent and not acknowledged, in order.
@@ -147,7 +147,7 @@ impl Shell {
             term: self.state.term(),
             lac: self.state.lac(),
             lafr: self.state.lafr(),
-            attributes: (!to.introduced).then(|| self.state.record().attributes.clone()),
+            attributes: (!to.has_attributes).then(|| self.state.record().attributes.clone()),
             entries,
         };
         self.cx.send(&bookie, Req::Add(add), move |outcome| {
@@ -202,10 +202,10 @@ impl Shell {
             ("LAFR <= LAC <= last sent", invariants::bounds_are_ordered),
             ("pending is dense", invariants::pending_is_dense),
             ("I1: what is acknowledged has its quorum", invariants::acked_has_its_quorum),
-            ("I10: fragments rise", invariants::fragments_rise),
+            ("I10: fragments rise", invariants::fragments_ascend),
             ("slots match the record", invariants::slots_match_the_record),
             ("a change begins at the LAC", invariants::a_change_begins_at_the_lac),
-            ("I15: what is owed is acknowledged", invariants::what_is_owed_is_acknowledged),
+            ("I15: what is owed is acknowledged", invariants::unrecorded_losses_are_acknowledged),
         ];
         let closing = *s.status() == Status::Closing;
         if let Some((rule, _)) = rules.iter().find(|(_, holds)| !closing && !holds(s)) {

@@ -4,7 +4,7 @@ use crate::node::transport;
 use crate::sim::{Sim, keys};
 use crate::topic::{KEY, Topic};
 use geminga_bookie_client::grpc::GrpcBookies;
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::registry::Registry;
 use geminga_common::ids::LedgerId;
@@ -35,7 +35,7 @@ impl Client {
         let (health, quorum) = (rpc.health().clone(), sim.plan.quorum);
         let placement =
             Arc::new(ZonePlacement::new(registry.clone(), Some(health), quorum.write(), sim.rng()));
-        let ledgers = LedgerClient::new(Parts {
+        let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: Arc::new(rpc.clone()),
             meta: meta.clone(),
             keys: keys(),

@@ -7,7 +7,7 @@ use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::ledgers::{LedgerView, Ledgers, ReadError};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::repair::plan::needs;
-use geminga_bookie_client::repair::standing::Absences;
+use geminga_bookie_client::repair::status::Absences;
 use geminga_bookie_client::rpc::{BookieRpc, IdRange, ReadClass};
 use geminga_common::clock::Clock;
 use geminga_common::ids::EntryId;

@@ -1,24 +1,24 @@
 //! Injects known bugs into SIM1 and checks that each one is detected within a given number of seeds.
 
 use crate::totals::Totals;
-use geminga_bookie_client::mutant::Mutant;
-use geminga_common::museum::{self, Back};
+use geminga_bookie_client::injected_bugs::InjectedBug;
+use geminga_common::museum::{self, InjectionGuard};
 
 /// The environment variable that selects a child process's bug, by its index in [`MUSEUM`].
 pub(crate) const VARIABLE: &str = "GEMINGA_SIM1_MUTANT";
 
 /// Each row has a label, the bug, and the maximum number of seeds.
-const MUSEUM: [(&str, Mutant, u64); 3] = [
-    ("1", Mutant::FenceWithoutTerm, 20),
-    ("2", Mutant::RecoverFromBelow, 60),
-    ("13", Mutant::DamageEndsRead, 60),
+const MUSEUM: [(&str, InjectedBug, u64); 3] = [
+    ("1", InjectedBug::FenceWithoutTerm, 20),
+    ("2", InjectedBug::RecoverFromBelow, 60),
+    ("13", InjectedBug::DamageEndsRead, 60),
 ];
 
 /// Enables, on this thread, the bug that the environment selects.
-pub(crate) fn asked() -> Option<Back> {
+pub(crate) fn asked() -> Option<InjectionGuard> {
     let number = std::env::var(VARIABLE).ok()?;
     let (_, defect, _) = MUSEUM[number.parse::<usize>().expect("a number of the list")];
-    Some(museum::bring_back(defect))
+    Some(museum::inject(defect))
 }
 
 /// Returns the bugs that were not detected.

@@ -3,7 +3,7 @@
 use crate::net;
 use crate::sim::{CLUSTER, Sim, keys};
 use crate::store::Store;
-use geminga_bookie::node::registration::{Mine, Start, decide};
+use geminga_bookie::node::registration::{LocalState, Start, decide};
 use geminga_bookie::service::{self, Service};
 use geminga_bookie::steps::Steps;
 use geminga_bookie::{Health, OpenError};
@@ -53,7 +53,7 @@ pub(crate) async fn node(sim: Arc<Sim>, number: usize) -> turmoil::Result {
         damage: 0,
         room: Default::default(),
     };
-    register(&sim, number, Mine { record, data_loss: false }).await;
+    register(&sim, number, LocalState { record, data_loss: false }).await;
     let (writing, keeping) = (store.clone(), store.clone());
     tasks.spawn("write", OnFailure::StopProcess, async move { writing.write().await });
     tasks.spawn("keep", OnFailure::StopProcess, async move { keeping.keep().await });
@@ -81,7 +81,7 @@ pub(crate) fn transport(sim: &Sim, client: &str) -> grpc::Config {
     config
 }
 
-async fn register(sim: &Sim, number: usize, mine: Mine) {
+async fn register(sim: &Sim, number: usize, mine: LocalState) {
     let (meta, key) = (sim.meta(), keys().bookie(&sim.config(number).id));
     loop {
         let Ok(stored) = meta.get(&key).await else { continue };

@@ -204,7 +204,7 @@ impl Owner {
     /// Reports the writer's LAC to the checker.
     fn look(&mut self, session: &mut Session) -> geminga_bookie_client::ledgers::Progress {
         let progress = session.writer.progress();
-        let verdicts = self.client.rpc.health().verdicts();
+        let verdicts = self.client.rpc.health().quarantines();
         self.sim.check.lock().seen.slow_verdicts +=
             verdicts - std::mem::replace(&mut self.verdicts, verdicts);
         let ledger = session.writer.ledger();

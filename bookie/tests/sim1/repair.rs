@@ -5,9 +5,9 @@ use crate::sim::Sim;
 use crate::topic::{KEY, Topic};
 use futures::FutureExt as _;
 use geminga_bookie_client::record::ClosedLedger;
-use geminga_bookie_client::repair::drive::{Means, repair};
+use geminga_bookie_client::repair::drive::{RepairDeps, repair};
 use geminga_bookie_client::repair::plan::needs;
-use geminga_bookie_client::repair::standing::{Absences, Standings};
+use geminga_bookie_client::repair::status::{Absences, BookieStatuses};
 use geminga_common::clock::Clock;
 use geminga_common::metadata::{Compare, Op, Txn};
 use geminga_common::tasks::TaskGroup;
@@ -35,12 +35,12 @@ pub(crate) async fn repairer(sim: Arc<Sim>) -> turmoil::Result {
     }
 }
 
-async fn one(sim: &Sim, client: &Client, standings: &Standings, ledger: ClosedLedger) {
+async fn one(sim: &Sim, client: &Client, standings: &BookieStatuses, ledger: ClosedLedger) {
     let copied = |entries, _| sim.check.lock().seen.copied += entries;
-    let means = Means {
+    let means = RepairDeps {
         rpc: &client.rpc,
         placement: &*client.placement,
-        standing: &|member| standings.of(member),
+        status: &|member| standings.of(member),
         copied: &copied,
         note: &|_| async { true }.boxed(),
     };
@@ -49,7 +49,7 @@ async fn one(sim: &Sim, client: &Client, standings: &Standings, ledger: ClosedLe
     if done.ledger == ledger {
         return;
     }
-    if !ledger.is_repaired(&done.ledger) {
+    if !ledger.differs_only_by_repair(&done.ledger) {
         sim.check.lock().broken(format!("I10: repair made {ledger:?} {:?}", done.ledger));
     }
     let (topic, Some(revision)) = client.topic().await else { return };

@@ -7,7 +7,7 @@ use crate::sim::Sim;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use geminga_bookie::Health;
-use geminga_bookie::service::Serves;
+use geminga_bookie::service::Backend;
 use geminga_bookie::steps::Steps;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::Sink;
@@ -220,7 +220,7 @@ impl Sink for Store {
     }
 }
 
-impl Serves for Store {
+impl Backend for Store {
     fn add(&self, add: Add, done: AddDone) {
         self.admit(Waiting::Add(add, done));
     }

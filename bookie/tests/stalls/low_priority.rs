@@ -40,7 +40,7 @@ async fn blocked_low_priority_thread_delays_no_other_request() {
         add(&bookie, 1, 0..20).await.unwrap();
         gate.set(true);
         bookie.flush_soon();
-        until("all is flushed", || bookie.figures().cached_bytes == 0).await;
+        until("all is flushed", || bookie.stats().cached_bytes == 0).await;
         let far = async {
             if !scrub {
                 let answer = read(&bookie, 1, 7, ReadClass::CatchUp).await;

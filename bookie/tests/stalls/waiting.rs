@@ -99,11 +99,11 @@ async fn add_waits_for_a_flush_without_spinning() {
 async fn few_entries_added_during_a_flush_do_not_trigger_another() {
     let store = Store::flushing(NEVER).await;
     store.gate.set(false);
-    until("the flush ends", || store.bookie.figures().segments > 0).await;
+    until("the flush ends", || store.bookie.stats().segments > 0).await;
     sleep(A_WHILE).await;
-    assert_eq!(store.bookie.figures().segments, 1, "three entries got a file, which a merge writes again");
+    assert_eq!(store.bookie.stats().segments, 1, "three entries got a file, which a merge writes again");
     add(&store.bookie, 1, 43..80).await.unwrap();
-    until("half of the cache is flushed", || store.bookie.figures().cached_bytes == 0).await;
+    until("half of the cache is flushed", || store.bookie.stats().cached_bytes == 0).await;
     store.stop().await;
 }
 
@@ -143,7 +143,7 @@ async fn idle_store_notices_free_journal_space() {
     // The idle marker is the last write.
     sleep(A_WHILE).await;
     store.bookie.flush_soon();
-    until("all is flushed", || store.bookie.figures().cached_bytes == 0).await;
+    until("all is flushed", || store.bookie.stats().cached_bytes == 0).await;
     sleep(A_WHILE).await;
     assert!(store.bookie.full());
     store.gate.set_full(false);

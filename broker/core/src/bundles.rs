@@ -2,7 +2,7 @@
 
 use crate::error::TopicError;
 use crate::namespace::Namespaces;
-use crate::namespace::ownership::{Grant, Ownership, Place, Undecided};
+use crate::namespace::ownership::{BundleOwner, Grant, Ownership, OwnershipError};
 use geminga_common::error::Code;
 use geminga_common::names::{self, Bundle, TopicName};
 
@@ -22,18 +22,18 @@ impl Bundles {
     }
 
     /// Finds the owner of a topic's bundle. This broker acquires a bundle that has none.
-    pub(crate) async fn owner(&self, name: &TopicName) -> Result<Place, TopicError> {
+    pub(crate) async fn owner(&self, name: &TopicName) -> Result<BundleOwner, TopicError> {
         self.ownership.resolve(&self.bundle_of(name)?).await.map_err(|error| match error {
-            Undecided::NoSession => TopicError::NotReady,
-            Undecided::Metadata(reason) => TopicError::Metadata(Code::METADATA_UNAVAILABLE, reason),
+            OwnershipError::NoSession => TopicError::NotReady,
+            OwnershipError::Metadata(reason) => TopicError::Metadata(Code::METADATA_UNAVAILABLE, reason),
         })
     }
 
     /// Like [`Self::owner`], but fails if another broker is the owner.
     pub(crate) async fn grant(&self, name: &TopicName) -> Result<Grant, TopicError> {
         match self.owner(name).await? {
-            Place::Mine(grant) => Ok(grant),
-            Place::Other(member) => Err(TopicError::NotOwner(Box::new(member))),
+            BundleOwner::Local(grant) => Ok(grant),
+            BundleOwner::Remote(member) => Err(TopicError::NotOwner(Box::new(member))),
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::deps::{Addresses, Deps};
 use crate::namespace::NamespaceError;
 use crate::namespace::ownership::Member;
 use crate::storage::Storage;
-use geminga_bookie_client::placement::Figures as PlacementFigures;
+use geminga_bookie_client::placement::PlacementStats;
 use geminga_broker_storage::repair;
 use geminga_common::metadata::list_all;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct Cluster {
     boot: u64,
     /// Shown if no bookie is registered, as in a standalone server.
     default_bookies: Vec<String>,
-    repair: Option<repair::Means>,
+    repair: Option<repair::BookieAccess>,
     repair_status: Arc<repair::Status>,
 }
 
@@ -36,9 +36,9 @@ impl Cluster {
 
     /// Joins the election of the broker that repairs ledgers.
     pub(crate) fn start_repair(&self) {
-        let Some(means) = self.repair.clone() else { return };
+        let Some(bookies) = self.repair.clone() else { return };
         let deps = repair::Deps {
-            means,
+            bookies,
             clock: self.storage.clock.clone(),
             metadata: self.storage.gated.clone(),
             keys: self.storage.keys.clone(),
@@ -88,21 +88,21 @@ impl Cluster {
 
     /// Placement stats; `None` with a single bookie.
     #[must_use]
-    pub fn placement(&self) -> Option<PlacementFigures> {
+    pub fn placement(&self) -> Option<PlacementStats> {
         let placement = &self.repair.as_ref()?.placement;
-        Some(PlacementFigures { degraded: placement.degraded(), slow_verdicts: placement.slow_verdicts() })
+        Some(PlacementStats { degraded: placement.degraded(), slow_verdicts: placement.slow_verdicts() })
     }
 
     /// Repair stats of this broker; `None` with a single bookie.
     #[must_use]
-    pub fn repairs(&self) -> Option<repair::Figures> {
-        self.repair.as_ref().map(|_| self.repair_status.figures())
+    pub fn repairs(&self) -> Option<repair::RepairStats> {
+        self.repair.as_ref().map(|_| self.repair_status.stats())
     }
 
     /// Like [`Self::repairs`], but checked against the bookies and the metadata store now.
-    pub async fn audit_repairs(&self) -> Option<repair::Figures> {
+    pub async fn audit_repairs(&self) -> Option<repair::RepairStats> {
         let rpc = &*self.repair.as_ref()?.rpc;
-        let audit = repair::RollCall { rpc, metadata: &*self.storage.metadata, keys: &self.storage.keys };
-        Some(audit.of(&self.repair_status).await)
+        let audit = repair::ReplicaAudit { rpc, metadata: &*self.storage.metadata, keys: &self.storage.keys };
+        Some(audit.run(&self.repair_status).await)
     }
 }

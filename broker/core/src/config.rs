@@ -8,9 +8,9 @@ use std::time::Duration;
 /// Upper limit of size settings. A larger value is almost certainly a typo.
 const SIZE_MAX: u64 = 1 << 40;
 /// Bytes that an entry may have in addition to its message. Brokers and bookies use the same value.
-pub const AROUND_MESSAGE: usize = 64 << 10;
+pub const ENTRY_OVERHEAD_MAX: usize = 64 << 10;
 /// The minimum of `max_message_size`.
-pub(crate) const MESSAGE_MAX_LEAST: usize = 1 << 10;
+pub(crate) const MAX_MESSAGE_SIZE_MIN: usize = 1 << 10;
 
 /// A broker's settings.
 #[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
@@ -99,7 +99,7 @@ impl Config {
         check(
             "max_message_size",
             self.max_message_size.0,
-            MESSAGE_MAX_LEAST as u64,
+            MAX_MESSAGE_SIZE_MIN as u64,
             64 << 20,
             "1 KiB to 64 MiB",
         )?;
@@ -126,7 +126,7 @@ impl Config {
     /// Largest entry that a message may become, in bytes.
     #[must_use]
     pub fn max_entry(&self) -> usize {
-        self.max_message() + AROUND_MESSAGE
+        self.max_message() + ENTRY_OVERHEAD_MAX
     }
 
     /// The keep-alive interval.

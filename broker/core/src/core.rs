@@ -4,7 +4,7 @@ use crate::auth::Authorizer;
 use crate::bundles::Bundles;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::deps::{Addresses, Deps, Full, Plugins};
+use crate::deps::{Addresses, Deps, IsDiskFull, Plugins};
 use crate::health::HealthCheck;
 use crate::maintenance;
 use crate::namespace::ownership::{self, Ownership};
@@ -16,7 +16,7 @@ use crate::storage::Storage;
 use crate::topic::context::TopicContext;
 use crate::topics::Topics;
 use geminga_bookie_client::registry::Registry;
-use geminga_bookie_client::registry::absence::Patience;
+use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_common::budget::Budget;
 use geminga_common::clock::Clock;
 use geminga_common::rng::Rng;
@@ -40,7 +40,7 @@ pub struct Core {
     pub(crate) cluster: Cluster,
     pub(crate) health: HealthCheck,
     pub(crate) authorizer: Arc<dyn Authorizer>,
-    pub(crate) is_disk_full: Full,
+    pub(crate) is_disk_full: IsDiskFull,
     publish_budget: Budget,
     size_limits: SizeLimits,
     in_cluster: bool,
@@ -91,7 +91,7 @@ impl Core {
             authorizer: plugins.authorizer,
             is_disk_full: deps.full,
             publish_budget: Budget::new(config.publish_budget.0),
-            size_limits: SizeLimits::new(deps.narrowest, config.max_message()),
+            size_limits: SizeLimits::new(deps.lowest_entry_limit, config.max_message()),
             in_cluster: deps.in_cluster,
             bookies_settled: Arc::default(),
         }))
@@ -104,7 +104,7 @@ impl Core {
     }
 
     /// Replaces failed bookies in open ledgers, even in idle ones, and closes ledgers that may need repair.
-    pub fn follow_bookies(&self, registry: &Registry, timeouts: Patience) {
+    pub fn follow_bookies(&self, registry: &Registry, timeouts: AbsenceTimeouts) {
         maintenance::follow_bookies(&self.topics, registry, timeouts, self.bookies_settled.clone());
     }
 

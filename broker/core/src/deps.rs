@@ -6,7 +6,7 @@ use crate::namespace::ownership::Member;
 use geminga_bookie_client::ledgers::Ledgers;
 use geminga_common::clock::Clock;
 use geminga_common::ids::BookieId;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::session::Session;
 use geminga_common::tasks::TaskGroup;
@@ -28,7 +28,7 @@ pub struct Deps {
     /// The group in which all tasks are spawned.
     pub tasks: TaskGroup,
     /// Low-priority threads that write to consumers that are far behind.
-    pub catch_up: Lane,
+    pub catch_up: LowPriorityPool,
     /// Bookie names to show if none is registered in the metadata store.
     pub bookies: Vec<String>,
     /// Unique for each start of any broker in the cluster.
@@ -38,20 +38,20 @@ pub struct Deps {
     /// Other brokers may share the metadata, so their bundles must be recovered when they die.
     pub in_cluster: bool,
     /// The dependencies of ledger repair; `None` with a single bookie.
-    pub repair: Option<geminga_broker_storage::repair::Means>,
+    pub repair: Option<geminga_broker_storage::repair::BookieAccess>,
     /// The object store, if one is configured.
     pub tier: Option<Arc<Tier>>,
     /// Reports whether the bookies' disks are full.
-    pub full: Full,
+    pub full: IsDiskFull,
     /// Reports the bookie with the lowest entry size limit.
-    pub narrowest: Narrowest,
+    pub lowest_entry_limit: LowestEntryLimit,
 }
 
 /// Returns whether no bookie has space for messages.
-pub type Full = Arc<dyn Fn() -> bool + Send + Sync>;
+pub type IsDiskFull = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Returns the bookie with the lowest entry size limit and that limit in bytes, if any limit is known.
-pub type Narrowest = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
+pub type LowestEntryLimit = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
 
 /// The implementations that the core gets from the crates above it.
 pub struct Plugins {
@@ -110,7 +110,7 @@ impl Deps {
             session: session.expect("the store grants a lease"),
             ledgers,
             tasks: tasks.clone(),
-            catch_up: Lane::here(),
+            catch_up: LowPriorityPool::inline(),
             bookies: Vec::new(),
             boot: 1,
             addresses: Addresses {
@@ -122,7 +122,7 @@ impl Deps {
             repair: None,
             tier: None,
             full: Arc::new(|| false),
-            narrowest: Arc::new(|| None),
+            lowest_entry_limit: Arc::new(|| None),
         }
     }
 }

@@ -185,6 +185,6 @@ impl Drop for TemporaryLedger<'_> {
             // The transaction may still commit after the deletion below.
             self.deps.tombstones_left.notify_one();
         }
-        ml::bury(self.deps, vec![self.for_deletion()]);
+        ml::delete_ledgers(self.deps, vec![self.for_deletion()]);
     }
 }

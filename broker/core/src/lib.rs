@@ -46,8 +46,8 @@ mod topics;
 
 pub use self::core::{Core, SERVER_VERSION};
 pub use cluster::Cluster;
-pub use config::{AROUND_MESSAGE, Config, OutOfRange};
-pub use deps::{Addresses, Deps, Full, Narrowest, Plugins};
+pub use config::{Config, ENTRY_OVERHEAD_MAX, OutOfRange};
+pub use deps::{Addresses, Deps, IsDiskFull, LowestEntryLimit, Plugins};
 pub use error::TopicError;
 pub use health::Unhealthy;
 pub use policies::Exceeded;

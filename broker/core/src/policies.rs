@@ -10,7 +10,7 @@ use geminga_broker_storage::managed_ledger::Retention;
 use geminga_broker_storage::managed_ledger::offload::Rules as OffloadRules;
 use geminga_common::names::TopicName;
 use geminga_offload::Tier;
-use geminga_offload::config::Together;
+use geminga_offload::config::CompoundPolicy;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -122,7 +122,7 @@ pub(crate) struct PolicyResolver {
     cluster: String,
     dispatch: DispatchConfig,
     offload_lag_ms: u64,
-    offload_together: Together,
+    offload_together: CompoundPolicy,
 }
 
 impl PolicyResolver {
@@ -132,7 +132,7 @@ impl PolicyResolver {
             cluster: config.cluster.clone(),
             dispatch: config.dispatch(),
             offload_lag_ms: tier.map_or(0, |tier| tier.config.deletion_lag_s * 1000),
-            offload_together: tier.map_or(Together::default(), |tier| tier.config.together()),
+            offload_together: tier.map_or(CompoundPolicy::default(), |tier| tier.config.compound_policy()),
         }
     }
 
@@ -232,7 +232,7 @@ impl Levels<'_> {
     }
 
     /// Resolves field by field. A namespace's older single-value policies come last, and a negative value is off.
-    fn offload(&self, default_lag_ms: u64, together: Together) -> OffloadRules {
+    fn offload(&self, default_lag_ms: u64, compound_policy: CompoundPolicy) -> OffloadRules {
         let bytes = self.first(
             |t| t.offload.as_ref()?.managed_ledger_offload_threshold_in_bytes,
             |n| {
@@ -264,7 +264,7 @@ impl Levels<'_> {
             before: None,
             again: None,
             uploading: None,
-            together,
+            compound_policy,
         }
     }
 

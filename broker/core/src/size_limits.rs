@@ -3,8 +3,8 @@
 //! An entry that one bookie refuses and two others store would end its ledger, be recovered, and be sent again
 //! forever. Such a message must therefore reach none of them.
 
-use crate::config::{AROUND_MESSAGE, MESSAGE_MAX_LEAST};
-use crate::deps::Narrowest;
+use crate::config::{ENTRY_OVERHEAD_MAX, MAX_MESSAGE_SIZE_MIN};
+use crate::deps::LowestEntryLimit;
 use geminga_bookie_client::entry::HEADER_LEN;
 use geminga_common::clock::Mono;
 use geminga_common::error::Code;
@@ -12,20 +12,20 @@ use geminga_common::log_limit::LogLimiter;
 
 /// The limits on message size.
 pub struct SizeLimits {
-    narrowest: Narrowest,
+    lowest_entry_limit: LowestEntryLimit,
     /// This broker's `max_message_size`.
     configured: usize,
     warnings: LogLimiter,
 }
 
 impl SizeLimits {
-    pub(crate) fn new(narrowest: Narrowest, configured: usize) -> Self {
-        Self { narrowest, configured, warnings: LogLimiter::default() }
+    pub(crate) fn new(lowest_entry_limit: LowestEntryLimit, configured: usize) -> Self {
+        Self { lowest_entry_limit, configured, warnings: LogLimiter::default() }
     }
 
     /// The limit to announce to clients, in bytes.
     pub fn announced(&self, now: Mono) -> usize {
-        let Some((bookie, entry_limit)) = (self.narrowest)() else { return self.configured };
+        let Some((bookie, entry_limit)) = (self.lowest_entry_limit)() else { return self.configured };
         let (takes, own) = (message_limit(entry_limit), self.configured);
         if takes < own && self.warnings.admit(now).is_some() {
             tracing::warn!(%bookie, takes, own, "a bookie's max_message_size is below this broker's; the lower limit applies");
@@ -37,11 +37,11 @@ impl SizeLimits {
     #[must_use]
     pub fn refusal(&self, bytes: usize) -> Option<String> {
         // Every bookie accepts this much, so most messages need no further check.
-        if HEADER_LEN + bytes <= AROUND_MESSAGE {
+        if HEADER_LEN + bytes <= ENTRY_OVERHEAD_MAX {
             return None;
         }
         let (bookie, entry_limit) =
-            (self.narrowest)().filter(|(_, limit)| (HEADER_LEN + bytes) as u64 > *limit)?;
+            (self.lowest_entry_limit)().filter(|(_, limit)| (HEADER_LEN + bytes) as u64 > *limit)?;
         Some(format!(
             "{}: the message has {bytes} bytes, and bookie {bookie} takes {}; it was not stored. Raise max_message_size of that bookie",
             Code::MESSAGE_TOO_LARGE,
@@ -52,7 +52,10 @@ impl SizeLimits {
 
 /// The `max_message_size` of a bookie with this entry size limit.
 fn message_limit(entry_limit: u64) -> usize {
-    usize::try_from(entry_limit).unwrap_or(usize::MAX).saturating_sub(AROUND_MESSAGE).max(MESSAGE_MAX_LEAST)
+    usize::try_from(entry_limit)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(ENTRY_OVERHEAD_MAX)
+        .max(MAX_MESSAGE_SIZE_MIN)
 }
 
 #[cfg(test)]
@@ -63,10 +66,11 @@ mod tests {
 
     #[test]
     fn the_lower_limit_is_announced_and_larger_messages_are_refused() {
-        let entry = (1 << 20) + AROUND_MESSAGE;
-        let narrowest: Narrowest = Arc::new(move || Some((BookieId::new("b2").unwrap(), entry as u64)));
-        assert_eq!(SizeLimits::new(narrowest.clone(), 4096).announced(Mono::ZERO), 4096);
-        let limits = SizeLimits::new(narrowest, 5 << 20);
+        let entry = (1 << 20) + ENTRY_OVERHEAD_MAX;
+        let lowest_entry_limit: LowestEntryLimit =
+            Arc::new(move || Some((BookieId::new("b2").unwrap(), entry as u64)));
+        assert_eq!(SizeLimits::new(lowest_entry_limit.clone(), 4096).announced(Mono::ZERO), 4096);
+        let limits = SizeLimits::new(lowest_entry_limit, 5 << 20);
         assert_eq!(limits.announced(Mono::ZERO), 1 << 20);
         assert_eq!(limits.refusal(entry - HEADER_LEN), None);
         let reason = limits.refusal(entry - HEADER_LEN + 1).unwrap();

@@ -9,7 +9,7 @@ use geminga_broker_storage::managed_ledger::{self as ml, CacheBudget};
 use geminga_common::clock::Clock;
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::session::{Session, Standing};
+use geminga_common::metadata::session::{LeaseStatus, Session};
 use geminga_common::metadata::{Compare, MetadataStore};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -78,7 +78,7 @@ impl Storage {
             owner_epoch,
             guard,
             tombstones_left: self.tombstones_left.clone(),
-            may_change: Arc::new(move || lease.standing() == Standing::Held),
+            may_change: Arc::new(move || lease.lease_status() == LeaseStatus::Held),
         }
     }
 

@@ -14,7 +14,7 @@ use crate::topic::{
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::memory::MemoryBookies;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
@@ -83,7 +83,7 @@ impl TestCluster {
 
     pub async fn deps(&self) -> Deps {
         let several = self.bookies.refs().len() > 1;
-        let ledgers = LedgerClient::new(Parts {
+        let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: Arc::new(self.bookies.clone()),
             meta: self.metadata.clone(),
             keys: Keys::new(&Config::default().cluster),

@@ -134,7 +134,7 @@ impl Topics {
             let mut slots = self.slots.lock();
             // If the bundle was lost during the load, its topics were unloaded before this one was in the table.
             if !slots.get(&name).is_some_and(|slot| slot.is_load(id))
-                || !self.bundles.ownership.stands(&grant)
+                || !self.bundles.ownership.is_valid(&grant)
             {
                 return Err(TopicError::NotReady);
             }
@@ -165,7 +165,8 @@ impl Topics {
                 Ok(ledger) => return Ok(ledger),
                 Err(ml::OpenError::NotFound | ml::OpenError::CreationLost) if create => {
                     if name.partition_index().is_none() && reservation.is_none() {
-                        reservation = namespaces.room_for(name.namespace(), 1).await.map_err(refusal)?;
+                        reservation =
+                            namespaces.reserve_topics(name.namespace(), 1).await.map_err(refusal)?;
                     }
                     let guard = namespaces.topic_creation_guard(name).await.map_err(refusal)?;
                     mode = ml::CreateMode::CreateIfMissing(Default::default(), guard);

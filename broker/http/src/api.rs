@@ -6,7 +6,7 @@
 use super::stats::{InternalStats, TopicStats};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use geminga_bookie_client::placement::Figures as PlacementFigures;
+use geminga_bookie_client::placement::PlacementStats;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::{BundleRange, NamespaceName, SubscriptionName, TopicName};
 use std::collections::BTreeMap;
@@ -229,12 +229,12 @@ pub trait BrokerApi: Send + Sync + 'static {
     /// The stats of all loaded topics. Reads no entries, and omits topics that do not respond in time.
     fn snapshot(&self) -> BoxFuture<'_, Vec<(TopicName, TopicStats)>>;
     /// This broker's ledger repair stats; `None` on a standalone server.
-    fn repair_stats(&self) -> Option<geminga_broker_storage::repair::Figures> {
+    fn repair_stats(&self) -> Option<geminga_broker_storage::repair::RepairStats> {
         None
     }
     /// The repair stats after an audit of the bookies and metadata. Costs one call per replica of each open
     /// ledger.
-    fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
+    fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::RepairStats>> {
         Box::pin(std::future::ready(None))
     }
     /// The time from the arrival of a group of sends at a topic to its last receipt.
@@ -242,23 +242,23 @@ pub trait BrokerApi: Send + Sync + 'static {
         None
     }
     /// Ledger placement stats; `None` on a standalone server.
-    fn placement(&self) -> Option<PlacementFigures> {
+    fn placement(&self) -> Option<PlacementStats> {
         None
     }
     /// Offload stats of topics that this broker has not loaded, such as object deletions for deleted topics.
-    fn offload_stats_of_unloaded_topics(&self) -> Option<geminga_offload::meters::Figures> {
+    fn offload_stats_of_unloaded_topics(&self) -> Option<geminga_offload::meters::OffloadStats> {
         None
     }
     /// Stats of throttling by the object store; `None` without an object store.
-    fn offload_throttle_stats(&self) -> Option<geminga_offload::blob::Throttled> {
+    fn offload_throttle_stats(&self) -> Option<geminga_offload::blob::ThrottleStats> {
         None
     }
     /// Stats of reads of offloaded ledgers; `None` without an object store.
-    fn offload_read_stats(&self) -> Option<geminga_offload::reader::Figures> {
+    fn offload_read_stats(&self) -> Option<geminga_offload::reader::ReaderStats> {
         None
     }
     /// Object store requests and traffic of each tenant, sorted by tenant name.
-    fn offload_usage_by_tenant(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
+    fn offload_usage_by_tenant(&self) -> Vec<(String, geminga_offload::cost::Usage)> {
         Vec::new()
     }
     /// Creates a topic. Fails with [`ApiError::Conflict`] if it exists.

@@ -73,7 +73,7 @@ pub(super) struct KnownTopic(pub(super) TopicName);
 impl Extract for KnownTopic {
     async fn extract(rest: &Rest, req: &Request) -> RestResult<Self> {
         let LiveTopic(topic) = LiveTopic::extract(rest, req).await?;
-        rest.namespaces.check_known(&topic).await?;
+        rest.namespaces.check_exists(&topic).await?;
         Ok(Self(topic))
     }
 }

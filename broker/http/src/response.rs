@@ -4,7 +4,7 @@ use super::api::{ApiError, PartialPosition};
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use geminga_broker_core::namespace::{NamespaceError, ResolveError};
-use geminga_broker_core::schema::{Refusal, SchemaError};
+use geminga_broker_core::schema::{Incompatibility, SchemaError};
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::MetaError;
 use geminga_common::names::NameError;
@@ -325,8 +325,10 @@ impl From<SchemaError> for RestError {
         let status = match &error {
             SchemaError::NotFound => StatusCode::NOT_FOUND,
             // The status is Pulsar's, but Pulsar sends an HTML page as the body.
-            SchemaError::Incompatible(Refusal::AutoUpdateOff | Refusal::AlwaysIncompatible)
-            | SchemaError::Incompatible(Refusal::OtherType | Refusal::NotJudged)
+            SchemaError::Incompatible(
+                Incompatibility::AutoUpdateOff | Incompatibility::AlwaysIncompatible,
+            )
+            | SchemaError::Incompatible(Incompatibility::TypeMismatch | Incompatibility::NotChecked)
             | SchemaError::Conflict => StatusCode::CONFLICT,
             SchemaError::TooLarge(_) | SchemaError::UnknownType(_) => StatusCode::UNPROCESSABLE_ENTITY,
             SchemaError::TooManyVersions => StatusCode::PRECONDITION_FAILED,

@@ -61,7 +61,7 @@ pub struct TopicStats {
     pub last_publish_time_stamp: u64,
     /// Offload metrics, for `/metrics`.
     #[serde(skip)]
-    pub offload: Option<geminga_offload::meters::Figures>,
+    pub offload: Option<geminga_offload::meters::OffloadStats>,
     /// Geminga extension: why producers are blocked or throttled. Absent when they are not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_wait_reason: Option<String>,

@@ -160,11 +160,11 @@ impl Default for Config {
 const DISK_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum ledgers in a compound object. One transaction changes all of them, and each is checked separately
 /// before its bookie copies are released.
-pub const TOGETHER_MAX: usize = 1000;
+pub const COMPOUND_LEDGERS_MAX: usize = 1000;
 
 /// Rules for combining small ledgers into compound objects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Together {
+pub struct CompoundPolicy {
     /// Ledgers smaller than this many bytes are combined; 0 disables it.
     pub below: u64,
     /// Target object size in bytes.
@@ -218,7 +218,7 @@ impl Config {
 
     /// Describes the store for messages: the URL and any custom endpoint, without secrets.
     #[must_use]
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         let (url, endpoint) = (redact_url(&self.url), redact_url(&self.endpoint));
         if endpoint.is_empty() { url } else { format!("{url} at {endpoint}") }
     }
@@ -312,9 +312,9 @@ impl Config {
 
     /// Returns the rules for compound objects.
     #[must_use]
-    pub fn together(&self) -> Together {
+    pub fn compound_policy(&self) -> CompoundPolicy {
         let (below, size) = (self.compound_below.0, self.compound_size.0);
-        Together { below, size, age_ms: self.compound_age_s * 1000 }
+        CompoundPolicy { below, size, age_ms: self.compound_age_s * 1000 }
     }
 
     /// Returns the size of the low-priority thread pool.
@@ -394,7 +394,7 @@ mod tests {
     #[test]
     fn a_store_is_named_without_secrets() {
         let place = |url: &str, endpoint: &str| {
-            Config { url: url.into(), endpoint: endpoint.into(), ..Config::default() }.place()
+            Config { url: url.into(), endpoint: endpoint.into(), ..Config::default() }.location()
         };
         assert_eq!(place("s3://bucket/a/b/", ""), "s3://bucket/a/b");
         assert_eq!(

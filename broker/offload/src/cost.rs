@@ -33,7 +33,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds, in the order of [`Bill::requests`].
+    /// All kinds, in the order of [`Usage::requests`].
     pub const ALL: [Kind; 6] = [Kind::Put, Kind::Get, Kind::Head, Kind::List, Kind::Delete, Kind::Multipart];
 
     /// The value of the `kind` metric label.
@@ -52,7 +52,7 @@ impl Kind {
 
 /// A tenant's usage since the process started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Bill {
+pub struct Usage {
     /// Requests sent, including failed ones, in the order of [`Kind::ALL`].
     pub requests: [u64; 6],
     /// Request body bytes sent.
@@ -81,9 +81,9 @@ impl Account {
         self.received.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn bill(&self) -> Bill {
+    fn bill(&self) -> Usage {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Bill {
+        Usage {
             requests: std::array::from_fn(|kind| get(&self.requests[kind])),
             sent: get(&self.sent),
             received: get(&self.received),
@@ -121,10 +121,10 @@ impl Accounts {
     }
 
     /// Returns the usage of each tenant, sorted by name. Tenants without usage are omitted.
-    pub(crate) fn bills(&self) -> Vec<(String, Bill)> {
+    pub(crate) fn usage_by_tenant(&self) -> Vec<(String, Usage)> {
         let tenants = self.tenants.lock();
         let bills = tenants.iter().map(|(tenant, account)| (tenant.clone(), account.bill()));
-        bills.filter(|(_, bill)| *bill != Bill::default()).collect()
+        bills.filter(|(_, bill)| *bill != Usage::default()).collect()
     }
 }
 
@@ -140,11 +140,11 @@ mod tests {
         }
         accounts.of("tenant-0").received(7);
         accounts.of(UNKNOWN).request(Kind::Head, 0);
-        let bills = accounts.bills();
+        let bills = accounts.usage_by_tenant();
         assert_eq!(bills.len(), TENANTS_MAX + 1);
         let of = |name: &str| bills.iter().find(|(tenant, _)| tenant == name).map(|(_, bill)| *bill);
-        assert_eq!(of("tenant-0"), Some(Bill { requests: [1, 0, 0, 0, 0, 0], sent: 3, received: 7 }));
-        assert_eq!(of(UNKNOWN), Some(Bill { requests: [5, 0, 1, 0, 0, 0], sent: 15, received: 0 }));
+        assert_eq!(of("tenant-0"), Some(Usage { requests: [1, 0, 0, 0, 0, 0], sent: 3, received: 7 }));
+        assert_eq!(of(UNKNOWN), Some(Usage { requests: [5, 0, 1, 0, 0, 0], sent: 15, received: 0 }));
     }
 
     #[test]

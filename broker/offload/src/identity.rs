@@ -25,11 +25,11 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-use crate::blob::{BlobError, Blobs};
-pub use crate::identity_error::{Refusal, TagError};
+use crate::blob::{BlobError, BlobStore};
+pub use crate::identity_error::{IdentityDecodeError, StoreMismatch};
 use crate::key;
 use std::fmt;
-pub use stored::{Recorded, Tag};
+pub use stored::{IdentityObject, IdentityRecord};
 
 /// The permanent random id of a cluster's object store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -53,9 +53,9 @@ pub enum InBucket {
     /// No identity.
     Nothing,
     /// A valid identity.
-    Is(Tag),
+    Is(IdentityObject),
     /// An identity object that cannot be decoded.
-    Unreadable(TagError),
+    Unreadable(IdentityDecodeError),
 }
 
 /// The next step of the claim protocol.
@@ -70,17 +70,17 @@ pub enum Step {
     /// Mark the id as confirmed in metadata.
     Confirm,
     /// The store is not this cluster's.
-    Refuse(Refusal),
+    Refuse(StoreMismatch),
 }
 
 /// Returns the next step, given the metadata record and the identity in the bucket at `here`.
 #[must_use]
-pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &InBucket) -> Step {
+pub fn decide(cluster: &str, here: &str, recorded: Option<&IdentityRecord>, bucket: &InBucket) -> Step {
     let (here_is, key) = (here.to_owned(), key::identity(cluster));
     let refuse = |refusal| Step::Refuse(refusal);
     match (recorded, bucket) {
         (_, InBucket::Unreadable(why)) => {
-            refuse(Refusal::Unreadable { here: here_is, key, why: why.clone() })
+            refuse(StoreMismatch::Unreadable { here: here_is, key, why: why.clone() })
         }
         (Some(recorded), InBucket::Is(tag)) if tag.id == recorded.id => {
             if recorded.confirmed {
@@ -91,11 +91,11 @@ pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &I
         }
         (Some(recorded), InBucket::Is(tag)) if recorded.confirmed => {
             let there = recorded.place.clone();
-            refuse(Refusal::Foreign { here: here_is, there, owner: tag.to_string() })
+            refuse(StoreMismatch::Foreign { here: here_is, there, owner: tag.to_string() })
         }
-        (_, InBucket::Is(tag)) => refuse(Refusal::Taken { here: here_is, owner: tag.to_string() }),
+        (_, InBucket::Is(tag)) => refuse(StoreMismatch::Taken { here: here_is, owner: tag.to_string() }),
         (Some(recorded), InBucket::Nothing) if recorded.confirmed => {
-            refuse(Refusal::Empty { here: here_is, there: recorded.place.clone(), key })
+            refuse(StoreMismatch::Empty { here: here_is, there: recorded.place.clone(), key })
         }
         // Reuse a pending id only at its own location: a delayed write may still put it there.
         (Some(recorded), InBucket::Nothing) if recorded.place == here => Step::Write(recorded.id),
@@ -107,11 +107,11 @@ pub fn decide(cluster: &str, here: &str, recorded: Option<&Recorded>, bucket: &I
 ///
 /// # Errors
 /// The store is unreachable or refuses the request.
-pub async fn look(blobs: &dyn Blobs, cluster: &str) -> Result<InBucket, BlobError> {
+pub async fn read_identity(blobs: &dyn BlobStore, cluster: &str) -> Result<InBucket, BlobError> {
     let key = key::identity(cluster);
-    match blobs.small(&key).await {
-        Ok(bytes) => Ok(Tag::decode(&bytes).map_or_else(InBucket::Unreadable, InBucket::Is)),
-        Err(BlobError::Absent(_)) => Ok(InBucket::Nothing),
+    match blobs.get_small(&key).await {
+        Ok(bytes) => Ok(IdentityObject::decode(&bytes).map_or_else(InBucket::Unreadable, InBucket::Is)),
+        Err(BlobError::NotFound(_)) => Ok(InBucket::Nothing),
         Err(error) => Err(error),
     }
 }

@@ -5,7 +5,7 @@ use geminga_common::error::{Code, Coded};
 
 /// Why an object store is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum StoreMismatch {
     /// Metadata has a confirmed store, but the configured store has no identity.
     #[error(
         "object store {here} has no identity object, but this cluster's offloaded ledgers are in {there}; \
@@ -54,7 +54,7 @@ pub enum Refusal {
         /// Key of the identity object or metadata record.
         key: String,
         /// The decoding error.
-        why: TagError,
+        why: IdentityDecodeError,
     },
 }
 
@@ -62,20 +62,20 @@ fn mount_hint(here: &str) -> &'static str {
     if here.starts_with("file:") { "check that its file system is mounted, or " } else { "" }
 }
 
-impl Coded for Refusal {
+impl Coded for StoreMismatch {
     fn code(&self) -> Code {
         match self {
-            Refusal::Empty { .. } => Code::OBJECT_STORE_EMPTY,
-            Refusal::Foreign { .. } | Refusal::Taken { .. } => Code::OBJECT_STORE_FOREIGN,
-            Refusal::Unreadable { why: TagError::Version(_), .. } => Code::FORMAT_TOO_NEW,
-            Refusal::Unreadable { .. } => Code::DATA_LOSS,
+            StoreMismatch::Empty { .. } => Code::OBJECT_STORE_EMPTY,
+            StoreMismatch::Foreign { .. } | StoreMismatch::Taken { .. } => Code::OBJECT_STORE_FOREIGN,
+            StoreMismatch::Unreadable { why: IdentityDecodeError::Version(_), .. } => Code::FORMAT_TOO_NEW,
+            StoreMismatch::Unreadable { .. } => Code::DATA_LOSS,
         }
     }
 }
 
 /// An identity cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum TagError {
+pub enum IdentityDecodeError {
     /// Written by a newer version.
     #[error("unknown format version {0}")]
     Version(u16),
@@ -84,12 +84,12 @@ pub enum TagError {
     Damaged,
 }
 
-impl TagError {
+impl IdentityDecodeError {
     /// Advice for the operator.
     fn help(&self) -> &'static str {
         match self {
-            TagError::Version(_) => "use a build at least as new as the rest of the cluster",
-            TagError::Damaged => "restore it from an earlier object version or a backup",
+            IdentityDecodeError::Version(_) => "use a build at least as new as the rest of the cluster",
+            IdentityDecodeError::Damaged => "restore it from an earlier object version or a backup",
         }
     }
 }

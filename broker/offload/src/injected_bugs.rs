@@ -1,6 +1,6 @@
 //! Bugs that tests switch on (cargo feature `museum`) to prove that the fault simulation detects them.
 
-use geminga_common::museum::Exhibit;
+use geminga_common::museum::Injectable;
 pub use geminga_common::museum::active;
 
 /// A bug that a test can inject. Some were reported against other systems.
@@ -36,4 +36,4 @@ pub enum InjectedBug {
     DeleteReferenced,
 }
 
-impl Exhibit for InjectedBug {}
+impl Injectable for InjectedBug {}

@@ -4,7 +4,7 @@ use crate::blob::BlobError;
 use crate::format::attributes::Attributes;
 use crate::state::{Change, Refused};
 use crate::verify::ObjectError;
-use crate::writer::{Closed, Sourced, WriteError};
+use crate::writer::{IndexedEntry, LedgerTotals, WriteError};
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId};
 
@@ -32,11 +32,11 @@ pub trait TopicRecord: Send + Sync {
 /// Reads the entries of a closed ledger. Implementations verify the entry checksums.
 pub trait Source: Send + Sync {
     /// Returns consecutive entries from `first`: at least one, and about `bytes_max` bytes at most.
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>>;
+    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>>;
 }
 
 impl<S: Source + ?Sized> Source for &S {
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
+    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         (**self).read(first, bytes_max)
     }
 }
@@ -85,5 +85,5 @@ pub struct Job {
     /// Attributes for the footer. The offloader fills in the attempt id.
     pub attributes: Attributes,
     /// Entry count and length from the ledger metadata.
-    pub closed: Closed,
+    pub closed: LedgerTotals,
 }

@@ -27,19 +27,19 @@ impl fmt::Debug for AttemptId {
 #[must_use]
 pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, attempt: AttemptId) -> String {
     let (year, month) = month_of(begun_ms);
-    let (below, hash) = (below(cluster), topic_hash(topic));
+    let (below, hash) = (cluster_prefix(cluster), topic_hash(topic));
     format!("{below}/{year:04}{month:02}/{hash}/{topic}/{ledger}-{attempt}")
 }
 
 /// Returns the key of the store's identity object.
 #[must_use]
 pub fn identity(cluster: &str) -> String {
-    format!("{}/geminga.id", below(cluster))
+    format!("{}/geminga.id", cluster_prefix(cluster))
 }
 
 /// Returns the prefix of all keys of a cluster, without the trailing slash.
 #[must_use]
-pub fn below(cluster: &str) -> String {
+pub fn cluster_prefix(cluster: &str) -> String {
     // The operator chooses the cluster name, so escape characters that are unsafe in a key.
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     cluster.chars().map(|c| if plain(c) { c.to_string() } else { format!("={:x}", c as u32) }).collect()
@@ -47,7 +47,7 @@ pub fn below(cluster: &str) -> String {
 
 /// The fields of a parsed object key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Named {
+pub struct ParsedKey {
     /// The topic.
     pub topic: TopicId,
     /// The ledger.
@@ -60,14 +60,14 @@ pub struct Named {
 
 /// Parses a key that [`object`] produced. Returns `None` for any other key.
 #[must_use]
-pub fn read(cluster: &str, key: &str) -> Option<Named> {
-    let rest = key.strip_prefix(&below(cluster))?.strip_prefix('/')?;
+pub fn parse(cluster: &str, key: &str) -> Option<ParsedKey> {
+    let rest = key.strip_prefix(&cluster_prefix(cluster))?.strip_prefix('/')?;
     let [month, _hash, topic, name]: [&str; 4] = rest.split('/').collect::<Vec<_>>().try_into().ok()?;
     let (ledger, attempt) = name.split_once('-')?;
     let (topic, ledger) = (TopicId(topic.parse().ok()?), LedgerId(ledger.parse().ok()?));
     let attempt = AttemptId(u64::from_str_radix(attempt, 16).ok()?);
     let begun_ms = month_start_ms(month.get(..4)?.parse().ok()?, month.get(4..)?.parse().ok()?)?;
-    (object(cluster, begun_ms, topic, ledger, attempt) == key).then_some(Named {
+    (object(cluster, begun_ms, topic, ledger, attempt) == key).then_some(ParsedKey {
         topic,
         ledger,
         attempt,
@@ -132,7 +132,7 @@ mod tests {
     fn keys_round_trip_and_malformed_keys_are_rejected() {
         let key = object("eu west/1", 1_700_000_000_000, TopicId(77), LedgerId(5), AttemptId(0xab));
         assert_eq!(key, "eu=20west=2f1/202311/e5/77/5-00000000000000ab");
-        let named = read("eu west/1", &key).unwrap();
+        let named = parse("eu west/1", &key).unwrap();
         assert_eq!((named.topic, named.ledger, named.attempt), (TopicId(77), LedgerId(5), AttemptId(0xab)));
         assert_eq!(object("eu west/1", named.begun_ms, named.topic, named.ledger, named.attempt), key);
         for other in [
@@ -143,7 +143,7 @@ mod tests {
             "eu=20west=2f1/202311/e5/77/05-00000000000000ab",
             "other/202311/e5/77/5-00000000000000ab",
         ] {
-            assert_eq!(read("eu west/1", other), None, "{other}");
+            assert_eq!(parse("eu west/1", other), None, "{other}");
         }
     }
 

@@ -2,7 +2,7 @@
 //! task. A topic's metrics exist while a reference to its [`Meter`] does; the managed ledger holds one while
 //! the topic is loaded.
 
-use crate::cost::{Account, Accounts, Bill};
+use crate::cost::{Account, Accounts, Usage};
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::TopicId;
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ pub struct Latency {
 
 /// A snapshot of one topic's offload metrics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub struct Figures {
+pub struct OffloadStats {
     /// Objects written.
     pub objects: u64,
     /// Ledgers in those objects.
@@ -112,7 +112,7 @@ impl LatencyCounter {
         self.micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
     }
 
-    fn figures(&self) -> Latency {
+    fn stats(&self) -> Latency {
         Latency { count: self.count.load(Ordering::Relaxed), micros: self.micros.load(Ordering::Relaxed) }
     }
 }
@@ -150,7 +150,7 @@ impl Meters {
 
     /// Returns a topic's meter, creating it if no reference to one exists.
     #[must_use]
-    pub fn of(&self, topic: TopicId, tenant: &str) -> Arc<Meter> {
+    pub fn for_topic(&self, topic: TopicId, tenant: &str) -> Arc<Meter> {
         let mut topics = self.0.topics.lock();
         if let Some(meter) = topics.meters.get(&topic).and_then(Weak::upgrade) {
             return meter;
@@ -172,9 +172,9 @@ impl Meters {
 
     /// Takes a snapshot of a meter.
     #[must_use]
-    pub fn figures(&self, meter: &Meter) -> Figures {
+    pub fn stats(&self, meter: &Meter) -> OffloadStats {
         let (get, slot) = (|counter: &AtomicU64| counter.load(Ordering::Relaxed), self.slot());
-        Figures {
+        OffloadStats {
             objects: get(&meter.objects),
             ledgers: get(&meter.ledgers),
             offload_errors: get(&meter.offload_errors),
@@ -183,9 +183,9 @@ impl Meters {
             offload_rate: meter.offloaded.lock().rate(slot),
             read_rate: meter.read.lock().rate(slot),
             read_bytes: get(&meter.read_bytes),
-            index: meter.index.figures(),
-            data: meter.data.figures(),
-            ledger: meter.ledger.figures(),
+            index: meter.index.stats(),
+            data: meter.data.stats(),
+            ledger: meter.ledger.stats(),
             removed: get(&meter.removed),
             removals_failed: get(&meter.removals_failed),
         }
@@ -193,15 +193,15 @@ impl Meters {
 
     /// The combined metrics of topics that are not loaded, such as object deletions for deleted topics.
     #[must_use]
-    pub fn of_others(&self) -> Figures {
-        self.figures(&self.0.unknown)
+    pub fn unloaded_topic_stats(&self) -> OffloadStats {
+        self.stats(&self.0.unknown)
     }
 
     /// Each tenant's object store usage since the process started, sorted by tenant name. Tenants without
     /// usage are omitted.
     #[must_use]
-    pub fn bills(&self) -> Vec<(String, Bill)> {
-        self.0.accounts.bills()
+    pub fn usage_by_tenant(&self) -> Vec<(String, Usage)> {
+        self.0.accounts.usage_by_tenant()
     }
 
     /// The account to charge for a request. It is the `unknown` account if the topic is `None` or not loaded.
@@ -232,11 +232,11 @@ impl Meters {
         meter.ledgers.fetch_add(ledgers, Ordering::Relaxed);
     }
 
-    /// Records a failed offload. `by_store` means that the object store caused the failure.
-    pub(crate) fn not_offloaded(&self, topic: TopicId, by_store: bool, ledgers: u64) {
+    /// Records a failed offload. `is_store_failure` means that the object store caused the failure.
+    pub(crate) fn not_offloaded(&self, topic: TopicId, is_store_failure: bool, ledgers: u64) {
         let meter = self.meter_or_unknown(topic);
         meter.offload_errors.fetch_add(ledgers, Ordering::Relaxed);
-        meter.write_errors.fetch_add(if by_store { ledgers } else { 0 }, Ordering::Relaxed);
+        meter.write_errors.fetch_add(if is_store_failure { ledgers } else { 0 }, Ordering::Relaxed);
     }
 
     /// Records a ledger read for an upload.
@@ -276,8 +276,8 @@ mod tests {
     fn rates_cover_the_last_minute() {
         let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));
         let meters = Meters::new(clock.clone());
-        let meter = meters.of(TopicId(1), "t");
-        let rate = || meters.figures(&meter).offload_rate;
+        let meter = meters.for_topic(TopicId(1), "t");
+        let rate = || meters.stats(&meter).offload_rate;
         meters.uploaded(TopicId(1), 600, 1);
         assert_eq!(rate(), 10.0);
         clock.advance(Duration::from_secs(30));
@@ -295,12 +295,12 @@ mod tests {
     fn bytes_read_are_reported_as_a_rate_and_a_total() {
         let clock = Arc::new(ManualClock::at_wall_ms(1_000_000));
         let meters = Meters::new(clock.clone());
-        let meter = meters.of(TopicId(1), "t");
+        let meter = meters.for_topic(TopicId(1), "t");
         let started = meters.now();
         meters.read_back(TopicId(1), started, true, Some(100));
         meters.read_back(TopicId(1), started, false, Some(500));
         meters.read_back(TopicId(1), started, false, None);
-        let read_stats = || (meters.figures(&meter).read_rate, meters.figures(&meter).read_bytes);
+        let read_stats = || (meters.stats(&meter).read_rate, meters.stats(&meter).read_bytes);
         assert_eq!(read_stats(), (10.0, 600));
         clock.advance(Duration::from_secs(3_600));
         assert_eq!(read_stats(), (0.0, 600));
@@ -309,37 +309,37 @@ mod tests {
     #[test]
     fn a_tenants_account_outlives_its_topics() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
-        let (one, two) = (meters.of(TopicId(1), "a"), meters.of(TopicId(2), "a"));
+        let (one, two) = (meters.for_topic(TopicId(1), "a"), meters.for_topic(TopicId(2), "a"));
         meters.account(Some(TopicId(1))).request(Kind::Put, 10);
         meters.account(Some(TopicId(2))).request(Kind::Get, 0);
         drop((one, two));
         meters.account(Some(TopicId(1))).request(Kind::Delete, 0);
         meters.account(None).request(Kind::Get, 0);
-        let _again = meters.of(TopicId(1), "a");
+        let _again = meters.for_topic(TopicId(1), "a");
         meters.account(Some(TopicId(1))).received(5);
-        let of_a = Bill { requests: [1, 1, 0, 0, 0, 0], sent: 10, received: 5 };
-        let of_unknown = Bill { requests: [0, 1, 0, 0, 1, 0], ..Bill::default() };
-        assert_eq!(meters.bills(), [("a".to_owned(), of_a), (UNKNOWN.to_owned(), of_unknown)]);
+        let of_a = Usage { requests: [1, 1, 0, 0, 0, 0], sent: 10, received: 5 };
+        let of_unknown = Usage { requests: [0, 1, 0, 0, 1, 0], ..Usage::default() };
+        assert_eq!(meters.usage_by_tenant(), [("a".to_owned(), of_a), (UNKNOWN.to_owned(), of_unknown)]);
     }
 
     #[test]
     fn metrics_are_dropped_with_their_topic_and_unloaded_topics_share_one_meter() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
-        let held = meters.of(TopicId(1), "t");
+        let held = meters.for_topic(TopicId(1), "t");
         meters.removal(TopicId(1), true);
         meters.removal(TopicId(2), false);
-        assert_eq!((meters.figures(&held).removed, meters.of_others().removals_failed), (1, 1));
+        assert_eq!((meters.stats(&held).removed, meters.unloaded_topic_stats().removals_failed), (1, 1));
         drop(held);
         assert_eq!(
-            meters.figures(&meters.of(TopicId(1), "t")),
-            Figures::default(),
+            meters.stats(&meters.for_topic(TopicId(1), "t")),
+            OffloadStats::default(),
             "a reloaded topic starts from zero"
         );
-        let kept: Vec<_> = (0..1000).map(|n| meters.of(TopicId(n), "t")).collect();
+        let kept: Vec<_> = (0..1000).map(|n| meters.for_topic(TopicId(n), "t")).collect();
         drop(kept);
-        let _one = meters.of(TopicId(5_000), "t");
+        let _one = meters.for_topic(TopicId(5_000), "t");
         for n in 0..10_000 {
-            let _dropped = meters.of(TopicId(10_000 + n), "t");
+            let _dropped = meters.for_topic(TopicId(10_000 + n), "t");
         }
         assert!(meters.0.topics.lock().meters.len() <= 2_048, "dropped meters are pruned");
     }

@@ -9,10 +9,10 @@ use crate::format::directory::{Directory, Row};
 use crate::job::{Job, OffloadError, Source};
 use crate::part_buffer::PartBuffer;
 use crate::verify::ObjectError;
-use crate::writer::{ObjectWriter, Shape, WriteError};
+use crate::writer::{ObjectLayout, ObjectWriter, WriteError};
 use bytes::Bytes;
 use geminga_common::ids::{EntryId, LedgerId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 
 /// Bytes read from a ledger at a time.
 const SOURCE_BYTES: usize = 4 << 20;
@@ -21,14 +21,14 @@ const SOURCE_BYTES: usize = 4 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LedgerLocation {
     pub(crate) offset: u64,
-    pub(crate) shape: Shape,
+    pub(crate) shape: ObjectLayout,
 }
 
 /// Reads and encodes ledgers incrementally.
 pub(crate) struct MultipartBuilder<'a, S> {
     ledgers: &'a [(Job, S)],
     config: &'a Config,
-    lane: &'a Lane,
+    pool: &'a LowPriorityPool,
     part_bytes: usize,
     /// The writer of the current ledger.
     writer: Option<ObjectWriter>,
@@ -45,13 +45,13 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
     pub(crate) fn new(
         ledgers: &'a [(Job, S)],
         config: &'a Config,
-        lane: &'a Lane,
+        pool: &'a LowPriorityPool,
         part_bytes: usize,
     ) -> Self {
         Self {
             ledgers,
             config,
-            lane,
+            pool,
             part_bytes,
             writer: None,
             next: EntryId(0),
@@ -91,7 +91,7 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
                 return Err(unreadable("the read returned no entries".to_owned()));
             }
             let mut writer = self.writer.take().expect("made above");
-            let written = self.lane.run(async move {
+            let written = self.pool.run(async move {
                 let mut blocks = Vec::new();
                 for sourced in &run {
                     blocks.extend(writer.push(sourced)?);
@@ -111,7 +111,7 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
     /// Writes the current ledger's last block, footer and trailer.
     async fn finish(&mut self, ledger: LedgerId) -> Result<(), OffloadError> {
         let writer = self.writer.take().expect("a ledger is finished once");
-        let finished = self.lane.run(async move { writer.finish() });
+        let finished = self.pool.run(async move { writer.finish() });
         let finished = finished.await.map_err(ObjectError::from)?;
         let (last, shape) = finished.map_err(|error| OffloadError::Write(ledger, error))?;
         self.push(last);
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use crate::format::attributes::Attributes;
     use crate::format::block::Entry;
-    use crate::writer::{Closed, Sourced};
+    use crate::writer::{IndexedEntry, LedgerTotals};
     use futures::future::BoxFuture;
     use geminga_common::ids::{MessageIndex, OwnerEpoch, TopicId};
     use geminga_common::tasks::TaskGroup;
@@ -192,10 +192,10 @@ mod tests {
     struct TrackingSource(Threads);
 
     impl Source for TrackingSource {
-        fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
+        fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
             let payload = Bytes::from_owner(Payload(self.0.clone()));
             let entry = Entry { id: first, crc: 0, header: [0; 32], payload };
-            let sourced = Sourced { entry, publish_ms: 0, first_index: MessageIndex(first.0) };
+            let sourced = IndexedEntry { entry, publish_ms: 0, first_index: MessageIndex(first.0) };
             Box::pin(std::future::ready(Ok(vec![sourced])))
         }
     }
@@ -203,8 +203,8 @@ mod tests {
     #[tokio::test]
     async fn entries_are_encoded_on_the_low_priority_pool() {
         let tasks = TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
-        let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
+        let pool_thread = pool.run(async { std::thread::current().id() }).await.unwrap();
         let threads = Threads::default();
         let attributes = Attributes {
             cluster: "c".to_owned(),
@@ -217,10 +217,10 @@ mod tests {
             attempt: 0,
             record: Bytes::new(),
         };
-        let closed = Closed { entries: 20, length: 20 * 1032 };
+        let closed = LedgerTotals { entries: 20, length: 20 * 1032 };
         let ledgers = [(Job { attributes, closed }, TrackingSource(threads.clone()))];
         let config = Config::default();
-        let mut builder = MultipartBuilder::new(&ledgers, &config, &lane, 1 << 20);
+        let mut builder = MultipartBuilder::new(&ledgers, &config, &pool, 1 << 20);
         builder.fill(1 << 20).await.unwrap();
         assert!(builder.fits_one_part() && builder.placed().1 > 20_000);
         assert_eq!(*threads.lock(), [pool_thread].into());

@@ -6,7 +6,7 @@
 //!
 //! Nothing is deleted after a commit has been sent, even on an error: the commit may have succeeded.
 
-use crate::blob::{self, BlobError, Blobs, Part, UploadId};
+use crate::blob::{self, BlobError, BlobStore, Part, UploadId};
 use crate::config::Config;
 use crate::injected_bugs::{InjectedBug, active};
 pub use crate::job::{ChangeError, Job, OffloadError, Source, TopicRecord};
@@ -15,13 +15,13 @@ use crate::meters::Meters;
 use crate::multipart_builder::{LedgerLocation, MultipartBuilder};
 use crate::state::{Attempt, Change, ObjectRef, Part as CompoundPart};
 use crate::verify::{self, ObjectError};
-use crate::writer::Sourced;
+use crate::writer::IndexedEntry;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::ids::{EntryId, TopicId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -34,7 +34,7 @@ const PARTS_MAX: u64 = 9_000;
 
 /// Runs up to `uploads_max` uploads at a time.
 pub struct Offloader {
-    blobs: Arc<dyn Blobs>,
+    blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
     config: Config,
@@ -42,7 +42,7 @@ pub struct Offloader {
     /// Topics whose uploads wait for a permit.
     waiting: Mutex<HashSet<TopicId>>,
     meters: Meters,
-    lane: Lane,
+    pool: LowPriorityPool,
 }
 
 /// Removes a topic from the waiting set when dropped.
@@ -55,18 +55,18 @@ impl Drop for WaitGuard<'_> {
 }
 
 impl Offloader {
-    /// Creates an offloader that encodes and verifies objects on the low-priority pool `lane`.
+    /// Creates an offloader that encodes and verifies objects on the low-priority pool `pool`.
     #[must_use]
     pub fn new(
-        blobs: Arc<dyn Blobs>,
+        blobs: Arc<dyn BlobStore>,
         clock: Arc<dyn Clock>,
         rng: Rng,
         config: Config,
         meters: Meters,
-        lane: Lane,
+        pool: LowPriorityPool,
     ) -> Self {
         let permits = Semaphore::new(config.uploads_max);
-        Self { blobs, clock, rng: Mutex::new(rng), config, permits, waiting: Mutex::default(), meters, lane }
+        Self { blobs, clock, rng: Mutex::new(rng), config, permits, waiting: Mutex::default(), meters, pool }
     }
 
     /// Offloads ledgers of one topic as one object, after waiting for an upload slot. `ledgers` must be
@@ -90,8 +90,8 @@ impl Offloader {
             // Not a failure: the ledger has left the topic, or another attempt has taken over.
             Err(OffloadError::Record(ChangeError::Refused(_))) => {}
             Err(error) => {
-                let by_store = matches!(error, OffloadError::Object(_) | OffloadError::TooLate);
-                self.meters.not_offloaded(topic, by_store, count);
+                let is_store_failure = matches!(error, OffloadError::Object(_) | OffloadError::TooLate);
+                self.meters.not_offloaded(topic, is_store_failure, count);
             }
         }
         offloaded
@@ -122,7 +122,7 @@ impl Offloader {
         ledgers.iter_mut().for_each(|(job, _)| job.attributes.attempt = id.0);
         let ids: Vec<_> = ledgers.iter().map(|(job, _)| job.attributes.ledger).collect();
         let attributes = &ledgers[0].0.attributes;
-        let together = (ids.len() > 1).then_some(attributes.ledger);
+        let compound_first = (ids.len() > 1).then_some(attributes.ledger);
         let (begun_ms, timeout_ms) = (self.clock.wall_ms(), self.config.attempt_timeout_s * 1000);
         let key = key::object(&attributes.cluster, begun_ms, attributes.topic_id, attributes.ledger, id);
         let deadline = Deadline {
@@ -131,12 +131,13 @@ impl Offloader {
         };
         let settle_ms = if active(InjectedBug::SweepUnsettled) { 0 } else { self.config.settle_s * 1000 };
         let settled_ms = deadline.wall_ms + settle_ms;
-        let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: attributes.owner_epoch, together };
+        let attempt =
+            Attempt { id, begun_ms, settled_ms, owner_epoch: attributes.owner_epoch, compound_first };
         if active(InjectedBug::UploadBeforePrepare) {
             self.blobs.begin(&key, deadline.wall_ms).await?;
         }
         // Do not record an attempt unless the store is this cluster's.
-        self.blobs.ready().await?;
+        self.blobs.check_identity().await?;
         let for_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
         // Record the key before uploading anything, so that a crash cannot leak the object.
         record.change(for_all(Change::Prepare(attempt.clone()))).await?;
@@ -186,7 +187,7 @@ impl Offloader {
         deadline: Deadline,
     ) -> Result<Vec<ObjectRef>, OffloadError> {
         let part_bytes = self.part_bytes(ledgers.iter().map(|(job, _)| job.closed.length).sum());
-        let mut builder = MultipartBuilder::new(ledgers, &self.config, &self.lane, part_bytes);
+        let mut builder = MultipartBuilder::new(ledgers, &self.config, &self.pool, part_bytes);
         builder.fill(part_bytes).await?;
         let in_parts = !builder.fits_one_part();
         let sent = if in_parts {
@@ -201,7 +202,7 @@ impl Offloader {
             attempt: attempt.id,
             begun_ms: attempt.begun_ms,
             shape: placed.shape,
-            part: attempt.together.map(|first| CompoundPart { first, offset: placed.offset, whole }),
+            part: attempt.compound_first.map(|first| CompoundPart { first, offset: placed.offset, whole }),
         };
         let objects: Vec<_> = placed.iter().map(object).collect();
         // Verify even if the last request failed: only its response may have been lost. The timeout keeps a
@@ -214,10 +215,10 @@ impl Offloader {
             (_, Ok(())) => {
                 // A retried start request may have left a second multipart upload.
                 if in_parts {
-                    blob::end_uploads(&*self.blobs, key).await?;
+                    blob::abort_uploads(&*self.blobs, key).await?;
                 }
                 // The store may have been swapped, so that the object was verified in the wrong one.
-                self.blobs.ready().await?;
+                self.blobs.check_identity().await?;
                 Ok(objects)
             }
             (Err(error), Err(_)) => Err(error.into()),
@@ -235,10 +236,10 @@ impl Offloader {
             |((job, _), object): (&(Job, S), &ObjectRef)| (job.attributes.ledger, job.closed, *object);
         let written: Vec<_> = ledgers.iter().zip(objects).map(written).collect();
         let (blobs, key) = (self.blobs.clone(), key.to_owned());
-        let verified = self.lane.run(async move {
+        let verified = self.pool.run(async move {
             match written[..] {
                 [(ledger, closed, object)] => verify::whole(&*blobs, &key, ledger, closed, &object).await,
-                _ => verify::together(&*blobs, &key, &written).await,
+                _ => verify::compound(&*blobs, &key, &written).await,
             }
         });
         verified.await?
@@ -277,7 +278,7 @@ impl Offloader {
         bytes: Vec<Bytes>,
     ) -> Result<Part, OffloadError> {
         let (blobs, key, upload) = (self.blobs.clone(), key.to_owned(), upload.clone());
-        let sent = self.lane.run(async move { blobs.part(&key, &upload, number, bytes).await });
+        let sent = self.pool.run(async move { blobs.part(&key, &upload, number, bytes).await });
         Ok(sent.await.map_err(ObjectError::from)??)
     }
 }
@@ -290,7 +291,7 @@ struct TimedSource<'a, S> {
 }
 
 impl<S: Source> Source for TimedSource<'_, S> {
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
+    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         async move {
             let begun = self.meters.now();
             let read = self.source.read(first, bytes_max).await;

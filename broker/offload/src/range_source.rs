@@ -1,7 +1,7 @@
 //! Sources of byte ranges for verification: the store itself, or a buffer that serves many small reads from
 //! one large request.
 
-use crate::blob::{Answer, BlobError, Blobs};
+use crate::blob::{BlobError, BlobStore, StoreFuture};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -10,25 +10,25 @@ use std::ops::Range;
 /// Reads byte ranges of objects.
 pub(crate) trait RangeSource: Sync {
     /// Reads a range, which must lie within the object.
-    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
+    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes>;
 }
 
-impl RangeSource for &dyn Blobs {
-    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+impl RangeSource for &dyn BlobStore {
+    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.range(key, range)
     }
 }
 
 /// Reads one object of `size` bytes through a buffer.
 pub(crate) struct BufferedObject<'b> {
-    blobs: &'b dyn Blobs,
+    blobs: &'b dyn BlobStore,
     size: u64,
     chunk_bytes: u64,
     buffered: Mutex<(u64, Bytes)>,
 }
 
 impl<'b> BufferedObject<'b> {
-    pub(crate) fn new(blobs: &'b dyn Blobs, size: u64, chunk_bytes: u64) -> Self {
+    pub(crate) fn new(blobs: &'b dyn BlobStore, size: u64, chunk_bytes: u64) -> Self {
         Self { blobs, size, chunk_bytes, buffered: Mutex::new((0, Bytes::new())) }
     }
 
@@ -52,7 +52,7 @@ impl<'b> BufferedObject<'b> {
 }
 
 impl RangeSource for BufferedObject<'_> {
-    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn read<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         match self.buffered(&range) {
             Some(bytes) => std::future::ready(Ok(bytes)).boxed(),
             None => self.blobs.range(key, range),

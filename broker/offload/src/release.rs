@@ -4,23 +4,23 @@
 //! reads the object's size and footer again, between two reads of the store identity. That is four small
 //! requests; blocks are not read.
 
-use crate::blob::{BlobError, Blobs};
+use crate::blob::{BlobError, BlobStore};
 use crate::injected_bugs::{InjectedBug, active};
-use crate::state::{Gone, ObjectRef, Seen};
+use crate::state::{ObjectMissing, ObjectPresent, ObjectRef};
 use crate::verify::{self, ObjectError};
-use crate::writer::Closed;
+use crate::writer::LedgerTotals;
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, TopicId};
 
 /// An offloaded ledger that is still on bookies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct CommittedLedger {
     /// Its topic.
     pub topic: TopicId,
     /// The ledger.
     pub ledger: LedgerId,
     /// Entry count and length from the ledger metadata.
-    pub closed: Closed,
+    pub closed: LedgerTotals,
     /// The object that the topic record references.
     pub object: ObjectRef,
 }
@@ -29,43 +29,51 @@ pub struct Held {
 ///
 /// # Errors
 /// The object is missing or does not match, or the store's identity cannot be confirmed.
-pub async fn look(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Seen, ObjectError> {
+pub async fn check_present(
+    blobs: &dyn BlobStore,
+    cluster: &str,
+    held: &CommittedLedger,
+) -> Result<ObjectPresent, ObjectError> {
     if active(InjectedBug::ReleaseUnchecked) {
-        return Ok(Seen::of(&held.object));
+        return Ok(ObjectPresent::of(&held.object));
     }
     let key = held.object.key(cluster, held.topic, held.ledger);
-    blobs.ready().await?;
+    blobs.check_identity().await?;
     verify::size_and_footer(blobs, &key, held.ledger, held.closed, &held.object).await?;
-    blobs.ready().await?;
-    Ok(Seen::of(&held.object))
+    blobs.check_identity().await?;
+    Ok(ObjectPresent::of(&held.object))
 }
 
 /// Confirms that the object is missing, between two checks of the store identity.
 ///
 /// # Errors
 /// The object exists, or its absence cannot be confirmed.
-pub async fn gone(blobs: &dyn Blobs, cluster: &str, held: &Held) -> Result<Gone, ObjectError> {
+pub async fn confirm_missing(
+    blobs: &dyn BlobStore,
+    cluster: &str,
+    held: &CommittedLedger,
+) -> Result<ObjectMissing, ObjectError> {
     let key = held.object.key(cluster, held.topic, held.ledger);
-    blobs.ready().await?;
+    blobs.check_identity().await?;
     match blobs.size(&key).await {
-        Err(BlobError::Absent(_)) => {}
-        Ok(_) => return Err(ObjectError::Other { key, what: "it was missing and has reappeared" }),
+        Err(BlobError::NotFound(_)) => {}
+        Ok(_) => return Err(ObjectError::Mismatch { key, what: "it was missing and has reappeared" }),
         Err(error) => return Err(error.into()),
     }
-    blobs.ready().await?;
-    Ok(Gone::of(&held.object))
+    blobs.check_identity().await?;
+    Ok(ObjectMissing::of(&held.object))
 }
 
 /// Returns whether the store responded that the object does not exist.
 #[must_use]
 pub fn is_absent(error: &ObjectError) -> bool {
-    matches!(error, ObjectError::Blob(BlobError::Absent(_)))
+    matches!(error, ObjectError::Blob(BlobError::NotFound(_)))
 }
 
 /// Returns whether the error concerns the whole store, so that checks of other objects would fail too.
 #[must_use]
-pub fn by_store(error: &ObjectError) -> bool {
-    matches!(error, ObjectError::Blob(error) if !matches!(error, BlobError::Absent(_) | BlobError::Short(_)))
+pub fn is_store_failure(error: &ObjectError) -> bool {
+    matches!(error, ObjectError::Blob(error) if !matches!(error, BlobError::NotFound(_) | BlobError::Truncated(_)))
 }
 
 /// Formats an error for topic stats, with its error code exactly once at the start.
@@ -78,16 +86,16 @@ pub fn reason(error: &ObjectError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Refusal;
+    use crate::identity::StoreMismatch;
 
     #[test]
     fn a_reason_has_its_code_once() {
-        let absent = ObjectError::Blob(BlobError::Absent("k".into()));
+        let absent = ObjectError::Blob(BlobError::NotFound("k".into()));
         assert_eq!(reason(&absent), "GM-4011: no object k in the store");
-        let taken = Refusal::Taken { here: "file:///x".into(), owner: "other".into() };
-        let wrong = ObjectError::Blob(BlobError::Wrong(Box::new(taken)));
+        let taken = StoreMismatch::Taken { here: "file:///x".into(), owner: "other".into() };
+        let wrong = ObjectError::Blob(BlobError::WrongStore(Box::new(taken)));
         assert_eq!(reason(&wrong).matches("GM-6010").count(), 1, "{}", reason(&wrong));
         assert!(reason(&wrong).starts_with("GM-6010: "));
-        assert_eq!((by_store(&absent), by_store(&wrong)), (false, true));
+        assert_eq!((is_store_failure(&absent), is_store_failure(&wrong)), (false, true));
     }
 }

@@ -14,16 +14,17 @@
 //! Invariants:
 //! - A referenced attempt is never listed as garbage ([`Step::is_safe`]).
 //! - Bookie copies are deleted only by `release` or when the ledger leaves the topic. `release` requires
-//!   `Committed` (the object was read back and verified) and [`Seen`] (the object was just checked again).
-//! - An object reference is dropped only by [`Offload::remove`], together with the ledger, or by `return`.
-//!   `return` requires that bookies still have the ledger, and [`Gone`] (the cluster's store reported the
-//!   object missing).
+//!   `Committed` (the object was read back and verified) and [`ObjectPresent`] (the object was just checked
+//!   again).
+//! - An object reference is dropped only by [`OffloadState::remove`], together with the ledger, or by
+//!   `return`. `return` requires that bookies still have the ledger, and [`ObjectMissing`] (the cluster's
+//!   store reported the object missing).
 //!
 //! Several ledgers of a topic may share one attempt and its object. [`chain`] has the rules for that case.
 
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key::{self, AttemptId};
-use crate::writer::Shape;
+use crate::writer::ObjectLayout;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 
 pub mod chain;
@@ -40,7 +41,7 @@ pub struct Attempt {
     /// Epoch of the topic owner that started the attempt.
     pub owner_epoch: OwnerEpoch,
     /// For a compound object, the first ledger, whose id is in the key. Otherwise `None`.
-    pub together: Option<LedgerId>,
+    pub compound_first: Option<LedgerId>,
 }
 
 /// The location of a ledger in a compound object.
@@ -66,7 +67,7 @@ pub struct ObjectRef {
     /// When the attempt started, in ms since 1970. Part of the key.
     pub begun_ms: u64,
     /// Size and footer location of this ledger's bytes.
-    pub shape: Shape,
+    pub shape: ObjectLayout,
     /// The ledger's location in a compound object; `None` for a single-ledger object.
     pub part: Option<Part>,
 }
@@ -100,7 +101,7 @@ impl ObjectRef {
 
 /// The offload state of a closed ledger.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Offload {
+pub enum OffloadState {
     /// Only on bookies.
     #[default]
     Bookies,
@@ -113,21 +114,22 @@ pub enum Offload {
 }
 
 /// Proof that the object was found in the cluster's store and matches the topic record. Returned by
-/// [`crate::release::look`].
+/// [`crate::release::check_present`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Seen(PartId);
+pub struct ObjectPresent(PartId);
 
-impl Seen {
+impl ObjectPresent {
     pub(crate) fn of(object: &ObjectRef) -> Self {
         Self(object.id())
     }
 }
 
-/// Proof that a referenced object is missing from the cluster's store. Returned by [`crate::release::gone`].
+/// Proof that a referenced object is missing from the cluster's store. Returned by
+/// [`crate::release::confirm_missing`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Gone(PartId);
+pub struct ObjectMissing(PartId);
 
-impl Gone {
+impl ObjectMissing {
     pub(crate) fn of(object: &ObjectRef) -> Self {
         Self(object.id())
     }
@@ -141,11 +143,11 @@ pub enum Change {
     /// Abandons this attempt.
     Abandon(AttemptId),
     /// Records that this attempt's object was verified. The last field is the time, in ms since 1970.
-    Commit(AttemptId, Shape, Option<Part>, u64),
+    Commit(AttemptId, ObjectLayout, Option<Part>, u64),
     /// Deletes the bookie copies, provided that the deletion lag has passed and the object was just checked.
     Release {
         /// Proof that the object exists.
-        seen: Seen,
+        seen: ObjectPresent,
         /// Now, ms since 1970.
         now_ms: u64,
         /// The deletion lag: how long bookie copies are kept after the commit, in ms.
@@ -155,7 +157,7 @@ pub enum Change {
     /// uploaded again.
     Return {
         /// Proof that the object is missing.
-        gone: Gone,
+        gone: ObjectMissing,
         /// Now, ms since 1970.
         now_ms: u64,
         /// How long to wait before sweeping the key, in ms. The same as for a ledger that leaves its topic.
@@ -179,11 +181,11 @@ pub struct Garbage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
     /// The new state.
-    pub next: Offload,
+    pub next: OffloadState,
     /// The key to delete from the store, if any.
     pub garbage: Option<Garbage>,
     /// Whether to write a tombstone for the ledger, which deletes the bookie copies.
-    pub bury: bool,
+    pub tombstone: bool,
 }
 
 impl Step {
@@ -214,24 +216,26 @@ pub enum Refused {
     NotOnBookies,
 }
 
-impl Offload {
+impl OffloadState {
     /// Returns the attempt that this state references.
     #[must_use]
     pub fn attempt(&self) -> Option<AttemptId> {
         match self {
-            Offload::Bookies => None,
-            Offload::Prepared(attempt) => Some(attempt.id),
-            Offload::Committed(object, _) | Offload::Released(object) => Some(object.attempt),
+            OffloadState::Bookies => None,
+            OffloadState::Prepared(attempt) => Some(attempt.id),
+            OffloadState::Committed(object, _) | OffloadState::Released(object) => Some(object.attempt),
         }
     }
 
     /// Returns the ledger id in the object key: the first ledger of a compound object, otherwise `ledger`.
     #[must_use]
-    pub fn named_by(&self, ledger: LedgerId) -> LedgerId {
+    pub fn key_ledger(&self, ledger: LedgerId) -> LedgerId {
         let first = match self {
-            Offload::Bookies => None,
-            Offload::Prepared(attempt) => attempt.together,
-            Offload::Committed(object, _) | Offload::Released(object) => object.part.map(|part| part.first),
+            OffloadState::Bookies => None,
+            OffloadState::Prepared(attempt) => attempt.compound_first,
+            OffloadState::Committed(object, _) | OffloadState::Released(object) => {
+                object.part.map(|part| part.first)
+            }
         };
         first.unwrap_or(ledger)
     }
@@ -240,15 +244,15 @@ impl Offload {
     #[must_use]
     pub fn object(&self) -> Option<&ObjectRef> {
         match self {
-            Offload::Bookies | Offload::Prepared(_) => None,
-            Offload::Committed(object, _) | Offload::Released(object) => Some(object),
+            OffloadState::Bookies | OffloadState::Prepared(_) => None,
+            OffloadState::Committed(object, _) | OffloadState::Released(object) => Some(object),
         }
     }
 
     /// Returns whether bookies still hold the ledger.
     #[must_use]
     pub fn on_bookies(&self) -> bool {
-        !matches!(self, Offload::Released(_))
+        !matches!(self, OffloadState::Released(_))
     }
 
     /// Applies a change.
@@ -256,48 +260,56 @@ impl Offload {
     /// # Errors
     /// See [`Refused`].
     pub fn apply(&self, change: &Change) -> Result<Step, Refused> {
-        let step = |next, garbage, bury| Ok(Step { next, garbage, bury });
+        let step = |next, garbage, tombstone| Ok(Step { next, garbage, tombstone });
         match (self, change) {
-            (Offload::Bookies, Change::Prepare(new)) => step(Offload::Prepared(new.clone()), None, false),
-            (Offload::Prepared(old), Change::Prepare(new)) => {
-                step(Offload::Prepared(new.clone()), Some(attempt_garbage(old)), false)
+            (OffloadState::Bookies, Change::Prepare(new)) => {
+                step(OffloadState::Prepared(new.clone()), None, false)
             }
-            (Offload::Committed(..) | Offload::Released(_), Change::Prepare(_)) => Err(Refused::Offloaded),
-            (Offload::Prepared(old), Change::Abandon(id)) if old.id == *id => {
-                step(Offload::Bookies, Some(attempt_garbage(old)), false)
+            (OffloadState::Prepared(old), Change::Prepare(new)) => {
+                step(OffloadState::Prepared(new.clone()), Some(attempt_garbage(old)), false)
             }
-            (Offload::Prepared(old), Change::Commit(id, shape, part, at_ms))
-                if old.id == *id && old.together == part.map(|part| part.first) =>
+            (OffloadState::Committed(..) | OffloadState::Released(_), Change::Prepare(_)) => {
+                Err(Refused::Offloaded)
+            }
+            (OffloadState::Prepared(old), Change::Abandon(id)) if old.id == *id => {
+                step(OffloadState::Bookies, Some(attempt_garbage(old)), false)
+            }
+            (OffloadState::Prepared(old), Change::Commit(id, shape, part, at_ms))
+                if old.id == *id && old.compound_first == part.map(|part| part.first) =>
             {
                 let object = ObjectRef { attempt: *id, begun_ms: old.begun_ms, shape: *shape, part: *part };
-                step(Offload::Committed(object, *at_ms), None, false)
+                step(OffloadState::Committed(object, *at_ms), None, false)
             }
-            (Offload::Committed(old, _), Change::Commit(id, shape, part, at_ms))
+            (OffloadState::Committed(old, _), Change::Commit(id, shape, part, at_ms))
                 if active(InjectedBug::CommitTwice) =>
             {
                 let object = ObjectRef { attempt: *id, begun_ms: old.begun_ms, shape: *shape, part: *part };
-                step(Offload::Committed(object, *at_ms), Some(object_garbage(old, 0)), false)
+                step(OffloadState::Committed(object, *at_ms), Some(object_garbage(old, 0)), false)
             }
             (_, Change::Abandon(_) | Change::Commit(..)) => Err(Refused::OtherAttempt),
-            (Offload::Committed(object, at_ms), Change::Release { seen, now_ms, lag_ms })
+            (OffloadState::Committed(object, at_ms), Change::Release { seen, now_ms, lag_ms })
                 if seen.0 == object.id() && *now_ms >= at_ms.saturating_add(*lag_ms) =>
             {
-                step(Offload::Released(*object), None, true)
+                step(OffloadState::Released(*object), None, true)
             }
-            (Offload::Committed(object, _), Change::Return { gone, now_ms, grace_ms })
+            (OffloadState::Committed(object, _), Change::Return { gone, now_ms, grace_ms })
                 if gone.0 == object.id() =>
             {
-                step(Offload::Bookies, Some(object_garbage(object, now_ms.saturating_add(*grace_ms))), false)
+                step(
+                    OffloadState::Bookies,
+                    Some(object_garbage(object, now_ms.saturating_add(*grace_ms))),
+                    false,
+                )
             }
-            (Offload::Released(object), Change::Return { now_ms, .. })
+            (OffloadState::Released(object), Change::Return { now_ms, .. })
                 if active(InjectedBug::ReturnReleased) =>
             {
-                step(Offload::Bookies, Some(object_garbage(object, *now_ms)), false)
+                step(OffloadState::Bookies, Some(object_garbage(object, *now_ms)), false)
             }
-            (Offload::Prepared(attempt), Change::Release { .. })
+            (OffloadState::Prepared(attempt), Change::Release { .. })
                 if active(InjectedBug::ReleaseUnverified) =>
             {
-                step(Offload::Prepared(attempt.clone()), None, true)
+                step(OffloadState::Prepared(attempt.clone()), None, true)
             }
             (_, Change::Release { .. }) => Err(Refused::StillNeeded),
             (_, Change::Return { .. }) => Err(Refused::NotOnBookies),
@@ -309,9 +321,9 @@ impl Offload {
     #[must_use]
     pub fn remove(&self, now_ms: u64, grace_ms: u64) -> (Option<Garbage>, bool) {
         let garbage = match self {
-            Offload::Bookies => None,
-            Offload::Prepared(attempt) => Some(attempt_garbage(attempt)),
-            Offload::Committed(object, _) | Offload::Released(object) => {
+            OffloadState::Bookies => None,
+            OffloadState::Prepared(attempt) => Some(attempt_garbage(attempt)),
+            OffloadState::Committed(object, _) | OffloadState::Released(object) => {
                 Some(object_garbage(object, now_ms.saturating_add(grace_ms)))
             }
         };

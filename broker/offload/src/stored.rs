@@ -2,8 +2,8 @@
 //! number.
 
 use crate::key::AttemptId;
-use crate::state::{Attempt, Garbage, ObjectRef, Offload, Part};
-use crate::writer::Shape;
+use crate::state::{Attempt, Garbage, ObjectRef, OffloadState, Part};
+use crate::writer::ObjectLayout;
 use bytes::Bytes;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 use prost::Message;
@@ -82,7 +82,7 @@ struct StoredGarbage {
     not_before_ms: u64,
 }
 
-impl Offload {
+impl OffloadState {
     /// Encodes the state. Returns `None` for a ledger that is only on bookies, which needs no stored state.
     #[must_use]
     pub fn encode(&self) -> Option<Bytes> {
@@ -99,20 +99,20 @@ impl Offload {
             ..StoredOffload::default()
         };
         let stored = match self {
-            Offload::Bookies => return None,
-            Offload::Prepared(attempt) => StoredOffload {
-                state: 1 + attempt.together.map_or(0, |_| COMPOUND_STATE_OFFSET),
-                first: attempt.together.map_or(0, |first| first.0),
+            OffloadState::Bookies => return None,
+            OffloadState::Prepared(attempt) => StoredOffload {
+                state: 1 + attempt.compound_first.map_or(0, |_| COMPOUND_STATE_OFFSET),
+                first: attempt.compound_first.map_or(0, |first| first.0),
                 attempt: attempt.id.0,
                 begun_ms: attempt.begun_ms,
                 settled_ms: attempt.settled_ms,
                 owner_epoch: attempt.owner_epoch.0,
                 ..StoredOffload::default()
             },
-            Offload::Committed(at, committed_ms) => {
+            OffloadState::Committed(at, committed_ms) => {
                 StoredOffload { committed_ms: *committed_ms, ..object(2, at) }
             }
-            Offload::Released(at) => object(3, at),
+            OffloadState::Released(at) => object(3, at),
         };
         Some(stored.encode_to_vec().into())
     }
@@ -124,8 +124,11 @@ impl Offload {
     pub fn decode(bytes: &[u8]) -> Result<Self, StoredError> {
         let stored = StoredOffload::decode(bytes)?;
         let (attempt, begun_ms) = (AttemptId(stored.attempt), stored.begun_ms);
-        let shape =
-            Shape { size: stored.size, footer_offset: stored.footer_offset, footer_crc: stored.footer_crc };
+        let shape = ObjectLayout {
+            size: stored.size,
+            footer_offset: stored.footer_offset,
+            footer_crc: stored.footer_crc,
+        };
         let (state, first) = match stored.state {
             4..=6 => (stored.state - COMPOUND_STATE_OFFSET, Some(LedgerId(stored.first))),
             alone => (alone, None),
@@ -137,15 +140,15 @@ impl Offload {
         }
         let object = ObjectRef { attempt, begun_ms, shape, part };
         match state {
-            1 => Ok(Offload::Prepared(Attempt {
+            1 => Ok(OffloadState::Prepared(Attempt {
                 id: attempt,
                 begun_ms,
                 settled_ms: stored.settled_ms,
                 owner_epoch: OwnerEpoch(stored.owner_epoch),
-                together: first,
+                compound_first: first,
             })),
-            2 => Ok(Offload::Committed(object, stored.committed_ms)),
-            3 => Ok(Offload::Released(object)),
+            2 => Ok(OffloadState::Committed(object, stored.committed_ms)),
+            3 => Ok(OffloadState::Released(object)),
             _ => Err(StoredError::State(stored.state)),
         }
     }
@@ -193,26 +196,26 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    fn states() -> Vec<Offload> {
+    fn states() -> Vec<OffloadState> {
         let attempt = Attempt {
             id: AttemptId(0x0102_0304_0506_0708),
             begun_ms: 9,
             settled_ms: 10,
             owner_epoch: OwnerEpoch(11),
-            together: None,
+            compound_first: None,
         };
-        let shape = Shape { size: 12, footer_offset: 13, footer_crc: 14 };
+        let shape = ObjectLayout { size: 12, footer_offset: 13, footer_crc: 14 };
         let object = ObjectRef { attempt: attempt.id, begun_ms: 9, shape, part: None };
         let part = Some(Part { first: LedgerId(16), offset: 17, whole: 29 });
         let compound = ObjectRef { part, ..object };
-        let together = Attempt { together: Some(LedgerId(16)), ..attempt.clone() };
+        let compound_first = Attempt { compound_first: Some(LedgerId(16)), ..attempt.clone() };
         vec![
-            Offload::Prepared(attempt),
-            Offload::Committed(object, 15),
-            Offload::Released(object),
-            Offload::Prepared(together),
-            Offload::Committed(compound, 15),
-            Offload::Released(compound),
+            OffloadState::Prepared(attempt),
+            OffloadState::Committed(object, 15),
+            OffloadState::Released(object),
+            OffloadState::Prepared(compound_first),
+            OffloadState::Committed(compound, 15),
+            OffloadState::Released(compound),
         ]
     }
 
@@ -230,20 +233,20 @@ mod tests {
         for (state, golden) in states().iter().zip(golden) {
             let stored = state.encode().unwrap();
             assert_eq!(hex(&stored), golden);
-            assert_eq!(Offload::decode(&stored), Ok(state.clone()));
+            assert_eq!(OffloadState::decode(&stored), Ok(state.clone()));
         }
-        assert_eq!(Offload::Bookies.encode(), None);
-        assert_eq!(Offload::decode(&[8, 7]), Err(StoredError::State(7)));
+        assert_eq!(OffloadState::Bookies.encode(), None);
+        assert_eq!(OffloadState::decode(&[8, 7]), Err(StoredError::State(7)));
     }
 
     #[test]
     fn a_ledger_range_outside_its_object_is_rejected() {
-        let shape = Shape { size: 12, footer_offset: 1, footer_crc: 0 };
+        let shape = ObjectLayout { size: 12, footer_offset: 1, footer_crc: 0 };
         for (offset, whole) in [(18, 29), (u64::MAX, 29), (0, 11)] {
             let part = Some(Part { first: LedgerId(1), offset, whole });
             let object = ObjectRef { attempt: AttemptId(1), begun_ms: 0, shape, part };
-            let stored = Offload::Released(object).encode().unwrap();
-            assert_eq!(Offload::decode(&stored), Err(StoredError::Part), "{offset} of {whole}");
+            let stored = OffloadState::Released(object).encode().unwrap();
+            assert_eq!(OffloadState::decode(&stored), Err(StoredError::Part), "{offset} of {whole}");
         }
     }
 

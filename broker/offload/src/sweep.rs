@@ -1,7 +1,7 @@
 //! Garbage collection of the object store. The sweep deletes only the keys that metadata lists as garbage. It
 //! never deletes an object because a bucket listing shows it; `fsck` reports such objects to the operator.
 
-use crate::blob::{BlobError, Blobs, discard};
+use crate::blob::{BlobError, BlobStore, discard};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
 use crate::meters::Meters;
@@ -31,7 +31,7 @@ pub struct SweepReport {
 pub async fn sweep(
     meta: &dyn MetadataStore,
     keys: &Keys,
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     cluster: &str,
     meters: &Meters,
     now_ms: u64,
@@ -68,10 +68,10 @@ pub async fn sweep(
 
 /// Checks the store's identity. In the wrong store a deletion would appear to succeed, and the garbage record
 /// would be dropped while the real object remains.
-async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
+async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn BlobStore) -> bool {
     match known {
         Some(usable) => *usable,
-        None => *known.insert(match blobs.ready().await {
+        None => *known.insert(match blobs.check_identity().await {
             Ok(()) => true,
             Err(error) => {
                 tracing::debug!(%error, "object store identity not confirmed; skipping deletions");
@@ -83,14 +83,14 @@ async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn Blobs) -> bool {
 
 /// Deletes the object and then its garbage record, so that an interrupted deletion is repeated. The store's
 /// identity is checked in between, because a deletion in the wrong store does not count.
-async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, object: &str) -> bool {
+async fn remove(meta: &dyn MetadataStore, blobs: &dyn BlobStore, record: &str, object: &str) -> bool {
     let discarded = async {
         discard(blobs, object).await?;
-        blobs.ready().await
+        blobs.check_identity().await
     };
     if let Err(error) = discarded.await {
         match error {
-            BlobError::Refused { .. } | BlobError::Wrong(_) => {
+            BlobError::Refused { .. } | BlobError::WrongStore(_) => {
                 tracing::warn!(%error, "cannot delete an unreferenced object; will retry")
             }
             _ => tracing::debug!(%error, "cannot delete an unreferenced object yet; will retry"),
@@ -111,11 +111,11 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn Blobs, record: &str, objec
 async fn remove_unlisted(
     meta: &dyn MetadataStore,
     keys: &Keys,
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     cluster: &str,
 ) -> Result<(), MetaError> {
     let records = list_all(meta, keys.root()).await?;
-    for object in blobs.list(&key::below(cluster), None, usize::MAX).await.unwrap_or_default() {
+    for object in blobs.list(&key::cluster_prefix(cluster), None, usize::MAX).await.unwrap_or_default() {
         let attempt = object.key.rsplit('-').next().and_then(|hex| u64::from_str_radix(hex, 16).ok());
         let bytes = attempt.unwrap_or_default().to_le_bytes();
         let named = records.iter().any(|record| record.value.windows(8).any(|window| window == bytes));

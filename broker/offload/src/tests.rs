@@ -11,7 +11,7 @@ use crate::tier::Tier;
 use futures::FutureExt as _;
 use geminga_common::clock::SystemClock;
 use geminga_common::ids::TopicId;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ async fn no_fault_at_any_step_leaks_or_loses_an_object() {
 #[tokio::test]
 async fn every_bug_of_the_museum_is_caught() {
     use crate::injected_bugs::InjectedBug;
-    use geminga_common::museum::bring_back;
+    use geminga_common::museum::inject;
     // A part size of 700 bytes forces a multipart upload.
     for (mutant, part_bytes, ledgers) in [
         (InjectedBug::DeleteReferenced, 1 << 20, 3),
@@ -83,7 +83,7 @@ async fn every_bug_of_the_museum_is_caught() {
         (InjectedBug::SweepUnsettled, 1 << 20, 1),
         (InjectedBug::ForgetUploads, 700, 1),
     ] {
-        let back = bring_back(mutant);
+        let back = inject(mutant);
         let (schedules, violation) = explore(part_bytes, ledgers).await;
         drop(back);
         println!("{mutant:?}: caught after {schedules}: {violation:?}");
@@ -94,11 +94,11 @@ async fn every_bug_of_the_museum_is_caught() {
 #[tokio::test]
 async fn uploads_and_verification_run_on_the_low_priority_pool() {
     let tasks = TaskGroup::new();
-    let lane = Lane::new(&tasks, "lane", 1).unwrap();
-    let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
+    let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
+    let pool_thread = pool.run(async { std::thread::current().id() }).await.unwrap();
     // A single-ledger object and a compound object.
     for ledgers in [1, 3] {
-        let world = World::new(700, ledgers).in_lane(lane.clone());
+        let world = World::new(700, ledgers).in_pool(pool.clone());
         world.offload_once().await.unwrap();
         assert_eq!(world.worked_on(), [pool_thread].into());
     }

@@ -1,25 +1,25 @@
 //! [`Tier`], the broker's entry point to tiered storage.
 
 use crate::blob::store::{self, SetUpError};
-use crate::blob::{BlobError, Blobs, Throttled};
+use crate::blob::{BlobError, BlobStore, ThrottleStats};
 use crate::config::Config;
 use crate::disk_cache::{DiskCache, Settings};
-use crate::identity::Refusal;
+use crate::identity::StoreMismatch;
 use crate::identity::guard::{GuardedStore, StoreLocation};
 use crate::meters::Meters;
 use crate::offloader::Offloader;
 use crate::reader::{Reader, ReaderLimits};
-use crate::release::{self, Held};
-use crate::state::{Change, Gone, Seen};
+use crate::release::{self, CommittedLedger};
+use crate::state::{Change, ObjectMissing, ObjectPresent};
 use crate::sweep::{SweepReport, sweep};
-use crate::unfinished::{Stays, Unfinished};
+use crate::unfinished::{Unfinished, UnresolvedAttempt};
 use crate::verify::ObjectError;
 use geminga_common::clock::Clock;
 use geminga_common::config::ByteSize;
 use geminga_common::disk::RealDisk;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{LedgerId, TopicId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::rng::Rng;
@@ -39,7 +39,7 @@ pub enum OpenError {
     SetUp(#[from] SetUpError),
     /// The store is not this cluster's.
     #[error(transparent)]
-    Wrong(Refusal),
+    Wrong(StoreMismatch),
     /// The thread pool cannot be started.
     #[error("cannot start the object store threads: {0}")]
     Threads(#[source] std::io::Error),
@@ -71,12 +71,12 @@ pub struct Tier {
     /// Metrics and cost counters.
     pub meters: Meters,
     /// The low-priority thread pool for all object store work.
-    pub lane: Lane,
+    pub pool: LowPriorityPool,
     /// Settings.
     pub config: Config,
     /// Name of the cluster: part of every key.
     pub cluster: String,
-    blobs: Arc<dyn Blobs>,
+    blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     check_slots: Semaphore,
 }
@@ -86,12 +86,12 @@ async fn disk_cache(
     config: &Config,
     clock: &Arc<dyn Clock>,
     tasks: &TaskGroup,
-    lane: &Lane,
+    pool: &LowPriorityPool,
 ) -> Option<DiskCache> {
     let settings = config.disk_cache()?;
     let Settings { dir, .. } = settings.clone();
     let opened =
-        DiskCache::open(settings, RealDisk::shared(), clock.clone(), tasks.clone(), lane.clone()).await;
+        DiskCache::open(settings, RealDisk::shared(), clock.clone(), tasks.clone(), pool.clone()).await;
     let why = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::WouldBlock => "another process uses it".to_owned(),
         _ => error.to_string(),
@@ -126,24 +126,25 @@ impl Tier {
             return Ok(None);
         }
         let meters = Meters::new(clock.clone());
-        let lane = Lane::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
-        let store = store::open(config, clock.clone(), &meters, lane.clone())?;
-        let place = StoreLocation { cluster: cluster.to_owned(), here: config.place() };
+        let pool =
+            LowPriorityPool::new(tasks, "object store", config.threads()).map_err(OpenError::Threads)?;
+        let store = store::open(config, clock.clone(), &meters, pool.clone())?;
+        let place = StoreLocation { cluster: cluster.to_owned(), here: config.location() };
         let guarded = GuardedStore::new(store, meta, clock.clone(), Rng::from_system(), place);
-        let late = BlobError::Failed { key: config.place(), reason: "timed out".to_owned() };
+        let late = BlobError::Failed { key: config.location(), reason: "timed out".to_owned() };
         match tokio::time::timeout(CHECK_MAX, guarded.check()).await.unwrap_or(Err(late)) {
             Ok(_) => {}
-            Err(BlobError::Wrong(refusal)) => return Err(OpenError::Wrong(*refusal)),
+            Err(BlobError::WrongStore(refusal)) => return Err(OpenError::Wrong(*refusal)),
             Err(error) => tracing::warn!(
                 code = %error.code(),
-                store = config.place(),
+                store = config.location(),
                 %error,
                 "cannot check the object store identity now; will check it before first use{}",
                 store::credentials_hint(config).unwrap_or_default()
             ),
         }
-        let disk = disk_cache(config, &clock, tasks, &lane).await;
-        let (rng, running) = (Rng::from_system(), (tasks.clone(), lane, disk));
+        let disk = disk_cache(config, &clock, tasks, &pool).await;
+        let (rng, running) = (Rng::from_system(), (tasks.clone(), pool, disk));
         Ok(Some(Self::assemble(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
     }
 
@@ -151,7 +152,7 @@ impl Tier {
     /// deterministic.
     #[must_use]
     pub fn over(
-        blobs: Arc<dyn Blobs>,
+        blobs: Arc<dyn BlobStore>,
         config: Config,
         cluster: &str,
         clock: Arc<dyn Clock>,
@@ -159,16 +160,24 @@ impl Tier {
         tasks: &TaskGroup,
     ) -> Arc<Self> {
         let meters = Meters::new(clock.clone());
-        Self::assemble(blobs, config, cluster, clock, rng, (tasks.clone(), Lane::here(), None), meters)
+        Self::assemble(
+            blobs,
+            config,
+            cluster,
+            clock,
+            rng,
+            (tasks.clone(), LowPriorityPool::inline(), None),
+            meters,
+        )
     }
 
     fn assemble(
-        blobs: Arc<dyn Blobs>,
+        blobs: Arc<dyn BlobStore>,
         config: Config,
         cluster: &str,
         clock: Arc<dyn Clock>,
         rng: Rng,
-        (tasks, lane, disk): (TaskGroup, Lane, Option<DiskCache>),
+        (tasks, pool, disk): (TaskGroup, LowPriorityPool, Option<DiskCache>),
         meters: Meters,
     ) -> Arc<Self> {
         let limits = ReaderLimits {
@@ -182,10 +191,10 @@ impl Tier {
                 rng,
                 config.clone(),
                 meters.clone(),
-                lane.clone(),
+                pool.clone(),
             ),
-            reader: Reader::new(blobs.clone(), cluster, limits, tasks, lane.clone(), meters.clone(), disk),
-            lane,
+            reader: Reader::new(blobs.clone(), cluster, limits, tasks, pool.clone(), meters.clone(), disk),
+            pool,
             meters,
             config,
             cluster: cluster.to_owned(),
@@ -217,14 +226,14 @@ impl Tier {
 
     /// Returns the throttling statistics of the store.
     #[must_use]
-    pub fn throttled(&self) -> Throttled {
+    pub fn throttled(&self) -> ThrottleStats {
         self.blobs.throttled()
     }
 
     /// Returns a wait reason, with its error code, if the store is unresponsive or throttling requests.
     #[must_use]
     pub fn throttled_reason(&self) -> Option<String> {
-        let Throttled { rate, silent, .. } = self.throttled();
+        let ThrottleStats { rate, silent, .. } = self.throttled();
         if silent >= UNRESPONSIVE_AFTER {
             let code = Code::OBJECT_STORE_UNAVAILABLE;
             return Some(format!("{code}: the object store has not responded for {} s", silent.as_secs()));
@@ -256,32 +265,32 @@ impl Tier {
     /// Checks an object before its bookie copies are released. Waits for a free slot.
     ///
     /// # Errors
-    /// The bookie copies must be kept; see [`release::look`].
-    pub async fn look(&self, held: &Held) -> Result<Seen, ObjectError> {
+    /// The bookie copies must be kept; see [`release::check_present`].
+    pub async fn check_present(&self, held: &CommittedLedger) -> Result<ObjectPresent, ObjectError> {
         let _permit = self.check_slots.acquire().await;
-        release::look(&*self.blobs, &self.cluster, held).await
+        release::check_present(&*self.blobs, &self.cluster, held).await
     }
 
     /// Decides whether to commit or abandon an unfinished upload. Waits for a free slot.
     ///
     /// # Errors
-    /// The attempt must stay `Prepared` for now; see [`Unfinished::end`].
-    pub async fn end(
+    /// The attempt must stay `Prepared` for now; see [`Unfinished::resolve`].
+    pub async fn resolve_unfinished(
         &self,
         unfinished: Unfinished,
         copies: impl Future<Output = Result<(), String>>,
-    ) -> Result<Vec<(LedgerId, Change)>, Stays> {
+    ) -> Result<Vec<(LedgerId, Change)>, UnresolvedAttempt> {
         let _permit = self.check_slots.acquire().await;
-        unfinished.end((&self.blobs, &self.lane), &self.cluster, copies, self.clock.wall_ms()).await
+        unfinished.resolve((&self.blobs, &self.pool), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
     /// Confirms that an object is missing. Waits for a free slot.
     ///
     /// # Errors
-    /// See [`release::gone`].
-    pub async fn gone(&self, held: &Held) -> Result<Gone, ObjectError> {
+    /// See [`release::confirm_missing`].
+    pub async fn confirm_missing(&self, held: &CommittedLedger) -> Result<ObjectMissing, ObjectError> {
         let _permit = self.check_slots.acquire().await;
-        release::gone(&*self.blobs, &self.cluster, held).await
+        release::confirm_missing(&*self.blobs, &self.cluster, held).await
     }
 
     /// Deletes all garbage that is due.

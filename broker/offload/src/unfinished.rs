@@ -5,15 +5,15 @@
 //! have its ledgers. They may not: metadata restored from a backup can show an attempt as `Prepared` although
 //! its object has since become the only copy.
 
-use crate::blob::{self, BlobError, Blobs};
+use crate::blob::{self, BlobError, BlobStore};
 use crate::injected_bugs::{InjectedBug, active};
-use crate::key::{self, Named};
+use crate::key::{self, ParsedKey};
 use crate::state::{Attempt, Change};
 use crate::verify::{self, ObjectError};
-use crate::writer::Closed;
+use crate::writer::LedgerTotals;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{LedgerId, TopicId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use std::sync::Arc;
 
 /// An attempt that the topic record references but that no broker is running.
@@ -24,12 +24,12 @@ pub struct Unfinished {
     /// The attempt.
     pub attempt: Attempt,
     /// The attempt's ledgers that are still in the topic, with their entry counts and lengths. At least one.
-    pub ledgers: Vec<(LedgerId, Closed)>,
+    pub ledgers: Vec<(LedgerId, LedgerTotals)>,
 }
 
 /// Why an attempt can be neither committed nor abandoned yet.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Stays {
+pub enum UnresolvedAttempt {
     /// The object could not be checked.
     #[error(transparent)]
     Store(#[from] ObjectError),
@@ -56,36 +56,36 @@ pub enum Stays {
     },
 }
 
-impl Coded for Stays {
+impl Coded for UnresolvedAttempt {
     fn code(&self) -> Code {
         match self {
-            Stays::Store(error) => error.code(),
-            Stays::Early { .. } | Stays::Neither { .. } => Code::DATA_LOSS,
+            UnresolvedAttempt::Store(error) => error.code(),
+            UnresolvedAttempt::Early { .. } | UnresolvedAttempt::Neither { .. } => Code::DATA_LOSS,
         }
     }
 }
 
 impl Unfinished {
     fn key(&self, cluster: &str) -> String {
-        key::object(cluster, self.attempt.begun_ms, self.topic, self.named_by(), self.attempt.id)
+        key::object(cluster, self.attempt.begun_ms, self.topic, self.key_ledger(), self.attempt.id)
     }
 
-    fn named_by(&self) -> LedgerId {
-        self.attempt.together.unwrap_or(self.ledgers[0].0)
+    fn key_ledger(&self) -> LedgerId {
+        self.attempt.compound_first.unwrap_or(self.ledgers[0].0)
     }
 
     /// Returns the changes that commit or abandon the attempt. `copies` reads all its ledgers from bookies;
     /// it is awaited only if the decision depends on it.
     ///
     /// # Errors
-    /// The attempt must stay `Prepared` for now; see [`Stays`].
-    pub async fn end(
+    /// The attempt must stay `Prepared` for now; see [`UnresolvedAttempt`].
+    pub async fn resolve(
         self,
-        (blobs, lane): (&Arc<dyn Blobs>, &Lane),
+        (blobs, pool): (&Arc<dyn BlobStore>, &LowPriorityPool),
         cluster: &str,
         copies: impl Future<Output = Result<(), String>>,
         now_ms: u64,
-    ) -> Result<Vec<(LedgerId, Change)>, Stays> {
+    ) -> Result<Vec<(LedgerId, Change)>, UnresolvedAttempt> {
         let key = self.key(cluster);
         let abandon = || self.ledgers.iter().map(|(ledger, _)| (*ledger, Change::Abandon(self.attempt.id)));
         if active(InjectedBug::AbandonUnchecked) {
@@ -95,9 +95,9 @@ impl Unfinished {
         let mut damaged = None;
         if now_ms >= self.attempt.settled_ms {
             let (this, blobs) = (self.clone(), blobs.clone());
-            let taken_over = lane.run(async move { this.take_over(&*blobs, &key, size, now_ms).await });
+            let taken_over = pool.run(async move { this.take_over(&*blobs, &key, size, now_ms).await });
             match taken_over.await.map_err(ObjectError::from)? {
-                Err(object @ (ObjectError::Format { .. } | ObjectError::Other { .. })) => {
+                Err(object @ (ObjectError::Format { .. } | ObjectError::Mismatch { .. })) => {
                     damaged = Some(object);
                 }
                 other => return Ok(other?),
@@ -106,45 +106,45 @@ impl Unfinished {
         let Err(copies) = copies.await else { return Ok(abandon().collect()) };
         let ledger = self.ledgers[0].0;
         Err(match damaged {
-            Some(object) => Stays::Neither { ledger, copies, object },
-            None => Stays::Early { ledger, copies },
+            Some(object) => UnresolvedAttempt::Neither { ledger, copies, object },
+            None => UnresolvedAttempt::Early { ledger, copies },
         })
     }
 
     /// Verifies the object in full and returns the changes that commit it.
     async fn take_over(
         &self,
-        blobs: &dyn Blobs,
+        blobs: &dyn BlobStore,
         key: &str,
         size: u64,
         now_ms: u64,
     ) -> Result<Vec<(LedgerId, Change)>, ObjectError> {
         let (id, begun_ms) = (self.attempt.id, self.attempt.begun_ms);
-        let named = Named { topic: self.topic, ledger: self.named_by(), attempt: id, begun_ms };
+        let named = ParsedKey { topic: self.topic, ledger: self.key_ledger(), attempt: id, begun_ms };
         let there = verify::discover(blobs, key, size, &named).await?;
         let mut changes = Vec::new();
         for (ledger, closed) in &self.ledgers {
             let object = there.iter().find_map(|(there, object)| (there == ledger).then_some(object));
             let other =
-                || ObjectError::Other { key: key.to_owned(), what: "a ledger of the attempt is missing" };
+                || ObjectError::Mismatch { key: key.to_owned(), what: "a ledger of the attempt is missing" };
             let object = object.ok_or_else(other)?;
             verify::whole(blobs, key, *ledger, *closed, object).await?;
             changes.push((*ledger, Change::Commit(id, object.shape, object.part, now_ms)));
         }
-        blob::end_uploads(blobs, key).await?;
-        blobs.ready().await?;
+        blob::abort_uploads(blobs, key).await?;
+        blobs.check_identity().await?;
         Ok(changes)
     }
 }
 
 /// Returns the object's size, or `None` if it is missing. Checks the store identity before and after.
-async fn size(blobs: &dyn Blobs, key: &str) -> Result<Option<u64>, ObjectError> {
-    blobs.ready().await?;
+async fn size(blobs: &dyn BlobStore, key: &str) -> Result<Option<u64>, ObjectError> {
+    blobs.check_identity().await?;
     let size = match blobs.size(key).await {
         Ok(size) => Some(size),
-        Err(BlobError::Absent(_)) => None,
+        Err(BlobError::NotFound(_)) => None,
         Err(error) => return Err(error.into()),
     };
-    blobs.ready().await?;
+    blobs.check_identity().await?;
     Ok(size)
 }

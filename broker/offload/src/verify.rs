@@ -1,17 +1,17 @@
 //! Reads objects back and checks them against the ledger metadata. A ledger is verified in full before its
 //! commit.
 
-use crate::blob::{BlobError, Blobs};
-use crate::format::directory::{self, Directory, End};
+use crate::blob::{BlobError, BlobStore};
+use crate::format::directory::{self, CompoundTrailer, Directory};
 use crate::format::footer::{Footer, Row, Trailer};
 use crate::format::{FormatError, HEADER_LEN, TRAILER_LEN, block, check_header};
-use crate::key::Named;
+use crate::key::ParsedKey;
 use crate::range_source::{BufferedObject, RangeSource};
 use crate::state::{ObjectRef, Part};
-use crate::writer::{Closed, Shape};
+use crate::writer::{LedgerTotals, ObjectLayout};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, LedgerId, TopicId};
-use geminga_common::lane::Stopped;
+use geminga_common::low_priority::Stopped;
 use std::ops::Range;
 
 /// Request size for reading a whole object.
@@ -33,7 +33,7 @@ pub enum ObjectError {
     },
     /// The object differs from what the metadata describes.
     #[error("object {key} is not the expected object: {what}")]
-    Other {
+    Mismatch {
         /// The object key.
         key: String,
         /// The property that differs.
@@ -50,7 +50,7 @@ impl Coded for ObjectError {
             ObjectError::Blob(error) => error.code(),
             ObjectError::Format { error: FormatError::Version(_), .. } => Code::FORMAT_TOO_NEW,
             ObjectError::Stopped(_) => Code::SHUTTING_DOWN,
-            ObjectError::Format { .. } | ObjectError::Other { .. } => Code::OBJECT_DAMAGED,
+            ObjectError::Format { .. } | ObjectError::Mismatch { .. } => Code::OBJECT_DAMAGED,
         }
     }
 }
@@ -60,7 +60,7 @@ impl Coded for ObjectError {
 /// # Errors
 /// The request fails, or the object is corrupt or does not match.
 pub async fn footer(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     key: &str,
     ledger: LedgerId,
     object: &ObjectRef,
@@ -83,12 +83,12 @@ async fn footer_from(
 pub(crate) fn footer_of(
     key: &str,
     ledger: LedgerId,
-    shape: &Shape,
+    shape: &ObjectLayout,
     tail: &[u8],
 ) -> Result<Footer, ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let trailer = Trailer::open(tail).map_err(damaged)?;
-    let other = |what| ObjectError::Other { key: key.to_owned(), what };
+    let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     if trailer.object_length() != shape.size || trailer.footer_offset != shape.footer_offset {
         return Err(other("size mismatch"));
     }
@@ -107,22 +107,23 @@ pub(crate) fn footer_of(
 /// # Errors
 /// A request fails, or the object is corrupt.
 pub async fn discover(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     key: &str,
     size: u64,
-    named: &Named,
+    named: &ParsedKey,
 ) -> Result<Vec<(LedgerId, ObjectRef)>, ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
-    let other = |what| ObjectError::Other { key: key.to_owned(), what };
+    let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("shorter than a trailer"))?;
     let last = blobs.range(key, from..size).await?;
     let (attempt, begun_ms) = (named.attempt, named.begun_ms);
-    let Some(end) = End::open(&last).map_err(damaged)? else {
+    let Some(end) = CompoundTrailer::open(&last).map_err(damaged)? else {
         let trailer = Trailer::open(&last).map_err(damaged)?;
         if trailer.object_length() != size {
             return Err(other("size mismatch"));
         }
-        let shape = Shape { size, footer_offset: trailer.footer_offset, footer_crc: trailer.footer_crc };
+        let shape =
+            ObjectLayout { size, footer_offset: trailer.footer_offset, footer_crc: trailer.footer_crc };
         return Ok(vec![(trailer.ledger, ObjectRef { attempt, begun_ms, shape, part: None })]);
     };
     if end.object_length() != size {
@@ -144,31 +145,31 @@ pub async fn discover(
 /// # Errors
 /// The object is missing, unreadable or does not match.
 pub async fn size_and_footer(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     key: &str,
     ledger: LedgerId,
-    closed: Closed,
+    closed: LedgerTotals,
     object: &ObjectRef,
 ) -> Result<Footer, ObjectError> {
     check_size(blobs, key, object).await?;
     checked_footer(&blobs, key, ledger, closed, object).await
 }
 
-async fn check_size(blobs: &dyn Blobs, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
+async fn check_size(blobs: &dyn BlobStore, key: &str, object: &ObjectRef) -> Result<(), ObjectError> {
     let good = blobs.size(key).await? == object.whole();
-    if good { Ok(()) } else { Err(ObjectError::Other { key: key.to_owned(), what: "size mismatch" }) }
+    if good { Ok(()) } else { Err(ObjectError::Mismatch { key: key.to_owned(), what: "size mismatch" }) }
 }
 
 async fn checked_footer(
     ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
-    closed: Closed,
+    closed: LedgerTotals,
     object: &ObjectRef,
 ) -> Result<Footer, ObjectError> {
     let footer = footer_from(ranges, key, ledger, object).await?;
     if (footer.entries, footer.length) != (closed.entries, closed.length) {
-        return Err(ObjectError::Other { key: key.to_owned(), what: "entry count or length mismatch" });
+        return Err(ObjectError::Mismatch { key: key.to_owned(), what: "entry count or length mismatch" });
     }
     Ok(footer)
 }
@@ -178,10 +179,10 @@ async fn checked_footer(
 /// # Errors
 /// The object is missing, unreadable, corrupt or does not match.
 pub async fn whole(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     key: &str,
     ledger: LedgerId,
-    closed: Closed,
+    closed: LedgerTotals,
     object: &ObjectRef,
 ) -> Result<(), ObjectError> {
     check_size(blobs, key, object).await?;
@@ -193,16 +194,16 @@ pub async fn whole(
 ///
 /// # Errors
 /// The object is missing, unreadable, corrupt or does not match.
-pub async fn together(
-    blobs: &dyn Blobs,
+pub async fn compound(
+    blobs: &dyn BlobStore,
     key: &str,
-    ledgers: &[(LedgerId, Closed, ObjectRef)],
+    ledgers: &[(LedgerId, LedgerTotals, ObjectRef)],
 ) -> Result<(), ObjectError> {
-    let other = |what| ObjectError::Other { key: key.to_owned(), what };
+    let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     let Some((first, _, object)) = ledgers.first() else { return Err(other("no ledgers to verify")) };
     check_size(blobs, key, object).await?;
     let named =
-        Named { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
+        ParsedKey { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
     let listed = discover(blobs, key, object.whole(), &named).await?;
     if !listed.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
         return Err(other("directory mismatch"));
@@ -219,11 +220,11 @@ async fn verify_blocks(
     ranges: &impl RangeSource,
     key: &str,
     ledger: LedgerId,
-    closed: Closed,
+    closed: LedgerTotals,
     object: &ObjectRef,
 ) -> Result<(), ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
-    let other = |what| ObjectError::Other { key: key.to_owned(), what };
+    let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     let (footer, base) = (checked_footer(ranges, key, ledger, closed, object).await?, object.base());
     check_header(&ranges.read(key, base..base + HEADER_LEN as u64).await?).map_err(damaged)?;
     let (mut entries, mut length) = (0, 0);

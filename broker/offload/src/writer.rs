@@ -3,7 +3,7 @@
 
 use crate::format::attributes::Attributes;
 use crate::format::block::{Body, Compression, Entry};
-pub use crate::format::footer::Shape;
+pub use crate::format::footer::ObjectLayout;
 use crate::format::footer::{Footer, Row};
 use crate::format::{HEADER_LEN, header};
 use bytes::{Bytes, BytesMut};
@@ -11,7 +11,7 @@ use geminga_common::ids::{EntryId, MessageIndex};
 
 /// An entry, with the header fields that the block index needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sourced {
+pub struct IndexedEntry {
     /// The entry.
     pub entry: Entry,
     /// When the broker received the entry, in ms since 1970.
@@ -50,7 +50,7 @@ pub enum WriteError {
 
 /// Entry count and length of a closed ledger, from its metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Closed {
+pub struct LedgerTotals {
     /// Entries; at least 1.
     pub entries: u64,
     /// Bytes of headers and payloads.
@@ -60,7 +60,7 @@ pub struct Closed {
 /// Writes one object.
 #[derive(Debug)]
 pub struct ObjectWriter {
-    closed: Closed,
+    closed: LedgerTotals,
     block_bytes: usize,
     compression: Compression,
     footer: Footer,
@@ -72,7 +72,12 @@ pub struct ObjectWriter {
 impl ObjectWriter {
     /// Creates a writer that ends a block once it holds `block_bytes` before compression.
     #[must_use]
-    pub fn new(attributes: Attributes, closed: Closed, block_bytes: usize, compression: Compression) -> Self {
+    pub fn new(
+        attributes: Attributes,
+        closed: LedgerTotals,
+        block_bytes: usize,
+        compression: Compression,
+    ) -> Self {
         let footer = Footer { attributes, rows: Vec::new(), entries: 0, length: 0, last_publish_ms: 0 };
         let body = Body::default();
         Self { closed, block_bytes, compression, footer, body, first: None, offset: HEADER_LEN as u64 }
@@ -88,7 +93,7 @@ impl ObjectWriter {
     ///
     /// # Errors
     /// The entry is out of order.
-    pub fn push(&mut self, sourced: &Sourced) -> Result<Option<Bytes>, WriteError> {
+    pub fn push(&mut self, sourced: &IndexedEntry) -> Result<Option<Bytes>, WriteError> {
         let (entry, wanted) = (&sourced.entry, EntryId(self.footer.entries));
         if entry.id != wanted {
             return Err(WriteError::Order { got: entry.id, wanted });
@@ -114,9 +119,9 @@ impl ObjectWriter {
     ///
     /// # Errors
     /// The entries written do not add up to the closed ledger.
-    pub fn finish(mut self) -> Result<(Bytes, Shape), WriteError> {
+    pub fn finish(mut self) -> Result<(Bytes, ObjectLayout), WriteError> {
         let (entries, length) = (self.footer.entries, self.footer.length);
-        let Closed { entries: entries_closed, length: length_closed } = self.closed;
+        let LedgerTotals { entries: entries_closed, length: length_closed } = self.closed;
         if (entries, length) != (entries_closed, length_closed) || entries == 0 {
             return Err(WriteError::End { entries, length, entries_closed, length_closed });
         }
@@ -124,6 +129,6 @@ impl ObjectWriter {
         let (end, footer_crc) = self.footer.seal(self.offset);
         last.extend_from_slice(&end);
         let size = self.offset + end.len() as u64;
-        Ok((last.freeze(), Shape { size, footer_offset: self.offset, footer_crc }))
+        Ok((last.freeze(), ObjectLayout { size, footer_offset: self.offset, footer_crc }))
     }
 }

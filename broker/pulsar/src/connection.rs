@@ -20,8 +20,8 @@ use bytes::{BufMut, BytesMut};
 use futures::future::OptionFuture;
 use geminga_broker_core::auth::Principal;
 use geminga_broker_core::{Core, SERVER_VERSION, Session};
-use geminga_common::lane::Lane;
 use geminga_common::log_limit::LogLimiter;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use geminga_proto::decode::{DecodeError, decode_command, decode_connect, peek_type};
 use geminga_proto::encode;
@@ -47,14 +47,14 @@ const HANDSHAKE_OUTBOX_MAX: usize = 8 * 1024;
 /// The state that all connections of a listener share.
 pub(crate) struct Shared {
     core: Arc<Core>,
-    catch_up: Lane,
+    catch_up: LowPriorityPool,
     partial_frames: Arc<PartialFrameBudget>,
     violation_log: LogLimiter,
     too_slow_log: LogLimiter,
 }
 
 impl Shared {
-    pub(crate) fn new(core: Arc<Core>, catch_up: Lane) -> Self {
+    pub(crate) fn new(core: Arc<Core>, catch_up: LowPriorityPool) -> Self {
         let partial_frames = PartialFrameBudget::new(core.config().publish_budget.0);
         Self {
             core,
@@ -93,13 +93,13 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: TcpStream, address: Socke
     let peer = Peer::new(core.next_id(), format!("/{address}"));
     let (abort, (writer_alive, writer_ended)) =
         (CancellationToken::new(), tokio::sync::oneshot::channel::<()>());
-    let (aborted, lane, writing_to) =
+    let (aborted, pool, writing_to) =
         (abort.clone().cancelled_owned(), shared.catch_up.clone(), peer.clone());
     let _abort_on_return = abort.drop_guard();
     core.tasks().spawn(format!("writer {address}"), OnFailure::Log, async move {
         let _writer_alive = writer_alive;
         tokio::select! {
-            () = writer::drain(&writing_to, write_half, &lane) => {}
+            () = writer::drain(&writing_to, write_half, &pool) => {}
             () = aborted => writing_to.outbox.close(),
         }
     });

@@ -128,7 +128,7 @@ fn with_checksum(parts: &MessageParts) -> Payload {
     match (parts.checksum(), entry.split_at_checked(CHECKSUM_BLOCK)) {
         (Some(checksum), Some((block, rest))) => {
             let crc = || Crc32c::new().update(block).append(checksum, rest.len() as u32).value();
-            Payload::summed(entry.clone(), crc)
+            Payload::with_known_crc(entry.clone(), crc)
         }
         _ => entry.clone().into(),
     }

@@ -3,13 +3,18 @@
 use crate::connection::{self, Shared};
 use geminga_broker_core::Core;
 use geminga_common::connections::ConnectionLimiter;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// Accepts clients until the core's tasks are stopped. `catch_up` writes to consumers that are far behind.
-pub async fn serve(core: Arc<Core>, listener: TcpListener, limiter: Arc<ConnectionLimiter>, catch_up: Lane) {
+pub async fn serve(
+    core: Arc<Core>,
+    listener: TcpListener,
+    limiter: Arc<ConnectionLimiter>,
+    catch_up: LowPriorityPool,
+) {
     let (shared, stop) = (Arc::new(Shared::new(core.clone(), catch_up)), core.tasks().token());
     while let Some((socket, address, permit)) =
         stop.run_until_cancelled(limiter.accept(&listener, &**core.clock())).await

@@ -10,7 +10,7 @@
 use crate::outbox::Batch;
 use crate::peer::{Peer, ProducerSlot};
 use bytes::Buf as _;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ struct Writer {
 }
 
 /// Writes a peer's outbox until the connection closes or fails. `catch_up` is the low-priority pool.
-pub(crate) async fn drain(peer: &Peer, socket: OwnedWriteHalf, catch_up: &Lane) {
+pub(crate) async fn drain(peer: &Peer, socket: OwnedWriteHalf, catch_up: &LowPriorityPool) {
     let outbox = &peer.outbox;
     let mut writer = Writer { socket, batch: Batch::default(), written: outbox.written.clone() };
     while outbox.take(&mut writer.batch).await {
@@ -156,8 +156,8 @@ mod tests {
             wanted.extend_from_slice(body);
         }
         peer.outbox.finish();
-        let lane = Lane::here();
-        let (mut writing, mut got) = (std::pin::pin!(drain(&peer, socket, &lane)), Vec::new());
+        let pool = LowPriorityPool::inline();
+        let (mut writing, mut got) = (std::pin::pin!(drain(&peer, socket, &pool)), Vec::new());
         loop {
             let done = futures::poll!(writing.as_mut()).is_ready();
             tokio::task::yield_now().await;
@@ -185,7 +185,7 @@ mod tests {
     /// Whether any bytes arrive while the pool is busy. Also checks that all arrive once it is free.
     async fn bypasses_the_pool(bytes: usize, old: bool, producer: Option<ProducerSlot>) -> bool {
         let tasks = TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
         let (free, busy) = std::sync::mpsc::sync_channel::<()>(1);
         let (begun, begins) = tokio::sync::oneshot::channel();
         let (socket, client) = connected().await;
@@ -198,14 +198,14 @@ mod tests {
         push.frame_with_body(|_| {}, &vec![7; bytes].into());
         drop(push);
         peer.outbox.finish();
-        let blocked = lane.run(async move {
+        let blocked = pool.run(async move {
             begun.send(()).unwrap();
             let _until_it_is_free = busy.recv();
         });
         let mut got = Vec::new();
         let writing = async {
             begins.await.unwrap();
-            let mut writing = std::pin::pin!(drain(&peer, socket, &lane).fuse());
+            let mut writing = std::pin::pin!(drain(&peer, socket, &pool).fuse());
             for _ in 0..100 {
                 let _done_or_not = futures::poll!(writing.as_mut());
                 tokio::task::yield_now().await;

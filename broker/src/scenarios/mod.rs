@@ -12,7 +12,7 @@ mod unloaded_topics;
 
 use crate::{Broker, Config, Deps};
 use client::{Client, TIMEOUT, TOPIC};
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::memory::{Faults, MemoryBookies};
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::BookieRef;
@@ -24,7 +24,7 @@ use geminga_common::clock::{Clock, Mono, SystemClock};
 use geminga_common::ids::BookieId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
-use geminga_common::metadata::{Answer, MetaError, MetadataStore, Record};
+use geminga_common::metadata::{MetaError, MetaFuture, MetadataStore, Record};
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
@@ -68,9 +68,9 @@ struct FailingStore {
 }
 
 impl MetadataStore for FailingStore {
-    geminga_common::pass_on!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases);
 
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>> {
+    fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         if !self.switches.metadata_down.load(SeqCst) {
             return self.inner.get(key);
         }
@@ -98,7 +98,7 @@ impl Server {
             let usable = |bookie: &&BookieRef| !switch.no_bookies.load(SeqCst) && !exclude.contains(bookie);
             all.iter().filter(usable).cloned().collect()
         };
-        let ledgers = LedgerClient::new(Parts {
+        let ledgers = LedgerClient::new(LedgerClientDeps {
             placement: Arc::new(placement),
             rpc: Arc::new(bookies.clone()),
             meta: metadata.clone(),
@@ -112,7 +112,7 @@ impl Server {
         let mut deps = Deps::alone(metadata.clone(), Arc::new(ledgers), &tasks, "127.0.0.1:1").await;
         deps.clock = Arc::new(JumpingClock(deps.clock, switches.clone()));
         let switch = switches.clone();
-        deps.narrowest = Arc::new(move || {
+        deps.lowest_entry_limit = Arc::new(move || {
             let limit = switch.entry_limit.load(SeqCst);
             (limit > 0).then(|| (BookieId::new("bookie-0").unwrap(), limit))
         });

@@ -76,7 +76,7 @@ impl Coded for ReadError {
         match self {
             Self::Trimmed(_) => Code::INVALID_POSITION,
             Self::Unavailable(_) => Code::PERSISTENCE,
-            Self::Damaged(..) => Code::ONLY_COPY_DAMAGED,
+            Self::Corrupt(..) => Code::ONLY_COPY_DAMAGED,
             Self::ObjectStore(_, code, _) => *code,
             Self::NoObjectStore(_) => Code::OBJECT_STORE_NOT_CONFIGURED,
             Self::Missing(_) => Code::DATA_LOSS,

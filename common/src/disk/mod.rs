@@ -24,7 +24,7 @@ pub mod sim;
 
 pub use append::DirectAppend;
 pub use real::RealDisk;
-pub use redb_backend::{Doubts, RedbFile};
+pub use redb_backend::{RedbFile, WriteTracker};
 use rustix::io::Errno;
 
 /// Alignment of offsets, lengths and buffers on a [`OpenMode::JournalDirect`] file, in bytes.

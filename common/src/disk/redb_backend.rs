@@ -6,8 +6,8 @@
 //! After an I/O error redb refuses further use of the database, and [`RedbFile::reopen`] prepares the file to
 //! be opened again. A failed sync can leave pages in the page cache that read back correctly but that no
 //! later sync writes, so the database must not treat them as durable. The backend therefore tracks the ranges
-//! written since the last successful sync ([`Doubts`]). Reopening reads those ranges, writes them back and
-//! syncs, after which the cache and the disk agree.
+//! written since the last successful sync ([`WriteTracker`]). Reopening reads those ranges, writes them back
+//! and syncs, after which the cache and the disk agree.
 //!
 //! To redb this looks like a crash during a commit, from which it recovers: it overwrites nothing that the
 //! previous commit needs until it has synced. A failed page write need not be tracked, because redb writes
@@ -32,12 +32,12 @@ const CHUNK_BYTES: u64 = 1 << 20;
 pub struct RedbFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    doubts: Doubts,
+    doubts: WriteTracker,
 }
 
 /// Tracks the unsynced writes and I/O errors of a database file. Cheap to clone; outlives the database.
 #[derive(Clone, Debug, Default)]
-pub struct Doubts {
+pub struct WriteTracker {
     shared: Arc<Mutex<Unsynced>>,
 }
 
@@ -72,7 +72,7 @@ impl Unsynced {
     }
 }
 
-impl Doubts {
+impl WriteTracker {
     /// Takes the first I/O error since the previous call. redb's own error may not include it.
     #[must_use]
     pub fn take_failure(&self) -> Option<io::Error> {
@@ -132,7 +132,7 @@ impl RedbFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::create(disk, path),
             Ok(file) => {
                 rewrite_cache_only_pages(disk, path, &*file)?;
-                Ok(Self { path: path.to_owned(), file, doubts: Doubts::default() })
+                Ok(Self { path: path.to_owned(), file, doubts: WriteTracker::default() })
             }
             Err(error) => Err(error),
         }
@@ -140,7 +140,7 @@ impl RedbFile {
 
     /// Returns a handle to this file's tracker of unsynced writes and errors.
     #[must_use]
-    pub fn doubts(&self) -> Doubts {
+    pub fn tracker(&self) -> WriteTracker {
         self.doubts.clone()
     }
 
@@ -149,7 +149,7 @@ impl RedbFile {
     ///
     /// # Errors
     /// On a disk error, including `NotFound`. The tracker is then unchanged.
-    pub fn reopen(disk: &dyn Disk, path: &Path, doubts: &Doubts) -> io::Result<Self> {
+    pub fn reopen(disk: &dyn Disk, path: &Path, doubts: &WriteTracker) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::ReadWrite)?;
         doubts.rewrite_and_sync(&*file)?;
         Ok(Self { path: path.to_owned(), file, doubts: doubts.clone() })
@@ -167,7 +167,7 @@ impl RedbFile {
             Err(error) => return Err(error),
         }
         let file = disk.open(&unfinished, OpenMode::CreateNew)?;
-        let doubts = Doubts::default();
+        let doubts = WriteTracker::default();
         let backend = Self { path: unfinished.clone(), file: file.clone(), doubts: doubts.clone() };
         let empty = redb::Builder::new().set_cache_size(1 << 20).create_with_backend(backend);
         drop(empty.map_err(|error| match redb::Error::from(error) {
@@ -178,13 +178,13 @@ impl RedbFile {
         doubts.rewrite_and_sync(&*file)?;
         disk.rename(&unfinished, path)?;
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
-        Ok(Self { path: path.to_owned(), file, doubts: Doubts::default() })
+        Ok(Self { path: path.to_owned(), file, doubts: WriteTracker::default() })
     }
 }
 
 /// Rewrites the pages whose cached contents differ from the disk. If the previous process exited after a
-/// failed sync, its [`Doubts`] are lost, and this process would otherwise trust pages that exist only in the
-/// page cache.
+/// failed sync, its [`WriteTracker`] are lost, and this process would otherwise trust pages that exist only
+/// in the page cache.
 fn rewrite_cache_only_pages(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
     let (len, direct) = (file.len()?, disk.open(path, OpenMode::ReadDirect)?);
     let longest = len.min(CHUNK_BYTES) as usize;

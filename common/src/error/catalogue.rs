@@ -3,7 +3,7 @@
 //! Keep each code's number, summary and three protocol values on one line: the upgrade test reads them from
 //! this file. Advice is Markdown, and its links are relative to `docs/`.
 
-use super::{Code, Meaning};
+use super::{CatalogueEntry, Code};
 
 macro_rules! codes {
     ($(
@@ -17,7 +17,7 @@ macro_rules! codes {
         }
 
         /// All codes, in ascending order.
-        pub const CATALOGUE: &[Meaning] = &[$(Meaning {
+        pub const CATALOGUE: &[CatalogueEntry] = &[$(CatalogueEntry {
             code: Code($number),
             name: stringify!($name),
             text: $text,

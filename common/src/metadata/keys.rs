@@ -493,7 +493,7 @@ impl Keys {
 
     /// The highest ledger id from before an accepted metadata rollback.
     #[must_use]
-    pub fn older(&self) -> String {
+    pub fn rollback_boundary(&self) -> String {
         self.at(format_args!("older"))
     }
 

@@ -13,13 +13,13 @@ use std::fmt;
 pub mod clusters;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
+mod delegate_store;
 pub mod etcd;
 pub mod keys;
 mod lease;
 pub mod level;
 pub mod memory;
 mod pages;
-mod pass_on;
 pub mod redb;
 pub mod session;
 mod watches;
@@ -247,23 +247,28 @@ pub enum MetaError {
 pub type WatchStream = tokio::sync::mpsc::Receiver<WatchEvent>;
 
 /// The future that a store's methods return.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, MetaError>>;
+pub type MetaFuture<'a, T> = BoxFuture<'a, Result<T, MetaError>>;
 
 /// A metadata store, shared as `Arc<dyn MetadataStore>`. Reads are linearizable.
 pub trait MetadataStore: Send + Sync + 'static {
     /// The record of a key.
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>>;
+    fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>>;
     /// Lists at most `limit` records whose keys start with `prefix` and are greater than `after`, in key
     /// order. All come from one revision.
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Record>>;
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> MetaFuture<'a, Vec<Record>>;
     /// Runs a transaction.
-    fn txn(&self, txn: Txn) -> Answer<'_, TxnOutcome>;
+    fn txn(&self, txn: Txn) -> MetaFuture<'_, TxnOutcome>;
     /// Watches a prefix from now on.
-    fn watch<'a>(&'a self, prefix: &'a str) -> Answer<'a, WatchStream>;
+    fn watch<'a>(&'a self, prefix: &'a str) -> MetaFuture<'a, WatchStream>;
     /// Grants a lease.
-    fn lease_grant(&self, ttl: std::time::Duration) -> Answer<'_, LeaseId>;
+    fn lease_grant(&self, ttl: std::time::Duration) -> MetaFuture<'_, LeaseId>;
     /// Renews a lease for another full time to live.
-    fn lease_keep_alive(&self, lease: LeaseId) -> Answer<'_, ()>;
+    fn lease_keep_alive(&self, lease: LeaseId) -> MetaFuture<'_, ()>;
     /// Ends a lease and removes its keys.
-    fn lease_revoke(&self, lease: LeaseId) -> Answer<'_, ()>;
+    fn lease_revoke(&self, lease: LeaseId) -> MetaFuture<'_, ()>;
 }

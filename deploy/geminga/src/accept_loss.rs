@@ -9,7 +9,7 @@ use crate::data_dir_check::DataDirCheck;
 use crate::failure;
 use crate::standalone::Offline;
 use anyhow::Context as _;
-use geminga_bookie::{Config, Lost, OpenError, Seen, View, accept_loss, view_loss};
+use geminga_bookie::{Config, LossFindings, LossView, Lost, OpenError, accept_loss, view_loss};
 use geminga_bookie_client::rpc::{BookieRef, IdRange};
 use geminga_common::clock::SystemClock;
 use geminga_common::disk::{Disk, RealDisk};
@@ -31,7 +31,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// The surviving entries according to a scan of the store. `cut` means that the end of the journal is missing
 /// too, which may affect any open ledger.
 struct Scanned<'v> {
-    view: &'v View,
+    view: &'v LossView,
     cut: bool,
 }
 
@@ -46,7 +46,7 @@ impl Survivors for Scanned<'_> {
         stat.map_or((None, None), |stat| (stat.present.last().map(|run| run.last), stat.lac.max(known)))
     }
 
-    fn may_lack(&self, ledger: LedgerId) -> bool {
+    fn has_accepted_loss(&self, ledger: LedgerId) -> bool {
         let ranges = self.view.lost.iter().flat_map(|lost| &lost.ledgers);
         self.cut || ranges.into_iter().any(|(first, last)| (*first..=*last).contains(&ledger))
     }
@@ -64,7 +64,7 @@ impl Survivors for Unscanned {
         (None, None)
     }
 
-    fn may_lack(&self, _: LedgerId) -> bool {
+    fn has_accepted_loss(&self, _: LedgerId) -> bool {
         true
     }
 }
@@ -74,7 +74,7 @@ enum Report {
     /// Nothing is missing or corrupt.
     Nothing,
     /// Data is lost. Holds the scan's result, if a scan was possible.
-    Lost(Option<Seen>),
+    Lost(Option<LossFindings>),
 }
 
 /// The incarnations of the store that ledgers in the metadata name. The `LOSSES` file must list all of them,
@@ -173,7 +173,7 @@ async fn report(
     if let Some(known) = settings.known {
         print(&format!("the store was incarnation {known}; it gets a new one"))?;
     }
-    Ok(Report::Lost(Some(view.into_seen(cut.into_iter().collect()))))
+    Ok(Report::Lost(Some(view.into_findings(cut.into_iter().collect()))))
 }
 
 /// Detects a loss that only the metadata reveals. If closed ledgers lack entries although the store knows of
@@ -181,10 +181,10 @@ async fn report(
 ///
 /// Ledgers from a previously accepted loss name an earlier incarnation and do not count. Neither do ledgers
 /// that the store has deleted.
-fn cut(view: &View, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
+fn cut(view: &LossView, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
     let (is, known) = (view.incarnation()?, Scanned { view, cut: false });
     let all = owners.iter().flat_map(|owner| &owner.ledgers);
-    let now = all.filter(|loss| loss.counts_on.contains(&is) && !known.may_lack(loss.ledger));
+    let now = all.filter(|loss| loss.counts_on.contains(&is) && !known.has_accepted_loss(loss.ledger));
     let entries: u64 = now.filter(|loss| view.stat(loss.ledger).is_some()).map(LedgerLoss::entries).sum();
     (entries > 0).then(|| {
         let what = format!(
@@ -217,7 +217,12 @@ async fn owners_of(
     })
 }
 
-fn accept(settings: Config, named: &Incarnations, dir: &Path, seen: Option<Seen>) -> anyhow::Result<()> {
+fn accept(
+    settings: Config,
+    named: &Incarnations,
+    dir: &Path,
+    seen: Option<LossFindings>,
+) -> anyhow::Result<()> {
     let path = settings.data_dir.clone();
     let known: Vec<Incarnation> = named.lock().iter().copied().collect();
     let accepted = accept_loss(settings, disk(), SystemClock::shared(), &known, seen);

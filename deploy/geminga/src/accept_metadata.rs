@@ -3,7 +3,7 @@
 
 use crate::cli::AcceptMetadataArgs;
 use crate::failure;
-use geminga_bookie_client::registry::seen::{self, Waiting};
+use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
@@ -21,7 +21,7 @@ pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
         let doing = format!("reading the metadata of cluster {}", storage.cluster);
         failure::coded(error.code(), format_args!("{doing}: {error}"))
     };
-    let all = seen::waiting(meta, &keys).await.map_err(failed)?;
+    let all = rollback_detection::waiting(meta, &keys).await.map_err(failed)?;
     let mut out = std::io::stdout();
     if all.is_empty() {
         writeln!(out, "no bookie of cluster {} has detected a metadata rollback", storage.cluster)?;

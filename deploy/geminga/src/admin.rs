@@ -9,11 +9,11 @@ use geminga_bookie_client::repair::release::{self, Removed};
 use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::BookieId;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::MetadataStore;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::tasks::TaskGroup;
-use geminga_offload::blob::{Blobs, store};
+use geminga_offload::blob::{BlobStore, store};
 use geminga_offload::meters::Meters;
 use geminga_recovery::{fsck, rebuild};
 use std::io::Write as _;
@@ -109,7 +109,7 @@ fn exit_code(affects_messages: impl Iterator<Item = bool>) -> ExitCode {
 async fn open_storage(
     args: &StorageArgs,
     tasks: &TaskGroup,
-) -> anyhow::Result<(Storage, Arc<dyn Blobs>, String)> {
+) -> anyhow::Result<(Storage, Arc<dyn BlobStore>, String)> {
     let storage = match args.role {
         StorageRole::Broker => crate::broker::storage(args.config.as_deref(), tasks).await?,
         StorageRole::Standalone => {
@@ -118,7 +118,7 @@ async fn open_storage(
     };
     let invalid = |error: &dyn std::fmt::Display| failure::coded(Code::CONFIG_INVALID, error);
     storage.offload.validate().map_err(|error| invalid(&error))?;
-    let place = storage.offload.place();
+    let place = storage.offload.location();
     anyhow::ensure!(
         storage.offload.enabled(),
         "GM-6004: offload.url is not set. Pass the broker's or standalone server's configuration with \
@@ -126,8 +126,8 @@ async fn open_storage(
     );
     let clock = SystemClock::shared();
     let meters = Meters::new(clock.clone());
-    let blobs =
-        store::open(&storage.offload, clock, &meters, Lane::here()).map_err(|error| invalid(&error))?;
+    let blobs = store::open(&storage.offload, clock, &meters, LowPriorityPool::inline())
+        .map_err(|error| invalid(&error))?;
     Ok((storage, blobs, place))
 }
 

@@ -185,7 +185,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         opened = open => opened?,
         () = signals.received() => return Ok(()),
     };
-    let parts = node::Parts { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };
+    let parts = node::NodeDeps { metadata, disk: RealDisk::shared(), clock: SystemClock::shared() };
     let shutdown = CancellationToken::new();
     let running = node::run(node, parts, |node| ready(node, &http, &dir), shutdown.clone());
     tokio::pin!(running);

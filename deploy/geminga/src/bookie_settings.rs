@@ -146,7 +146,7 @@ impl Settings {
         anyhow::ensure!((1..=365).contains(&self.scrub_days), "scrub_days must be 1 to 365");
         config.scrub_period = Duration::from_secs(self.scrub_days * 24 * 3600);
         // An entry holds the largest message plus its metadata.
-        config.entry_bytes_max = message_max + geminga_broker::AROUND_MESSAGE;
+        config.entry_bytes_max = message_max + geminga_broker::ENTRY_OVERHEAD_MAX;
         // The first file is small because the first start waits for it, but it must fit the largest entry.
         let first = config.journal_file_size_first.max(config.journal_file_min());
         config.journal_file_size_first = first.min(config.journal_file_size);

@@ -9,12 +9,12 @@ use crate::cli::BrokerArgs;
 use crate::{cluster_level, compaction, failure, metadata, process};
 use anyhow::Context as _;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
-use geminga_bookie_client::older::Older;
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::quorum::{ENSEMBLE_MAX, QuorumSpec};
-use geminga_bookie_client::registry::absence::Patience;
-use geminga_bookie_client::registry::{Registry, seen};
+use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
+use geminga_bookie_client::registry::{Registry, rollback_detection};
+use geminga_bookie_client::rollback::RollbackBookies;
 use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
 use geminga_broker::{Addresses, Broker, GatedStore, Member};
@@ -105,9 +105,9 @@ impl Default for Config {
 }
 
 impl Config {
-    fn absence_timeouts(&self) -> Patience {
+    fn absence_timeouts(&self) -> AbsenceTimeouts {
         let [grace, repair_after] = [self.bookie_grace_ms, self.repair_after_ms].map(Duration::from_millis);
-        Patience { grace, repair_after }
+        AbsenceTimeouts { grace, repair_after }
     }
 
     fn quorum(&self) -> anyhow::Result<QuorumSpec> {
@@ -231,13 +231,15 @@ async fn with_rollback_handling(
     offloads: bool,
 ) -> anyhow::Result<Arc<dyn BookieRpc>> {
     let doing = "GM-5001: checking for an accepted metadata rollback";
-    let Some(up_to) = seen::accepted(metadata, keys).await.context(doing)? else { return Ok(rpc) };
+    let Some(up_to) = rollback_detection::accepted(metadata, keys).await.context(doing)? else {
+        return Ok(rpc);
+    };
     let offloads = offloads || metadata.get(&keys.object_store()).await.context(doing)?.is_some();
     let end_empty = match offloads {
         true => Some(geminga_broker::cursor::open_cursor_logs(metadata, keys).await.context(doing)?),
         false => None,
     };
-    Ok(Arc::new(Older::new(rpc, up_to, end_empty)))
+    Ok(Arc::new(RollbackBookies::new(rpc, up_to, end_empty)))
 }
 
 /// Joins the cluster, if this build supports its level. The session holds the broker's liveness key and
@@ -287,13 +289,13 @@ async fn start_broker(
     let health = Some(rpc.health().clone());
     let placement = ZonePlacement::new(registry.clone(), health, quorum.write(), Rng::from_system());
     let (placement, rpc) = (Arc::new(placement), Arc::new(rpc));
-    let repair = geminga_broker::repair::Means {
+    let repair = geminga_broker::repair::BookieAccess {
         rpc: rpc.clone(),
         registry: registry.clone(),
         placement: placement.clone(),
         grace: config.absence_timeouts().repair_after,
     };
-    let ledgers = LedgerClient::new(Parts {
+    let ledgers = LedgerClient::new(LedgerClientDeps {
         placement,
         rpc: with_rollback_handling(rpc, &*metadata, &keys, config.offload.enabled()).await?,
         meta: Arc::new(GatedStore::new(metadata.clone(), session.clone())),
@@ -313,7 +315,7 @@ async fn start_broker(
         tier,
         clock,
         full: Arc::new(registry.full()),
-        narrowest: Arc::new(registry.narrowest()),
+        lowest_entry_limit: Arc::new(registry.lowest_entry_limit()),
         metadata,
         metadata_url: config.metadata.url.clone(),
         session: session.clone(),

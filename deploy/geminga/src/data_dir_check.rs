@@ -30,7 +30,7 @@
 
 use crate::failure;
 use anyhow::Result;
-use geminga_bookie::{Bookie, Health, Whose};
+use geminga_bookie::{Bookie, Health, StoreIdentity};
 use geminga_bookie_client::ledgers::{next_unleased, raise_ids};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, NodeState};
 use geminga_common::error::{Code, Coded as _};
@@ -78,13 +78,13 @@ enum Mismatch {
 }
 
 /// Compares the metadata with the store's identity, which can be read without opening the store.
-fn compare(known: &Expected, store: &Whose) -> Result<(), Mismatch> {
+fn compare(known: &Expected, store: &StoreIdentity) -> Result<(), Mismatch> {
     match (known, store) {
         (Expected::Renamed(name), _) => Err(Mismatch::Renamed(name.clone())),
-        (Expected::Missing | Expected::Empty, Whose::Nothing) => Ok(()),
+        (Expected::Missing | Expected::Empty, StoreIdentity::Nothing) => Ok(()),
         (Expected::Missing, _) => Err(Mismatch::MetadataMissing),
-        (Expected::Unregistered | Expected::Record(_), Whose::Nothing) => Err(Mismatch::StoreMissing),
-        (Expected::Record(record), Whose::Store { incarnation, boot, former }) => {
+        (Expected::Unregistered | Expected::Record(_), StoreIdentity::Nothing) => Err(Mismatch::StoreMissing),
+        (Expected::Record(record), StoreIdentity::Store { incarnation, boot, former }) => {
             let boot = *boot;
             if record.incarnation != *incarnation && !former.contains(&record.incarnation) {
                 let (known, found) = (record.incarnation.to_string(), incarnation.to_string());
@@ -96,7 +96,9 @@ fn compare(known: &Expected, store: &Whose) -> Result<(), Mismatch> {
             }
         }
         // Opening the store completes the check.
-        (Expected::Empty | Expected::Unregistered, _) | (Expected::Record(_), Whose::Damaged) => Ok(()),
+        (Expected::Empty | Expected::Unregistered, _) | (Expected::Record(_), StoreIdentity::Damaged) => {
+            Ok(())
+        }
     }
 }
 
@@ -128,7 +130,7 @@ impl DataDirCheck {
 
     /// Rejects a store without a metadata file. Call this before opening the metadata, which creates the
     /// file.
-    pub(crate) fn check_files(&self, has_metadata: bool, store: &Whose) -> Result<()> {
+    pub(crate) fn check_files(&self, has_metadata: bool, store: &StoreIdentity) -> Result<()> {
         let known = if has_metadata { Expected::Empty } else { Expected::Missing };
         compare(&known, store).map_err(|why| self.refused(&why))
     }
@@ -150,7 +152,11 @@ impl DataDirCheck {
     }
 
     /// Checks that the store is the one that the metadata expects. Call this before opening the store.
-    pub(crate) async fn check(&self, metadata: &dyn MetadataStore, store: &Whose) -> Result<CheckResult> {
+    pub(crate) async fn check(
+        &self,
+        metadata: &dyn MetadataStore,
+        store: &StoreIdentity,
+    ) -> Result<CheckResult> {
         let checked = self.read_expected(metadata).await?;
         compare(&checked.known, store).map_err(|why| self.refused(&why))?;
         Ok(checked)
@@ -193,7 +199,7 @@ impl DataDirCheck {
             |error: MetaError| failure::about(&error, "reading the metadata in", &self.metadata_path);
         let key = self.keys.ids();
         let known = next_unleased(metadata, &key).await.map_err(failed)?;
-        let found = LedgerId(bookie.figures().highest_ledger);
+        let found = LedgerId(bookie.stats().highest_ledger);
         if found < known {
             return Ok(());
         }
@@ -217,9 +223,9 @@ impl DataDirCheck {
         accept_rollback: bool,
     ) -> Result<()> {
         let former = bookie.accepted_losses().iter().map(|loss| loss.incarnation).collect();
-        let opened = Whose::Store { incarnation: bookie.incarnation(), boot: bookie.boot(), former };
+        let opened = StoreIdentity::Store { incarnation: bookie.incarnation(), boot: bookie.boot(), former };
         compare(&checked.known, &opened).map_err(|why| self.refused(&why))?;
-        if checked.known == Expected::Empty && bookie.figures().ledgers > 0 {
+        if checked.known == Expected::Empty && bookie.stats().ledgers > 0 {
             return Err(self.refused(&Mismatch::MetadataEmpty));
         }
         self.check_ledger_ids(metadata, bookie, accept_rollback).await?;
@@ -250,7 +256,7 @@ impl DataDirCheck {
             entry_bytes_max: None,
             damage: *bookie.damage().borrow(),
             // Never updated, because placement has no other bookie to choose.
-            room: *bookie.room().borrow(),
+            room: *bookie.disk_space().borrow(),
         };
         let key = self.keys.bookie(&self.id);
         let condition = match checked.revision {
@@ -293,14 +299,14 @@ mod tests {
         })
     }
 
-    fn store(incarnation: u64, boot: u64) -> Whose {
-        Whose::Store { incarnation: Incarnation(incarnation), boot, former: Vec::new() }
+    fn store(incarnation: u64, boot: u64) -> StoreIdentity {
+        StoreIdentity::Store { incarnation: Incarnation(incarnation), boot, former: Vec::new() }
     }
 
     #[test]
     fn an_interrupted_first_start_can_continue() {
-        assert_eq!(compare(&Expected::Missing, &Whose::Nothing), Ok(()));
-        assert_eq!(compare(&Expected::Empty, &Whose::Nothing), Ok(()));
+        assert_eq!(compare(&Expected::Missing, &StoreIdentity::Nothing), Ok(()));
+        assert_eq!(compare(&Expected::Empty, &StoreIdentity::Nothing), Ok(()));
         for boot in [0, 1, 7] {
             assert_eq!(compare(&Expected::Empty, &store(1, boot)), Ok(()));
         }
@@ -312,11 +318,11 @@ mod tests {
     #[test]
     fn missing_or_foreign_data_is_refused() {
         let refused = |known: Expected, store| compare(&known, &store).unwrap_err();
-        for there in [store(1, 1), Whose::Damaged] {
+        for there in [store(1, 1), StoreIdentity::Damaged] {
             assert_eq!(refused(Expected::Missing, there), Mismatch::MetadataMissing);
         }
-        assert_eq!(refused(known(1, 1), Whose::Nothing), Mismatch::StoreMissing);
-        assert_eq!(refused(Expected::Unregistered, Whose::Nothing), Mismatch::StoreMissing);
+        assert_eq!(refused(known(1, 1), StoreIdentity::Nothing), Mismatch::StoreMissing);
+        assert_eq!(refused(Expected::Unregistered, StoreIdentity::Nothing), Mismatch::StoreMissing);
         assert!(matches!(refused(known(1, 1), store(2, 5)), Mismatch::OtherStore { .. }));
         assert_eq!(refused(known(1, 9), store(1, 8)), Mismatch::OlderCopy { known: 9, found: 8 });
         assert_eq!(refused(Expected::Renamed("a".into()), store(1, 8)), Mismatch::Renamed("a".into()));
@@ -325,7 +331,8 @@ mod tests {
     #[test]
     fn a_store_matches_its_former_incarnations_after_an_accepted_loss() {
         let former = vec![Incarnation(1), Incarnation(2)];
-        let accepted = |boot| Whose::Store { incarnation: Incarnation(3), boot, former: former.clone() };
+        let accepted =
+            |boot| StoreIdentity::Store { incarnation: Incarnation(3), boot, former: former.clone() };
         for before in [1, 2, 3] {
             assert_eq!(compare(&known(before, 5), &accepted(6)), Ok(()));
         }

@@ -8,7 +8,7 @@ use geminga_broker::{Addresses, Broker};
 use geminga_common::config::{self, ConfigError};
 use geminga_common::connections::ConnectionLimits;
 use geminga_common::error::{Code, Coded as _};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::TaskGroup;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Serialize, de::DeserializeOwned};
@@ -231,9 +231,9 @@ pub(crate) fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime>
 ///
 /// # Errors
 /// If the threads cannot be started.
-pub(crate) fn catch_up_pool(tasks: &TaskGroup) -> anyhow::Result<Lane> {
+pub(crate) fn catch_up_pool(tasks: &TaskGroup) -> anyhow::Result<LowPriorityPool> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    Lane::new(tasks, "catch-up", cores.div_ceil(4)).context("starting the catch-up read threads")
+    LowPriorityPool::new(tasks, "catch-up", cores.div_ceil(4)).context("starting the catch-up read threads")
 }
 
 /// Binds a listener. Port 0 picks a free port.

@@ -10,7 +10,7 @@ use crate::data_dir_check::{CheckResult, DataDirCheck};
 use crate::{cluster_level, failure, process};
 use anyhow::Context as _;
 use geminga_bookie::{Bookie, Health, InProcess, OpenError};
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::writer::state::Limits;
@@ -263,7 +263,7 @@ async fn open_metadata(
         keys: Keys::new(&settings.cluster),
         id: settings.id.clone(),
     };
-    let whose = geminga_bookie::whose(settings, &**disk)
+    let whose = geminga_bookie::identify_store(settings, &**disk)
         .map_err(|error| failure::disk(&error, "reading the store in", &store_path))?;
     let names = disk.list(dir).map_err(|error| failure::disk(&error, "listing the data directory", dir))?;
     // An empty file counts as missing, because opening it would initialise new metadata.
@@ -339,10 +339,15 @@ async fn start_broker(
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
     let session = Session::start(metadata.clone(), clock.clone(), session, storage_tasks).await?;
     let one = QuorumSpec::new(1, 1, 1).expect("1/1/1 is a quorum");
-    geminga_bookie::node::obey_watermark(metadata.clone(), Keys::new(&config.broker.cluster), bookie, tasks);
+    geminga_bookie::node::follow_watermark(
+        metadata.clone(),
+        Keys::new(&config.broker.cluster),
+        bookie,
+        tasks,
+    );
     let rpc = InProcess::new([bookie.clone()]);
     let bookies = rpc.refs();
-    let ledgers = LedgerClient::new(Parts {
+    let ledgers = LedgerClient::new(LedgerClientDeps {
         placement: Arc::new(StaticPlacement::new(bookies.clone())),
         rpc: Arc::new(rpc),
         meta: Arc::new(GatedStore::new(metadata.clone(), session.clone())),
@@ -365,7 +370,7 @@ async fn start_broker(
             let bookie = bookie.clone();
             Arc::new(move || bookie.full())
         },
-        narrowest: Arc::new(|| None),
+        lowest_entry_limit: Arc::new(|| None),
         metadata,
         metadata_url: "redb:metadata.redb".to_owned(),
         session,

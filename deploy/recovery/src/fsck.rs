@@ -11,13 +11,15 @@ use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, list_all};
-use geminga_offload::blob::{BlobError, Blobs, Listed, UploadId};
+use geminga_offload::blob::{BlobError, BlobStore, ListedObject, UploadId};
 use geminga_offload::format::FormatError;
-use geminga_offload::identity::{Recorded, Refusal, Step, TagError, decide, look};
+use geminga_offload::identity::{
+    IdentityDecodeError, IdentityRecord, Step, StoreMismatch, decide, read_identity,
+};
 use geminga_offload::key;
-use geminga_offload::state::{Garbage, ObjectRef, Offload};
+use geminga_offload::state::{Garbage, ObjectRef, OffloadState};
 use geminga_offload::verify::{self, ObjectError};
-use geminga_offload::writer::Closed;
+use geminga_offload::writer::LedgerTotals;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -32,13 +34,13 @@ pub enum FsckError {
     Meta(#[from] MetaError),
     /// The bucket does not belong to this cluster.
     #[error(transparent)]
-    Wrong(Refusal),
+    Wrong(StoreMismatch),
     /// The object store is unreachable or refuses the request.
     #[error("{_0}{}", next_step(.0))]
     Blob(#[from] BlobError),
     /// The metadata record with the bucket's identity cannot be decoded.
     #[error("cannot decode the object store's identity record {0}: {1}. Use a build as new as the brokers'")]
-    Identity(String, TagError),
+    Identity(String, IdentityDecodeError),
 }
 
 impl Coded for FsckError {
@@ -63,7 +65,7 @@ fn next_step(error: &BlobError) -> &'static str {
             ". Check offload.url, offload.endpoint, the network, and that the object store is running"
         }
         // These messages need no further advice.
-        BlobError::Wrong(_) | BlobError::Absent(_) | BlobError::Short(_) => "",
+        BlobError::WrongStore(_) | BlobError::NotFound(_) | BlobError::Truncated(_) => "",
     }
 }
 
@@ -225,7 +227,7 @@ enum Reference {
 /// A ledger that an object holds.
 struct StoredLedger {
     owner: Owner,
-    closed: Closed,
+    closed: LedgerTotals,
     object: ObjectRef,
     on_bookies: bool,
 }
@@ -241,7 +243,7 @@ pub async fn fsck(
     meta: &dyn MetadataStore,
     cluster: &str,
     place: &str,
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     read_back: bool,
 ) -> Result<Report, FsckError> {
     identity(meta, cluster, place, blobs).await?;
@@ -275,12 +277,12 @@ async fn identity(
     meta: &dyn MetadataStore,
     cluster: &str,
     place: &str,
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
 ) -> Result<(), FsckError> {
     let key = Keys::new(cluster).object_store();
-    let recorded = meta.get(&key).await?.map(|record| Recorded::decode(&record.value)).transpose();
+    let recorded = meta.get(&key).await?.map(|record| IdentityRecord::decode(&record.value)).transpose();
     let recorded = recorded.map_err(|why| FsckError::Identity(key, why))?;
-    match decide(cluster, place, recorded.as_ref(), &look(blobs, cluster).await?) {
+    match decide(cluster, place, recorded.as_ref(), &read_identity(blobs, cluster).await?) {
         Step::Refuse(refusal) => Err(FsckError::Wrong(refusal)),
         Step::Good | Step::Intend | Step::Write(_) | Step::Confirm => Ok(()),
     }
@@ -289,8 +291,8 @@ async fn identity(
 pub(super) type Bucket = (BTreeMap<String, u64>, Vec<(String, UploadId)>);
 
 /// Lists the objects, with their sizes, and the unfinished uploads under the cluster's prefix.
-pub(super) async fn bucket(blobs: &dyn Blobs, cluster: &str) -> Result<Bucket, BlobError> {
-    let below = key::below(cluster);
+pub(super) async fn bucket(blobs: &dyn BlobStore, cluster: &str) -> Result<Bucket, BlobError> {
+    let below = key::cluster_prefix(cluster);
     let uploads = blobs.uploads(&format!("{below}/")).await?;
     let (mut objects, mut after) = (BTreeMap::new(), None::<String>);
     loop {
@@ -300,7 +302,7 @@ pub(super) async fn bucket(blobs: &dyn Blobs, cluster: &str) -> Result<Bucket, B
             return Ok((objects, uploads));
         };
         after = Some(last.key.clone());
-        objects.extend(page.into_iter().map(|Listed { key, size }| (key, size)));
+        objects.extend(page.into_iter().map(|ListedObject { key, size }| (key, size)));
     }
 }
 
@@ -349,13 +351,13 @@ fn of_topic(cluster: &str, topic: &str, bytes: &[u8], names: &mut References) ->
     for segment in state.segments() {
         let ledger = segment.id();
         match &segment.offload {
-            Offload::Bookies => {}
-            Offload::Prepared(attempt) => {
-                let named_by = segment.offload.named_by(ledger);
-                let key = key::object(cluster, attempt.begun_ms, id, named_by, attempt.id);
+            OffloadState::Bookies => {}
+            OffloadState::Prepared(attempt) => {
+                let key_ledger = segment.offload.key_ledger(ledger);
+                let key = key::object(cluster, attempt.begun_ms, id, key_ledger, attempt.id);
                 names.insert(key, Reference::UnderWay);
             }
-            Offload::Committed(object, _) | Offload::Released(object) => {
+            OffloadState::Committed(object, _) | OffloadState::Released(object) => {
                 let owner = Owner { topic: topic.to_owned(), ledger };
                 let closed = segment.closed();
                 let held =
@@ -394,7 +396,7 @@ impl Verdict {
 
 /// Checks one ledger in a referenced object. `listed` is the object's size in the listing.
 async fn object(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     key: &str,
     held: &StoredLedger,
     listed: Option<u64>,
@@ -405,7 +407,7 @@ async fn object(
         Some(size) => size,
         None => match blobs.size(key).await {
             Ok(size) => size,
-            Err(BlobError::Absent(_)) => return Ok(Verdict::Absent),
+            Err(BlobError::NotFound(_)) => return Ok(Verdict::Absent),
             Err(error) => return Err(error),
         },
     };
@@ -418,7 +420,7 @@ async fn object(
     }
     match verify::whole(blobs, key, held.owner.ledger, held.closed, &held.object).await {
         Ok(()) => Ok(Verdict::Good),
-        Err(ObjectError::Blob(BlobError::Absent(_))) => Ok(Verdict::Absent),
+        Err(ObjectError::Blob(BlobError::NotFound(_))) => Ok(Verdict::Absent),
         Err(ObjectError::Blob(error)) => Err(error),
         Err(ObjectError::Format { error: error @ FormatError::Version(_), .. }) => {
             Ok(Verdict::TooNew(error.to_string()))
@@ -429,7 +431,7 @@ async fn object(
 
 /// Reports the unreferenced objects and uploads that still exist.
 async fn report_unreferenced(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     names: &References,
     objects: BTreeMap<String, u64>,
     uploads: Vec<(String, UploadId)>,
@@ -438,7 +440,7 @@ async fn report_unreferenced(
     for (key, size) in objects.into_iter().filter(|(key, _)| !names.contains_key(key)) {
         match blobs.size(&key).await {
             Ok(_) => report.findings.push(Finding::Unknown { key, size }),
-            Err(BlobError::Absent(_)) => {}
+            Err(BlobError::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
     }

@@ -20,7 +20,7 @@ pub trait Survivors {
     /// acknowledged or lay in a corrupt region.
     fn tail(&self, ledger: LedgerId) -> (Option<EntryId>, Option<EntryId>);
     /// Whether the loss may include entries of this ledger.
-    fn may_lack(&self, ledger: LedgerId) -> bool;
+    fn has_accepted_loss(&self, ledger: LedgerId) -> bool;
 }
 
 /// A ledger that has lost entries, or may have.
@@ -177,7 +177,7 @@ async fn survey_owner(
                 counted_on(ledger, &LedgerRecord::decode(&stored.value).map_err(failed)?.fragments, me)?;
         }
     }
-    if let Some(ledger) = open.filter(|ledger| left.may_lack(*ledger)) {
+    if let Some(ledger) = open.filter(|ledger| left.has_accepted_loss(*ledger)) {
         let (last, acknowledged) = left.tail(ledger);
         let known_last = last.max(acknowledged);
         let lost = known_last.map_or_else(Vec::new, |last| {

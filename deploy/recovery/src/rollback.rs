@@ -2,7 +2,7 @@
 //! restoring a backup. Bookies detect the rollback themselves and wait until an operator accepts it.
 
 use crate::brokers::live_brokers;
-use geminga_bookie_client::registry::seen::{self, Waiting};
+use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
 use geminga_broker_storage::managed_ledger::topic_ids::{self, RaiseError};
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::keys::Keys;
@@ -43,5 +43,5 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, waiting: &[Waiting]) 
     }
     // A new topic with a forgotten topic's id would inherit that topic's subscriptions.
     topic_ids::pass_over(meta, keys).await?;
-    Ok(seen::accept(meta, keys, waiting).await?)
+    Ok(rollback_detection::accept(meta, keys, waiting).await?)
 }

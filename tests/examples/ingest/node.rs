@@ -46,7 +46,7 @@ pub(crate) async fn serve(args: &Args) -> Result<()> {
             if line? == "flush" {
                 bookie.flush_soon();
             }
-            let figures = bookie.figures();
+            let figures = bookie.stats();
             say(&serde_json::json!({
                 "writes": figures.journal_writes,
                 "journal": figures.journal_bytes,

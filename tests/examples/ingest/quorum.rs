@@ -7,7 +7,7 @@ use bytes::Bytes;
 use geminga_bookie::{Bookie, InProcess};
 use geminga_bookie_client::entry::{Header, Kind};
 use geminga_bookie_client::grpc::{self, GrpcBookies};
-use geminga_bookie_client::ledgers::{LedgerClient, Ledgers as _, NewEntry, Parts, WriterEvent};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps, Ledgers as _, NewEntry, WriterEvent};
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
@@ -45,7 +45,7 @@ struct Cluster {
 impl Cluster {
     fn over(rpc: Arc<dyn BookieRpc>, refs: Vec<BookieRef>, tasks: TaskGroup) -> Result<Self> {
         let meta = Arc::new(MemoryStore::new(SystemClock::shared()));
-        let client = LedgerClient::new(Parts {
+        let client = LedgerClient::new(LedgerClientDeps {
             rpc,
             meta: meta.clone(),
             keys: Keys::new(CLUSTER),

@@ -10,10 +10,10 @@ use geminga_common::checksum::{Crc32c, crc32c};
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use geminga_offload::format::attributes::Attributes;
 use geminga_offload::format::block::{self, BLOCK_HEADER_LEN, Body, Compression, Entry};
-use geminga_offload::format::directory::{Directory, End, Row};
+use geminga_offload::format::directory::{CompoundTrailer, Directory, Row};
 use geminga_offload::format::footer::{Footer, Trailer};
 use geminga_offload::format::{ENTRY_HEADER_LEN, TRAILER_LEN, check_header, header};
-use geminga_offload::writer::{Closed, ObjectWriter, Shape, Sourced};
+use geminga_offload::writer::{IndexedEntry, LedgerTotals, ObjectLayout, ObjectWriter};
 
 /// Number of modes. The first input byte selects one.
 pub const KINDS: u8 = 6;
@@ -116,7 +116,7 @@ fn forged_directory(bytes: &[u8]) {
         .map(|at| Row {
             ledger: LedgerId(word(at, 0)),
             offset: word(at, 8),
-            shape: Shape {
+            shape: ObjectLayout {
                 size: word(at, 16),
                 footer_offset: word(at, 24),
                 footer_crc: u32::from_le_bytes(at[32..].try_into().expect("four bytes")),
@@ -145,7 +145,7 @@ fn forged_directory(bytes: &[u8]) {
         let crc = crc32c(&end[..TRAILER_LEN - 4]);
         end[TRAILER_LEN - 4..].copy_from_slice(&crc.to_le_bytes());
     }
-    let Ok(Some(told)) = End::open(&end) else { return };
+    let Ok(Some(told)) = CompoundTrailer::open(&end) else { return };
     assert!(told.object_length() >= told.offset + told.length);
     let Ok(directory) = Directory::open(body, &told) else { return };
     let mut at = 0;
@@ -163,7 +163,7 @@ fn forged_directory(bytes: &[u8]) {
 
 /// Returns the readable entries of an object with several ledgers.
 fn open_together(object: &[u8]) -> Option<Vec<(LedgerId, Vec<Entry>)>> {
-    let end = End::open(object).ok()??;
+    let end = CompoundTrailer::open(object).ok()??;
     if end.object_length() != object.len() as u64 {
         return None;
     }
@@ -267,7 +267,7 @@ fn write(
     entries: &[Entry],
     block_bytes: usize,
     compression: Compression,
-) -> (Vec<u8>, Shape) {
+) -> (Vec<u8>, ObjectLayout) {
     let attributes = Attributes {
         cluster: "c".to_owned(),
         topic: None,
@@ -280,12 +280,12 @@ fn write(
         record: Bytes::new(),
     };
     let length = entries.iter().map(|entry| entry.size() as u64).sum();
-    let closed = Closed { entries: entries.len() as u64, length };
+    let closed = LedgerTotals { entries: entries.len() as u64, length };
     let mut writer = ObjectWriter::new(attributes, closed, block_bytes, compression);
     let mut object = writer.begin().to_vec();
     for entry in entries {
         let (publish_ms, first_index) = (entry.id.0, MessageIndex(entry.id.0));
-        let block = writer.push(&Sourced { entry: entry.clone(), publish_ms, first_index });
+        let block = writer.push(&IndexedEntry { entry: entry.clone(), publish_ms, first_index });
         object.extend(block.expect("ids follow each other").unwrap_or_default());
     }
     let (last, shape) = writer.finish().expect("the ledger was given whole");

@@ -7,7 +7,7 @@ use geminga_bookie_client::entry::{HEADER_LEN, Header};
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerRecord};
 use geminga_broker::cursor::record::{self as cursor, Record};
 use geminga_broker::managed_ledger::record as topic;
-use geminga_broker::namespace::{self, Partitioned, Policies, Tenant, TopicRecord};
+use geminga_broker::namespace::{self, PartitionedTopicMetadata, Policies, Tenant, TopicRecord};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
@@ -38,7 +38,7 @@ pub fn run(data: &[u8]) {
         8 => json::<Tenant>(bytes),
         9 => json::<Policies>(bytes),
         10 => json::<TopicRecord>(bytes),
-        _ => json::<Partitioned>(bytes),
+        _ => json::<PartitionedTopicMetadata>(bytes),
     });
 }
 

@@ -20,7 +20,7 @@ use geminga_offload::format::TRAILER_LEN;
 use geminga_offload::format::block::BLOCK_HEADER_LEN;
 use geminga_offload::format::directory::{Directory, Row};
 use geminga_offload::format::footer::{Footer, Trailer};
-use geminga_offload::writer::Shape;
+use geminga_offload::writer::ObjectLayout;
 use geminga_proto::bookie as wire_bookie;
 use geminga_proto::encode::{encode_command, encode_with_payload};
 use geminga_proto::packed::Packed;
@@ -360,7 +360,7 @@ fn objects() -> Seeds {
     let part = |ledger| Row {
         ledger: LedgerId(ledger),
         offset: (ledger - 1) * object.len() as u64,
-        shape: Shape {
+        shape: ObjectLayout {
             size: object.len() as u64,
             footer_offset: trailer.footer_offset,
             footer_crc: trailer.footer_crc,

@@ -103,15 +103,15 @@ fn a_larger_world_is_explored_as_far_as_asked() {
 #[cfg(feature = "museum")]
 #[test]
 fn exhaustive_search_finds_the_museum_bugs() {
-    use crate::mutant::Mutant;
+    use crate::injected_bugs::InjectedBug;
     for (mutant, bounds) in [
-        (Mutant::FenceWithoutTerm, LEAST),
+        (InjectedBug::FenceWithoutTerm, LEAST),
         // An ensemble change races with the close.
-        (Mutant::StaleWriter, Bounds { faults: 1, ..LEAST }),
+        (InjectedBug::StaleWriter, Bounds { faults: 1, ..LEAST }),
         // A crash leaves a gap, and a superseded recovery's write-back hides it from the next recovery.
-        (Mutant::ProgressAsLac, Bounds { entries: 2, recoverers: 2, crashes: 1, ..LEAST }),
+        (InjectedBug::ProgressAsLac, Bounds { entries: 2, recoverers: 2, crashes: 1, ..LEAST }),
     ] {
-        let _back = geminga_common::museum::bring_back(mutant);
+        let _back = geminga_common::museum::inject(mutant);
         let found = explore(World::new(bounds), 3_000_000, 0, |_| ());
         println!("{mutant:?}: {found}\n");
         assert!(found.violation.is_some(), "{mutant:?} was not found");

@@ -6,7 +6,7 @@ use crate::memory::store::Store;
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::recovery::state as recovery;
-use crate::rpc::{Add, AddError, BookieRef, ControlError, Doubt, Read, ReadAnswer, ReadClass, Tail};
+use crate::rpc::{Add, AddError, BookieRef, ControlError, Read, ReadAnswer, ReadClass, Tail, UnknownReason};
 use crate::samples;
 use crate::writer::state as writer;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
@@ -193,12 +193,12 @@ impl World {
 
     pub(super) fn patience_over(&mut self, rng: &mut Rng) {
         let n = rng.below(self.recoverers.len() as u64) as usize;
-        self.with_recoverer(n, |state, out| state.on_patience_over(out));
+        self.with_recoverer(n, |state, out| state.on_slow_bookie_timeout(out));
     }
 
     pub(super) fn patience_over_all(&mut self) {
         for n in 0..self.recoverers.len() {
-            self.with_recoverer(n, |state, out| state.on_patience_over(out));
+            self.with_recoverer(n, |state, out| state.on_slow_bookie_timeout(out));
         }
     }
 
@@ -258,7 +258,7 @@ impl World {
                 Msg::Fenced(*n, *slot, Err(ControlError::Unknown("lost")))
             }
             Msg::Read(n, slot, _, read) => {
-                Msg::HasRead(*n, *slot, read.first, ReadAnswer::Unknown(Doubt::Unreachable))
+                Msg::HasRead(*n, *slot, read.first, ReadAnswer::Unknown(UnknownReason::Unreachable))
             }
             // Transactions are retried until their outcome is known, so they are never dropped.
             _ => return,

@@ -3,7 +3,7 @@
 //! An enum value that this version does not know becomes `Unknown`, never a success or "not found".
 
 use crate::quorum::QuorumSpec;
-use crate::rpc::{AddError, BookieRef, ControlError, Doubt, IdRange, ReadClass, Replicate};
+use crate::rpc::{AddError, BookieRef, ControlError, IdRange, ReadClass, Replicate, UnknownReason};
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::Reason;
@@ -94,23 +94,23 @@ pub fn control_error(refusal: &wire::Refusal) -> ControlError {
 
 /// Encodes the reason for an `Unknown` read result.
 #[must_use]
-pub fn doubt_out(doubt: Doubt) -> wire::Doubt {
+pub fn doubt_out(doubt: UnknownReason) -> wire::Doubt {
     match doubt {
-        Doubt::Damaged => wire::Doubt::Damaged,
-        Doubt::DataLoss => wire::Doubt::DataLoss,
-        Doubt::WrongIncarnation => wire::Doubt::WrongIncarnation,
-        Doubt::Unreachable => wire::Doubt::Unreachable,
+        UnknownReason::Damaged => wire::Doubt::Damaged,
+        UnknownReason::DataLoss => wire::Doubt::DataLoss,
+        UnknownReason::WrongIncarnation => wire::Doubt::WrongIncarnation,
+        UnknownReason::Unreachable => wire::Doubt::Unreachable,
     }
 }
 
 /// Decodes the reason for an `Unknown` read result.
 #[must_use]
-pub fn doubt_in(doubt: i32) -> Doubt {
+pub fn doubt_in(doubt: i32) -> UnknownReason {
     match wire::Doubt::try_from(doubt) {
-        Ok(wire::Doubt::Damaged) => Doubt::Damaged,
-        Ok(wire::Doubt::DataLoss) => Doubt::DataLoss,
-        Ok(wire::Doubt::WrongIncarnation) => Doubt::WrongIncarnation,
-        Ok(wire::Doubt::Unreachable | wire::Doubt::Unspecified) | Err(_) => Doubt::Unreachable,
+        Ok(wire::Doubt::Damaged) => UnknownReason::Damaged,
+        Ok(wire::Doubt::DataLoss) => UnknownReason::DataLoss,
+        Ok(wire::Doubt::WrongIncarnation) => UnknownReason::WrongIncarnation,
+        Ok(wire::Doubt::Unreachable | wire::Doubt::Unspecified) | Err(_) => UnknownReason::Unreachable,
     }
 }
 
@@ -234,10 +234,15 @@ mod tests {
 
     #[test]
     fn doubts_round_trip_and_ranges_must_ascend() {
-        for doubt in [Doubt::Damaged, Doubt::DataLoss, Doubt::WrongIncarnation, Doubt::Unreachable] {
+        for doubt in [
+            UnknownReason::Damaged,
+            UnknownReason::DataLoss,
+            UnknownReason::WrongIncarnation,
+            UnknownReason::Unreachable,
+        ] {
             assert_eq!(doubt_in(doubt_out(doubt).into()), doubt);
         }
-        assert_eq!(doubt_in(99), Doubt::Unreachable);
+        assert_eq!(doubt_in(99), UnknownReason::Unreachable);
         let run = |first, last| wire::IdRange { first, last };
         assert!(ranges_in(&[run(0, 3), run(4, 4)]).is_some());
         assert!(ranges_in(&[run(3, 0)]).is_none());

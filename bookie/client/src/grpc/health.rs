@@ -169,7 +169,7 @@ impl Health {
 
     /// Returns the number of quarantines since startup.
     #[must_use]
-    pub fn verdicts(&self) -> u64 {
+    pub fn quarantines(&self) -> u64 {
         self.quarantines.load(Ordering::Relaxed)
     }
 

@@ -26,8 +26,8 @@ pub mod table;
 mod window;
 
 use crate::rpc::{
-    Add, AddDone, BookieRef, BookieRpc, ControlError, Doubt, IdRange, LedgerStat, Presence, Read, ReadAnswer,
-    ReadClass, Replicate, ReplicateError, Replicated, Tail,
+    Add, AddDone, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer,
+    ReadClass, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use adds::Adds;
 use connect::Connector;
@@ -293,7 +293,7 @@ impl BookieRpc for GrpcBookies {
             .offer(|reads, reachable| reads.offer(incarnation, read, answer, reachable));
         let deadline = self.shared.config.read_deadline;
         async move {
-            let unreachable = ReadAnswer::Unknown(Doubt::Unreachable);
+            let unreachable = ReadAnswer::Unknown(UnknownReason::Unreachable);
             match tokio::time::timeout(deadline, answered).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(_)) | Err(_) => unreachable,

@@ -6,7 +6,7 @@ use super::convert::{class_out, doubt_in};
 use super::stream::{Outgoing, StreamProtocol};
 use super::table::unpack_entries;
 use super::window::Violation;
-use crate::rpc::{Doubt, Proof, Read, ReadAnswer, ReadClass};
+use crate::rpc::{AbsenceProof, Read, ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::ids::{Incarnation, LedgerId};
 use geminga_proto::bookie as wire;
 use geminga_proto::bookie::bookie_client::BookieClient;
@@ -53,7 +53,7 @@ impl Reads {
         reachable: bool,
     ) -> Option<Completion> {
         if !reachable || self.waiting.len() >= self.most {
-            return Some((answer, ReadAnswer::Unknown(Doubt::Unreachable)));
+            return Some((answer, ReadAnswer::Unknown(UnknownReason::Unreachable)));
         }
         let number = self.next;
         self.next += 1;
@@ -131,12 +131,12 @@ impl StreamProtocol for Reads {
                 Ok((ledger, entries)) if ledger == waiting.ledger && !entries.is_empty() => {
                     ReadAnswer::Found(entries)
                 }
-                _ => ReadAnswer::Unknown(Doubt::Damaged),
+                _ => ReadAnswer::Unknown(UnknownReason::Damaged),
             },
             // The bookie's index produced the proof; this only relays it.
-            Some(read_answer::Kind::NotFound(_)) => ReadAnswer::NotFound(Proof::from_intact_index()),
+            Some(read_answer::Kind::NotFound(_)) => ReadAnswer::NotFound(AbsenceProof::from_intact_index()),
             Some(read_answer::Kind::Unknown(doubt)) => ReadAnswer::Unknown(doubt_in(doubt)),
-            None => ReadAnswer::Unknown(Doubt::Unreachable),
+            None => ReadAnswer::Unknown(UnknownReason::Unreachable),
         };
         completions.push((waiting.answer, answer));
         Ok(())
@@ -145,7 +145,8 @@ impl StreamProtocol for Reads {
     fn broken(&mut self, _why: &'static str, completions: &mut Vec<Completion>) {
         self.queue.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values();
-        completions.extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(Doubt::Unreachable))));
+        completions
+            .extend(waiting.map(|waiting| (waiting.answer, ReadAnswer::Unknown(UnknownReason::Unreachable))));
     }
 
     // The caller's future enforces the read deadline.

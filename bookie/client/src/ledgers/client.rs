@@ -10,7 +10,7 @@ use crate::entry::Entry;
 use crate::placement::{Placement, without_full_bookies};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerAttributes, LedgerRecord, OpId};
-use crate::repair::former::{self, members};
+use crate::repair::former_holders::{self, members};
 use crate::rpc::{BookieRef, BookieRpc, ControlError, ReadClass};
 use crate::writer::state::{ChangeOutcome, Limits, State};
 use crate::writer::{LedgerWriter, open_record};
@@ -31,7 +31,7 @@ use std::time::Duration;
 const RECORD_WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
 /// The dependencies and settings of a [`LedgerClient`].
-pub struct Parts {
+pub struct LedgerClientDeps {
     /// Transport to the bookies.
     pub rpc: Arc<dyn BookieRpc>,
     /// Cluster metadata.
@@ -91,7 +91,7 @@ impl Inner {
     }
 
     /// Makes one attempt to write `record` if the stored one is at revision `over`. `notes` are the updates
-    /// to the [`former`] holder keys, which go into the same transaction.
+    /// to the [`former_holders`] holder keys, which go into the same transaction.
     pub(crate) async fn replace_once(
         &self,
         record: &LedgerRecord,
@@ -147,8 +147,8 @@ pub struct LedgerClient {
 impl LedgerClient {
     /// A client.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
-        let Parts { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
+    pub fn new(parts: LedgerClientDeps) -> Self {
+        let LedgerClientDeps { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
         let ids = IdBlocks::default();
         let (rng, hedge) = (Mutex::new(rng), Default::default());
         let inner = Inner { rpc, meta, keys, placement, quorum, limits, recovery, tasks, rng, ids, hedge };
@@ -177,7 +177,7 @@ impl Inner {
             // That incarnation is gone, but a released store keeps its readable data under a new incarnation.
             // Delete the ledger there too.
             Err(ControlError::WrongIncarnation) => {
-                match former::successor(&*self.meta, &self.keys, bookie).await {
+                match former_holders::successor(&*self.meta, &self.keys, bookie).await {
                     Ok(None) => return true,
                     Ok(Some(successor)) => self.rpc.delete(&successor, id).await,
                     Err(_) => return false,
@@ -185,7 +185,7 @@ impl Inner {
             }
             deleted => deleted,
         };
-        deleted.is_ok() || self.placement.given_up(bookie)
+        deleted.is_ok() || self.placement.is_removed(bookie)
     }
 }
 
@@ -275,19 +275,21 @@ impl Ledgers for LedgerClient {
         .boxed()
     }
 
-    fn may_lack(&self, view: &LedgerView) -> bool {
+    fn has_accepted_loss(&self, view: &LedgerView) -> bool {
         let mut members = view.fragments.iter().flat_map(|fragment| fragment.ensemble.iter().flatten());
-        members.any(|bookie| self.inner.rpc.may_lack(bookie, view.id))
+        members.any(|bookie| self.inner.rpc.has_accepted_loss(bookie, view.id))
     }
 
     fn delete(&self, view: &LedgerView) -> BoxFuture<'static, bool> {
         let (inner, id, mut bookies) = (self.inner.clone(), view.id, members(&view.fragments));
         async move {
-            let Ok(former) = former::holders(&*inner.meta, &inner.keys, id).await else { return false };
+            let Ok(former) = former_holders::holders(&*inner.meta, &inner.keys, id).await else {
+                return false;
+            };
             bookies.extend(former.iter().map(|(_, bookie)| bookie.clone()));
             let deletions = bookies.iter().map(|bookie| inner.delete_at(bookie, id));
             join_all(deletions).await.into_iter().all(|gone| gone)
-                && former::forget(&*inner.meta, former.into_iter().map(|(key, _)| key)).await.is_ok()
+                && former_holders::forget(&*inner.meta, former.into_iter().map(|(key, _)| key)).await.is_ok()
         }
         .boxed()
     }

@@ -2,8 +2,8 @@
 //! 10 000 with one compare-and-set on a counter that only increases.
 //!
 //! A block is discarded if it has no id above the caller's previous ledger, because clients compare ledger
-//! ids as numbers. It is also discarded after [`ID_LIFE`], because the dead-id watermark may pass it. After a
-//! lease with an unknown outcome, the caller retries; at worst a block stays unused.
+//! ids as numbers. It is also discarded after [`ID_LIFETIME`], because the dead-id watermark may pass it.
+//! After a lease with an unknown outcome, the caller retries; at worst a block stays unused.
 
 use super::client::watermark_value;
 use geminga_common::ids::LedgerId;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// How long a leased block may be used for allocation, and how long an allocated id may be used to create a
 /// ledger. After that, the dead-id watermark may have passed the id, and the creation is rejected.
-pub const ID_LIFE: Duration = Duration::from_secs(3600);
+pub const ID_LIFETIME: Duration = Duration::from_secs(3600);
 /// Ids leased at once.
 const BLOCK: u64 = 10_000;
 /// Ids stay below this value because clients read them as signed integers.
@@ -37,7 +37,7 @@ struct Block {
 impl Block {
     fn take(&mut self, floor: u64) -> Option<LedgerId> {
         let id = self.next.max(floor);
-        if id >= self.end || self.leased.is_none_or(|at| at.elapsed() >= ID_LIFE) {
+        if id >= self.end || self.leased.is_none_or(|at| at.elapsed() >= ID_LIFETIME) {
             return None;
         }
         self.next = id + 1;
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn expired_block_yields_no_ids() {
         let leased = |ago| Block { next: 5, end: 9, leased: Instant::now().checked_sub(ago) };
-        assert_eq!(leased(ID_LIFE / 2).take(0), Some(LedgerId(5)));
-        assert_eq!(leased(ID_LIFE).take(0), None);
+        assert_eq!(leased(ID_LIFETIME / 2).take(0), Some(LedgerId(5)));
+        assert_eq!(leased(ID_LIFETIME).take(0), None);
     }
 }

@@ -8,7 +8,7 @@
 use super::hedge::{HEDGE_DELAY_MAX, Hedge};
 use super::{LedgerView, ReadError};
 use crate::entry::Entry;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
 use futures::stream::{FuturesUnordered, StreamExt};
 use geminga_common::ids::{EntryId, LedgerId};
@@ -81,7 +81,7 @@ impl Plan {
                 if !entries.is_empty() {
                     return Some(entries);
                 }
-                if active(Mutant::DamageEndsRead) {
+                if active(InjectedBug::DamageEndsRead) {
                     self.untried.clear();
                 }
                 tracing::warn!(%ledger, entry = %first, %bookie, "bookie returned a corrupt entry");
@@ -100,7 +100,7 @@ impl Plan {
 
     /// Returns the error for a read that no bookie satisfied. `NoSuchEntry` requires a negative quorum.
     #[must_use]
-    pub fn verdict(&self) -> ReadError {
+    pub fn error(&self) -> ReadError {
         let first = self.request.first;
         if let Some(last) = self.lost {
             ReadError::Lost(IdRange { first, last })
@@ -147,7 +147,7 @@ pub(crate) async fn run(rpc: &dyn BookieRpc, hedge: &Hedge, mut plan: Plan) -> R
             }
         }
     }
-    Err(plan.verdict())
+    Err(plan.error())
 }
 
 /// Returns the longest prefix of `entries` that has consecutive ids from `first` and valid checksums.

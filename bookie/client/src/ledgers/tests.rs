@@ -12,9 +12,9 @@ use crate::memory::MemoryBookies;
 use crate::placement::StaticPlacement;
 use crate::record::{LedgerKind, LedgerRecord, LedgerState, RepairRange};
 use crate::recovery::Timing;
-use crate::registry::absence::Suspicion;
 use crate::registry::record::{BookieRecord, NodeState};
-use crate::repair::former;
+use crate::registry::suspects::Suspicion;
+use crate::repair::former_holders;
 use crate::rpc::{Add, AddError, BookieRef};
 use crate::writer::state::Limits;
 use geminga_common::clock::ManualClock;
@@ -56,14 +56,17 @@ fn placing(
     q: (u32, u32, u32),
     placement: Arc<dyn crate::placement::Placement>,
 ) -> LedgerClient {
-    LedgerClient::new(Parts {
+    LedgerClient::new(LedgerClientDeps {
         rpc: Arc::new(bookies.clone()),
         meta,
         keys: keys.clone(),
         placement,
         quorum: QuorumSpec::new(q.0, q.1, q.2).unwrap(),
         limits: Limits::default(),
-        recovery: Timing { patience: Duration::from_millis(20), deadline: Duration::from_millis(200) },
+        recovery: Timing {
+            slow_bookie_wait: Duration::from_millis(20),
+            deadline: Duration::from_millis(200),
+        },
         rng: Rng::seeded(7),
         tasks: TaskGroup::new(),
     })
@@ -95,7 +98,7 @@ fn entry(text: &str) -> NewEntry {
 }
 
 fn suspect(bookie: &BookieRef, why: Suspicion) -> Suspect {
-    Suspect { id: bookie.id.clone(), standing: None, why }
+    Suspect { id: bookie.id.clone(), exempt_incarnation: None, why }
 }
 
 struct Open {
@@ -319,7 +322,7 @@ async fn recover_beside_a_hung_bookie() -> Result<Option<EntryId>, RecoverError>
     Ok(w.client.recover(o.writer.ledger()).await?.closed.last)
 }
 
-/// A bookie that never answers delays recovery only by `Timing::patience`.
+/// A bookie that never answers delays recovery only by `Timing::slow_bookie_wait`.
 #[tokio::test]
 async fn one_hung_bookie_does_not_block_recovery() {
     assert_eq!(recover_beside_a_hung_bookie().await, Ok(Some(EntryId(0))));
@@ -329,7 +332,7 @@ async fn one_hung_bookie_does_not_block_recovery() {
 #[cfg(feature = "museum")]
 #[tokio::test]
 async fn a_recovery_that_waits_for_all_is_caught_by_one_hung_bookie() {
-    let _back = geminga_common::museum::bring_back(crate::mutant::Mutant::WaitForAll);
+    let _back = geminga_common::museum::inject(crate::injected_bugs::InjectedBug::WaitForAll);
     // The timeout bounds the test if the recovery never ends.
     let closed = tokio::time::timeout(Duration::from_secs(2), recover_beside_a_hung_bookie()).await;
     assert!(!matches!(closed, Ok(Ok(_))), "{closed:?}");
@@ -423,24 +426,24 @@ async fn idle_ledger_replaces_a_suspect_that_fails_its_probe() {
     o.until(|p| p.lafr == Some(EntryId(0))).await;
     let [_, dead, wiped, spare] = &w.bookies.refs()[..] else { panic!() };
     // All bookies are suspect but answer the probe, so the ensemble does not change.
-    o.writer.probe(&w.bookies.refs().iter().map(|b| suspect(b, Suspicion::Away)).collect::<Vec<_>>());
+    o.writer.probe(&w.bookies.refs().iter().map(|b| suspect(b, Suspicion::Unreachable)).collect::<Vec<_>>());
     for _ in 0..3 {
         let event = o.events.recv().await.unwrap();
         assert!(!o.writer.on_event(event).changing);
     }
     w.bookies.faults(&dead.id, |f| f.down = true);
-    o.writer.probe(&[suspect(dead, Suspicion::Away)]);
+    o.writer.probe(&[suspect(dead, Suspicion::Unreachable)]);
     o.until(|p| p.changing).await;
     let progress = o.until(Progress::drained).await;
     assert_eq!(o.writer.view().fragments[1].ensemble[1], Some(spare.clone()));
-    assert_eq!(progress.copies, Copies::Full, "a dead bookie still has its copies");
+    assert_eq!(progress.copies, ReplicationStatus::Full, "a dead bookie still has its copies");
     w.bookies.wipe(&wiped.id, true);
-    o.writer.probe(&[suspect(wiped, Suspicion::Away)]);
+    o.writer.probe(&[suspect(wiped, Suspicion::Unreachable)]);
     o.until(|p| p.changing).await;
     let progress = o.until(Progress::drained).await;
     let fresh = w.bookies.refs()[2].clone();
     assert_eq!(o.writer.view().fragments[1].ensemble[2], Some(fresh), "its new store is as good as any");
-    assert_eq!(progress.copies, Copies::RepairDue);
+    assert_eq!(progress.copies, ReplicationStatus::RepairDue);
     let stored = record(&w, o.writer.ledger()).await.unwrap();
     assert_eq!(stored.repair, [RepairRange { first: EntryId(0), last: Some(EntryId(0)), slot: 2 }]);
     o.append(&["b"]);
@@ -458,7 +461,7 @@ async fn deletion_reaches_a_bookie_replaced_before_the_first_ack() {
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0)) && !p.changing).await;
     let view = o.writer.view();
-    assert!(!former::members(&view.fragments).contains(&slow));
+    assert!(!former_holders::members(&view.fragments).contains(&slow));
     let prefix = w.keys.former_holders_prefix(view.id);
     let notes = || w.meta.list(&prefix, None, 10);
     let noted: Vec<String> = notes().await.unwrap().into_iter().map(|record| record.key).collect();
@@ -478,8 +481,8 @@ async fn deletion_reaches_a_bookie_replaced_by_repair() {
     let (old, refs) = (o.writer.view(), w.bookies.refs());
     let mut new = old.clone();
     let left = new.fragments[0].ensemble[0].replace(refs[3].clone()).unwrap();
-    commit(&w, vec![], former::noted(&w.keys, old.id, &old.fragments, &new.fragments)).await;
-    assert_eq!(former::noted(&w.keys, old.id, &new.fragments, &new.fragments), []);
+    commit(&w, vec![], former_holders::holder_updates(&w.keys, old.id, &old.fragments, &new.fragments)).await;
+    assert_eq!(former_holders::holder_updates(&w.keys, old.id, &new.fragments, &new.fragments), []);
     let has =
         |bookie: &BookieRef| w.bookies.with_store(&bookie.id, |s| s.entry(old.id, EntryId(0)).is_some());
     w.bookies.faults(&left.id, |f| f.down = true);
@@ -492,7 +495,7 @@ async fn deletion_reaches_a_bookie_replaced_by_repair() {
     assert!(!w.client.delete(&new).await, "a former holder that cannot be read");
     commit(&w, vec![], vec![Op::delete(newer), Op::put(unreadable.clone(), "?")]).await;
     let wiped = BookieRef { incarnation: Incarnation(99), ..refs[2].clone() };
-    assert!(former::successor(&*w.meta, &w.keys, &wiped).await.is_err(), "whoever took its place");
+    assert!(former_holders::successor(&*w.meta, &w.keys, &wiped).await.is_err(), "whoever took its place");
     commit(&w, vec![], vec![Op::delete(unreadable)]).await;
     assert!(w.client.delete(&new).await);
     assert_ne!(has(&left), Some(true));
@@ -507,7 +510,7 @@ impl crate::placement::Placement for GivenUp {
         self.0.choose(count, exclude)
     }
 
-    fn given_up(&self, bookie: &BookieRef) -> bool {
+    fn is_removed(&self, bookie: &BookieRef) -> bool {
         *bookie == self.1
     }
 }

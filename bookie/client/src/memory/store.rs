@@ -2,11 +2,11 @@
 //! directly, and [`super::MemoryBookies`] wraps it as a [`crate::rpc::BookieRpc`].
 
 use crate::entry::Entry;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::record::LedgerAttributes;
 use crate::rpc::{
-    Add, AddError, BookieRef, ControlError, Doubt, IdRange, LedgerStat, Presence, Proof, Read, ReadAnswer,
-    Tail,
+    AbsenceProof, Add, AddError, BookieRef, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer,
+    Tail, UnknownReason,
 };
 use geminga_common::ids::{EntryId, Incarnation, LedgerId, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,7 +96,7 @@ impl Store {
     }
 
     fn is_me(&self, to: &BookieRef) -> bool {
-        to.id == self.me.id && (to.incarnation == self.me.incarnation || active(Mutant::TrustAmnesiac))
+        to.id == self.me.id && (to.incarnation == self.me.incarnation || active(InjectedBug::TrustAmnesiac))
     }
 
     /// Stores entries.
@@ -150,18 +150,18 @@ impl Store {
     #[must_use]
     pub fn read(&self, to: &BookieRef, read: Read) -> ReadAnswer {
         if !self.is_me(to) {
-            return ReadAnswer::Unknown(Doubt::WrongIncarnation);
+            return ReadAnswer::Unknown(UnknownReason::WrongIncarnation);
         }
         // A deleted ledger's entries may have existed, so the answer must not be `NotFound`.
         if self.tombstones.contains(&read.ledger) {
-            return ReadAnswer::Unknown(Doubt::DataLoss);
+            return ReadAnswer::Unknown(UnknownReason::DataLoss);
         }
         let mut found: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         for id in (read.first.0..=read.last.0).map(EntryId) {
             if self.damaged.contains(&(read.ledger, id)) {
                 if found.is_empty() {
-                    return ReadAnswer::Unknown(Doubt::Damaged);
+                    return ReadAnswer::Unknown(UnknownReason::Damaged);
                 }
                 break;
             }
@@ -173,7 +173,7 @@ impl Store {
             found.push(entry.clone());
         }
         if found.is_empty() {
-            ReadAnswer::NotFound(Proof::from_intact_index())
+            ReadAnswer::NotFound(AbsenceProof::from_intact_index())
         } else {
             ReadAnswer::Found(found)
         }
@@ -195,7 +195,7 @@ impl Store {
         if term < l.term {
             return Err(ControlError::StaleTerm(l.term));
         }
-        if !active(Mutant::FenceWithoutTerm) {
+        if !active(InjectedBug::FenceWithoutTerm) {
             l.term = term;
         }
         let damaged = &self.damaged;
@@ -209,7 +209,7 @@ impl Store {
         let inline =
             l.entries.range(inline_from..).map(|(_, e)| e).filter(|e| intact(&e.id)).take_while(fits);
         Ok(Tail {
-            lacks: false,
+            loss_accepted: false,
             lac: l.lac,
             lafr: l.lafr,
             entries: inline.cloned().collect(),

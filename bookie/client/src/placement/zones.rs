@@ -12,7 +12,7 @@
 
 use super::{Degraded, Placement};
 use crate::grpc::health::Health;
-use crate::registry::record::{Labels, NodeState, Room};
+use crate::registry::record::{DiskSpace, Labels, NodeState};
 use crate::registry::{Registry, View};
 use crate::rpc::BookieRef;
 use geminga_common::ids::BookieId;
@@ -85,15 +85,15 @@ impl ZonePlacement {
     fn candidates(&self, view: &View, exclude: &[BookieRef]) -> Vec<Candidate> {
         let now = tokio::time::Instant::now();
         let slow = self.health.as_ref().map(|health| health.slow(now)).unwrap_or_default();
-        let one = |(id, known): (&BookieId, &crate::registry::Known)| {
+        let one = |(id, known): (&BookieId, &crate::registry::BookieEntry)| {
             let (record, live) = (known.record.as_ref()?, known.live.as_ref()?);
             let bookie = BookieRef { id: id.clone(), incarnation: record.incarnation };
             let good = record.state == NodeState::ReadWrite
                 && live.incarnation == record.incarnation
                 && !exclude.contains(&bookie);
             good.then(|| Candidate {
-                avoided: slow.contains(id) || record.room == Room::NoNewLedgers,
-                full: record.room > Room::NoNewLedgers,
+                avoided: slow.contains(id) || record.room == DiskSpace::NoNewLedgers,
+                full: record.room > DiskSpace::NoNewLedgers,
                 labels: record.labels.clone(),
                 capacity_bytes: record.capacity_bytes,
                 bookie,
@@ -103,7 +103,7 @@ impl ZonePlacement {
     }
 
     fn check_policy(&self, view: &View, wanted: usize, ensemble: &[Labels]) {
-        let in_service = |known: &&crate::registry::Known| {
+        let in_service = |known: &&crate::registry::BookieEntry| {
             known.record.as_ref().is_some_and(|r| !matches!(r.state, NodeState::Gone | NodeState::Lost))
         };
         let known = view.bookies.values().filter(in_service).filter_map(|known| known.record.as_ref());
@@ -149,11 +149,11 @@ impl Placement for ZonePlacement {
         *self.degraded.lock()
     }
 
-    fn slow_told(&self) -> u64 {
+    fn slow_generation(&self) -> u64 {
         self.health.as_ref().map_or(0, |health| health.generation())
     }
 
-    fn instead_of_slow(
+    fn replacement_for_slow(
         &self,
         member: &BookieRef,
         keep: &[BookieRef],
@@ -179,16 +179,16 @@ impl Placement for ZonePlacement {
     }
 
     fn slow_verdicts(&self) -> u64 {
-        self.health.as_ref().map_or(0, |health| health.verdicts())
+        self.health.as_ref().map_or(0, |health| health.quarantines())
     }
 
     fn full(&self, bookie: &BookieRef) -> bool {
         let view = self.registry.view();
         let record = view.bookies.get(&bookie.id).and_then(|known| known.record.as_ref());
-        record.is_some_and(|record| record.room > Room::NoNewLedgers)
+        record.is_some_and(|record| record.room > DiskSpace::NoNewLedgers)
     }
 
-    fn given_up(&self, bookie: &BookieRef) -> bool {
+    fn is_removed(&self, bookie: &BookieRef) -> bool {
         let view = self.registry.view();
         let record = view.bookies.get(&bookie.id).and_then(|known| known.record.as_ref());
         record.is_some_and(|record| matches!(record.state, NodeState::Gone | NodeState::Lost))

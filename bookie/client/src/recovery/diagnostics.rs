@@ -60,7 +60,9 @@ fn refusal(ledger: LedgerId, answer: &Event) -> Option<String> {
         Event::Tail(_, Err(ControlError::Unknown(why))) => format!("has not confirmed the fence ({why})"),
         Event::Tail(_, Err(error)) => format!("has not confirmed the fence ({error})"),
         // Corruption at or below the LAC does not affect where the ledger ends.
-        Event::Tail(_, Ok(tail)) if tail.lacks || tail.doubtful.last().map(|run| run.last) > tail.lac => {
+        Event::Tail(_, Ok(tail))
+            if tail.loss_accepted || tail.doubtful.last().map(|run| run.last) > tail.lac =>
+        {
             "has corrupt or missing data at the end of the ledger".to_owned()
         }
         Event::Read(.., ReadAnswer::Found(entries)) if entries.first().is_some_and(|e| e.verify(ledger)) => {

@@ -14,7 +14,7 @@ mod tests;
 use crate::ledgers::client::{Inner, seal};
 use crate::ledgers::{RecoverError, Recovered, read};
 use crate::record::{ClosedLedger, LedgerRecord, LedgerState};
-use crate::repair::former::{self, members};
+use crate::repair::former_holders::{self, members};
 use crate::rpc::{Add, AddError, BookieRef, ControlError, IdRange, Read, ReadAnswer, ReadClass, Tail};
 use crate::writer::state::ChangeOutcome;
 use diagnostics::Diagnostics;
@@ -43,14 +43,14 @@ const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration:
 pub struct Timing {
     /// How long after the start of an attempt recovery waits for all fence responses. After that, it proceeds
     /// as soon as it has enough.
-    pub patience: Duration,
+    pub slow_bookie_wait: Duration,
     /// How long one attempt may take.
     pub deadline: Duration,
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { patience: Duration::from_millis(300), deadline: Duration::from_secs(10) }
+        Self { slow_bookie_wait: Duration::from_millis(300), deadline: Duration::from_secs(10) }
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered
             Attempt::Superseded => {}
             Attempt::Close(record, state, bookies) => {
                 let closed = LedgerRecord { op_id: inner.op_id(), ..*record };
-                let notes = former::noted(&inner.keys, id, &before, &closed.fragments);
+                let notes = former_holders::holder_updates(&inner.keys, id, &before, &closed.fragments);
                 let Some(revision) = write_record(&inner, &closed, revision, &notes).await? else { continue };
                 let last = closed.closed().expect("`Effect::Close` carries a closed record").last;
                 let sealing = inner.clone();
@@ -169,8 +169,8 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
     let mut bookies = members(&record.fragments);
     let mut state = State::start(record, &mut effects);
     let (mut waiting, mut diagnostics) = (Waiting::new(), Diagnostics::default());
-    let Timing { patience, deadline } = inner.recovery.clone();
-    waiting.push(tokio::time::sleep(patience).map(|()| Event::Patience).boxed());
+    let Timing { slow_bookie_wait, deadline } = inner.recovery.clone();
+    waiting.push(tokio::time::sleep(slow_bookie_wait).map(|()| Event::Patience).boxed());
     waiting.push(tokio::time::sleep(deadline).map(|()| Event::Deadline).boxed());
     loop {
         while !effects.is_empty() {
@@ -188,7 +188,9 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         let mut found = inner.placement.replace(slots.len() as usize, &staying, &members);
                         // Record them as former holders first: they receive copies even if this attempt
                         // fails.
-                        let notes = found.iter().map(|to| former::note(&inner.keys, state.record().id, to));
+                        let notes = found
+                            .iter()
+                            .map(|to| former_holders::record_holder(&inner.keys, state.record().id, to));
                         match record_holders(inner, &state.record().id, over, notes.collect()).await {
                             Ok(true) => {}
                             Ok(false) => return Attempt::Superseded,
@@ -216,7 +218,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
             Some(Event::Added(slot, generation, ids, result)) => {
                 state.on_added(slot, generation, ids, result, &mut effects);
             }
-            Some(Event::Patience) => state.on_patience_over(&mut effects),
+            Some(Event::Patience) => state.on_slow_bookie_timeout(&mut effects),
             Some(Event::Deadline) => state.on_deadline(&mut effects),
             None => return Attempt::Undecided(diagnostics.describe(state.record())),
         }

@@ -13,17 +13,17 @@
 //!   Otherwise a crash could leave an entry on one bookie, and the next recovery would treat it as
 //!   acknowledged and not replicate it.
 //!
-//! If the only copy lost data and an operator accepted the loss (`Tail::lacks`), absence cannot be proved.
-//! The ledger then ends at the last entry that remains. Earlier gaps read as lost, and the entries known to
-//! have been acknowledged are reported. If the ensemble has any other bookie, this rule does not apply, and
-//! the missing entries count as unknown.
+//! If the only copy lost data and an operator accepted the loss (`Tail::loss_accepted`), absence cannot be
+//! proved. The ledger then ends at the last entry that remains. Earlier gaps read as lost, and the entries
+//! known to have been acknowledged are reported. If the ensemble has any other bookie, this rule does not
+//! apply, and the missing entries count as unknown.
 //!
 //! A vacant slot counts as an authoritative "not found", because the record proves that the writer never
 //! counted an ack from it in this fragment. An entry listed in a fence response is durable on that bookie and
 //! counts as written back, so a single-copy ledger needs no write-backs.
 
 use crate::entry::Entry;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::quorum::SlotSet;
 use crate::record::{Fragment, LedgerAttributes, LedgerRecord, LedgerState, RepairRange, close_repair};
 use crate::rpc::{AddError, BookieRef, ControlError, IdRange, ReadAnswer, Tail};
@@ -51,8 +51,8 @@ pub enum Reply {
         present: Vec<IdRange>,
         /// Ranges of ids whose presence is unknown because of corruption.
         doubtful: Vec<IdRange>,
-        /// See [`Tail::lacks`].
-        lacks: bool,
+        /// See [`Tail::loss_accepted`].
+        loss_accepted: bool,
     },
 }
 
@@ -89,7 +89,7 @@ impl Member {
                 EntryStatus::Unknown
             }
             Reply::Fenced { present, .. } if within(present) => EntryStatus::Present,
-            Reply::Fenced { lacks: true, .. } => EntryStatus::Unknown,
+            Reply::Fenced { loss_accepted: true, .. } => EntryStatus::Unknown,
             Reply::Fenced { .. } => EntryStatus::Absent,
         }
     }
@@ -217,7 +217,7 @@ impl State {
             reply: if bookie.is_some() { Reply::Waiting } else { Reply::Vacant },
             unreadable: BTreeSet::new(),
         };
-        let from = if active(Mutant::RecoverFromBelow) { EntryId(0) } else { fragment.first };
+        let from = if active(InjectedBug::RecoverFromBelow) { EntryId(0) } else { fragment.first };
         for (slot, to) in (0..).zip(&fragment.ensemble) {
             if let Some(to) = to.clone() {
                 out.push(Effect::Fence { slot, to, from });
@@ -300,11 +300,11 @@ impl State {
                 self.lac = self.lac.max(tail.lac);
                 self.lafr = self.lafr.max(tail.lafr);
                 self.attributes = self.attributes.take().or(tail.attributes);
-                let (present, doubtful, lacks) = (tail.present, tail.doubtful, tail.lacks);
+                let (present, doubtful, loss_accepted) = (tail.present, tail.doubtful, tail.loss_accepted);
                 debug_assert!(
                     [&present, &doubtful].iter().all(|runs| runs.is_sorted_by(|a, b| a.last < b.first))
                 );
-                self.members[slot as usize].reply = Reply::Fenced { present, doubtful, lacks };
+                self.members[slot as usize].reply = Reply::Fenced { present, doubtful, loss_accepted };
                 self.keep_valid_entries(slot, tail.entries);
             }
             Err(ControlError::StaleTerm(_) | ControlError::Tombstoned) => {
@@ -346,7 +346,7 @@ impl State {
     }
 
     /// Stops waiting for slow bookies. From now on, recovery proceeds as soon as enough slots are fenced.
-    pub fn on_patience_over(&mut self, out: &mut Vec<Effect>) {
+    pub fn on_slow_bookie_timeout(&mut self, out: &mut Vec<Effect>) {
         self.patience_over = true;
         self.decide(out);
     }
@@ -466,7 +466,7 @@ impl State {
         let waiting = silent(|reply| *reply == Reply::Waiting);
         let unknown = silent(|reply| matches!(reply, Reply::Waiting | Reply::Unknown));
         let exhausted = waiting.is_empty() || self.deadline_over;
-        if !(waiting.is_empty() || self.patience_over && !active(Mutant::WaitForAll)) {
+        if !(waiting.is_empty() || self.patience_over && !active(InjectedBug::WaitForAll)) {
             return;
         }
         if !self.record.quorum.covered(unknown) {
@@ -480,7 +480,7 @@ impl State {
         }
         let known = self.lac.map_or(EntryId(0), EntryId::next);
         let floor = self.record.last_fragment().first;
-        self.base_end = if active(Mutant::RecoverFromBelow) { known } else { known.max(floor) };
+        self.base_end = if active(InjectedBug::RecoverFromBelow) { known } else { known.max(floor) };
         let mut id = self.base_end;
         loop {
             if self.known.contains_key(&id) {
@@ -526,7 +526,7 @@ impl State {
         for member in &self.members {
             match &member.reply {
                 Reply::Vacant => {}
-                Reply::Fenced { present, lacks: true, .. } => {
+                Reply::Fenced { present, loss_accepted: true, .. } => {
                     lacking = true;
                     end = present.last().map_or(end, |run| end.max(run.last.next()));
                 }
@@ -611,7 +611,7 @@ impl State {
                     slot,
                     generation: writing.generations[slot as usize],
                     to: to.clone(),
-                    lac: if active(Mutant::ProgressAsLac) {
+                    lac: if active(InjectedBug::ProgressAsLac) {
                         batch.last().map(|entry| entry.id)
                     } else {
                         self.base_end.previous()
@@ -703,7 +703,7 @@ impl State {
 
 #[cfg(test)]
 impl State {
-    /// Returns whether [`State::on_patience_over`] could change the state.
+    /// Returns whether [`State::on_slow_bookie_timeout`] could change the state.
     pub(crate) fn awaits_slow_bookies(&self) -> bool {
         self.phase == Phase::Deciding && !self.patience_over
     }

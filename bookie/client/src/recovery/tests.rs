@@ -37,9 +37,9 @@ fn recovering_with(quorum: QuorumSpec) -> LedgerRecord {
     }
 }
 
-fn tail(present: &[IdRange], doubtful: &[IdRange], lac: Option<u64>, lacks: bool) -> Tail {
+fn tail(present: &[IdRange], doubtful: &[IdRange], lac: Option<u64>, loss_accepted: bool) -> Tail {
     let (present, doubtful, lac) = (present.to_vec(), doubtful.to_vec(), lac.map(EntryId));
-    Tail { lac, lafr: lac, present, doubtful, entries: Vec::new(), attributes: None, lacks }
+    Tail { lac, lafr: lac, present, doubtful, entries: Vec::new(), attributes: None, loss_accepted }
 }
 
 fn entry(id: u64) -> Entry {

@@ -4,9 +4,9 @@
 //! again when a watch ends or reports missed events, and once a minute. While the metadata store is
 //! unavailable, the last view stays in effect, so an outage does not make bookies appear dead.
 
-pub mod absence;
 pub mod record;
-pub mod seen;
+pub mod rollback_detection;
+pub mod suspects;
 
 use geminga_common::ids::BookieId;
 use geminga_common::metadata::keys::Keys;
@@ -14,7 +14,7 @@ use geminga_common::metadata::{MetaError, MetadataStore, WatchEvent, list_all};
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
-use record::{BookieRecord, LiveRecord, NodeState, Room};
+use record::{BookieRecord, DiskSpace, LiveRecord, NodeState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 
 /// The registry's entry for one bookie. The record and the lease may be observed in either order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Known {
+pub struct BookieEntry {
     /// Its record.
     pub record: Option<BookieRecord>,
     /// Present while its lease is alive.
@@ -37,7 +37,7 @@ pub struct Known {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct View {
     /// By name.
-    pub bookies: BTreeMap<BookieId, Known>,
+    pub bookies: BTreeMap<BookieId, BookieEntry>,
 }
 
 impl View {
@@ -53,13 +53,13 @@ impl View {
     #[must_use]
     pub fn full(&self) -> bool {
         let mut records = self.bookies.values().filter_map(|known| known.record.as_ref()).peekable();
-        records.peek().is_some() && records.all(|record| record.room > Room::NoNewLedgers)
+        records.peek().is_some() && records.all(|record| record.room > DiskSpace::NoNewLedgers)
     }
 
     /// Returns the bookie with the lowest entry size limit, and that limit in bytes. Removed bookies are
     /// ignored. Unreachable ones count, because they may later receive copies of entries written now.
     #[must_use]
-    pub fn narrowest(&self) -> Option<(BookieId, u64)> {
+    pub fn lowest_entry_limit(&self) -> Option<(BookieId, u64)> {
         let limits = self.bookies.iter().filter_map(|(id, known)| {
             let record = known.record.as_ref();
             let record = record.filter(|r| !matches!(r.state, NodeState::Gone | NodeState::Lost))?;
@@ -86,7 +86,7 @@ impl View {
     }
 
     fn forget(&mut self, id: &BookieId) {
-        if self.bookies.get(id).is_some_and(|known| *known == Known::default()) {
+        if self.bookies.get(id).is_some_and(|known| *known == BookieEntry::default()) {
             self.bookies.remove(id);
         }
     }
@@ -139,10 +139,10 @@ impl Registry {
         move || registry.view().full()
     }
 
-    /// Returns a closure that evaluates [`View::narrowest`] on the current view.
-    pub fn narrowest(&self) -> impl Fn() -> Option<(BookieId, u64)> + Send + Sync + 'static {
+    /// Returns a closure that evaluates [`View::lowest_entry_limit`] on the current view.
+    pub fn lowest_entry_limit(&self) -> impl Fn() -> Option<(BookieId, u64)> + Send + Sync + 'static {
         let registry = self.clone();
-        move || registry.view().narrowest()
+        move || registry.view().lowest_entry_limit()
     }
 
     /// Returns a receiver that is notified when the view changes.

@@ -59,7 +59,7 @@ pub struct Labels {
 
 /// The writes that a bookie has disk space for. Fences, seals, deletions and reads work in every state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub enum Room {
+pub enum DiskSpace {
     /// All adds are accepted.
     #[default]
     Open,
@@ -72,7 +72,7 @@ pub enum Room {
     Nothing,
 }
 
-impl Room {
+impl DiskSpace {
     const ALL: [Self; 4] = [Self::Open, Self::NoNewLedgers, Self::RecoveryOnly, Self::Nothing];
 
     /// Decodes the stored number. An unknown value means the least space, so such a bookie is chosen last.
@@ -102,7 +102,7 @@ pub struct BookieRecord {
     /// The count does not decrease when those entries are repaired.
     pub damage: u64,
     /// Disk space state, which the bookie keeps up to date.
-    pub room: Room,
+    pub room: DiskSpace,
 }
 
 /// The record that exists while a bookie holds its lease.
@@ -221,7 +221,7 @@ impl BookieRecord {
             capacity_bytes: stored.capacity_bytes,
             entry_bytes_max: stored.entry_bytes_max,
             damage: stored.damage,
-            room: Room::of(stored.room),
+            room: DiskSpace::of(stored.room),
         })
     }
 }
@@ -259,7 +259,7 @@ mod tests {
             capacity_bytes: 300,
             entry_bytes_max: None,
             damage: 0,
-            room: Room::Open,
+            room: DiskSpace::Open,
         }
     }
 
@@ -273,7 +273,7 @@ mod tests {
         let damaged = BookieRecord { damage: 3, ..record() };
         assert_eq!(hex(&damaged.encode()), "0109110000000000000010031a03683a3122017a2a0172300438ac024003");
         assert_eq!(BookieRecord::decode(&damaged.encode()), Ok(damaged));
-        let full = BookieRecord { room: Room::RecoveryOnly, ..record() };
+        let full = BookieRecord { room: DiskSpace::RecoveryOnly, ..record() };
         assert_eq!(hex(&full.encode()), "0109110000000000000010031a03683a3122017a2a0172300438ac024802");
         assert_eq!(BookieRecord::decode(&full.encode()), Ok(full));
         let limited = BookieRecord { entry_bytes_max: Some(5), ..record() };

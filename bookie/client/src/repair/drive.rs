@@ -1,7 +1,7 @@
 //! The repair driver: runs the copy jobs of one closed ledger and verifies each result.
 
-use super::plan::{self, Job, Needs, Standing};
-use crate::mutant::{Mutant, active};
+use super::plan::{self, Job, MemberStatus, Needs};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::placement::Placement;
 use crate::record::ClosedLedger;
 use crate::rpc::{AddError, BookieRef, BookieRpc, ControlError, Replicate, ReplicateError};
@@ -51,18 +51,18 @@ impl fmt::Display for Stuck {
 }
 
 /// The dependencies of a repair.
-pub struct Means<'m> {
+pub struct RepairDeps<'m> {
     /// Calls to bookies.
     pub rpc: &'m dyn BookieRpc,
     /// Chooses destination bookies.
     pub placement: &'m dyn Placement,
     /// Returns the status of an ensemble member.
-    pub standing: &'m (dyn Fn(&BookieRef) -> Standing + Sync),
+    pub status: &'m (dyn Fn(&BookieRef) -> MemberStatus + Sync),
     /// Called after each replication call with the number of entries and bytes copied.
     pub copied: &'m (dyn Fn(u64, u64) + Sync),
     /// Durably records that a bookie outside the ensemble is about to receive copies
-    /// ([`super::former::note`]). This attempt may fail and the next may choose another bookie. Returns false
-    /// if the write failed.
+    /// ([`super::former_holders::record_holder`]). This attempt may fail and the next may choose another
+    /// bookie. Returns false if the write failed.
     pub note: &'m (dyn Fn(&BookieRef) -> BoxFuture<'m, bool> + Sync),
 }
 
@@ -77,12 +77,12 @@ pub struct Outcome {
 
 /// Repairs as much of a ledger as is currently possible. Dropping the future is safe: the next attempt reuses
 /// the copies already made.
-pub async fn repair(means: &Means<'_>, ledger: ClosedLedger) -> Outcome {
+pub async fn repair(deps: &RepairDeps<'_>, ledger: ClosedLedger) -> Outcome {
     let mut now = ledger;
     let mut stuck = None;
-    let Needs { jobs, waiting } = plan::needs(&now, means.standing);
+    let Needs { jobs, waiting } = plan::needs(&now, deps.status);
     for job in jobs {
-        match run(means, &now, &job).await {
+        match run(deps, &now, &job).await {
             Ok(member) => now = plan::apply(&now, &job, &member),
             Err(why) => stuck = Some(why),
         }
@@ -96,8 +96,8 @@ pub async fn repair(means: &Means<'_>, ledger: ClosedLedger) -> Outcome {
 ///
 /// # Errors
 /// A member cannot be checked, or its missing entries cannot be copied now.
-pub async fn make_good(
-    means: &Means<'_>,
+pub async fn restore_corrupt_copies(
+    deps: &RepairDeps<'_>,
     ledger: &ClosedLedger,
     damaged: impl Fn(&BookieRef) -> bool,
 ) -> Result<bool, Stuck> {
@@ -107,10 +107,10 @@ pub async fn make_good(
         for (slot, member) in members.iter().enumerate() {
             let Some(member) = member.as_ref().filter(|member| damaged(member)) else { continue };
             let job = Job { fragment, slot: slot as u32, ids, keep: Some(member.clone()), copies: 0 };
-            match verify(means, ledger, &job, member).await {
+            match verify(deps, ledger, &job, member).await {
                 Ok(()) => {}
                 Err(Stuck::Unproven(..)) => {
-                    run(means, ledger, &job).await?;
+                    run(deps, ledger, &job).await?;
                     fetched = true;
                 }
                 Err(stuck) => return Err(stuck),
@@ -122,20 +122,20 @@ pub async fn make_good(
 
 /// Returns whether every entry that `lost` should hold is on another healthy member of that entry's write
 /// set. It asks the bookies instead of trusting the record.
-pub async fn held_elsewhere(means: &Means<'_>, ledger: &ClosedLedger, lost: &BookieRef) -> bool {
-    if active(Mutant::ReleaseUnchecked) {
+pub async fn held_elsewhere(deps: &RepairDeps<'_>, ledger: &ClosedLedger, lost: &BookieRef) -> bool {
+    if active(InjectedBug::ReleaseUnchecked) {
         return true;
     }
     for (fragment, members) in ledger.fragments.iter().map(|fragment| &fragment.ensemble).enumerate() {
         let Some(ids) = plan::ids_of(ledger, fragment) else { continue };
         let Some(slot) = members.iter().position(|member| member.as_ref() == Some(lost)) else { continue };
         let job = Job { fragment, slot: slot as u32, ids, keep: None, copies: 0 };
-        let sound = |member: &&BookieRef| *member != lost && (means.standing)(member) == Standing::Sound;
+        let sound = |member: &&BookieRef| *member != lost && (deps.status)(member) == MemberStatus::Healthy;
         let mut held = Vec::new();
         for (slot, member) in (0..).zip(members) {
             let Some(member) = member.as_ref().filter(sound) else { continue };
             // A bookie that does not answer counts as having no entries.
-            held.push((slot, means.rpc.presence(member, ledger.id, ids).await.unwrap_or_default().present));
+            held.push((slot, deps.rpc.presence(member, ledger.id, ids).await.unwrap_or_default().present));
         }
         if plan::first_without_other_copy(ledger.quorum, &job, &held).is_some() {
             return false;
@@ -144,21 +144,21 @@ pub async fn held_elsewhere(means: &Means<'_>, ledger: &ClosedLedger, lost: &Boo
     true
 }
 
-async fn run(means: &Means<'_>, ledger: &ClosedLedger, job: &Job) -> Result<BookieRef, Stuck> {
+async fn run(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job) -> Result<BookieRef, Stuck> {
     let members = &ledger.fragments[job.fragment].ensemble;
     let to = match &job.keep {
         Some(member) => member.clone(),
         None => {
-            let to = destination(means, members, job.slot).ok_or(Stuck::NoPlace)?;
-            if !(means.note)(&to).await {
+            let to = destination(deps, members, job.slot).ok_or(Stuck::NoPlace)?;
+            if !(deps.note)(&to).await {
                 return Err(Stuck::Unnoted(to));
             }
             to
         }
     };
-    copy(means, ledger, job, &to).await?;
-    verify(means, ledger, job, &to).await?;
-    if let Err(error) = means.rpc.seal(&to, ledger.id, ledger.last).await {
+    copy(deps, ledger, job, &to).await?;
+    verify(deps, ledger, job, &to).await?;
+    if let Err(error) = deps.rpc.seal(&to, ledger.id, ledger.last).await {
         // Sealing is only a hint to the store. Safety does not depend on it.
         tracing::debug!(ledger = %ledger.id, bookie = %to, %error, "cannot seal the repaired copy");
     }
@@ -167,14 +167,14 @@ async fn run(means: &Means<'_>, ledger: &ClosedLedger, job: &Job) -> Result<Book
 
 /// Chooses a bookie outside the ensemble for `slot`, taking the location of the remaining members into
 /// account.
-fn destination(means: &Means<'_>, members: &[Option<BookieRef>], slot: u32) -> Option<BookieRef> {
+fn destination(deps: &RepairDeps<'_>, members: &[Option<BookieRef>], slot: u32) -> Option<BookieRef> {
     let all: Vec<BookieRef> = members.iter().flatten().cloned().collect();
     let stays = |(at, member): (usize, &Option<BookieRef>)| member.clone().filter(|_| at != slot as usize);
     let keep: Vec<BookieRef> = members.iter().enumerate().filter_map(stays).collect();
-    means.placement.replace(1, &keep, &all).pop()
+    deps.placement.replace(1, &keep, &all).pop()
 }
 
-async fn copy(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> Result<(), Stuck> {
+async fn copy(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> Result<(), Stuck> {
     let mut request = Replicate {
         ledger: ledger.id,
         quorum: ledger.quorum,
@@ -185,13 +185,13 @@ async fn copy(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRe
     };
     let mut idle = 0;
     loop {
-        let done = match means.rpc.replicate(to, request.clone()).await {
+        let done = match deps.rpc.replicate(to, request.clone()).await {
             Ok(done) => done,
             Err(ReplicateError::Unreadable(id)) => return Err(Stuck::Unreadable(id)),
             Err(ReplicateError::Store(error)) => return Err(Stuck::Refused(to.clone(), error)),
             Err(ReplicateError::Call(error)) => return Err(Stuck::Unreachable(to.clone(), error)),
         };
-        (means.copied)(done.entries, done.bytes);
+        (deps.copied)(done.entries, done.bytes);
         match done.next {
             None => return Ok(()),
             Some(next) => {
@@ -205,8 +205,13 @@ async fn copy(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRe
     }
 }
 
-async fn verify(means: &Means<'_>, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> Result<(), Stuck> {
-    let presence = means.rpc.presence(to, ledger.id, job.ids).await;
+async fn verify(
+    deps: &RepairDeps<'_>,
+    ledger: &ClosedLedger,
+    job: &Job,
+    to: &BookieRef,
+) -> Result<(), Stuck> {
+    let presence = deps.rpc.presence(to, ledger.id, job.ids).await;
     let presence = presence.map_err(|error| Stuck::Unreachable(to.clone(), error))?;
     match plan::first_missing(ledger.quorum, job, &presence.present) {
         None => Ok(()),

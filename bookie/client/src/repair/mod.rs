@@ -5,9 +5,9 @@
 //! | [`plan`] | computes the copy jobs for a ledger and applies their results (pure) |
 //! | [`pull`] | runs on the destination bookie: reads and stores the entries |
 //! | [`drive`] | chooses destinations, starts the copies and verifies them |
-//! | [`former`] | tracks bookies outside the ensembles that may have copies |
+//! | [`former_holders`] | tracks bookies outside the ensembles that may have copies |
 //! | [`open`] | detects missing copies in open ledgers |
-//! | [`standing`] | classifies bookies as healthy, unreachable, damaged or gone (pure) |
+//! | [`status`] | classifies bookies as healthy, unreachable, damaged or gone (pure) |
 //! | [`release`] | releases stores that lost data, and removes bookies |
 //!
 //! Repair never changes entry ids, terms or the end of a ledger. It works only on closed ledgers, so it needs
@@ -16,9 +16,9 @@
 //! entry of its slot (I15).
 
 pub mod drive;
-pub mod former;
+pub mod former_holders;
 pub mod open;
 pub mod plan;
 pub mod pull;
 pub mod release;
-pub mod standing;
+pub mod status;

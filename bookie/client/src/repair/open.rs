@@ -22,7 +22,7 @@ const NO_END: EntryId = EntryId(u64::MAX - 1);
 ///
 /// # Errors
 /// A presence call to a member failed.
-pub async fn behind(
+pub async fn lagging_member(
     rpc: &dyn BookieRpc,
     record: &LedgerRecord,
     last: Option<EntryId>,
@@ -45,14 +45,14 @@ pub async fn behind(
 }
 
 /// One scan of open ledgers for missing copies.
-pub struct Inquiry<'i> {
+pub struct OpenLedgerScan<'i> {
     rpc: &'i dyn BookieRpc,
     /// Bookies whose calls failed. The scan skips them, so that it does not wait for a timeout on every
     /// ledger.
     silent: Mutex<BTreeSet<BookieRef>>,
 }
 
-impl<'i> Inquiry<'i> {
+impl<'i> OpenLedgerScan<'i> {
     /// Starts a scan.
     #[must_use]
     pub fn new(rpc: &'i dyn BookieRpc) -> Self {

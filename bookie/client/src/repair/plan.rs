@@ -14,18 +14,18 @@ use geminga_common::ids::EntryId;
 
 /// The status of an ensemble member, as repair sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum MemberStatus {
     /// Alive, with the incarnation that the ensemble names.
-    Sound,
+    Healthy,
     /// Unreachable, but it may return with all its data.
-    Away,
+    Unreachable,
     /// It has lost data. It can serve as a source, but must be replaced.
     Damaged,
     /// Wiped, removed, or unreachable for too long. It must be replaced.
     Gone,
 }
 
-impl Standing {
+impl MemberStatus {
     fn replaced(self) -> bool {
         matches!(self, Self::Damaged | Self::Gone)
     }
@@ -98,17 +98,17 @@ fn recorded(ledger: &ClosedLedger, slot: u32, ids: IdRange) -> Vec<IdRange> {
 
 /// Computes the repair jobs for a ledger, ordered by fewest remaining copies.
 #[must_use]
-pub fn needs(ledger: &ClosedLedger, standing: impl Fn(&BookieRef) -> Standing) -> Needs {
+pub fn needs(ledger: &ClosedLedger, status: impl Fn(&BookieRef) -> MemberStatus) -> Needs {
     let mut needs = Needs::default();
     for (at, fragment) in ledger.fragments.iter().enumerate() {
         let Some(ids) = ids_of(ledger, at) else { continue };
         let mut jobs = Vec::new();
         for (slot, member) in fragment.ensemble.iter().enumerate() {
             let slot = slot as u32;
-            match member.as_ref().map(|member| (member, standing(member))) {
-                Some((_, standing)) if !standing.replaced() => {
+            match member.as_ref().map(|member| (member, status(member))) {
+                Some((_, status)) if !status.replaced() => {
                     let ranges = recorded(ledger, slot, ids);
-                    if standing == Standing::Away {
+                    if status == MemberStatus::Unreachable {
                         needs.waiting += ranges.len();
                     } else {
                         jobs.extend(ranges.into_iter().map(|ids| (slot, ids, member.clone())));

@@ -13,8 +13,8 @@
 //!
 //! Ledgers created during the scan cannot use the store, because placement skips the `DataLoss` state.
 
-use super::plan::Standing;
-use super::standing::Standings;
+use super::plan::MemberStatus;
+use super::status::BookieStatuses;
 use crate::record::LedgerRecord;
 use crate::registry::record::{BookieRecord, NodeState};
 use crate::rpc::BookieRef;
@@ -30,8 +30,8 @@ pub struct Releases(BTreeMap<BookieRef, Option<LedgerId>>);
 impl Releases {
     /// Starts a scan with all live stores in the `DataLoss` state as candidates.
     #[must_use]
-    pub fn of(standings: &Standings) -> Self {
-        Self(standings.damaged().map(|store| (store, None)).collect())
+    pub fn of(statuses: &BookieStatuses) -> Self {
+        Self(statuses.damaged().map(|store| (store, None)).collect())
     }
 
     /// Returns the stores with no known dependent ledger. After a complete scan, they can be released.
@@ -47,30 +47,30 @@ impl Releases {
 
     /// Returns whether a ledger depends on any of the candidates.
     #[must_use]
-    pub fn counted(&self) -> bool {
+    pub fn any_needed(&self) -> bool {
         self.0.values().any(Option::is_some)
     }
 
     /// Records that a ledger depends on a store.
-    pub fn counted_on(&mut self, store: &BookieRef, by: LedgerId) {
+    pub fn mark_needed(&mut self, store: &BookieRef, by: LedgerId) {
         if let Some(needed) = self.0.get_mut(store) {
             needed.get_or_insert(by);
         }
     }
 
     /// Checks which candidates an open or recovering ledger depends on.
-    pub fn look_at_open(&mut self, record: &LedgerRecord, standing: impl Fn(&BookieRef) -> Standing) {
+    pub fn check_open_ledger(&mut self, record: &LedgerRecord, status: impl Fn(&BookieRef) -> MemberStatus) {
         let last = record.fragments.len().saturating_sub(1);
         for (at, fragment) in record.fragments.iter().enumerate() {
             // A vacant slot counts as unhealthy only in the last fragment, which recovery must fence. Every
             // entry of an earlier fragment was acknowledged by Qa actual members.
             let unsound = |slot: &&Option<BookieRef>| match slot {
-                Some(member) => standing(member) != Standing::Sound,
+                Some(member) => status(member) != MemberStatus::Healthy,
                 None => at == last,
             };
             let unsound = fragment.ensemble.iter().filter(unsound).count();
             if unsound >= record.quorum.ack() as usize {
-                fragment.ensemble.iter().flatten().for_each(|member| self.counted_on(member, record.id));
+                fragment.ensemble.iter().flatten().for_each(|member| self.mark_needed(member, record.id));
             }
         }
     }
@@ -90,7 +90,7 @@ impl Releases {
             }
             let key = keys.bookie(&bookie.id);
             let Some(stored) = store.get(&key).await? else { continue };
-            let Some(txn) = letting_go(bookie, &stored) else { continue };
+            let Some(txn) = release_txn(bookie, &stored) else { continue };
             // If the transaction loses a race, the next scan retries it.
             let outcome = store.txn(txn).await?;
             tracing::warn!(
@@ -176,7 +176,7 @@ async fn other_away(
 /// Returns the transaction that releases a store, conditional on `stored`. Returns `None` unless `stored` is
 /// the record of this incarnation in the `DataLoss` state.
 #[must_use]
-pub fn letting_go(bookie: &BookieRef, stored: &Record) -> Option<Txn> {
+pub fn release_txn(bookie: &BookieRef, stored: &Record) -> Option<Txn> {
     let record = BookieRecord::decode(&stored.value).ok()?;
     if record.incarnation != bookie.incarnation || record.state != NodeState::DataLoss {
         return None;

@@ -129,7 +129,7 @@ async fn two_controllers_end_at_the_higher_mark() {
 
 #[test]
 fn ids_expire_only_after_three_id_lifetimes() {
-    let (mut leased, hour) = (Leased::default(), ID_LIFE);
+    let (mut leased, hour) = (LeaseHistory::default(), ID_LIFETIME);
     let at = |hours: u32| Mono::ZERO + hour * hours;
     assert_eq!(leased.saw(at(0), LedgerId(10_001)), None);
     assert_eq!(leased.saw(at(2), LedgerId(20_001)), None);

@@ -29,7 +29,7 @@ pub fn acked_has_its_quorum(s: &State) -> bool {
 
 /// I10: the fragments' first ids increase from 0, and the last fragment starts at or before LAC + 1.
 #[must_use]
-pub fn fragments_rise(s: &State) -> bool {
+pub fn fragments_ascend(s: &State) -> bool {
     let firsts: Vec<EntryId> = s.record.fragments.iter().map(|f| f.first).collect();
     firsts[0] == EntryId(0) && firsts.is_sorted_by(|a, b| a < b) && firsts[firsts.len() - 1] <= s.acked_end
 }
@@ -58,7 +58,7 @@ pub fn a_change_begins_at_the_lac(s: &State) -> bool {
 /// I15 (writer side): repair ranges that are not yet in the record cover only acknowledged entries of earlier
 /// fragments.
 #[must_use]
-pub fn what_is_owed_is_acknowledged(s: &State) -> bool {
+pub fn unrecorded_losses_are_acknowledged(s: &State) -> bool {
     let ended = s.record.last_fragment().first;
     s.unrecorded_losses.iter().all(|range| range.last.is_some_and(|last| range.first <= last && last < ended))
 }
@@ -71,8 +71,8 @@ pub(super) fn check(s: &State) {
         debug_assert!(pending_is_dense(s), "{s:?}");
         debug_assert!(acked_has_its_quorum(s), "{s:?}");
     }
-    debug_assert!(fragments_rise(s), "{s:?}");
+    debug_assert!(fragments_ascend(s), "{s:?}");
     debug_assert!(slots_match_the_record(s), "{s:?}");
     debug_assert!(a_change_begins_at_the_lac(s), "{s:?}");
-    debug_assert!(what_is_owed_is_acknowledged(s), "{s:?}");
+    debug_assert!(unrecorded_losses_are_acknowledged(s), "{s:?}");
 }

@@ -12,12 +12,13 @@ mod tests;
 use crate::entry::Entry;
 use crate::ledgers::client::{Inner, replace_record};
 use crate::ledgers::{
-    AppendError, ClosePlan, Copies, LedgerView, NewEntry, Progress, Writer, WriterEvent, WriterEvents,
+    AppendError, ClosePlan, LedgerView, NewEntry, Progress, ReplicationStatus, Writer, WriterEvent,
+    WriterEvents,
 };
 use crate::placement::without_full_bookies;
 use crate::record::{LedgerRecord, LedgerState, OpId};
-use crate::registry::absence::{Suspect, Suspicion};
-use crate::repair::former;
+use crate::registry::suspects::{Suspect, Suspicion};
+use crate::repair::former_holders;
 use crate::rpc::{Add, AddError, BookieRef};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::{Compare, Op};
@@ -57,8 +58,8 @@ pub struct LedgerWriter {
     readmit_retries: Retries,
     /// The error that triggered the next ensemble change, for logging.
     why: Option<AddError>,
-    /// The value of [`crate::placement::Placement::slow_told`] at the last check for slow members.
-    slow_told: u64,
+    /// The value of [`crate::placement::Placement::slow_generation`] at the last check for slow members.
+    slow_generation: u64,
     /// The most severe suspicion reported for a bookie in any fragment. It is not stored, because repair also
     /// learns it from the registry.
     suspicion: Option<Suspicion>,
@@ -74,7 +75,7 @@ impl LedgerWriter {
             readmit_due: false,
             readmit_retries: READMIT_BACKOFF.start(),
             why: None,
-            slow_told: 0,
+            slow_generation: 0,
             suspicion: None,
         };
         writer.arm_readmission();
@@ -110,16 +111,17 @@ impl LedgerWriter {
 
     /// Replaces at most one slow ensemble member, if placement offers a better bookie.
     fn replace_slow_member(&mut self) {
-        let generation = self.client.placement.slow_told();
-        if generation == self.slow_told || self.state.changing() || *self.state.status() != Status::Open {
+        let generation = self.client.placement.slow_generation();
+        if generation == self.slow_generation || self.state.changing() || *self.state.status() != Status::Open
+        {
             return;
         }
-        self.slow_told = generation;
+        self.slow_generation = generation;
         let members: Vec<BookieRef> = self.state.members().cloned().collect();
         for slot in 0..self.state.record().quorum.ensemble() {
             let Some(bookie) = self.state.slot(slot).bookie.clone() else { continue };
             let staying = self.state.staying([slot].into_iter().collect());
-            if let Some(by) = self.client.placement.instead_of_slow(&bookie, &staying, &members)
+            if let Some(by) = self.client.placement.replacement_for_slow(&bookie, &staying, &members)
                 && self.state.on_slow(slot, by.clone(), &mut self.effects)
             {
                 let ledger = self.state.ledger();
@@ -162,7 +164,7 @@ impl LedgerWriter {
             term: self.state.term(),
             lac: self.state.lac(),
             lafr: self.state.lafr(),
-            attributes: (!to.introduced).then(|| self.state.record().attributes.clone()),
+            attributes: (!to.has_attributes).then(|| self.state.record().attributes.clone()),
             entries,
         };
         let done = Box::new(move |result: Result<(), AddError>| {
@@ -176,14 +178,15 @@ impl LedgerWriter {
 
     /// Sends an empty add to check that the slot's bookie is reachable and has the same incarnation.
     fn send_probe(&self, slot: u32, bookie: &BookieRef) {
-        let (generation, introduced) = (self.state.slot(slot).generation, self.state.slot(slot).introduced);
+        let (generation, has_attributes) =
+            (self.state.slot(slot).generation, self.state.slot(slot).has_attributes);
         let (ledger, events) = (self.state.ledger(), self.events.clone());
         let add = Add {
             ledger,
             term: self.state.term(),
             lac: self.state.lac(),
             lafr: self.state.lafr(),
-            attributes: (!introduced).then(|| self.state.record().attributes.clone()),
+            attributes: (!has_attributes).then(|| self.state.record().attributes.clone()),
             entries: Vec::new(),
         };
         let done = Box::new(move |result| {
@@ -206,7 +209,7 @@ impl LedgerWriter {
         let (client, events, ledger) = (self.client.clone(), self.events.clone(), self.state.ledger());
         let over = self.state.revision();
         let before = &self.state.record().fragments;
-        let notes = former::noted(&client.keys, ledger, before, &record.fragments);
+        let notes = former_holders::holder_updates(&client.keys, ledger, before, &record.fragments);
         let why = self
             .why
             .take()
@@ -290,7 +293,9 @@ impl Writer for LedgerWriter {
             last_sent: self.state.last_sent(),
             changing: self.state.changing(),
             copies: match (self.state.copies(), self.suspicion) {
-                (_, Some(Suspicion::Damaged)) | (Copies::Full, Some(Suspicion::Lost)) => Copies::RepairDue,
+                (_, Some(Suspicion::Damaged)) | (ReplicationStatus::Full, Some(Suspicion::Lost)) => {
+                    ReplicationStatus::RepairDue
+                }
                 (copies, _) => copies,
             },
             failed: match self.state.status() {
@@ -305,7 +310,7 @@ impl Writer for LedgerWriter {
             return;
         }
         let against = |bookie: &BookieRef| suspects.iter().filter(|s| s.is(bookie)).map(|s| s.why).max();
-        let named = former::members(&self.state.record().fragments);
+        let named = former_holders::members(&self.state.record().fragments);
         self.suspicion = self.suspicion.max(named.iter().filter_map(against).max());
         for slot in 0..self.state.record().quorum.ensemble() {
             if let Some(bookie) = self.state.slot(slot).bookie.as_ref().filter(|b| against(b).is_some()) {

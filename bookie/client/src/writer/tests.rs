@@ -4,7 +4,7 @@ mod losses;
 
 use super::state::{ChangeOutcome, Effect, Limits, SlotAdd, State, Status};
 use crate::entry::{Header, Kind};
-use crate::ledgers::{AppendError, Copies, NewEntry};
+use crate::ledgers::{AppendError, NewEntry, ReplicationStatus};
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::rpc::{AddError, BookieRef};
@@ -291,7 +291,11 @@ fn an_idle_slot_whose_bookie_was_wiped_is_replaced_and_what_it_held_is_recorded(
     (0..3).for_each(|slot| s.acks(slot, 0, 0, 1));
     assert_eq!(s.bounds(), (Some(1), Some(1)));
     s.probed(1, Ok(()));
-    assert_eq!((s.asks_for(), s.state.copies()), (None, Copies::Full), "a bookie that answers stays");
+    assert_eq!(
+        (s.asks_for(), s.state.copies()),
+        (None, ReplicationStatus::Full),
+        "a bookie that answers stays"
+    );
     s.probed(1, Err(AddError::WrongIncarnation));
     assert_eq!(s.asks_for(), slots([1]));
     let planned = s.replaced_by(&[(1, 7)]).unwrap();
@@ -299,7 +303,7 @@ fn an_idle_slot_whose_bookie_was_wiped_is_replaced_and_what_it_held_is_recorded(
     let range = RepairRange { first: EntryId(0), last: Some(EntryId(1)), slot: 1 };
     assert_eq!(planned.repair, [range], "its copies are gone");
     s.outcome(ChangeOutcome::Committed(Revision(2)));
-    assert_eq!(s.state.copies(), Copies::RepairDue);
+    assert_eq!(s.state.copies(), ReplicationStatus::RepairDue);
     assert_eq!(s.state.close().unwrap().repair, [range]);
 }
 
@@ -311,13 +315,13 @@ fn a_dead_bookie_leaves_a_vacancy_and_repair_is_due_once_that_is_filled() {
     s.probed(2, Err(GONE));
     s.replaced_by(&[]).unwrap();
     s.outcome(ChangeOutcome::Committed(Revision(2)));
-    assert_eq!(s.state.copies(), Copies::Vacant);
+    assert_eq!(s.state.copies(), ReplicationStatus::Vacant);
     // Nothing was appended during the vacancy, so its repair range is empty and is dropped.
     s.out.clear();
     s.state.on_readmit(&mut s.out);
     s.replaced_by(&[(2, 2)]).unwrap();
     s.outcome(ChangeOutcome::Committed(Revision(3)));
-    assert_eq!(s.state.copies(), Copies::Full, "a dead bookie that is back has what it had");
+    assert_eq!(s.state.copies(), ReplicationStatus::Full, "a dead bookie that is back has what it had");
 }
 
 #[test]

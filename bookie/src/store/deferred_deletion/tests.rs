@@ -61,7 +61,7 @@ fn a_deleted_segment_is_truncated_in_steps() {
     }
     assert!(lengths.len() as u64 >= HELD / PIECE - 1, "{lengths:?}");
     assert!(lengths.windows(2).all(|pair| pair[0] == pair[1] + PIECE), "{lengths:?}");
-    assert_eq!(steps.figures().removed_segments, 1);
+    assert_eq!(steps.stats().removed_segments, 1);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn low_disk_space_finishes_deletion_immediately() {
     steps.first().check_disk_space();
     assert!(steps.collect_slowly(0));
     assert!(with(&disk, "gone").is_empty(), "nobody holds it back either");
-    assert_eq!(steps.figures().removed_segments, 1);
+    assert_eq!(steps.stats().removed_segments, 1);
     drop(reading);
 }
 
@@ -118,7 +118,7 @@ fn low_disk_space_skips_the_rename() {
     let mut steps = filled(&disk);
     disk.capacity(Some(disk.used() + (1 << 20)));
     steps.first().check_disk_space();
-    assert!(steps.first().shard.lock().room > crate::Room::Open);
+    assert!(steps.first().shard.lock().room > crate::DiskSpace::Open);
     delete(&mut steps);
     assert!(steps.collect_slowly(0));
     assert_eq!((with(&disk, "seg").len(), with(&disk, "gone").len()), (1, 0));

@@ -180,7 +180,7 @@ fn an_unreadable_page_counts_as_a_loss_and_the_store_still_opens() {
             let step = if path.ends_with("manifest.redb") { 7 * 4096 } else { 4096 };
             for at in (0..len).step_by(step) {
                 let disk = sound.fork();
-                disk.spoil(&path, at);
+                disk.make_unreadable(&path, at);
                 match open(&disk, true) {
                     Err(OpenError::Lost(_)) => refused += 1,
                     Ok(steps) => {

@@ -4,7 +4,7 @@
 use super::Stopped;
 use crate::format::segment::Footer;
 use crate::gc;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::{Corrupt, ReadFailure, Segment};
 use crate::shard::cost;
 use geminga_bookie_client::entry::Entry;
@@ -30,7 +30,7 @@ impl Input<'_> {
             if !self.dead[at] {
                 match self.segment.verified(&self.footer.blocks[at]) {
                     Ok(entries) => self.ready.extend(entries),
-                    Err(Corrupt) if active(Mutant::MergeSkipsBad) => {}
+                    Err(Corrupt) if active(InjectedBug::MergeSkipsBad) => {}
                     Err(why) => return Err(why),
                 }
             }

@@ -8,7 +8,7 @@
 use super::misplaced::{check_blank, check_directories};
 use super::{OpenError, Opening, ShardPaths};
 use crate::format::identity::{Format, FormatError, Identity};
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::store::files::{read_file, replace_file};
 use geminga_common::disk::Disk;
 use geminga_common::ids::Incarnation;
@@ -152,7 +152,7 @@ impl Opening<'_> {
                 Some(Identity { boot: a.boot.max(b.boot), data_loss, journaled, ..a })
             }
             (Some(one), None) | (None, Some(one)) => {
-                let excused = active(Mutant::IdentityMissingOk);
+                let excused = active(InjectedBug::IdentityMissingOk);
                 Some(Identity { data_loss: !excused, journaled: one.journaled && !excused, ..one })
             }
             (None, None) => None,

@@ -2,9 +2,9 @@
 
 use super::{OpenError, Opening, ShardPaths};
 use crate::format::identity::Identity;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::journal::{self, JournalScan, Range};
 use crate::manifest::{Content, Manifest, ManifestError};
-use crate::mutant::{Mutant, active};
 use crate::segments::{HandleCache, Segment, SegmentRow, rebuild};
 use crate::store::loss::{self, Lost};
 use geminga_common::disk::{Disk, OpenMode};
@@ -39,8 +39,8 @@ impl Opening<'_> {
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
         let scanned = journal::look(self.disk, place, store, (range, content.durable))?;
         // With this injected bug, a directory without an identity is treated as new.
-        let taken_back = active(Mutant::IdentityMissingOk) && !identity.journaled;
-        let unnoticed = active(Mutant::JournalLossUnnoticed) || taken_back;
+        let taken_back = active(InjectedBug::IdentityMissingOk) && !identity.journaled;
+        let unnoticed = active(InjectedBug::JournalLossUnnoticed) || taken_back;
         let mut missing = if unnoticed {
             Vec::new()
         } else {

@@ -41,7 +41,7 @@ pub(super) use identity::write_identity;
 use inventory::Found;
 pub(crate) use misplaced::check_directories;
 pub(crate) use paths::{ShardPaths, shard_paths};
-pub use paths::{Whose, whose};
+pub use paths::{StoreIdentity, identify_store};
 use std::io;
 use std::sync::Arc;
 

@@ -41,7 +41,7 @@ pub(crate) fn shard_paths(config: &Config) -> Vec<ShardPaths> {
 
 /// The identity found in a store's directories.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Whose {
+pub enum StoreIdentity {
     /// No store, or one whose formatting was never finished.
     Nothing,
     /// A store with a readable identity.
@@ -61,14 +61,14 @@ pub enum Whose {
 ///
 /// # Errors
 /// Disk errors. A missing directory is not an error.
-pub fn whose(config: &Config, disk: &dyn Disk) -> io::Result<Whose> {
+pub fn identify_store(config: &Config, disk: &dyn Disk) -> io::Result<StoreIdentity> {
     let shard_paths = shard_paths(config);
     let mut there = names(disk, &config.data_dir)?.iter().any(|name| name == "FORMAT");
     for place in &shard_paths {
         there |= names(disk, &place.data_dir)?.iter().any(|name| name == "manifest.redb");
     }
     if !there {
-        return Ok(Whose::Nothing);
+        return Ok(StoreIdentity::Nothing);
     }
     // Prefer the data directory's identity: it is written first, so it is the newer one.
     for dir in [&shard_paths[0].data_dir, &shard_paths[0].journal_dir] {
@@ -77,8 +77,8 @@ pub fn whose(config: &Config, disk: &dyn Disk) -> io::Result<Whose> {
         if let Some(Identity { store, incarnation, boot, .. }) = identity {
             let accepted = accept::read(disk, &shard_paths, store)?;
             let former = accepted.iter().map(|loss| loss.incarnation).filter(|was| *was != incarnation);
-            return Ok(Whose::Store { incarnation, boot, former: former.collect() });
+            return Ok(StoreIdentity::Store { incarnation, boot, former: former.collect() });
         }
     }
-    Ok(Whose::Damaged)
+    Ok(StoreIdentity::Damaged)
 }

@@ -8,8 +8,8 @@ use super::{Found, OpenError, Purpose, ShardPaths};
 use crate::Config;
 use crate::format::identity::Identity;
 use crate::format::losses::AcceptedLoss;
+use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::{Change, Content, JournalRow, SegmentNumbers};
-use crate::mutant::{Mutant, active};
 use crate::segments::{self, BlockCache, Segment, SegmentSet};
 use crate::shard::{JournalFile, Ledger, Shard, Status};
 use crate::store::disk_space::Ballast;
@@ -76,7 +76,7 @@ impl Store {
         store.load(&content, segments, replay.records);
         if status == Status::Serving {
             store.remove_orphans(&content)?;
-            let end = if active(Mutant::ReplayedFileAppended) { replay.end } else { None };
+            let end = if active(InjectedBug::ReplayedFileAppended) { replay.end } else { None };
             store.start_journal((mark, replay.stopped), end, (replay.files, content.reach))?;
             if !identity.journaled {
                 let identity = Identity { journaled: true, ..identity };
@@ -171,7 +171,7 @@ impl Store {
         for name in self.disk.list(&self.segment_dir)? {
             match segments::id_of(&name) {
                 Some(id) if listed.contains(&id) => {}
-                Some(id) if id >= from || active(Mutant::UnlistedRemoved) => {
+                Some(id) if id >= from || active(InjectedBug::UnlistedRemoved) => {
                     uncommitted.push(id);
                 }
                 None if let Some(id) = segments::deleted_id(&name) => {

@@ -6,7 +6,7 @@ use crate::calls::{Outcome, Req};
 use crate::plan::MS;
 use crate::world::World;
 use geminga_bookie::Health;
-use geminga_bookie_client::mutant::{Mutant, active};
+use geminga_bookie_client::injected_bugs::{InjectedBug, active};
 use geminga_bookie_client::rpc::{AddError, BookieRef, ControlError, Tail};
 use geminga_common::ids::{EntryId, LedgerId, Term};
 
@@ -34,7 +34,7 @@ impl World {
             return self.check.broken(text);
         }
         let n = &mut self.nodes[node];
-        if to.incarnation != n.me.incarnation && !active(Mutant::TrustAmnesiac) {
+        if to.incarnation != n.me.incarnation && !active(InjectedBug::TrustAmnesiac) {
             return self.reply(node, proc, call, req.failed(ControlError::WrongIncarnation));
         }
         n.arrivals += 1;

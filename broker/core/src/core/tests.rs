@@ -145,7 +145,8 @@ async fn a_failed_bookie_is_replaced_in_an_idle_ledger_and_deletions_resume_when
     let (server, bookies) = (start(&cluster).await, cluster.bookies.refs());
     register_bookies(&cluster).await;
     let registry = Registry::start(cluster.metadata.clone(), keys(), &cluster.tasks).await.unwrap();
-    let timeouts = Patience { grace: Duration::from_millis(300), repair_after: Duration::from_secs(600) };
+    let timeouts =
+        AbsenceTimeouts { grace: Duration::from_millis(300), repair_after: Duration::from_secs(600) };
     server.core.follow_bookies(&registry, timeouts);
     server.core.start_maintenance();
     // This opens the ledger of the cursor log.
@@ -173,9 +174,9 @@ struct Hanging {
 }
 
 impl MetadataStore for Hanging {
-    geminga_common::pass_on!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases);
 
-    fn get<'a>(&'a self, key: &'a str) -> geminga_common::metadata::Answer<'a, Option<Record>> {
+    fn get<'a>(&'a self, key: &'a str) -> geminga_common::metadata::MetaFuture<'a, Option<Record>> {
         if *self.key.lock() == key { Box::pin(std::future::pending()) } else { self.inner.get(key) }
     }
 }

@@ -12,7 +12,7 @@ use super::shared::Shared;
 use super::single_active::SingleActive;
 use super::types::{
     AddError, ConsumerKey, ConsumerSpec, Decision, Delivery, DispatchConfig, DispatcherStats, Effect,
-    EntryMeta, LogView, Offered, ReadId, Released, SubscriptionType, TopicShape, WaitReason,
+    EntryMeta, LogView, Offered, ReadId, Released, SubscriptionType, TopicInfo, WaitReason,
 };
 
 /// The dispatcher of one subscription. Its type is fixed. To change the type after the last consumer has
@@ -31,7 +31,7 @@ enum Kind {
 impl Dispatcher {
     /// A dispatcher without consumers that will read from `floor`, the first unacknowledged position.
     #[must_use]
-    pub fn new(kind: SubscriptionType, shape: &TopicShape, config: DispatchConfig, floor: Position) -> Self {
+    pub fn new(kind: SubscriptionType, shape: &TopicInfo, config: DispatchConfig, floor: Position) -> Self {
         Self(match kind {
             SubscriptionType::Exclusive => {
                 Kind::SingleActive(SingleActive::new(false, shape, &config, floor))
@@ -240,11 +240,11 @@ impl Dispatcher {
     }
 
     /// Records that part of a batch is acknowledged. `left` messages remain, at least one.
-    pub fn acked_partly(&mut self, position: Position, left: u32) -> Option<Released> {
+    pub fn acked_partially(&mut self, position: Position, left: u32) -> Option<Released> {
         match &mut self.0 {
             Kind::SingleActive(_) => None,
             Kind::Shared(Shared { core, .. }) | Kind::KeyShared(KeyShared { core, .. }) => {
-                core.acked_partly(position, left)
+                core.acked_partially(position, left)
             }
         }
     }

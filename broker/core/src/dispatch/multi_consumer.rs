@@ -159,7 +159,7 @@ impl MultiConsumer {
     }
 
     /// Some messages of a batch were acknowledged; `left` remain.
-    pub(super) fn acked_partly(&mut self, position: Position, left: u32) -> Option<Released> {
+    pub(super) fn acked_partially(&mut self, position: Position, left: u32) -> Option<Released> {
         let held = self.pending.get_mut(position)?;
         let gone = held.messages.checked_sub(left).filter(|gone| *gone > 0)?;
         held.messages = left;

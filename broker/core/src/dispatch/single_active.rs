@@ -18,7 +18,7 @@ use super::reader::{ReadKind, Reader};
 use super::selector::check_ranges;
 use super::types::{
     AddError, ConsumerKey, ConsumerSpec, ConsumerStats, Decision, Delivery, DispatchConfig, DispatcherStats,
-    Effect, EntryMeta, HashRange, KeySharedMode, LogView, Offered, ReadId, TopicShape, WaitReason,
+    Effect, EntryMeta, HashRange, KeySharedMode, LogView, Offered, ReadId, TopicInfo, WaitReason,
 };
 
 struct Consumer {
@@ -41,7 +41,7 @@ impl Consumer {
 
 pub(super) struct SingleActive {
     failover: bool,
-    shape: TopicShape,
+    shape: TopicInfo,
     failover_delay_ms: u64,
     /// Sorted by priority, then by name.
     consumers: Vec<Consumer>,
@@ -54,7 +54,7 @@ pub(super) struct SingleActive {
 }
 
 impl SingleActive {
-    pub(super) fn new(failover: bool, shape: &TopicShape, config: &DispatchConfig, floor: Position) -> Self {
+    pub(super) fn new(failover: bool, shape: &TopicInfo, config: &DispatchConfig, floor: Position) -> Self {
         Self {
             failover,
             shape: shape.clone(),

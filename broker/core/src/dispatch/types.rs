@@ -405,7 +405,7 @@ impl Default for DispatchConfig {
 
 /// The topic properties that determine the active Failover consumer.
 #[derive(Clone, Debug)]
-pub struct TopicShape {
+pub struct TopicInfo {
     /// The full topic name. On a non-partitioned topic, its hash selects the active consumer.
     pub name: String,
     /// The partition index, or `None` for a non-partitioned topic.

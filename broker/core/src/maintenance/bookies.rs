@@ -3,7 +3,7 @@
 use crate::storage::Storage;
 use crate::topics::Topics;
 use geminga_bookie_client::registry::View;
-use geminga_bookie_client::registry::absence::{Absence, Patience};
+use geminga_bookie_client::registry::suspects::{AbsenceTimeouts, SuspectDetector};
 use geminga_broker_storage::managed_ledger::sweep_tombstones;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,10 @@ const SWEEP_RETRY: Duration = Duration::from_secs(600);
 pub(super) async fn follow(
     topics: Arc<Topics>,
     mut views: watch::Receiver<Arc<View>>,
-    timeouts: Patience,
+    timeouts: AbsenceTimeouts,
     settled: Arc<Notify>,
 ) {
-    let (mut absence, clock) = (Absence::new(timeouts), &topics.context.clock);
+    let (mut absence, clock) = (SuspectDetector::new(timeouts), &topics.context.clock);
     loop {
         let view = views.borrow_and_update().clone();
         let observed = absence.observe(&view, clock.mono());

@@ -3,7 +3,7 @@
 
 use crate::storage::Storage;
 use geminga_bookie_client::ledgers::next_unleased;
-use geminga_bookie_client::watermark::{self, Leased};
+use geminga_bookie_client::watermark::{self, LeaseHistory};
 use geminga_common::clock::Mono;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Revision};
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 struct Raiser {
-    leased: Leased,
+    leased: LeaseHistory,
     /// The revision at which any broker last raised the watermark.
     raised: Option<Revision>,
 }

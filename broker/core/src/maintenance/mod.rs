@@ -18,7 +18,7 @@ pub(crate) mod unloaded_topics;
 
 use crate::topics::Topics;
 use geminga_bookie_client::registry::Registry;
-use geminga_bookie_client::registry::absence::Patience;
+use geminga_bookie_client::registry::suspects::AbsenceTimeouts;
 use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) fn follow_changes(topics: &Arc<Topics>, lost: mpsc::Receiver<Bundle>)
 pub(crate) fn follow_bookies(
     topics: &Arc<Topics>,
     registry: &Registry,
-    timeouts: Patience,
+    timeouts: AbsenceTimeouts,
     settled: Arc<Notify>,
 ) {
     let follow = bookies::follow(topics.clone(), registry.subscribe(), timeouts, settled);

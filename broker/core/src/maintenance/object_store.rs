@@ -5,7 +5,7 @@ use geminga_broker_storage::managed_ledger::record;
 use geminga_common::error::Code;
 use geminga_common::metadata::MetaError;
 use geminga_offload::Tier;
-use geminga_offload::identity::Recorded;
+use geminga_offload::identity::IdentityRecord;
 use std::sync::Arc;
 
 /// Topic records read at a time.
@@ -57,7 +57,7 @@ async fn count_offloaded(storage: &Storage) -> Result<Offloaded, MetaError> {
     let mut found = Offloaded::default();
     let Some(identity) = storage.metadata.get(&storage.keys.object_store()).await? else { return Ok(found) };
     found.store =
-        Recorded::decode(&identity.value).map_or_else(|error| error.to_string(), |known| known.place);
+        IdentityRecord::decode(&identity.value).map_or_else(|error| error.to_string(), |known| known.place);
     let (prefix, mut after) = (storage.keys.all_topics_prefix(), None::<String>);
     loop {
         let page = storage.metadata.list(&prefix, after.as_deref(), PAGE).await?;

@@ -2,12 +2,12 @@
 //! repaired even if no client asks for them.
 
 use crate::error::TopicError;
-use crate::namespace::ownership::Place;
-use crate::namespace::ownership::orphans::{Orphan, Sweep};
+use crate::namespace::ownership::BundleOwner;
+use crate::namespace::ownership::orphans::{Orphan, OrphanScanner};
 use crate::topics::Topics;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use geminga_common::metadata::session::Standing;
+use geminga_common::metadata::session::LeaseStatus;
 use geminga_common::names::TopicName;
 use geminga_common::retry::Backoff;
 use std::collections::HashSet;
@@ -24,11 +24,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
 /// Scans once, or with `repeat` forever. A bundle whose recovery is stuck delays no other.
 pub(super) async fn recover(topics: Arc<Topics>, repeat: bool) {
     let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
-    let (mut sweep, permits) = (Sweep::default(), Semaphore::new(CONCURRENCY));
+    let (mut sweep, permits) = (OrphanScanner::default(), Semaphore::new(CONCURRENCY));
     let (mut running, mut busy) = (FuturesUnordered::new(), HashSet::new());
     loop {
-        if ownership.standing() == Standing::Held {
-            let found = sweep.look(&*storage.metadata, &storage.keys, &ownership.member().id).await;
+        if ownership.lease_status() == LeaseStatus::Held {
+            let found = sweep.scan(&*storage.metadata, &storage.keys, &ownership.member().id).await;
             let found = found.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot scan for bundles without an owner");
                 Vec::new()
@@ -58,8 +58,8 @@ async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semapho
     let bundle = &orphan.bundle;
     tracing::info!(%bundle, topics = orphan.topics.len(), "recovering ledgers that the previous owner left open");
     let grant = match topics.bundles.ownership.resolve(bundle).await {
-        Ok(Place::Mine(grant)) => grant,
-        Ok(Place::Other(_)) => return,
+        Ok(BundleOwner::Local(grant)) => grant,
+        Ok(BundleOwner::Remote(_)) => return,
         Err(error) => return tracing::warn!(%bundle, %error, "cannot acquire the bundle yet"),
     };
     let permit = permits.acquire().await;

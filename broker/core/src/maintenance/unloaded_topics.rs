@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use geminga_broker_storage::managed_ledger::record;
 use geminga_broker_storage::managed_ledger::state::Segment;
 use geminga_common::ids::{Position, TopicId};
-use geminga_common::metadata::session::Standing;
+use geminga_common::metadata::session::LeaseStatus;
 use geminga_common::metadata::{MetaError, Record};
 use geminga_common::names::TopicName;
 use std::sync::Arc;
@@ -68,10 +68,11 @@ struct Candidate {
 /// Loads the topics that have work due.
 pub(crate) async fn scan(topics: &Arc<Topics>) -> Result<(), MetaError> {
     let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
-    if ownership.standing() != Standing::Held {
+    if ownership.lease_status() != LeaseStatus::Held {
         return Ok(());
     }
-    for charge in orphans::in_charge_of(&*storage.metadata, &storage.keys, &ownership.member().id).await? {
+    for charge in orphans::assigned_bundles(&*storage.metadata, &storage.keys, &ownership.member().id).await?
+    {
         let pick = |record: &Record| candidate(topics, record);
         let candidates = orphans::topics_of(&*storage.metadata, &storage.keys, &charge.bundle, pick).await?;
         let load = |found: Candidate| async move {

@@ -1,7 +1,7 @@
 //! The four record caches of a broker, and the tasks that keep them up to date.
 
 use super::cache::RecordCache;
-use super::partitioned::Partitioned;
+use super::partitioned::PartitionedTopicMetadata;
 use super::policies::{Policies, Tenant};
 use super::topic_policies::TopicRecord;
 use geminga_common::metadata::keys::Keys;
@@ -18,7 +18,7 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Caches {
     pub(super) tenants: RecordCache<Tenant>,
     pub(super) namespaces: RecordCache<Policies>,
-    pub(super) partitioned: RecordCache<Partitioned>,
+    pub(super) partitioned: RecordCache<PartitionedTopicMetadata>,
     pub(super) topics: RecordCache<TopicRecord>,
     changes: watch::Sender<u64>,
 }

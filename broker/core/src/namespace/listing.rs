@@ -17,7 +17,7 @@ pub enum DomainMode {
 impl DomainMode {
     /// Whether a topic belongs to the listing.
     #[must_use]
-    pub fn takes(self, topic: &TopicName) -> bool {
+    pub fn includes(self, topic: &TopicName) -> bool {
         match self {
             DomainMode::All => true,
             DomainMode::Persistent => topic.domain() == Domain::Persistent,

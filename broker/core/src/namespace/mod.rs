@@ -44,7 +44,7 @@ pub use codec::{DecodeError, decode, encode};
 pub use creation::{AutoCreation, Defaults, Metadata, ResolveError, check_load, resolve_metadata};
 pub use error::NamespaceError;
 pub use listing::{DomainMode, Pattern, PatternError, filter_topics, topics_hash};
-pub use partitioned::{PARTITIONS_MAX, Partitioned};
+pub use partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 pub use policies::{AuthAction, AuthPolicies, Policies, SubscriptionAuthMode, SubscriptionTypeName, Tenant};
 pub use policy_values::{
     AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,

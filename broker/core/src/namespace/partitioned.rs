@@ -10,7 +10,7 @@ pub const PARTITIONS_MAX: u32 = 20_000;
 
 /// A partitioned topic's record. The REST API returns the same JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Partitioned {
+pub struct PartitionedTopicMetadata {
     /// Number of partitions.
     pub partitions: u32,
     /// Set while the partitions are being deleted; none may be created then. The record is removed when the

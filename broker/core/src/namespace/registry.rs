@@ -64,7 +64,7 @@ impl Namespaces {
     /// # Errors
     /// Metadata errors.
     pub async fn bootstrap(&self) -> Result<(), NamespaceError> {
-        let (cluster, policies) = (&self.defaults().cluster, self.fresh_policies());
+        let (cluster, policies) = (&self.defaults().cluster, self.initial_policies());
         create_builtin(self.store(), self.keys(), self.caches(), cluster, &policies).await
     }
 
@@ -94,7 +94,7 @@ impl Namespaces {
 
     /// The policies a new namespace starts with.
     #[must_use]
-    pub fn fresh_policies(&self) -> Policies {
+    pub fn initial_policies(&self) -> Policies {
         Policies {
             replication_clusters: [self.defaults().cluster.clone()].into(),
             bundles: BundlesData::equal(self.defaults().bundles),

@@ -84,14 +84,14 @@ async fn only_empty_tenants_can_be_deleted() {
         names.create_tenant(&tenant, &Tenant::default()).await,
         Err(NamespaceError::TenantExists(_))
     ));
-    names.create_namespace(&ns("t/a"), &names.fresh_policies()).await.unwrap();
+    names.create_namespace(&ns("t/a"), &names.initial_policies()).await.unwrap();
     assert!(matches!(names.delete_tenant(&tenant).await, Err(NamespaceError::TenantNotEmpty(_))));
-    let again = names.create_namespace(&ns("t/a"), &names.fresh_policies()).await;
+    let again = names.create_namespace(&ns("t/a"), &names.initial_policies()).await;
     assert!(matches!(again, Err(NamespaceError::NamespaceExists(_))));
     names.delete_namespace(&ns("t/a")).await.unwrap();
     names.delete_tenant(&tenant).await.unwrap();
     assert!(names.tenant(&tenant).is_none());
-    let orphan = names.create_namespace(&ns("t/a"), &names.fresh_policies()).await;
+    let orphan = names.create_namespace(&ns("t/a"), &names.initial_policies()).await;
     assert!(matches!(orphan, Err(NamespaceError::TenantNotFound(_))));
 }
 

@@ -11,7 +11,7 @@ use super::creation::{AutoCreation, Metadata, ResolveError, check_load, resolve_
 use super::error::NamespaceError;
 use super::keyed_lock::KeyedGuard;
 use super::listing::DomainMode;
-use super::partitioned::{PARTITIONS_MAX, Partitioned};
+use super::partitioned::{PARTITIONS_MAX, PartitionedTopicMetadata};
 use super::registry::Namespaces;
 use super::topic_policies::TopicRecord;
 use geminga_common::metadata::{Compare, Op, Revision, Txn, list_all};
@@ -30,7 +30,7 @@ pub struct Deletion {
 impl Namespaces {
     /// The record of the partitioned topic with exactly this name.
     #[must_use]
-    pub fn partitioned(&self, topic: &TopicName) -> Option<Arc<Partitioned>> {
+    pub fn partitioned(&self, topic: &TopicName) -> Option<Arc<PartitionedTopicMetadata>> {
         self.caches().partitioned.get(&self.keys().partitioned(topic))
     }
 
@@ -103,7 +103,7 @@ impl Namespaces {
 
     async fn read_partition_count(&self, topic: &TopicName) -> Result<u32, NamespaceError> {
         match self.store().get(&self.keys().partitioned(topic)).await? {
-            Some(record) => Ok(decode::<Partitioned>(&record.value)?.partitions),
+            Some(record) => Ok(decode::<PartitionedTopicMetadata>(&record.value)?.partitions),
             None => Ok(0),
         }
     }
@@ -125,11 +125,15 @@ impl Namespaces {
         if partitions == 0 || partitions > PARTITIONS_MAX {
             return Err(NamespaceError::PartitionCount(partitions));
         }
-        let _limit_guard = self.room_for(topic.namespace(), partitions).await?;
+        let _limit_guard = self.reserve_topics(topic.namespace(), partitions).await?;
         let (key, plain) = (self.keys().partitioned(topic), self.keys().topic(topic));
         for _ in 0..ATTEMPTS {
             let guard = self.creation_guard(topic.namespace()).await?;
-            let value = encode(&Partitioned { partitions, deleted: false, properties: properties.clone() });
+            let value = encode(&PartitionedTopicMetadata {
+                partitions,
+                deleted: false,
+                properties: properties.clone(),
+            });
             let compares = vec![guard, Compare::Absent(key.clone()), Compare::Absent(plain.clone())];
             let txn = Txn { compares, ops: vec![Op::put(key.clone(), value.clone())] };
             if let Some(applied) = cas::commit(self.store(), &key, txn, Some(value)).await? {
@@ -156,7 +160,7 @@ impl Namespaces {
         let current = self.partition_count(topic).unwrap_or(wanted);
         let _limit_guard = match wanted.checked_sub(current) {
             None | Some(0) => None,
-            Some(more) => self.room_for(topic.namespace(), more).await?,
+            Some(more) => self.reserve_topics(topic.namespace(), more).await?,
         };
         self.change_partitioned(topic, |record| {
             if wanted < record.partitions {
@@ -190,12 +194,12 @@ impl Namespaces {
     async fn change_partitioned(
         &self,
         topic: &TopicName,
-        mut change: impl FnMut(&mut Partitioned) -> Result<(), NamespaceError> + Send,
+        mut change: impl FnMut(&mut PartitionedTopicMetadata) -> Result<(), NamespaceError> + Send,
     ) -> Result<(), NamespaceError> {
         let key = self.keys().partitioned(topic);
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NotPartitioned(topic.clone()))?;
-            let before: Partitioned = decode(&found.value)?;
+            let before: PartitionedTopicMetadata = decode(&found.value)?;
             if before.deleted {
                 return Err(NamespaceError::TopicDeleting(topic.clone()));
             }
@@ -253,7 +257,7 @@ impl Namespaces {
             if only.is_some_and(|only| only != found.mod_revision) {
                 return Err(NamespaceError::Conflict);
             }
-            let mut record: Partitioned = decode(&found.value)?;
+            let mut record: PartitionedTopicMetadata = decode(&found.value)?;
             let partitions = record.partitions;
             let (revision, value) = if record.deleted == deleted {
                 (found.mod_revision, found.value)
@@ -302,7 +306,7 @@ impl Namespaces {
     #[must_use]
     pub fn partitioned_topics(&self, namespace: &NamespaceName) -> Vec<(TopicName, u32)> {
         let prefix = self.keys().partitioned_prefix(namespace);
-        let read = |key: &str, record: &Arc<Partitioned>| {
+        let read = |key: &str, record: &Arc<PartitionedTopicMetadata>| {
             Some((self.keys().partitioned_of_key(key)?, record.partitions))
         };
         let mut topics = self.caches().partitioned.collect_under(&prefix, read);
@@ -330,7 +334,7 @@ impl Namespaces {
         for (topic, count) in self.partitioned_topics(namespace) {
             topics.extend((0..count).map(|index| topic.partition(index)));
         }
-        Ok(topics.into_iter().filter(|topic| mode.takes(topic)).collect())
+        Ok(topics.into_iter().filter(|topic| mode.includes(topic)).collect())
     }
 
     /// Checks that the namespace's topic limit allows `more` new topics. Each partition counts as one topic.
@@ -338,7 +342,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// The limit would be exceeded, the namespace does not exist or is being deleted, or a metadata error.
-    pub async fn room_for(
+    pub async fn reserve_topics(
         &self,
         namespace: &NamespaceName,
         more: u32,
@@ -357,7 +361,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// The topic does not exist, or a metadata error.
-    pub async fn check_known(&self, topic: &TopicName) -> Result<(), NamespaceError> {
+    pub async fn check_exists(&self, topic: &TopicName) -> Result<(), NamespaceError> {
         let count = self.partition_count(topic);
         let by_count = match (topic.partition_index(), count) {
             (Some(index), Some(count)) => index < count,
@@ -372,7 +376,7 @@ impl Namespaces {
 
     /// Locks a topic name on this broker. Hold the guard from the check that the topic does not exist until
     /// the topic is created.
-    pub(crate) async fn turn_of(&self, topic: &TopicName) -> KeyedGuard {
+    pub(crate) async fn lock_topic_creation(&self, topic: &TopicName) -> KeyedGuard {
         self.inner.creation_locks.lock(topic).await
     }
 
@@ -388,7 +392,7 @@ impl Namespaces {
         let key = self.keys().partitioned(&topic.base());
         let parent = self.store().get(&key).await?;
         let count = match &parent {
-            Some(record) => Some(decode::<Partitioned>(&record.value)?),
+            Some(record) => Some(decode::<PartitionedTopicMetadata>(&record.value)?),
             None => None,
         };
         if count.as_ref().is_some_and(|record| record.deleted) {

@@ -6,7 +6,7 @@ use crate::namespace::SchemaCompatibility;
 
 /// The kind of client that submits a schema.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Source {
+pub enum SchemaSource {
     /// A producer.
     Producer {
         /// Whether producers may add a version (the policy `is_allow_auto_update_schema`).
@@ -20,19 +20,19 @@ pub enum Source {
 
 /// Why a schema is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum Incompatibility {
     /// The strategy is `ALWAYS_INCOMPATIBLE`.
     #[error("the compatibility strategy ALWAYS_INCOMPATIBLE rejects this schema")]
     AlwaysIncompatible,
     /// The types differ.
     #[error("the schema type differs from the topic's schema type")]
-    OtherType,
+    TypeMismatch,
     /// The definitions differ, and checking their compatibility is not implemented.
     #[error(
         "the definition differs from the topic's schema, and compatibility between definitions is not \
          checked by this release; set the strategy to ALWAYS_COMPATIBLE to accept it"
     )]
-    NotJudged,
+    NotChecked,
     /// The policy does not allow producers to add versions. The message is Pulsar's.
     #[error("Schema not found and schema auto updating is disabled.")]
     AutoUpdateOff,
@@ -46,19 +46,19 @@ pub fn check_change(
     latest: Option<&SchemaData>,
     new: &SchemaData,
     strategy: SchemaCompatibility,
-    source: Source,
-) -> Result<(), Refusal> {
-    if source == (Source::Producer { may_add: false }) {
-        return Err(Refusal::AutoUpdateOff);
+    source: SchemaSource,
+) -> Result<(), Incompatibility> {
+    if source == (SchemaSource::Producer { may_add: false }) {
+        return Err(Incompatibility::AutoUpdateOff);
     }
     let Some(latest) = latest else {
         return Ok(());
     };
     match strategy {
         SchemaCompatibility::AlwaysCompatible => Ok(()),
-        SchemaCompatibility::AlwaysIncompatible => Err(Refusal::AlwaysIncompatible),
-        _ if latest.schema_type != new.schema_type => Err(Refusal::OtherType),
+        SchemaCompatibility::AlwaysIncompatible => Err(Incompatibility::AlwaysIncompatible),
+        _ if latest.schema_type != new.schema_type => Err(Incompatibility::TypeMismatch),
         _ if latest.schema_type.is_primitive() => Ok(()),
-        _ => Err(Refusal::NotJudged),
+        _ => Err(Incompatibility::NotChecked),
     }
 }

@@ -18,6 +18,6 @@ mod registry;
 mod tests;
 mod types;
 
-pub use compatibility::{Refusal, Source, check_change};
+pub use compatibility::{Incompatibility, SchemaSource, check_change};
 pub use registry::{SchemaError, SchemaRegistry, StoredSchema};
 pub use types::{SchemaData, SchemaType, SchemaVersion};

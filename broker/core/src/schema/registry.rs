@@ -3,7 +3,7 @@
 //! A version record consists of the description (encoded with [`crate::namespace::encode`]), a line feed, and
 //! the unmodified bytes of the definition. The description contains no line feed, because JSON escapes them.
 
-use super::compatibility::{Refusal, Source, check_change};
+use super::compatibility::{Incompatibility, SchemaSource, check_change};
 use super::types::{SchemaData, SchemaType, SchemaVersion};
 use crate::namespace::{DecodeError, SchemaCompatibility, decode, encode};
 use bytes::{Bytes, BytesMut};
@@ -28,7 +28,7 @@ pub enum SchemaError {
     NotFound,
     /// The schema was rejected.
     #[error("Incompatible schema: {0}")]
-    Incompatible(#[from] Refusal),
+    Incompatible(#[from] Incompatibility),
     /// The definition is too large.
     #[error("a schema definition of {0} bytes is larger than the {DATA_BYTES_MAX} bytes allowed")]
     TooLarge(usize),
@@ -155,7 +155,7 @@ impl SchemaRegistry {
         topic: &TopicName,
         schema: &SchemaData,
         strategy: SchemaCompatibility,
-        source: Source,
+        source: SchemaSource,
     ) -> Result<SchemaVersion, SchemaError> {
         validate(schema)?;
         for _ in 0..ATTEMPTS {
@@ -196,12 +196,12 @@ impl SchemaRegistry {
     ) -> Result<SchemaVersion, SchemaError> {
         let latest = self.latest(topic).await?.ok_or(SchemaError::NotFound)?;
         if strategy == SchemaCompatibility::AlwaysIncompatible {
-            return Err(Refusal::AlwaysIncompatible.into());
+            return Err(Incompatibility::AlwaysIncompatible.into());
         }
         if let Some(version) = self.version_of(topic, schema).await? {
             return Ok(version);
         }
-        check_change(Some(&latest.schema), schema, strategy, Source::Consumer)?;
+        check_change(Some(&latest.schema), schema, strategy, SchemaSource::Consumer)?;
         Ok(latest.version)
     }
 

@@ -7,7 +7,7 @@ use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::names::TopicName;
 use std::sync::Arc;
 
-const PRODUCER: Source = Source::Producer { may_add: true };
+const PRODUCER: SchemaSource = SchemaSource::Producer { may_add: true };
 
 fn registry() -> SchemaRegistry {
     let clock = Arc::new(ManualClock::default());
@@ -47,13 +47,13 @@ async fn a_differing_schema_is_refused_unless_everything_is_compatible() {
     let r = registry();
     put(&r, &json("a"), Full).await.unwrap();
     let not_judged = put(&r, &json("b"), Full).await;
-    assert!(matches!(not_judged, Err(SchemaError::Incompatible(Refusal::NotJudged))));
+    assert!(matches!(not_judged, Err(SchemaError::Incompatible(Incompatibility::NotChecked))));
     let never = put(&r, &json("b"), AlwaysIncompatible).await;
-    assert!(matches!(never, Err(SchemaError::Incompatible(Refusal::AlwaysIncompatible))));
+    assert!(matches!(never, Err(SchemaError::Incompatible(Incompatibility::AlwaysIncompatible))));
     let mut other = json("a");
     other.schema_type = SchemaType::AVRO;
     let other_type = put(&r, &other, Full).await;
-    assert!(matches!(other_type, Err(SchemaError::Incompatible(Refusal::OtherType))));
+    assert!(matches!(other_type, Err(SchemaError::Incompatible(Incompatibility::TypeMismatch))));
     assert_eq!(put(&r, &json("b"), AlwaysCompatible).await.unwrap(), 1);
     assert_eq!(put(&r, &json("a"), Full).await.unwrap(), 0, "an old schema is found again");
     let all: Vec<u64> = r.all(&topic()).await.unwrap().iter().map(|s| s.version.0).collect();
@@ -63,9 +63,9 @@ async fn a_differing_schema_is_refused_unless_everything_is_compatible() {
 #[tokio::test]
 async fn without_auto_update_a_producer_can_use_only_stored_schemas() {
     let r = registry();
-    let bound = Source::Producer { may_add: false };
+    let bound = SchemaSource::Producer { may_add: false };
     let refused = r.get_or_create(&topic(), &json("a"), AlwaysCompatible, bound).await;
-    assert!(matches!(refused, Err(SchemaError::Incompatible(Refusal::AutoUpdateOff))));
+    assert!(matches!(refused, Err(SchemaError::Incompatible(Incompatibility::AutoUpdateOff))));
     put(&r, &json("a"), Full).await.unwrap();
     assert_eq!(r.get_or_create(&topic(), &json("a"), Full, bound).await.unwrap(), SchemaVersion(0));
 }

@@ -6,7 +6,7 @@ use crate::error::TopicError;
 use crate::format::EntryFormats;
 use crate::health::Unhealthy;
 use crate::namespace::Namespaces;
-use crate::namespace::ownership::{Member, Place};
+use crate::namespace::ownership::{BundleOwner, Member};
 use crate::schema::SchemaRegistry;
 use crate::topic::snapshot::Snapshot;
 use crate::topic::{AdminRequest, TopicHandle};
@@ -85,8 +85,8 @@ impl Admin {
     /// The owner of a topic. This broker becomes the owner if there is none.
     pub async fn owner(&self, name: &TopicName) -> Result<Member, TopicError> {
         Ok(match self.core.topics.bundles.owner(name).await? {
-            Place::Mine(_) => self.core.cluster.member().clone(),
-            Place::Other(member) => member,
+            BundleOwner::Local(_) => self.core.cluster.member().clone(),
+            BundleOwner::Remote(member) => member,
         })
     }
 
@@ -114,7 +114,7 @@ impl Admin {
 
     /// Creates a topic. Of several concurrent calls, all but one fail with [`TopicError::Conflict`].
     pub async fn create_topic(&self, name: &TopicName) -> Result<TopicHandle, TopicError> {
-        let _lock = self.namespaces().turn_of(name).await;
+        let _lock = self.namespaces().lock_topic_creation(name).await;
         if self.namespaces().topic_stored(name).await.map_err(|error| TopicError::namespace(name, error))? {
             return Err(TopicError::Conflict("This topic already exists".to_owned()));
         }

@@ -12,7 +12,7 @@ pub use clients::{Consumer, Producer};
 use crate::auth::{NamespaceOperation, Permission, Principal, Resource, TopicOperation};
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::namespace::ownership::{Member, Place};
+use crate::namespace::ownership::{BundleOwner, Member};
 use crate::namespace::{DomainMode, NamespaceError};
 use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, StoredSchema};
 use crate::topic::{Attach, Client, ConsumerSpec, ProducerSpec, SeekTarget};
@@ -70,8 +70,8 @@ impl Session {
     pub async fn lookup(&self, name: &TopicName) -> Result<Owner, TopicError> {
         self.check_topic(TopicOperation::Lookup, name)?;
         Ok(match self.core.topics.bundles.owner(name).await? {
-            Place::Mine(_) => Owner { member: self.core.cluster.member().clone(), is_local: true },
-            Place::Other(member) => Owner { member, is_local: false },
+            BundleOwner::Local(_) => Owner { member: self.core.cluster.member().clone(), is_local: true },
+            BundleOwner::Remote(member) => Owner { member, is_local: false },
         })
     }
 

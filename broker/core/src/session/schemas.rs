@@ -2,7 +2,7 @@
 
 use crate::core::Core;
 use crate::error::TopicError;
-use crate::schema::{SchemaData, SchemaError, SchemaType, SchemaVersion, Source};
+use crate::schema::{SchemaData, SchemaError, SchemaSource, SchemaType, SchemaVersion};
 use crate::topic::TopicHandle;
 use geminga_common::names::TopicName;
 
@@ -15,7 +15,7 @@ pub(super) async fn for_producer(
 ) -> Result<Option<SchemaVersion>, TopicError> {
     let (rules, base) = (core.topics.context.policies.resolve(name).schema, name.base());
     if let Some(schema) = schema.filter(|schema| schema.schema_type != SchemaType::AUTO_CONSUME) {
-        let source = Source::Producer { may_add: rules.auto_update };
+        let source = SchemaSource::Producer { may_add: rules.auto_update };
         let version = core.schemas.get_or_create(&base, schema, rules.compatibility, source).await;
         return version.map(Some).map_err(TopicError::schema);
     }
@@ -40,7 +40,7 @@ pub(super) async fn for_consumer(
     let base = topic.name().base();
     let checked = match core.schemas.check_consumer(&base, schema, compatibility).await {
         Err(SchemaError::NotFound) if is_unused => {
-            core.schemas.get_or_create(&base, schema, compatibility, Source::Consumer).await
+            core.schemas.get_or_create(&base, schema, compatibility, SchemaSource::Consumer).await
         }
         checked => checked,
     };

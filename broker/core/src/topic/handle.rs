@@ -10,7 +10,7 @@ use crate::dispatch::ConsumerKey;
 use crate::error::TopicError;
 use crate::mailbox::Mailbox;
 use crate::reply::Reply;
-use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_common::budget::Permit;
 use geminga_common::names::TopicName;
 use std::sync::Arc;

@@ -70,7 +70,7 @@ topic_log! {
     /// Whether `on_tick` needs to be called.
     fn has_open_ledger(&self) -> bool;
     /// Whether the first ledger ends, or will end, before this position.
-    fn closes_below(&self, to: Position) -> bool;
+    fn first_ledger_ends_before(&self, to: Position) -> bool;
     /// When `trim` could next delete something, in milliseconds since 1970.
     fn next_trim_ms(&self, floor: Option<Position>, retention: Retention, now_ms: u64) -> Option<u64>;
     ---

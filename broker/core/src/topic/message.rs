@@ -10,7 +10,7 @@ use super::retention::Retention;
 use super::subscriptions::Subscriptions;
 use crate::dispatch::ConsumerKey;
 use crate::reply::Reply;
-use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_broker_storage::cursor::WriteError;
 use geminga_broker_storage::managed_ledger::Event;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use super::access_mode::AccessMode;
 use crate::dispatch::{ConsumerKey, DispatcherStats, SubscriptionType};
 use crate::policies::Exceeded;
 use geminga_broker_storage::managed_ledger as ml;
-use geminga_broker_storage::managed_ledger::offload::Amount;
+use geminga_broker_storage::managed_ledger::offload::LedgerTotals;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
@@ -223,9 +223,9 @@ pub enum OffloadStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffloadProgress {
     /// The amount to offload at the time of the request.
-    pub requested: Amount,
+    pub requested: LedgerTotals,
     /// The part of it that is neither offloaded nor trimmed yet.
-    pub left: Amount,
+    pub left: LedgerTotals,
     /// Why uploads are waiting or have failed.
     pub wait: Option<String>,
 }

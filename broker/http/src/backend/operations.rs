@@ -9,7 +9,7 @@ use crate::api::{
 use crate::stats::{InternalStats, TopicStats};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use geminga_bookie_client::placement::Figures as PlacementFigures;
+use geminga_bookie_client::placement::PlacementStats;
 use geminga_broker_core::namespace::ownership::Member;
 use geminga_broker_core::topic::AdminRequest as Request;
 use geminga_broker_core::topic::snapshot;
@@ -106,11 +106,11 @@ impl BrokerApi for Backend {
         loaded.iter().filter(|h| h.name().namespace() == namespace).map(|h| h.name().clone()).collect()
     }
 
-    fn repair_stats(&self) -> Option<geminga_broker_storage::repair::Figures> {
+    fn repair_stats(&self) -> Option<geminga_broker_storage::repair::RepairStats> {
         self.0.cluster().repairs()
     }
 
-    fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::Figures>> {
+    fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::RepairStats>> {
         Box::pin(self.0.cluster().audit_repairs())
     }
 
@@ -118,7 +118,7 @@ impl BrokerApi for Backend {
         Some(self.0.publish_latency())
     }
 
-    fn placement(&self) -> Option<PlacementFigures> {
+    fn placement(&self) -> Option<PlacementStats> {
         self.0.cluster().placement()
     }
 
@@ -176,20 +176,20 @@ impl BrokerApi for Backend {
         async move { self.request(topic, None, Request::Trim).await }.boxed()
     }
 
-    fn offload_throttle_stats(&self) -> Option<geminga_offload::blob::Throttled> {
+    fn offload_throttle_stats(&self) -> Option<geminga_offload::blob::ThrottleStats> {
         self.0.tier().map(|tier| tier.throttled())
     }
 
-    fn offload_read_stats(&self) -> Option<geminga_offload::reader::Figures> {
-        self.0.tier().map(|tier| tier.reader.figures())
+    fn offload_read_stats(&self) -> Option<geminga_offload::reader::ReaderStats> {
+        self.0.tier().map(|tier| tier.reader.stats())
     }
 
-    fn offload_stats_of_unloaded_topics(&self) -> Option<geminga_offload::meters::Figures> {
-        self.0.tier().map(|tier| tier.meters.of_others())
+    fn offload_stats_of_unloaded_topics(&self) -> Option<geminga_offload::meters::OffloadStats> {
+        self.0.tier().map(|tier| tier.meters.unloaded_topic_stats())
     }
 
-    fn offload_usage_by_tenant(&self) -> Vec<(String, geminga_offload::cost::Bill)> {
-        self.0.tier().map(|tier| tier.meters.bills()).unwrap_or_default()
+    fn offload_usage_by_tenant(&self) -> Vec<(String, geminga_offload::cost::Usage)> {
+        self.0.tier().map(|tier| tier.meters.usage_by_tenant()).unwrap_or_default()
     }
 
     fn offload_store(&self) -> Option<OffloadStore> {

@@ -1,7 +1,7 @@
 //! Metrics of ledger repair and placement. A standalone server has neither.
 
-use geminga_bookie_client::placement::{Degraded, Figures as PlacementStats};
-use geminga_broker_storage::repair::Figures as RepairStats;
+use geminga_bookie_client::placement::{Degraded, PlacementStats};
+use geminga_broker_storage::repair::RepairStats;
 use geminga_common::metrics::Metric;
 
 /// Only the repair leader knows how many ledgers are under-replicated.
@@ -10,7 +10,7 @@ pub(super) const REPAIR: &[Metric<RepairStats>] = &[
     Metric::gauge("geminga_repair_ledgers_due", "Under-replicated closed ledgers.", |s| s.due as f64),
     Metric::gauge("geminga_repair_open_ledgers_due", "Under-replicated open ledgers.", |s| s.open_due as f64),
     Metric::counter("geminga_repair_ledgers_repaired_total", "Ledgers repaired.", |s| s.repaired as f64),
-    Metric::counter("geminga_repair_ledgers_looked_at_total", "Ledgers checked.", |s| s.looked_at as f64),
+    Metric::counter("geminga_repair_ledgers_looked_at_total", "Ledgers checked.", |s| s.scanned as f64),
     Metric::counter("geminga_repair_entries_copied_total", "Entries copied by repairs.", |s| {
         s.entries as f64
     }),

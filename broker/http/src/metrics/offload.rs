@@ -4,11 +4,11 @@ use super::super::stats::TopicStats;
 use crate::state::Rest;
 use geminga_common::error::Code;
 use geminga_common::metrics::{Labels, Metric, Page};
-use geminga_offload::blob::Throttled;
-use geminga_offload::cost::{Bill, Kind};
-use geminga_offload::disk_cache::{Figures as DiskCacheStats, Reason};
-use geminga_offload::meters::Figures as OffloadStats;
-use geminga_offload::reader::Figures as ReadStats;
+use geminga_offload::blob::ThrottleStats;
+use geminga_offload::cost::{Kind, Usage};
+use geminga_offload::disk_cache::{CacheErrorKind, DiskCacheStats};
+use geminga_offload::meters::OffloadStats;
+use geminga_offload::reader::ReaderStats as ReadStats;
 use std::collections::BTreeMap;
 
 /// Pulsar exports the latencies as summaries. The encoder has no summaries, so `_count` and `_sum` are
@@ -68,14 +68,14 @@ const TOPIC: &[Metric<OffloadStats>] = &[
     ),
 ];
 
-const THROTTLING: &[Metric<Throttled>] = &[
+const THROTTLING: &[Metric<ThrottleStats>] = &[
     Metric::counter(
         "geminga_offload_store_refused_total",
         "Throttling responses from the object store.",
         |s| s.refused as f64,
     ),
     Metric::counter("geminga_offload_store_rests_total", "Responses that named a time to wait.", |s| {
-        s.rests as f64
+        s.retry_afters as f64
     }),
     Metric::counter("geminga_offload_requests_held_total", "Requests delayed by throttling.", |s| {
         s.held as f64
@@ -105,7 +105,7 @@ const READS: &[Metric<ReadStats>] = &[
     Metric::counter(
         "geminga_offload_reads_asked_again_total",
         "Hedged reads, sent because a response was late.",
-        |s| s.asked_again as f64,
+        |s| s.hedged as f64,
     ),
 ];
 
@@ -128,7 +128,7 @@ const DISK_CACHE: &[Metric<DiskCacheStats>] = &[
     Metric::gauge("geminga_offload_disk_cache_bytes", "Size of the disk cache.", |s| s.bytes as f64),
 ];
 
-const TENANT: &[Metric<Bill>] = &[
+const TENANT: &[Metric<Usage>] = &[
     Metric::counter(
         "geminga_offload_sent_bytes_total",
         "Request body bytes sent to the object store.",
@@ -197,7 +197,7 @@ pub(super) fn add_broker(page: &mut Page, cluster: &Labels, rest: &Rest) {
         page.add_all(READS, cluster, &stats);
         if let Some(cache) = stats.disk {
             page.add_all(DISK_CACHE, cluster, &cache);
-            for (reason, count) in Reason::ALL.into_iter().zip(cache.errors) {
+            for (reason, count) in CacheErrorKind::ALL.into_iter().zip(cache.errors) {
                 let labels = cluster.with("reason", reason.name());
                 page.counter(
                     "geminga_offload_disk_cache_errors_total",

@@ -74,17 +74,17 @@ async fn list(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<BookieList>> 
 async fn repair(rest: &Rest, _: &Request, _: &()) -> RestResult<Json<RepairReport>> {
     let missing = || RestError::not_implemented("ledger repair on a standalone server");
     let stats = rest.broker.audit_repairs().await.ok_or_else(missing)?;
-    let whole = stats.is_whole();
+    let whole = stats.is_fully_replicated();
     let stuck = stats.stuck.into_iter().map(|(ledger, reason)| StuckLedger { ledger_id: ledger.0, reason });
     Ok(Json(RepairReport {
-        bookies_away: stats.away.iter().map(ToString::to_string).collect(),
+        bookies_away: stats.unreachable.iter().map(ToString::to_string).collect(),
         bytes_copied: stats.bytes,
         entries_copied: stats.entries,
         leader: stats.leader,
         ledgers_due: stats.due,
-        ledgers_looked_at: stats.looked_at,
+        ledgers_looked_at: stats.scanned,
         ledgers_repaired: stats.repaired,
-        looking: stats.looking,
+        looking: stats.scanning,
         open_ledgers_due: stats.open_due,
         stuck: stuck.collect(),
         unknown_because: stats.unknown,

@@ -44,7 +44,7 @@ struct LookupData {
 async fn lookup(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<LookupData>> {
     let rule = rest.namespaces.auto_creation(topic.namespace())?;
     if !rule.allowed && topic.is_persistent() {
-        rest.namespaces.check_known(topic).await?;
+        rest.namespaces.check_exists(topic).await?;
     }
     let listener = req.query(LISTENER).or_else(|| req.headers.get("X-Pulsar-ListenerName")?.to_str().ok());
     let served = rest.broker.lookup(topic, listener).await?;

@@ -101,7 +101,7 @@ async fn delete(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult 
 async fn create(rest: &Rest, req: &Request, name: &NamespaceName) -> RestResult {
     let given: Option<Value> = req.json()?;
     let cluster = &rest.namespaces.defaults().cluster;
-    let fresh = rest.namespaces.fresh_policies();
+    let fresh = rest.namespaces.initial_policies();
     let policies = match given {
         None => fresh,
         Some(value) => {
@@ -178,7 +178,7 @@ pub(super) async fn all_topics(
     policies_of(rest, name)?;
     let mut topics: BTreeSet<TopicName> = rest.namespaces.topics(name, mode).await?.into_iter().collect();
     let loaded = rest.broker.loaded_topics(name).into_iter();
-    topics.extend(loaded.filter(|topic| !topic.is_persistent() && mode.takes(topic)));
+    topics.extend(loaded.filter(|topic| !topic.is_persistent() && mode.includes(topic)));
     Ok(topics)
 }
 

@@ -146,7 +146,7 @@ async fn metadata(
     } else {
         let loaded = !topic.is_persistent() && rest.broker.loaded_topics(topic.namespace()).contains(topic);
         if !loaded {
-            rest.namespaces.check_known(topic).await?;
+            rest.namespaces.check_exists(topic).await?;
         }
         0
     };
@@ -244,7 +244,7 @@ async fn terminate(
     topic: &TopicName,
 ) -> RestResult<Json<BTreeMap<String, MessageId>>> {
     let Some(count) = partitions_of(rest, topic) else {
-        rest.namespaces.check_known(topic).await?;
+        rest.namespaces.check_exists(topic).await?;
         return Err(RestError::not_allowed(
             "Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands",
         ));

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use geminga_broker_core::auth::{Permission, TopicOperation};
 use geminga_broker_core::namespace::SchemaCompatibility;
 use geminga_broker_core::schema::{
-    Refusal, SchemaData, SchemaError, SchemaType, SchemaVersion, Source, StoredSchema,
+    Incompatibility, SchemaData, SchemaError, SchemaSource, SchemaType, SchemaVersion, StoredSchema,
 };
 use geminga_common::names::TopicName;
 use schemars::JsonSchema;
@@ -139,7 +139,8 @@ fn strategy(rest: &Rest, topic: &TopicName) -> SchemaCompatibility {
 async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Json<UploadedSchema>> {
     rest.namespaces.live_policies(topic.namespace())?;
     let schema = posted_schema(rest, req)?;
-    let version = rest.schemas.get_or_create(topic, &schema, strategy(rest, topic), Source::Admin).await?;
+    let version =
+        rest.schemas.get_or_create(topic, &schema, strategy(rest, topic), SchemaSource::Admin).await?;
     Ok(Json(UploadedSchema { version: version.into() }))
 }
 
@@ -153,7 +154,7 @@ async fn compatibility(
     let fits = match rest.schemas.check_consumer(topic, &schema, strategy).await {
         Ok(_) | Err(SchemaError::NotFound) => true,
         // Compatibility is unknown, so neither answer would be correct.
-        Err(SchemaError::Incompatible(refusal @ Refusal::NotJudged)) => {
+        Err(SchemaError::Incompatible(refusal @ Incompatibility::NotChecked)) => {
             return Err(RestError::not_implemented(format!("this compatibility check ({refusal})")));
         }
         Err(SchemaError::Incompatible(_)) => false,

@@ -175,7 +175,7 @@ async fn create(rest: &Rest, req: &Request, Subscription { topic, name }: &Subsc
         }
         let rule = rest.namespaces.auto_creation(topic.namespace())?;
         if !rule.allowed {
-            rest.namespaces.check_known(topic).await?;
+            rest.namespaces.check_exists(topic).await?;
         }
     }
     let (mut created, mut existed) = (false, false);

@@ -106,7 +106,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         (Some(_), Some(_)) => return Err(NamespaceError::TopicExists(topic.clone()).into()),
         (None, None) => {}
     }
-    match rest.namespaces.room_for(topic.namespace(), 1).await {
+    match rest.namespaces.reserve_topics(topic.namespace(), 1).await {
         // Pulsar answers 409 here, but 412 for a partitioned topic. Creation checks the limit again.
         Err(error @ NamespaceError::TooManyTopics(_)) => return Err(RestError::conflict(error.to_string())),
         other => drop(other?),
@@ -175,7 +175,7 @@ async fn compaction_status(
     topic: &TopicName,
 ) -> RestResult<Json<CompactionStatus>> {
     refuse_partitioned(rest, topic, "Compaction status of a partitioned topic is not allowed")?;
-    rest.namespaces.check_known(topic).await?;
+    rest.namespaces.check_exists(topic).await?;
     Ok(Json(CompactionStatus { last_error: String::new(), status: OperationState::NotRun }))
 }
 

@@ -16,8 +16,8 @@
 use super::requests::{self, blob_error, failed, ignore_not_found, payload};
 use super::setup::{SetUpError, below};
 use super::signed::{Call, Query, RequestError, Sender, client_options, retry_config};
-use super::throttle::{Throttled, ThrottledConnector};
-use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
+use super::throttle::{ThrottleStats, ThrottledConnector};
+use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, UploadId};
 use crate::config::Config;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -115,7 +115,7 @@ impl Azure {
         if !config.endpoint.is_empty() {
             builder = builder.with_endpoint(config.endpoint.trim_end_matches('/').to_owned());
         }
-        let refused = |error| SetUpError::Client(config.place(), error);
+        let refused = |error| SetUpError::Client(config.location(), error);
         let store = builder.build().map_err(refused)?;
         let signer = Arc::new(store.clone());
         let sender = Sender::new(signer, (&connector, &options), clock, Query::Added).map_err(refused)?;
@@ -171,20 +171,20 @@ fn block(number: usize) -> String {
     format!("{number:08}")
 }
 
-impl Blobs for Azure {
-    fn throttled(&self) -> Throttled {
+impl BlobStore for Azure {
+    fn throttled(&self) -> ThrottleStats {
         self.connector.stats()
     }
 
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         requests::create(&self.store, self.path(key), key, bytes)
     }
 
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        requests::small(&self.store, self.path(key), key)
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
+        requests::get_small(&self.store, self.path(key), key)
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = vec![(BLOCKS.0, BLOCKS.1.to_owned())];
@@ -195,7 +195,7 @@ impl Blobs for Azure {
         .boxed()
     }
 
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = vec![(BLOCKS.0, BLOCKS.1.to_owned()), ("if-none-match", "*".to_owned())];
@@ -220,7 +220,7 @@ impl Blobs for Azure {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms(key, upload)?);
             call.query = vec![("comp", "block".to_owned()), ("blockid", block(number))];
@@ -231,7 +231,7 @@ impl Blobs for Azure {
         .boxed()
     }
 
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms(key, upload)?);
             call.query = vec![("comp", "blocklist".to_owned())];
@@ -247,25 +247,25 @@ impl Blobs for Azure {
     }
 
     /// An empty blob is a marker, because objects are never empty.
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         async move {
             match requests::size(&self.store, self.path(key), key).await? {
-                0 => Err(BlobError::Absent(key.to_owned())),
+                0 => Err(BlobError::NotFound(key.to_owned())),
                 size => Ok(size),
             }
         }
         .boxed()
     }
 
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         requests::range(&self.store, self.path(key), key, range)
     }
 
-    fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
-        requests::arriving(&self.store, self.path(key), key, range)
+    fn stream_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> ChunkStream<'a> {
+        requests::stream_range(&self.store, self.path(key), key, range)
     }
 
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         async move {
             let below = format!("{}{prefix}", self.prefix);
             // `object_store` omits a blob whose name equals the prefix, so list with a shorter one.
@@ -291,15 +291,20 @@ impl Blobs for Azure {
         .boxed()
     }
 
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         self.delete(key, Some(tag(upload))).boxed()
     }
 
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         self.delete(key, None).boxed()
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         // Azurite ignores the start offset, so filter here too.
         let behind = after.map(|after| self.path(after));
         let is_object = move |found: &ObjectMeta| {

@@ -8,8 +8,8 @@
 use super::checksummed;
 use super::requests::{self, blob_error, ignore_not_found, payload};
 use super::signed::{Call, Sender, parse_xml};
-use super::throttle::{Throttled, ThrottledConnector};
-use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, UploadId};
+use super::throttle::{ThrottleStats, ThrottledConnector};
+use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use object_store::ObjectStore;
@@ -81,12 +81,12 @@ impl<S> Bucket<S> {
     }
 }
 
-impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
-    fn throttled(&self) -> Throttled {
+impl<S: ObjectStore + MultipartStore> BlobStore for Bucket<S> {
+    fn throttled(&self) -> ThrottleStats {
         self.connector.stats()
     }
 
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         if self.checksums {
             let call = Call { headers: self.create_headers.clone(), ..self.upload(key, vec![bytes]) };
             return checksummed::create(&self.sender, call).boxed();
@@ -94,11 +94,11 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         requests::create(&self.store, self.path(key), key, bytes)
     }
 
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        requests::small(&self.store, self.path(key), key)
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
+        requests::get_small(&self.store, self.path(key), key)
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         async move {
             let mut call = Call::new(Method::PUT, key, self.path(key), until_ms);
             call.headers = self.create_headers.clone();
@@ -112,7 +112,7 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         .boxed()
     }
 
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         async move {
             let mut call = Call::new(Method::POST, key, self.path(key), until_ms);
             call.query = vec![("uploads", String::new())];
@@ -128,7 +128,7 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         async move {
             if self.checksums {
                 return checksummed::part(&self.sender, self.upload(key, bytes), upload, number).await;
@@ -139,7 +139,7 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         .boxed()
     }
 
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
         async move {
             let parts = parts.into_iter().map(|part| PartId { content_id: part.0 }).collect();
             let completed = self.store.complete_multipart(&self.path(key), &upload.0, parts).await;
@@ -148,19 +148,19 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         .boxed()
     }
 
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         requests::size(&self.store, self.path(key), key)
     }
 
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         requests::range(&self.store, self.path(key), key, range)
     }
 
-    fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
-        requests::arriving(&self.store, self.path(key), key, range)
+    fn stream_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> ChunkStream<'a> {
+        requests::stream_range(&self.store, self.path(key), key, range)
     }
 
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         async move {
             let (mut found, mut after) = (Vec::new(), (String::new(), String::new()));
             loop {
@@ -179,7 +179,7 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         .boxed()
     }
 
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         async move {
             let aborted = self.store.abort_multipart(&self.path(key), &upload.0).await;
             ignore_not_found(aborted.map_err(|error| blob_error(key, error)))
@@ -187,11 +187,16 @@ impl<S: ObjectStore + MultipartStore> Blobs for Bucket<S> {
         .boxed()
     }
 
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         requests::remove(&self.store, self.path(key), key)
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         requests::list(&self.store, (&self.prefix, prefix), after, limit, |_| true)
     }
 }

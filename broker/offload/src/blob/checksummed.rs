@@ -51,7 +51,7 @@ pub(super) async fn part(
 
 #[cfg(test)]
 mod tests {
-    use super::super::Blobs as _;
+    use super::super::BlobStore as _;
     use super::super::bucket::Bucket;
     use super::super::signed::Query;
     use super::super::throttle::ThrottledConnector;

@@ -6,13 +6,13 @@ use super::metered::Metered;
 use super::signed::{Call, Sender};
 use super::sim::{Faults, SimBlobs};
 use super::throttle::ThrottledConnector;
-use super::{BlobError, Blobs, discard, end_uploads, gcs, s3, store};
+use super::{BlobError, BlobStore, abort_uploads, discard, gcs, s3, store};
 use crate::config::Config;
 use crate::meters::Meters;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_common::clock::SystemClock;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use object_store::path::Path;
 use object_store::signer::Method;
 use std::sync::Arc;
@@ -25,25 +25,25 @@ fn later() -> u64 {
     SystemClock::shared().wall_ms() + 60_000
 }
 
-fn keys(listed: &[super::Listed]) -> Vec<&str> {
+fn keys(listed: &[super::ListedObject]) -> Vec<&str> {
     listed.iter().map(|object| object.key.as_str()).collect()
 }
 
-async fn objects_are_kept(blobs: &dyn Blobs) {
+async fn objects_are_kept(blobs: &dyn BlobStore) {
     let (a, b) = ("c/202611/aa/1/1-000000000000000a", "c/202611/aa/1/2-000000000000000b");
     let bytes = || vec![Bytes::from_static(b"hello "), Bytes::from_static(b"world")];
-    assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))));
-    assert!(matches!(blobs.range(a, 0..1).await, Err(BlobError::Absent(_))));
+    assert!(matches!(blobs.size(a).await, Err(BlobError::NotFound(_))));
+    assert!(matches!(blobs.range(a, 0..1).await, Err(BlobError::NotFound(_))));
     blobs.put(a, bytes(), later()).await.unwrap();
     blobs.put(a, bytes(), later()).await.unwrap();
     blobs.put(b, vec![Bytes::from_static(b"x")], later()).await.unwrap();
     assert_eq!(blobs.size(a).await, Ok(11));
     assert_eq!(&blobs.range(a, 4..7).await.unwrap()[..], b"o w");
     assert!(blobs.range(a, 8..12).await.is_err(), "fewer bytes than asked for are an error");
-    let pieces = blobs.arriving(a, 4..7).try_collect::<Vec<_>>().await.unwrap();
+    let pieces = blobs.stream_range(a, 4..7).try_collect::<Vec<_>>().await.unwrap();
     assert_eq!(pieces.concat(), b"o w");
-    let absent = blobs.arriving("c/202611/aa/1/9-000000000000000a", 0..1).next().await;
-    assert!(matches!(absent, Some(Err(BlobError::Absent(_)))), "{absent:?}");
+    let absent = blobs.stream_range("c/202611/aa/1/9-000000000000000a", 0..1).next().await;
+    assert!(matches!(absent, Some(Err(BlobError::NotFound(_)))), "{absent:?}");
     let listed = blobs.list("c", None, 10).await.unwrap();
     assert_eq!((keys(&listed), listed[0].size), (vec![a, b], 11));
     assert_eq!(keys(&blobs.list("c", Some(a), 10).await.unwrap()), [b]);
@@ -65,7 +65,7 @@ enum Second {
     Nothing,
 }
 
-async fn uploads_are_completed_or_aborted(blobs: &dyn Blobs, second: Second) {
+async fn uploads_are_completed_or_aborted(blobs: &dyn BlobStore, second: Second) {
     let (a, b) = ("c/202611/bb/1/1-000000000000000a", "c/202611/bb/1/2-000000000000000b");
     let part = |byte: u8, bytes: usize| vec![Bytes::from(vec![byte; bytes])];
     let upload = blobs.begin(a, later()).await.unwrap();
@@ -73,7 +73,7 @@ async fn uploads_are_completed_or_aborted(blobs: &dyn Blobs, second: Second) {
         blobs.part(a, &upload, 0, part(1, PART)).await.unwrap(),
         blobs.part(a, &upload, 1, part(2, 9)).await.unwrap(),
     ];
-    assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))), "no object before it is completed");
+    assert!(matches!(blobs.size(a).await, Err(BlobError::NotFound(_))), "no object before it is completed");
     assert_eq!(blobs.list("c", None, 10).await, Ok(vec![]));
     // Start a second upload whose response is "lost", and one under another key.
     let _lost = blobs.begin(a, later()).await.unwrap();
@@ -85,7 +85,7 @@ async fn uploads_are_completed_or_aborted(blobs: &dyn Blobs, second: Second) {
     assert_eq!(under_way(blobs.uploads("c").await.unwrap()), [beside, &[a, b]].concat());
     blobs.complete(a, &upload, parts).await.unwrap();
     assert_eq!(under_way(blobs.uploads(a).await.unwrap()), beside);
-    end_uploads(blobs, a).await.unwrap();
+    abort_uploads(blobs, a).await.unwrap();
     assert_eq!(blobs.uploads(a).await, Ok(vec![]));
     assert_eq!(blobs.size(a).await, Ok(PART as u64 + 9), "the object stays");
     assert_eq!(&blobs.range(a, PART as u64 - 1..PART as u64 + 1).await.unwrap()[..], [1, 2]);
@@ -97,10 +97,10 @@ async fn uploads_are_completed_or_aborted(blobs: &dyn Blobs, second: Second) {
     assert!(blobs.complete(b, &other, vec![stored]).await.is_err());
     assert_eq!((blobs.uploads("c").await, blobs.size(b).await.is_err()), (Ok(vec![]), true));
     discard(blobs, a).await.unwrap();
-    assert!(matches!(blobs.size(a).await, Err(BlobError::Absent(_))));
+    assert!(matches!(blobs.size(a).await, Err(BlobError::NotFound(_))));
 }
 
-async fn expired_writes_are_rejected(blobs: &dyn Blobs) {
+async fn expired_writes_are_rejected(blobs: &dyn BlobStore) {
     let key = "c/202611/cc/1/1-000000000000000a";
     let past = SystemClock::shared().wall_ms() - 1;
     assert!(blobs.put(key, vec![Bytes::from_static(b"x")], past).await.is_err());
@@ -108,13 +108,13 @@ async fn expired_writes_are_rejected(blobs: &dyn Blobs) {
     assert_eq!((blobs.size(key).await.is_err(), blobs.uploads(key).await), (true, Ok(vec![])));
 }
 
-async fn create_never_overwrites(blobs: &dyn Blobs) {
+async fn create_never_overwrites(blobs: &dyn BlobStore) {
     let key = "c/geminga.id";
-    assert!(matches!(blobs.small(key).await, Err(BlobError::Absent(_))));
+    assert!(matches!(blobs.get_small(key).await, Err(BlobError::NotFound(_))));
     assert_eq!(blobs.create(key, Bytes::from_static(b"first")).await, Ok(true));
     for late in ["second", "first"] {
         assert_eq!(blobs.create(key, Bytes::from(late)).await, Ok(false));
-        assert_eq!(blobs.small(key).await, Ok(Bytes::from_static(b"first")));
+        assert_eq!(blobs.get_small(key).await, Ok(Bytes::from_static(b"first")));
     }
     blobs.remove(key).await.unwrap();
     // Exactly one of many concurrent creates wins, and its bytes are stored.
@@ -123,14 +123,14 @@ async fn create_never_overwrites(blobs: &dyn Blobs) {
     let made: Vec<bool> = futures::future::join_all(made).await.into_iter().map(Result::unwrap).collect();
     assert_eq!(made.iter().filter(|made| **made).count(), 1, "{made:?}");
     let first = made.iter().position(|made| *made).unwrap();
-    assert_eq!(blobs.small(key).await, Ok(Bytes::from(texts[first].clone())));
+    assert_eq!(blobs.get_small(key).await, Ok(Bytes::from(texts[first].clone())));
     blobs.remove(key).await.unwrap();
     blobs.put(key, vec![Bytes::from(vec![0; super::SMALL_MAX as usize + 1])], later()).await.unwrap();
-    assert!(matches!(blobs.small(key).await, Err(BlobError::Failed { .. })), "too much to be read whole");
+    assert!(matches!(blobs.get_small(key).await, Err(BlobError::Failed { .. })), "too much to be read whole");
     blobs.remove(key).await.unwrap();
 }
 
-async fn conforms(blobs: &dyn Blobs, second: Second) {
+async fn conforms(blobs: &dyn BlobStore, second: Second) {
     create_never_overwrites(blobs).await;
     objects_are_kept(blobs).await;
     uploads_are_completed_or_aborted(blobs, second).await;
@@ -142,9 +142,9 @@ async fn the_simulated_store_conforms() {
     conforms(&SimBlobs::new(Faults::default()), Second::Upload).await;
 }
 
-fn opened(config: &Config) -> Arc<dyn Blobs> {
+fn opened(config: &Config) -> Arc<dyn BlobStore> {
     let clock = SystemClock::shared();
-    store::open(config, clock.clone(), &Meters::new(clock), Lane::here()).unwrap()
+    store::open(config, clock.clone(), &Meters::new(clock), LowPriorityPool::inline()).unwrap()
 }
 
 #[tokio::test]
@@ -173,11 +173,11 @@ async fn a_replaced_directory_is_neither_written_nor_recreated() {
     let blobs = opened(&config);
     let (id, key) = ("c/geminga.id", "c/202611/dd/1/1-000000000000000a");
     let bytes = || vec![Bytes::from_static(b"x")];
-    assert!(matches!(blobs.small(id).await, Err(BlobError::Absent(_))));
+    assert!(matches!(blobs.get_small(id).await, Err(BlobError::NotFound(_))));
     assert!(blobs.put(key, bytes(), later()).await.is_err());
     assert!(!root.exists(), "only the identity object creates the directory");
     blobs.create(id, Bytes::from_static(b"ours")).await.unwrap();
-    blobs.small(id).await.unwrap();
+    blobs.get_small(id).await.unwrap();
     blobs.put(key, bytes(), later()).await.unwrap();
     let upload = blobs.begin(key, later()).await.unwrap();
     let part = blobs.part(key, &upload, 0, bytes()).await.unwrap();
@@ -187,7 +187,7 @@ async fn a_replaced_directory_is_neither_written_nor_recreated() {
         if empty {
             std::fs::create_dir(&root).unwrap();
         }
-        assert!(matches!(blobs.small(id).await, Err(BlobError::Absent(_))));
+        assert!(matches!(blobs.get_small(id).await, Err(BlobError::NotFound(_))));
         assert!(matches!(blobs.put(key, bytes(), later()).await, Err(BlobError::Failed { .. })));
         assert!(matches!(blobs.begin(key, later()).await, Err(BlobError::Failed { .. })));
         let completed = blobs.complete(key, &upload, vec![part.clone()]).await;
@@ -199,7 +199,7 @@ async fn a_replaced_directory_is_neither_written_nor_recreated() {
         assert!(!root.exists());
     }
     std::fs::rename(&aside, &root).unwrap();
-    blobs.small(id).await.unwrap();
+    blobs.get_small(id).await.unwrap();
     blobs.put(key, bytes(), later()).await.unwrap();
     assert_eq!(blobs.size(key).await, Ok(1));
 }
@@ -226,13 +226,13 @@ async fn a_real_store_conforms(scheme: &str, variable: &str, second: Second) {
     assert_eq!((blobs.list("c", None, 9).await, blobs.uploads("c").await), (Ok(vec![]), Ok(vec![])));
     // A missing bucket must not look like an empty one.
     let nowhere = opened(&Config { url: format!("{scheme}://nobody/x"), ..one });
-    let refused = nowhere.small("c/geminga.id").await;
+    let refused = nowhere.get_small("c/geminga.id").await;
     assert!(matches!(refused, Err(BlobError::Refused { .. })), "{refused:?}");
 }
 
 /// Simulates a broker that pauses between signing and sending. `Sender::call` checks the deadline, so this
 /// signs and sends separately.
-async fn late_presigned_requests_are_rejected(blobs: &dyn Blobs, sender: &Sender, calls: Vec<Call<'_>>) {
+async fn late_presigned_requests_are_rejected(blobs: &dyn BlobStore, sender: &Sender, calls: Vec<Call<'_>>) {
     let mut held = Vec::new();
     for mut call in calls {
         call.until_ms = SystemClock::shared().wall_ms() + 2_000;
@@ -244,14 +244,15 @@ async fn late_presigned_requests_are_rejected(blobs: &dyn Blobs, sender: &Sender
         assert!(matches!(late.status, 400 | 403), "{} {:?}: {late:?}", call.method, call.query);
         assert!(matches!(sender.signed(&call).await, Err(BlobError::Failed { .. })));
     }
-    assert!(matches!(blobs.size("k").await, Err(BlobError::Absent(_))));
+    assert!(matches!(blobs.size("k").await, Err(BlobError::NotFound(_))));
     assert_eq!(blobs.uploads("k").await, Ok(vec![]));
 }
 
 /// A connector with its own meters.
 fn connector(config: &Config) -> ThrottledConnector {
     let clock = SystemClock::shared();
-    let counted = Metered::new(Meters::new(clock.clone()), "conformance", &config.endpoint, Lane::here());
+    let counted =
+        Metered::new(Meters::new(clock.clone()), "conformance", &config.endpoint, LowPriorityPool::inline());
     ThrottledConnector::new(clock, Arc::new(counted))
 }
 
@@ -270,9 +271,14 @@ async fn real_s3_conforms() {
 #[tokio::test]
 async fn real_s3_rejects_late_presigned_requests() {
     let Some(config) = real("s3", "GEMINGA_TEST_S3", "late") else { return };
-    let s3 =
-        s3::open(&config, ("conformance", "late"), SystemClock::shared(), connector(&config), Lane::here())
-            .unwrap();
+    let s3 = s3::open(
+        &config,
+        ("conformance", "late"),
+        SystemClock::shared(),
+        connector(&config),
+        LowPriorityPool::inline(),
+    )
+    .unwrap();
     late_presigned_requests_are_rejected(&s3, &s3.sender, of_buckets(&s3.path("k"))).await;
 }
 
@@ -313,10 +319,10 @@ async fn real_azure_completes_an_upload_only_over_its_own_marker() {
     let part = || vec![Bytes::from_static(b"x")];
     let ended = azure.begin("k", later()).await.unwrap();
     let parts = vec![azure.part("k", &ended, 0, part()).await.unwrap()];
-    end_uploads(&azure, "k").await.unwrap();
+    abort_uploads(&azure, "k").await.unwrap();
     let again = azure.part("k", &ended, 0, part()).await;
     assert!(azure.complete("k", &ended, parts.clone()).await.is_err(), "{again:?}");
-    assert!(matches!(azure.size("k").await, Err(BlobError::Absent(_))));
+    assert!(matches!(azure.size("k").await, Err(BlobError::NotFound(_))));
     // Neither a repeated begin nor an abort harms a completed object.
     let upload = azure.begin("m", later()).await.unwrap();
     azure.part("m", &upload, 0, part()).await.unwrap();

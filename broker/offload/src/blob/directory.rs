@@ -10,7 +10,7 @@
 //! lands under an empty mount point.
 
 use super::requests::{self, blob_error, expired, failed, payload};
-use super::{Answer, BlobError, Blobs, Listed, Part, UploadId};
+use super::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use geminga_common::clock::Clock;
@@ -63,7 +63,7 @@ impl Directory {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             there => there.map(|_| Some(LocalFileSystem::new_with_prefix(&root))),
         });
-        let files = there.await?.ok_or_else(|| BlobError::Absent(key.to_owned()))?;
+        let files = there.await?.ok_or_else(|| BlobError::NotFound(key.to_owned()))?;
         let files = files.map_err(|error| blob_error(key, error))?;
         let files = files.with_fsync(true).with_automatic_cleanup(true);
         Ok(self.files.lock().get_or_insert(files).clone())
@@ -109,9 +109,9 @@ impl Directory {
     }
 }
 
-impl Blobs for Directory {
+impl BlobStore for Directory {
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         async move {
             let root = self.root.clone();
             Self::blocking(key, move || std::fs::create_dir_all(root)).await?;
@@ -120,10 +120,10 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
         async move {
             let before = self.directory_id(key).await?;
-            let small = requests::small(&self.files(key).await?, Path::from(key), key).await?;
+            let small = requests::get_small(&self.files(key).await?, Path::from(key), key).await?;
             // Fail if the directory was swapped during the read; the caller retries.
             if before.is_none() || self.directory_id(key).await? != before {
                 return Err(failed(key, "the directory was replaced during the read"));
@@ -134,7 +134,7 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         async move {
             if self.clock.wall_ms() > until_ms {
                 return Err(expired(key));
@@ -146,7 +146,7 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         async move {
             if self.clock.wall_ms() > until_ms {
                 return Err(expired(key));
@@ -168,7 +168,7 @@ impl Blobs for Directory {
         upload: &'a UploadId,
         _number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         async move {
             let staged = self.staged(key, upload)?;
             // Parts are given in order; the file grows by each.
@@ -178,7 +178,7 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, _parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, _parts: Vec<Part>) -> StoreFuture<'a, ()> {
         async move {
             let staged = self.staged(key, upload)?;
             self.verified_files(key).await?;
@@ -189,16 +189,16 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         async move { requests::size(&self.files(key).await?, Path::from(key), key).await }.boxed()
     }
 
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         async move { requests::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
     }
 
     /// Scans for temporary files, which also finds this process's uploads.
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         async move {
             let (root, below) = (self.root.clone(), prefix.to_owned());
             Self::blocking(prefix, move || {
@@ -217,7 +217,7 @@ impl Blobs for Directory {
     }
 
     #[allow(clippy::disallowed_methods)] // this backend is the file system boundary
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         async move {
             self.uploads.lock().retain(|(of, _), _| of != key);
             let Some(suffix) = upload.0.strip_prefix('#') else { return Ok(()) };
@@ -231,7 +231,7 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         async move {
             match self.files(key).await {
                 Ok(files) => requests::remove(&files, Path::from(key), key).await,
@@ -241,11 +241,16 @@ impl Blobs for Directory {
         .boxed()
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         async move {
             // Directory listings are unordered, so list everything, sort, and truncate.
             let files = match self.files(prefix).await {
-                Err(BlobError::Absent(_)) => return Ok(Vec::new()),
+                Err(BlobError::NotFound(_)) => return Ok(Vec::new()),
                 files => files?,
             };
             let mut found = requests::list(&files, ("", prefix), after, usize::MAX, |_| true).await?;

@@ -91,7 +91,7 @@ pub(super) fn open(
     if !config.endpoint.is_empty() {
         builder = builder.with_base_url(config.endpoint.trim_end_matches('/'));
     }
-    let refused = |error| SetUpError::Client(config.place(), error);
+    let refused = |error| SetUpError::Client(config.location(), error);
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;

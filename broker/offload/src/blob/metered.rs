@@ -10,7 +10,7 @@ use crate::meters::Meters;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::ids::TopicId;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -29,7 +29,7 @@ pub(super) struct Metered {
     bucket: String,
     /// The endpoint's path, which precedes the bucket name. Usually empty.
     below: String,
-    lane: Lane,
+    pool: LowPriorityPool,
 }
 
 /// A client whose requests are counted.
@@ -39,11 +39,11 @@ struct Client {
 }
 
 impl Metered {
-    pub(super) fn new(meters: Meters, bucket: &str, endpoint: &str, lane: Lane) -> Self {
+    pub(super) fn new(meters: Meters, bucket: &str, endpoint: &str, pool: LowPriorityPool) -> Self {
         let path = endpoint.split_once("://").and_then(|(_, rest)| rest.split_once('/'));
         let path = path.map_or("", |(_, path)| path.trim_matches('/'));
         let below = if path.is_empty() { String::new() } else { format!("/{path}") };
-        Self { meters, bucket: bucket.to_owned(), below, lane }
+        Self { meters, bucket: bucket.to_owned(), below, pool }
     }
 
     /// Returns a request's kind and the account to charge, or `None` if it does not go to the bucket.
@@ -66,7 +66,7 @@ impl Metered {
 impl Client {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let inner = self.inner.clone();
-        let sent = self.to.lane.run(async move { inner.execute(request).await }).await;
+        let sent = self.to.pool.run(async move { inner.execute(request).await }).await;
         sent.unwrap_or_else(|stopped| Err(HttpError::new(HttpErrorKind::Interrupted, stopped)))
     }
 }
@@ -155,7 +155,7 @@ fn topic_of(path: &str, query: &str, body: Option<&[u8]>) -> Option<TopicId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cost::Bill;
+    use crate::cost::Usage;
     use geminga_common::clock::ManualClock;
 
     const KEY: &str = "/bucket/pre/c/202611/dd/1/7-000000000000000a";
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn requests_to_other_hosts_are_not_counted() {
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
-        let metered = Metered::new(meters.clone(), "bucket", "", Lane::here());
+        let metered = Metered::new(meters.clone(), "bucket", "", LowPriorityPool::inline());
         let counted = |uri: &str| {
             let mut request = HttpRequest::new(Vec::new().into());
             *request.uri_mut() = uri.parse().unwrap();
@@ -221,7 +221,7 @@ mod tests {
         {
             assert!(!counted(other), "{other}");
         }
-        assert!(meters.bills().iter().all(|(_, bill)| *bill == Bill::default()));
+        assert!(meters.usage_by_tenant().iter().all(|(_, bill)| *bill == Usage::default()));
     }
 
     #[test]
@@ -230,7 +230,9 @@ mod tests {
         let counted = |bucket: &str, endpoint: &str, uri: &str| {
             let mut request = HttpRequest::new(Vec::new().into());
             *request.uri_mut() = uri.parse().unwrap();
-            Metered::new(meters.clone(), bucket, endpoint, Lane::here()).account(&request).is_some()
+            Metered::new(meters.clone(), bucket, endpoint, LowPriorityPool::inline())
+                .account(&request)
+                .is_some()
         };
         let emulator = "http://127.0.0.1:1/account/";
         assert!(counted("box", emulator, "http://127.0.0.1:1/account/box/c/x"));
@@ -266,12 +268,12 @@ mod tests {
     #[tokio::test]
     async fn all_requests_start_on_the_low_priority_pool() {
         let tasks = geminga_common::tasks::TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
         let meters = Meters::new(Arc::new(ManualClock::at_wall_ms(0)));
         let (sender, receiver) = std::sync::mpsc::sync_channel(4);
-        let to = Metered::new(meters, "bucket", "", lane.clone());
+        let to = Metered::new(meters, "bucket", "", pool.clone());
         let client = Client { to, inner: HttpClient::new(Probe(sender)) };
-        let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
+        let pool_thread = pool.run(async { std::thread::current().id() }).await.unwrap();
         for uri in ["http://s3/bucket/c/x", "http://169.254.169.254/latest/api/token"] {
             let mut request = HttpRequest::new(Vec::new().into());
             *request.uri_mut() = uri.parse().unwrap();

@@ -1,4 +1,4 @@
-//! The object store trait [`Blobs`] and its backends.
+//! The object store trait [`BlobStore`] and its backends.
 //!
 //! Each key belongs to one upload attempt, so ledger objects are never overwritten and need no conditional
 //! requests. Only the topic record decides which objects are valid.
@@ -44,7 +44,7 @@ pub mod sim;
 pub mod store;
 mod throttle;
 
-use crate::identity_error::Refusal;
+use crate::identity_error::StoreMismatch;
 use crate::injected_bugs::{InjectedBug, active};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -52,17 +52,17 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use geminga_common::error::{Code, Coded};
 use std::ops::Range;
-pub use throttle::Throttled;
+pub use throttle::ThrottleStats;
 
 /// An object store call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BlobError {
     /// The store reports that the object does not exist.
     #[error("no object {0} in the store")]
-    Absent(String),
+    NotFound(String),
     /// The object ends before the requested range.
     #[error("object {0} is shorter than expected: it was truncated or replaced")]
-    Short(String),
+    Truncated(String),
     /// The credentials, bucket or permissions are wrong. An operator must act.
     #[error("the object store refused access to {key}: {reason}")]
     Refused {
@@ -73,7 +73,7 @@ pub enum BlobError {
     },
     /// The store is not this cluster's.
     #[error("{}: {_0}", _0.code())]
-    Wrong(Box<Refusal>),
+    WrongStore(Box<StoreMismatch>),
     /// Any other failure. A write may or may not have happened, and may still take effect later.
     #[error("object store request for {key} failed: {reason}")]
     Failed {
@@ -87,16 +87,16 @@ pub enum BlobError {
 impl Coded for BlobError {
     fn code(&self) -> Code {
         match self {
-            BlobError::Absent(_) => Code::OBJECT_MISSING,
-            BlobError::Short(_) => Code::OBJECT_DAMAGED,
+            BlobError::NotFound(_) => Code::OBJECT_MISSING,
+            BlobError::Truncated(_) => Code::OBJECT_DAMAGED,
             BlobError::Refused { .. } => Code::OBJECT_STORE_REFUSED,
-            BlobError::Wrong(refusal) => refusal.code(),
+            BlobError::WrongStore(refusal) => refusal.code(),
             BlobError::Failed { .. } => Code::OBJECT_STORE_UNAVAILABLE,
         }
     }
 }
 
-/// Maximum object size for [`Blobs::small`].
+/// Maximum object size for [`BlobStore::get_small`].
 pub const SMALL_MAX: u64 = 64 << 10;
 
 /// The store's id for a multipart upload.
@@ -109,7 +109,7 @@ pub struct Part(pub String);
 
 /// An object in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listed {
+pub struct ListedObject {
     /// Its key.
     pub key: String,
     /// Its size in bytes.
@@ -117,34 +117,34 @@ pub struct Listed {
 }
 
 /// The future that store calls return.
-pub type Answer<'a, T> = BoxFuture<'a, Result<T, BlobError>>;
+pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, BlobError>>;
 
 /// A byte range as a stream of chunks of any size.
-pub type Arriving<'a> = BoxStream<'a, Result<Bytes, BlobError>>;
+pub type ChunkStream<'a> = BoxStream<'a, Result<Bytes, BlobError>>;
 
 /// An object store. A write is durable once it returns successfully.
-pub trait Blobs: Send + Sync + 'static {
+pub trait BlobStore: Send + Sync + 'static {
     /// Checks now that this is the cluster's store. Called before an attempt is recorded and after an object
     /// is verified. Only the identity guard overrides it; plain backends always succeed.
-    fn ready(&self) -> Answer<'_, ()> {
+    fn check_identity(&self) -> StoreFuture<'_, ()> {
         std::future::ready(Ok(())).boxed()
     }
     /// Returns the throttling statistics.
-    fn throttled(&self) -> Throttled {
-        Throttled::default()
+    fn throttled(&self) -> ThrottleStats {
+        ThrottleStats::default()
     }
     /// Stores an object unless the key exists (`If-None-Match`). Returns whether this call created it. Used
     /// only for the identity object.
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool>;
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool>;
     /// Reads a whole object of at most [`SMALL_MAX`] bytes.
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes>;
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes>;
     /// Stores a whole object. The store rejects a request that arrives after `until_ms` (ms since 1970, by
     /// its own clock).
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()>;
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()>;
     /// Starts a multipart upload. The object is invisible until it is completed. `until_ms` works as in
-    /// `put`. A lost response may leave an upload behind, which [`Blobs::uploads`] lists. Azure has at most
-    /// one upload per key; there a second call resumes the first.
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId>;
+    /// `put`. A lost response may leave an upload behind, which [`BlobStore::uploads`] lists. Azure has at
+    /// most one upload per key; there a second call resumes the first.
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId>;
     /// Uploads part `number`, counted from 0. Parts must be sent in order. All but the last must have the
     /// same size, at least 5 MiB.
     fn part<'a>(
@@ -153,34 +153,39 @@ pub trait Blobs: Send + Sync + 'static {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part>;
+    ) -> StoreFuture<'a, Part>;
     /// Completes a multipart upload.
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()>;
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()>;
     /// Returns the size of an object.
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64>;
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64>;
     /// Reads a range, which must lie within the object. A short read is an error.
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes>;
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes>;
     /// Like `range`, but streams the bytes. The stream ends at the end of the range or with an error. The
     /// default returns one chunk.
-    fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
+    fn stream_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> ChunkStream<'a> {
         self.range(key, range).into_stream().boxed()
     }
     /// Lists incomplete multipart uploads whose key starts with, or equals, `prefix`.
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>>;
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>>;
     /// Aborts a multipart upload and frees its parts. Succeeds if the upload does not exist.
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()>;
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()>;
     /// Deletes an object. Succeeds if the object does not exist.
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()>;
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()>;
     /// Lists at most `limit` objects under `prefix` with keys after `after`, in ascending order. For `fsck`
     /// and `rebuild` only: a broker never acts on an object listing.
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>>;
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>>;
 }
 
 /// Aborts every multipart upload with exactly this key.
 ///
 /// # Errors
 /// A request failed, so an upload may remain.
-pub async fn end_uploads(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> {
+pub async fn abort_uploads(blobs: &dyn BlobStore, key: &str) -> Result<(), BlobError> {
     if active(InjectedBug::ForgetUploads) {
         return Ok(());
     }
@@ -197,7 +202,7 @@ pub async fn end_uploads(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> 
 ///
 /// # Errors
 /// A request failed, so an upload or the object may remain.
-pub async fn discard(blobs: &dyn Blobs, key: &str) -> Result<(), BlobError> {
-    end_uploads(blobs, key).await?;
+pub async fn discard(blobs: &dyn BlobStore, key: &str) -> Result<(), BlobError> {
+    abort_uploads(blobs, key).await?;
     blobs.remove(key).await
 }

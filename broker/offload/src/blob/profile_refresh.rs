@@ -5,7 +5,7 @@ use super::profile::Profile;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::{Clock, Mono};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ pub(super) struct RefreshingCredentials {
     reload: Arc<Reload>,
     current: Arc<Mutex<Current>>,
     clock: Arc<dyn Clock>,
-    lane: Lane,
+    pool: LowPriorityPool,
 }
 
 struct Current {
@@ -39,9 +39,14 @@ struct Current {
 
 impl RefreshingCredentials {
     /// Starts with keys that were just read.
-    pub(super) fn new(keys: AwsCredential, reload: Arc<Reload>, clock: Arc<dyn Clock>, lane: Lane) -> Self {
+    pub(super) fn new(
+        keys: AwsCredential,
+        reload: Arc<Reload>,
+        clock: Arc<dyn Clock>,
+        pool: LowPriorityPool,
+    ) -> Self {
         let current = Current { keys: Arc::new(keys), next: clock.mono() + RELOAD_INTERVAL, error: None };
-        Self { reload, current: Arc::new(Mutex::new(current)), clock, lane }
+        Self { reload, current: Arc::new(Mutex::new(current)), clock, pool }
     }
 
     /// Returns whether a reload is due. Only one concurrent caller gets `true`.
@@ -56,7 +61,7 @@ impl RefreshingCredentials {
 
     async fn reload(&self) {
         let (reload, current, clock) = (self.reload.clone(), self.current.clone(), self.clock.clone());
-        let reloaded = self.lane.blocking(move || {
+        let reloaded = self.pool.blocking(move || {
             let found = reload();
             current.lock().take(found, clock.mono());
         });
@@ -126,7 +131,12 @@ mod tests {
             let found: Result<Option<&str>, String> = seen.lock().clone();
             found.map(|secret| secret.map(|secret| Profile { keys: keys(secret), region: None }))
         };
-        let provider = RefreshingCredentials::new(keys("old"), Arc::new(reload), clock.clone(), Lane::here());
+        let provider = RefreshingCredentials::new(
+            keys("old"),
+            Arc::new(reload),
+            clock.clone(),
+            LowPriorityPool::inline(),
+        );
         let secret = async || provider.get_credential().await.unwrap().secret_key.clone();
         *file.lock() = Ok(Some("new"));
         assert_eq!(secret().await, "old", "files are not read for every request");

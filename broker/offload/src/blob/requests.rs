@@ -1,7 +1,7 @@
 //! Operations on an `object_store` client that all backends share, and the mapping of its errors to
 //! [`BlobError`].
 
-use super::{Answer, Arriving, BlobError, Listed, SMALL_MAX};
+use super::{BlobError, ChunkStream, ListedObject, SMALL_MAX, StoreFuture};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use object_store::path::Path;
@@ -20,10 +20,10 @@ pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
         E::NotFound { .. } if reason.ends_with("NoSuchBucket") || reason.ends_with("ContainerNotFound") => {
             BlobError::Refused { key, reason }
         }
-        E::NotFound { .. } => BlobError::Absent(key),
+        E::NotFound { .. } => BlobError::NotFound(key),
         // The store reports a range that starts past the end; the client reports one that ends past it.
         _ if code(&text) == Some("InvalidRange") || text.contains("Requested range was invalid") => {
-            BlobError::Short(key)
+            BlobError::Truncated(key)
         }
         E::PermissionDenied { .. } | E::Unauthenticated { .. } | E::InvalidPath { .. } => {
             BlobError::Refused { key, reason }
@@ -82,13 +82,13 @@ pub(super) fn payload(bytes: Vec<Bytes>) -> PutPayload {
 
 pub(super) fn ignore_not_found<T: Default>(done: Result<T, BlobError>) -> Result<T, BlobError> {
     match done {
-        Err(BlobError::Absent(_)) => Ok(T::default()),
+        Err(BlobError::NotFound(_)) => Ok(T::default()),
         other => other,
     }
 }
 
 /// Returns the size of an object.
-pub(super) fn size<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, u64> {
+pub(super) fn size<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> StoreFuture<'a, u64> {
     async move {
         let head = objects.head(&path).await;
         head.map(|meta| meta.size).map_err(|error| blob_error(key, error))
@@ -102,7 +102,7 @@ pub(super) fn range<'a>(
     path: Path,
     key: &'a str,
     range: Range<u64>,
-) -> Answer<'a, Bytes> {
+) -> StoreFuture<'a, Bytes> {
     async move {
         let wanted = range.end - range.start;
         let got = objects.get_range(&path, range).await.map_err(|error| blob_error(key, error))?;
@@ -115,12 +115,12 @@ pub(super) fn range<'a>(
 }
 
 /// Streams a range. `object_store` resumes after a broken connection.
-pub(super) fn arriving<'a>(
+pub(super) fn stream_range<'a>(
     objects: &'a dyn ObjectStore,
     path: Path,
     key: &'a str,
     range: Range<u64>,
-) -> Arriving<'a> {
+) -> ChunkStream<'a> {
     async move {
         let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
         let got = objects.get_opts(&path, options).await.map_err(|error| blob_error(key, error))?;
@@ -136,7 +136,7 @@ pub(super) fn create<'a>(
     path: Path,
     key: &'a str,
     bytes: Bytes,
-) -> Answer<'a, bool> {
+) -> StoreFuture<'a, bool> {
     async move {
         match objects.put_opts(&path, bytes.into(), PutMode::Create.into()).await {
             Ok(_) => Ok(true),
@@ -151,7 +151,11 @@ pub(super) fn create<'a>(
 
 /// Reads a whole small object. Uses GET because S3 reports a missing bucket only in a response body, which
 /// HEAD lacks.
-pub(super) fn small<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, Bytes> {
+pub(super) fn get_small<'a>(
+    objects: &'a dyn ObjectStore,
+    path: Path,
+    key: &'a str,
+) -> StoreFuture<'a, Bytes> {
     async move {
         let found = objects.get(&path).await.map_err(|error| blob_error(key, error))?;
         if found.meta.size > SMALL_MAX {
@@ -163,12 +167,12 @@ pub(super) fn small<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) 
 }
 
 /// Removes an object.
-pub(super) fn remove<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> Answer<'a, ()> {
+pub(super) fn remove<'a>(objects: &'a dyn ObjectStore, path: Path, key: &'a str) -> StoreFuture<'a, ()> {
     async move { ignore_not_found(objects.delete(&path).await.map_err(|error| blob_error(key, error))) }
         .boxed()
 }
 
-/// Implements [`super::Blobs::list`] for the objects that `include` accepts. Keys are returned without
+/// Implements [`super::BlobStore::list`] for the objects that `include` accepts. Keys are returned without
 /// `root`.
 pub(super) fn list<'a>(
     objects: &'a dyn ObjectStore,
@@ -176,7 +180,7 @@ pub(super) fn list<'a>(
     after: Option<&'a str>,
     limit: usize,
     include: impl Fn(&ObjectMeta) -> bool + Send + 'a,
-) -> Answer<'a, Vec<Listed>> {
+) -> StoreFuture<'a, Vec<ListedObject>> {
     async move {
         let below = Path::from(format!("{root}{prefix}"));
         let found = match after {
@@ -185,7 +189,7 @@ pub(super) fn list<'a>(
         };
         let listed = |meta: ObjectMeta| {
             let key = meta.location.as_ref();
-            Listed { key: key.strip_prefix(root).unwrap_or(key).to_owned(), size: meta.size }
+            ListedObject { key: key.strip_prefix(root).unwrap_or(key).to_owned(), size: meta.size }
         };
         let found = found.try_filter(move |meta| std::future::ready(include(meta))).map_ok(listed);
         let found = found.take(limit).try_collect::<Vec<_>>().await;
@@ -218,6 +222,6 @@ mod tests {
             matches!(answer("ExpiredToken"), BlobError::Refused { reason, .. } if reason.contains("ExpiredToken; the session token has expired"))
         );
         assert!(matches!(answer("RequestTimeout"), BlobError::Failed { .. }));
-        assert_eq!(answer("InvalidRange"), BlobError::Short("k".to_owned()));
+        assert_eq!(answer("InvalidRange"), BlobError::Truncated("k".to_owned()));
     }
 }

@@ -12,7 +12,7 @@ use super::signed::{Query, Sender, client_options, retry_config};
 use super::throttle::ThrottledConnector;
 use crate::config::{Config, redact_url};
 use geminga_common::clock::Clock;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::signer::Url;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ pub(super) fn open(
     (bucket, prefix): (&str, &str),
     clock: Arc<dyn Clock>,
     connector: ThrottledConnector,
-    lane: Lane,
+    pool: LowPriorityPool,
 ) -> Result<Bucket<AmazonS3>, SetUpError> {
     let (builder, profile) = from_environment()?;
     let create_headers = encryption(&builder);
@@ -143,10 +143,10 @@ pub(super) fn open(
             profile.keys,
             reload,
             clock.clone(),
-            lane,
+            pool,
         )));
     }
-    let refused = |error| SetUpError::Client(config.place(), error);
+    let refused = |error| SetUpError::Client(config.location(), error);
     let store = builder.build().map_err(refused)?;
     let signer = Arc::new(store.clone());
     let sender = Sender::new(signer, (&connector, &options), clock, Query::Signed).map_err(refused)?;

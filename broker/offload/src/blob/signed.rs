@@ -215,7 +215,7 @@ impl Sender {
         let (status, key) = (head.status.as_u16(), call.key.to_owned());
         let code = code(&body);
         let error = match (status, remedy(&code)) {
-            (404, _) => BlobError::Absent(key),
+            (404, _) => BlobError::NotFound(key),
             (_, Some(remedy)) => BlobError::Refused { key, reason: format!("{status} {code}; {remedy}") },
             (401 | 403, _) => BlobError::Refused { key, reason: format!("{status} {code}") },
             _ => BlobError::Failed { key, reason: format!("{status} {code}") },

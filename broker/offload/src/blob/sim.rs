@@ -1,7 +1,7 @@
 //! An in-memory object store that injects a [`Fault`] at a chosen step. The test's metadata store shares the
 //! step counter, [`Faults`], so a schedule can target any step of a whole protocol.
 
-use super::{Answer, Arriving, BlobError, Blobs, Listed, Part, SMALL_MAX, UploadId};
+use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, SMALL_MAX, StoreFuture, UploadId};
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
 use parking_lot::Mutex;
@@ -27,12 +27,12 @@ pub enum Fault {
     CrashAfter,
     /// The caller stalls forever with the request in flight. The request arrives when [`SimBlobs::wake`] is
     /// called, unless it has expired.
-    Asleep,
+    Stalled,
 }
 
 /// All faults.
 pub const FAULTS: [Fault; 6] =
-    [Fault::FailBefore, Fault::FailAfter, Fault::Late, Fault::CrashBefore, Fault::CrashAfter, Fault::Asleep];
+    [Fault::FailBefore, Fault::FailAfter, Fault::Late, Fault::CrashBefore, Fault::CrashAfter, Fault::Stalled];
 
 #[derive(Debug, Default)]
 struct Plan {
@@ -120,7 +120,7 @@ impl SimBlobs {
         late.into_iter().for_each(|operation| operation(&mut self.inner.lock()));
     }
 
-    /// Delivers the requests that [`Fault::Asleep`] stalled, at store time `store_ms`. Expired requests are
+    /// Delivers the requests that [`Fault::Stalled`] stalled, at store time `store_ms`. Expired requests are
     /// dropped.
     pub fn wake(&self, store_ms: u64) {
         for (until_ms, operation) in std::mem::take(&mut *self.asleep.lock()) {
@@ -189,7 +189,7 @@ impl SimBlobs {
         &'a self,
         key: &'a str,
         operation: impl FnOnce(&mut Inner) -> Result<T, BlobError> + Send + 'static,
-    ) -> Answer<'a, T> {
+    ) -> StoreFuture<'a, T> {
         self.step_until(key, u64::MAX, operation)
     }
 
@@ -198,7 +198,7 @@ impl SimBlobs {
         key: &'a str,
         until_ms: u64,
         operation: impl FnOnce(&mut Inner) -> Result<T, BlobError> + Send + 'static,
-    ) -> Answer<'a, T> {
+    ) -> StoreFuture<'a, T> {
         Box::pin(async move {
             tokio::task::yield_now().await;
             let failed = || BlobError::Failed { key: key.to_owned(), reason: "simulated".to_owned() };
@@ -218,7 +218,7 @@ impl SimBlobs {
                     let _lost = operation(&mut self.inner.lock());
                     self.faults.die().await
                 }
-                Some(Fault::Asleep) => {
+                Some(Fault::Stalled) => {
                     self.asleep.lock().push((until_ms, Box::new(|inner| drop(operation(inner)))));
                     self.faults.die().await
                 }
@@ -241,8 +241,8 @@ fn joined(bytes: impl IntoIterator<Item = Bytes>) -> Bytes {
         .freeze()
 }
 
-impl Blobs for SimBlobs {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+impl BlobStore for SimBlobs {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         let owned = key.to_owned();
         self.step(key, move |inner| {
             let absent = !inner.objects.contains_key(&owned);
@@ -251,18 +251,18 @@ impl Blobs for SimBlobs {
         })
     }
 
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
         let owned = key.to_owned();
         self.step(key, move |inner| match inner.objects.get(&owned) {
             Some(bytes) if bytes.len() as u64 > SMALL_MAX => Err(BlobError::Failed {
                 key: owned,
                 reason: format!("object is too large: {} bytes", bytes.len()),
             }),
-            found => found.cloned().ok_or(BlobError::Absent(owned)),
+            found => found.cloned().ok_or(BlobError::NotFound(owned)),
         })
     }
 
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         let owned = key.to_owned();
         self.step_until(key, until_ms, move |inner| {
             inner.objects.insert(owned, joined(bytes));
@@ -270,7 +270,7 @@ impl Blobs for SimBlobs {
         })
     }
 
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         let owned = key.to_owned();
         self.step_until(key, until_ms, move |inner| {
             inner.next += 1;
@@ -286,43 +286,43 @@ impl Blobs for SimBlobs {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         let at = (key.to_owned(), upload.0.clone());
         self.step(key, move |inner| {
             inner.threads.insert(std::thread::current().id());
-            let parts = inner.uploads.get_mut(&at).ok_or(BlobError::Absent(at.0))?;
+            let parts = inner.uploads.get_mut(&at).ok_or(BlobError::NotFound(at.0))?;
             parts.insert(number, joined(bytes));
             Ok(Part(number.to_string()))
         })
     }
 
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
         let at = (key.to_owned(), upload.0.clone());
         self.step(key, move |inner| match inner.uploads.remove(&at) {
             Some(stored) if stored.len() == parts.len() => {
                 inner.objects.insert(at.0, joined(stored.into_values()));
                 Ok(())
             }
-            _ => Err(BlobError::Absent(at.0)),
+            _ => Err(BlobError::NotFound(at.0)),
         })
     }
 
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         let owned = key.to_owned();
         self.step(key, move |inner| {
-            inner.objects.get(&owned).map(|bytes| bytes.len() as u64).ok_or(BlobError::Absent(owned))
+            inner.objects.get(&owned).map(|bytes| bytes.len() as u64).ok_or(BlobError::NotFound(owned))
         })
     }
 
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         let owned = key.to_owned();
         let bytes = range.end - range.start;
         let pause = Duration::from_millis(3 + (bytes >> 20));
         let read = self.step(key, move |inner| {
             inner.reads.push((owned.clone(), range.clone()));
-            let bytes = inner.objects.get(&owned).ok_or_else(|| BlobError::Absent(owned.clone()))?;
+            let bytes = inner.objects.get(&owned).ok_or_else(|| BlobError::NotFound(owned.clone()))?;
             let (from, to) = (range.start as usize, range.end as usize);
-            if to > bytes.len() { Err(BlobError::Short(owned)) } else { Ok(bytes.slice(from..to)) }
+            if to > bytes.len() { Err(BlobError::Truncated(owned)) } else { Ok(bytes.slice(from..to)) }
         });
         Box::pin(async move {
             let has_latency = {
@@ -341,7 +341,7 @@ impl Blobs for SimBlobs {
         })
     }
 
-    fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
+    fn stream_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> ChunkStream<'a> {
         let pause = self.inner.lock().trickle.as_mut().map(|(every, nth)| {
             *nth += 1;
             Duration::from_millis(if nth.is_multiple_of(*every) { 1_000 } else { 1 })
@@ -358,7 +358,7 @@ impl Blobs for SimBlobs {
         pieces.try_flatten_stream().boxed()
     }
 
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         let below = prefix.to_owned();
         self.step(prefix, move |inner| {
             let found = inner.uploads.keys().filter(|(key, _)| key.starts_with(&below));
@@ -368,7 +368,7 @@ impl Blobs for SimBlobs {
         })
     }
 
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         let at = (key.to_owned(), upload.0.clone());
         self.step(key, move |inner| {
             inner.uploads.remove(&at);
@@ -376,7 +376,7 @@ impl Blobs for SimBlobs {
         })
     }
 
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         let owned = key.to_owned();
         self.step(key, move |inner| {
             if inner.objects.remove(&owned).is_some() {
@@ -386,13 +386,20 @@ impl Blobs for SimBlobs {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         let (below, after) = (prefix.to_owned(), after.map(str::to_owned));
         self.step(prefix, move |inner| {
             let wanted =
                 |key: &str| key.starts_with(&below) && after.as_deref().is_none_or(|after| key > after);
             let found = inner.objects.iter().filter(|(key, _)| wanted(key)).take(limit);
-            Ok(found.map(|(key, bytes)| Listed { key: key.clone(), size: bytes.len() as u64 }).collect())
+            Ok(found
+                .map(|(key, bytes)| ListedObject { key: key.clone(), size: bytes.len() as u64 })
+                .collect())
         })
     }
 }

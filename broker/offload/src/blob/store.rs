@@ -6,16 +6,16 @@ use super::metered::Metered;
 pub use super::setup::SetUpError;
 use super::setup::endpoint;
 use super::throttle::ThrottledConnector;
-use super::{Blobs, gcs, s3};
+use super::{BlobStore, gcs, s3};
 use crate::config::{Config, redact_url};
 use crate::meters::Meters;
 use geminga_common::clock::Clock;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use object_store::path::Path;
 use std::sync::Arc;
 
 /// Opens the configured store without contacting it. Requests to a bucket are counted in `meters`, and
-/// connections run on the low-priority pool `lane`. A `file://` store uses neither.
+/// connections run on the low-priority pool `pool`. A `file://` store uses neither.
 ///
 /// # Errors
 /// See [`SetUpError`].
@@ -23,8 +23,8 @@ pub fn open(
     config: &Config,
     clock: Arc<dyn Clock>,
     meters: &Meters,
-    lane: Lane,
-) -> Result<Arc<dyn Blobs>, SetUpError> {
+    pool: LowPriorityPool,
+) -> Result<Arc<dyn BlobStore>, SetUpError> {
     reject_secrets(config)?;
     if !config.endpoint.is_empty() {
         endpoint(&config.endpoint)?;
@@ -42,10 +42,10 @@ pub fn open(
     if Path::from(at.1).as_ref() != at.1 {
         return Err(SetUpError::Prefix(redact_url(at.1)));
     }
-    let counted = Metered::new(meters.clone(), bucket, &config.endpoint, lane.clone());
+    let counted = Metered::new(meters.clone(), bucket, &config.endpoint, pool.clone());
     let connector = ThrottledConnector::new(clock.clone(), Arc::new(counted));
-    let store: Arc<dyn Blobs> = match scheme {
-        "s3" => Arc::new(s3::open(config, at, clock, connector, lane)?),
+    let store: Arc<dyn BlobStore> = match scheme {
+        "s3" => Arc::new(s3::open(config, at, clock, connector, pool)?),
         "gs" => Arc::new(gcs::open(config, at, clock, connector)?),
         _ => Arc::new(Azure::open(config, at, clock, connector)?),
     };
@@ -89,7 +89,7 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(geminga_common::clock::ManualClock::at_wall_ms(0));
         for url in ["ftp://x/y", "gs://", "s3:///x", "file://x", "az:/x", "x"] {
             let config = Config { url: url.into(), ..Config::default() };
-            let opened = open(&config, clock.clone(), &Meters::new(clock.clone()), Lane::here());
+            let opened = open(&config, clock.clone(), &Meters::new(clock.clone()), LowPriorityPool::inline());
             let message = opened.map(drop).unwrap_err().to_string();
             assert!(message.contains("is not supported; use s3://bucket/prefix, gs://"), "{url}: {message}");
         }
@@ -100,7 +100,7 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(geminga_common::clock::ManualClock::at_wall_ms(0));
         let refused = |url: String| {
             let config = Config { url, ..Config::default() };
-            match open(&config, clock.clone(), &Meters::new(clock.clone()), Lane::here()) {
+            match open(&config, clock.clone(), &Meters::new(clock.clone()), LowPriorityPool::inline()) {
                 Err(error @ SetUpError::Prefix(_)) => Some(error.to_string()),
                 _ => None,
             }

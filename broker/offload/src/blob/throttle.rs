@@ -34,7 +34,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(20);
 
 /// Throttling statistics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub struct Throttled {
+pub struct ThrottleStats {
     /// Responses with status 429 or 503.
     pub refused: u64,
     /// Requests that were delayed.
@@ -42,7 +42,7 @@ pub struct Throttled {
     /// Total delay in microseconds.
     pub held_us: u64,
     /// Throttling responses with a non-zero `Retry-After`.
-    pub rests: u64,
+    pub retry_afters: u64,
     /// The current limit in requests per second; `None` if there is none.
     pub rate: Option<f64>,
     /// How long requests have been outstanding without any response.
@@ -68,7 +68,7 @@ pub(super) struct Throttle {
     /// Outstanding requests. `silent_since` is the last response, or the first request after an idle period.
     waiting: u64,
     silent_since: Mono,
-    stats: Throttled,
+    stats: ThrottleStats,
 }
 
 impl Throttle {
@@ -95,7 +95,7 @@ impl Throttle {
     pub(super) fn refused(&mut self, now: Mono, after: Option<Duration>) {
         self.stats.refused += 1;
         if let Some(after) = after.filter(|after| !after.is_zero()) {
-            self.stats.rests += 1;
+            self.stats.retry_afters += 1;
             self.paused_until = self.paused_until.max(now + after.min(RETRY_AFTER_MAX));
         }
         self.refused = now;
@@ -133,10 +133,10 @@ impl Throttle {
     }
 
     /// Returns current statistics.
-    pub(super) fn stats(&mut self, now: Mono) -> Throttled {
+    pub(super) fn stats(&mut self, now: Mono) -> ThrottleStats {
         self.rise(now);
         let silent = if self.waiting > 0 { now.saturating_sub(self.silent_since) } else { Duration::ZERO };
-        Throttled { rate: self.rate, silent, ..self.stats }
+        ThrottleStats { rate: self.rate, silent, ..self.stats }
     }
 }
 
@@ -159,7 +159,7 @@ impl ThrottledConnector {
         Self { to, throttle: Arc::default(), clock }
     }
 
-    pub(super) fn stats(&self) -> Throttled {
+    pub(super) fn stats(&self) -> ThrottleStats {
         self.throttle.lock().stats(self.clock.mono())
     }
 }
@@ -256,7 +256,7 @@ mod tests {
     fn there_is_no_limit_before_a_throttling_response() {
         let mut throttle = Throttle::default();
         assert!((0..1000).all(|ms| throttle.reserve(at(ms)).is_zero()));
-        assert_eq!(throttle.stats(at(1000)), Throttled::default());
+        assert_eq!(throttle.stats(at(1000)), ThrottleStats::default());
     }
 
     #[test]
@@ -305,7 +305,7 @@ mod tests {
             let first = throttle.reserve(at(0));
             assert!((waits..waits + seconds(1)).contains(&first), "{value:?}: {first:?}");
             assert!(throttle.reserve(at(0)) > first, "requests are still spaced out after the pause");
-            assert_eq!(throttle.stats(at(0)).rests, u64::from(!value.is_zero()));
+            assert_eq!(throttle.stats(at(0)).retry_afters, u64::from(!value.is_zero()));
         }
         let mut throttle = Throttle::default();
         throttle.refused(at(0), Some(seconds(5)));
@@ -370,6 +370,6 @@ mod tests {
         service.call(HttpRequest::new(Vec::new().into())).await.unwrap();
         let wait = service.connector.throttle.lock().reserve(Mono::ZERO);
         assert!(wait >= Duration::from_secs(7), "{wait:?}");
-        assert_eq!(service.connector.stats().rests, 1);
+        assert_eq!(service.connector.stats().retry_afters, 1);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) use format::INDEX;
 use geminga_common::clock::{Clock, Mono};
 use geminga_common::disk::{Disk, DiskFile, OpenMode};
 use geminga_common::error::Code;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use index::{BlockLocation, CacheIndex, Key};
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ pub struct Settings {
 
 /// The kind of a disk cache error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum CacheErrorKind {
     /// Cached data is corrupt.
     Damaged,
     /// A file cannot be read.
@@ -79,25 +79,26 @@ pub enum Reason {
     ReaderLimits,
 }
 
-impl Reason {
+impl CacheErrorKind {
     /// All kinds.
-    pub const ALL: [Reason; 4] = [Reason::Damaged, Reason::Read, Reason::Write, Reason::ReaderLimits];
+    pub const ALL: [CacheErrorKind; 4] =
+        [CacheErrorKind::Damaged, CacheErrorKind::Read, CacheErrorKind::Write, CacheErrorKind::ReaderLimits];
 
     /// The value of the `reason` metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Reason::Damaged => "damaged",
-            Reason::Read => "read",
-            Reason::Write => "write",
-            Reason::ReaderLimits => "room",
+            CacheErrorKind::Damaged => "damaged",
+            CacheErrorKind::Read => "read",
+            CacheErrorKind::Write => "write",
+            CacheErrorKind::ReaderLimits => "room",
         }
     }
 }
 
 /// Disk cache statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct DiskCacheStats {
     /// Blocks and indexes that were read here instead of from the store.
     pub hits: u64,
     /// Blocks and indexes that were missing or unusable.
@@ -110,8 +111,8 @@ pub struct Figures {
     pub left_out: u64,
     /// Current total size of the cache files.
     pub bytes: u64,
-    /// Errors, in the order of [`Reason::ALL`].
-    pub errors: [u64; Reason::ALL.len()],
+    /// Errors, in the order of [`CacheErrorKind::ALL`].
+    pub errors: [u64; CacheErrorKind::ALL.len()],
 }
 
 #[derive(Default)]
@@ -121,7 +122,7 @@ struct Counts {
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
     left_out: AtomicU64,
-    errors: [AtomicU64; Reason::ALL.len()],
+    errors: [AtomicU64; CacheErrorKind::ALL.len()],
 }
 
 struct CacheInner {
@@ -130,7 +131,7 @@ struct CacheInner {
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     tasks: TaskGroup,
-    lane: Lane,
+    pool: LowPriorityPool,
     /// The directory lock, held for the life of the cache.
     _lock: Box<dyn Any + Send + Sync>,
     index: Mutex<CacheIndex>,
@@ -156,10 +157,10 @@ impl DiskCache {
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
         tasks: TaskGroup,
-        lane: Lane,
+        pool: LowPriorityPool,
     ) -> io::Result<Self> {
-        let (group, own) = (tasks.clone(), lane.clone());
-        let opened = lane.blocking(move || Self::opened(settings, disk, clock, group, own)).await;
+        let (group, own) = (tasks.clone(), pool.clone());
+        let opened = pool.blocking(move || Self::opened(settings, disk, clock, group, own)).await;
         let (cache, numbers) = opened.map_err(io::Error::other)??;
         let scan = cache.clone();
         let mut scan = Box::pin(async move { scan.scan_files(numbers).await });
@@ -175,7 +176,7 @@ impl DiskCache {
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
         tasks: TaskGroup,
-        lane: Lane,
+        pool: LowPriorityPool,
     ) -> io::Result<(Self, Vec<u64>)> {
         disk.create_dir_all(&settings.dir)?;
         let lock = disk.lock(&settings.dir.join(LOCK))?;
@@ -188,7 +189,7 @@ impl DiskCache {
             disk,
             clock,
             tasks,
-            lane,
+            pool,
             _lock: lock,
             index: Mutex::default(),
             queue: Mutex::new(Queue::new(Output::new(next))),
@@ -207,7 +208,7 @@ impl DiskCache {
     async fn scan_files(&self, numbers: Vec<u64>) {
         for number in numbers.into_iter().rev() {
             let shared = self.0.clone();
-            if self.0.lane.blocking(move || shared.scan_file(number)).await.is_err() {
+            if self.0.pool.blocking(move || shared.scan_file(number)).await.is_err() {
                 return;
             }
         }
@@ -215,10 +216,10 @@ impl DiskCache {
 
     /// Returns current statistics.
     #[must_use]
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> DiskCacheStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counts = &self.0.counts;
-        Figures {
+        DiskCacheStats {
             hits: get(&counts.hits),
             misses: get(&counts.misses),
             read_bytes: get(&counts.read_bytes),
@@ -277,7 +278,8 @@ impl DiskCache {
             let each = found.into_iter().zip(&wanted).enumerate();
             each.map(|(at, (found, (nth, length)))| {
                 let (location, file) = found?;
-                let other = || (Reason::Damaged, "block does not match the object's index".to_owned());
+                let other =
+                    || (CacheErrorKind::Damaged, "block does not match the object's index".to_owned());
                 let opened =
                     read_block(&*file, location, *length).and_then(|bytes| open(at, bytes).ok_or_else(other));
                 opened
@@ -293,30 +295,34 @@ impl DiskCache {
                 let _permit = permit;
                 work()
             };
-            self.0.lane.blocking(work).await.ok()
+            self.0.pool.blocking(work).await.ok()
         };
         match tokio::time::timeout(self.0.settings.read_timeout, reading).await {
             Ok(read) => read,
             Err(_) => {
                 *self.0.reads_paused_until.lock() = self.0.clock.mono() + ERROR_PAUSE;
-                self.0.report(Reason::Read, &"read timed out", "pausing reads for a minute");
+                self.0.report(CacheErrorKind::Read, &"read timed out", "pausing reads for a minute");
                 None
             }
         }
     }
 }
 
-fn read_block(file: &dyn DiskFile, location: BlockLocation, length: u32) -> Result<Bytes, (Reason, String)> {
+fn read_block(
+    file: &dyn DiskFile,
+    location: BlockLocation,
+    length: u32,
+) -> Result<Bytes, (CacheErrorKind, String)> {
     if location.length != length {
-        return Err((Reason::Damaged, format!("{} bytes instead of {length}", location.length)));
+        return Err((CacheErrorKind::Damaged, format!("{} bytes instead of {length}", location.length)));
     }
     let mut bytes = vec![0; length as usize];
     match file.read_exact_at(&mut bytes, location.at) {
         Ok(()) => Ok(bytes.into()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err((Reason::Damaged, error.to_string()))
+            Err((CacheErrorKind::Damaged, error.to_string()))
         }
-        Err(error) => Err((Reason::Read, error.to_string())),
+        Err(error) => Err((CacheErrorKind::Read, error.to_string())),
     }
 }
 
@@ -336,12 +342,12 @@ impl CacheInner {
         self.settings.dir.join(file_name(number))
     }
 
-    fn count(&self, reason: Reason) {
+    fn count(&self, reason: CacheErrorKind) {
         self.counts.errors[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts and logs an error and its consequence.
-    fn report(&self, reason: Reason, what: &dyn Display, consequence: &str) {
+    fn report(&self, reason: CacheErrorKind, what: &dyn Display, consequence: &str) {
         self.count(reason);
         tracing::warn!(
             code = %Code::DISK_CACHE_FAILED,
@@ -352,7 +358,7 @@ impl CacheInner {
     }
 
     /// Drops an unusable block from the index. Logs only the first error of each file.
-    fn discard_block(&self, key: Key, location: BlockLocation, reason: Reason, what: &str) {
+    fn discard_block(&self, key: Key, location: BlockLocation, reason: CacheErrorKind, what: &str) {
         if self.index.lock().forget(key, location) {
             let what = format_args!("{} at {}: {what}", file_name(location.file), location.at).to_string();
             self.report(reason, &what, "fetching the affected blocks from the object store");
@@ -367,7 +373,7 @@ impl CacheInner {
         match opened.and_then(|file| file.len().map(|bytes| (file, bytes))) {
             Ok((file, bytes)) => self.index.lock().add(number, file, bytes),
             Err(error) => {
-                self.report(Reason::Read, &error, "deleting the file");
+                self.report(CacheErrorKind::Read, &error, "deleting the file");
                 self.remove(number);
             }
         }
@@ -380,7 +386,7 @@ impl CacheInner {
         let mut at = 0;
         while at + format::PAGE as u64 <= bytes {
             if let Err(error) = file.read_exact_at(&mut page, at) {
-                return self.report(Reason::Read, &error, "ignoring the rest of the file");
+                return self.report(CacheErrorKind::Read, &error, "ignoring the rest of the file");
             }
             if at == 0 {
                 if !format::is_known(&page) {
@@ -402,7 +408,7 @@ impl CacheInner {
             // A crash may leave a file without its first page.
             if bytes >= format::PAGE as u64 {
                 let what = format!("{} has an invalid header or unknown version", file_name(number));
-                self.report(Reason::Damaged, &what, "deleting the file");
+                self.report(CacheErrorKind::Damaged, &what, "deleting the file");
             }
             self.remove(number);
         }
@@ -420,7 +426,7 @@ impl CacheInner {
     fn remove(&self, number: u64) {
         match self.disk.remove(&self.path(number)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.report(Reason::Write, &error, "will retry at the next start");
+                self.report(CacheErrorKind::Write, &error, "will retry at the next start");
             }
             _ => {}
         }

@@ -8,7 +8,7 @@
 //! paused after an error.
 
 use super::format;
-use super::{CacheInner, DiskCache, ERROR_PAUSE, Reason};
+use super::{CacheErrorKind, CacheInner, DiskCache, ERROR_PAUSE};
 use crate::state::PartId;
 use bytes::Bytes;
 use geminga_common::clock::Mono;
@@ -110,7 +110,7 @@ impl DiskCache {
                 shared.write(&mut out, offer);
                 out
             };
-            let written = self.0.lane.blocking(work).await;
+            let written = self.0.pool.blocking(work).await;
             self.0.queue.lock().held -= held;
             match written {
                 Ok(back) => out = back,
@@ -148,7 +148,7 @@ impl CacheInner {
         out: &mut Output,
         bytes: &[u8],
         extent: &format::Extent,
-    ) -> Result<(), (Reason, io::Error)> {
+    ) -> Result<(), (CacheErrorKind, io::Error)> {
         let length = bytes.len() as u64;
         if out.file.as_ref().is_some_and(|file| file.end + length > self.file_bytes) {
             out.file = None;
@@ -174,7 +174,7 @@ impl CacheInner {
         Ok(())
     }
 
-    fn begin(&self, out: &mut Output) -> Result<OpenFile, (Reason, io::Error)> {
+    fn begin(&self, out: &mut Output) -> Result<OpenFile, (CacheErrorKind, io::Error)> {
         let number = out.next;
         out.next += 1;
         let path = self.path(number);
@@ -194,7 +194,7 @@ impl CacheInner {
 
     /// Evicts files until `length` more bytes fit within both the size limit and the free-space limit. If
     /// other data fills the disk, this evicts the whole cache.
-    fn make_room(&self, out: &mut Output, length: u64) -> Result<(), (Reason, io::Error)> {
+    fn make_room(&self, out: &mut Output, length: u64) -> Result<(), (CacheErrorKind, io::Error)> {
         loop {
             let length = length + if out.file.is_none() { format::PAGE as u64 } else { 0 };
             let within = self.index.lock().bytes() + length <= self.settings.bytes;
@@ -203,7 +203,7 @@ impl CacheInner {
             }
             let Some(number) = self.index.lock().evict() else {
                 return Err((
-                    Reason::ReaderLimits,
+                    CacheErrorKind::ReaderLimits,
                     io::Error::new(io::ErrorKind::StorageFull, self.low_space_message()),
                 ));
             };
@@ -225,10 +225,10 @@ impl CacheInner {
     }
 }
 
-fn fault(error: io::Error) -> (Reason, io::Error) {
+fn fault(error: io::Error) -> (CacheErrorKind, io::Error) {
     let full = matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
     );
-    (if full { Reason::ReaderLimits } else { Reason::Write }, error)
+    (if full { CacheErrorKind::ReaderLimits } else { CacheErrorKind::Write }, error)
 }

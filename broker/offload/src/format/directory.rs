@@ -5,7 +5,7 @@
 //! but a different magic number. Normal reads do not use the directory, because the topic record has the
 //! offsets. Recovery from the bucket needs it.
 
-use super::footer::Shape;
+use super::footer::ObjectLayout;
 use super::{FormatError, HEADER_LEN, TRAILER_LEN, VERSION, u32_at, u64_at};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use geminga_common::checksum::crc32c;
@@ -24,7 +24,7 @@ pub struct Row {
     /// Offset of the ledger's object within the compound object.
     pub offset: u64,
     /// Size and footer location of the ledger's object.
-    pub shape: Shape,
+    pub shape: ObjectLayout,
 }
 
 /// The ledgers of an object, in the order of their ids.
@@ -36,7 +36,7 @@ pub struct Directory {
 
 /// The trailer of a compound object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct End {
+pub struct CompoundTrailer {
     /// Offset of the directory, which follows the last ledger.
     pub offset: u64,
     /// Bytes of the directory.
@@ -89,7 +89,7 @@ impl Directory {
     ///
     /// # Errors
     /// The directory is corrupt, inconsistent or of an unknown version.
-    pub fn open(bytes: &[u8], end: &End) -> Result<Self, FormatError> {
+    pub fn open(bytes: &[u8], end: &CompoundTrailer) -> Result<Self, FormatError> {
         if bytes.len() as u64 != end.length || bytes.len() < FIXED_LEN {
             return Err(FormatError::Length("the directory"));
         }
@@ -112,7 +112,11 @@ impl Directory {
         let row = |at: &[u8]| Row {
             ledger: LedgerId(u64_at(at, 0)),
             offset: u64_at(at, 8),
-            shape: Shape { size: u64_at(at, 16), footer_offset: u64_at(at, 24), footer_crc: u32_at(at, 32) },
+            shape: ObjectLayout {
+                size: u64_at(at, 16),
+                footer_offset: u64_at(at, 24),
+                footer_crc: u32_at(at, 32),
+            },
         };
         let reserved = |at: &[u8]| u32_at(at, 36) == 0;
         if bytes[6..8] != [0; 2]
@@ -127,7 +131,7 @@ impl Directory {
     }
 
     /// Checks that ledger ids ascend and that the ledgers fill the space before the directory without gaps.
-    fn check(&self, end: &End) -> Result<(), FormatError> {
+    fn check(&self, end: &CompoundTrailer) -> Result<(), FormatError> {
         let (mut at, mut last) = (0_u64, None);
         for row in &self.rows {
             let shape = row.shape;
@@ -147,7 +151,7 @@ impl Directory {
     }
 }
 
-impl End {
+impl CompoundTrailer {
     /// Decodes the trailer from the last bytes of an object. Returns `None` if it is not a compound object.
     ///
     /// # Errors
@@ -195,13 +199,13 @@ mod tests {
         let row = |ledger, offset, size| Row {
             ledger: LedgerId(ledger),
             offset,
-            shape: Shape { size, footer_offset: size - 100, footer_crc: 0x0403_0201 },
+            shape: ObjectLayout { size, footer_offset: size - 100, footer_crc: 0x0403_0201 },
         };
         Directory { rows: vec![row(7, 0, 300), row(9, 300, 200)] }
     }
 
     fn opened(bytes: &[u8]) -> Result<Option<Directory>, FormatError> {
-        let Some(end) = End::open(bytes)? else { return Ok(None) };
+        let Some(end) = CompoundTrailer::open(bytes)? else { return Ok(None) };
         Directory::open(&bytes[..bytes.len() - TRAILER_LEN], &end).map(Some)
     }
 
@@ -211,7 +215,7 @@ mod tests {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, GOLDEN);
         assert_eq!(opened(&bytes), Ok(Some(directory())));
-        let end = End::open(&bytes).unwrap().unwrap();
+        let end = CompoundTrailer::open(&bytes).unwrap().unwrap();
         assert_eq!((end.object_length(), end.first, end.ledgers), (500 + bytes.len() as u64, LedgerId(7), 2));
     }
 
@@ -262,7 +266,7 @@ mod tests {
         ) {
             body[..8].copy_from_slice(b"GMDR\x01\0\0\0");
             body[8..12].copy_from_slice(&ledgers.to_le_bytes());
-            let end = End { offset, length: body.len() as u64, first: LedgerId(first), ledgers, crc: crc32c(&body) };
+            let end = CompoundTrailer { offset, length: body.len() as u64, first: LedgerId(first), ledgers, crc: crc32c(&body) };
             let _refused = Directory::open(&body, &end);
         }
 
@@ -271,7 +275,7 @@ mod tests {
             last[..12].copy_from_slice(b"GMPARTED\x01\0\0\0");
             let crc = crc32c(&last[..44]).to_le_bytes();
             last[44..].copy_from_slice(&crc);
-            if let Ok(Some(end)) = End::open(&last) {
+            if let Ok(Some(end)) = CompoundTrailer::open(&last) {
                 prop_assert!(end.object_length() > end.offset);
             }
         }

@@ -57,7 +57,7 @@ pub struct Footer {
 
 /// Size, footer offset and footer checksum of a finished object. Together they identify its content.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Shape {
+pub struct ObjectLayout {
     /// Bytes of the object.
     pub size: u64,
     /// Offset of the footer.

@@ -4,7 +4,7 @@ use super::attributes::Attributes;
 use super::block::{self, Compression, Entry};
 use super::footer::{Footer, Trailer};
 use super::*;
-use crate::writer::{Closed, ObjectWriter, Sourced, WriteError};
+use crate::writer::{IndexedEntry, LedgerTotals, ObjectWriter, WriteError};
 use bytes::Bytes;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, TopicId};
 use proptest::prelude::*;
@@ -23,19 +23,19 @@ fn attributes() -> Attributes {
     }
 }
 
-fn sourced(id: u64, payload: &[u8]) -> Sourced {
+fn sourced(id: u64, payload: &[u8]) -> IndexedEntry {
     let entry = Entry {
         id: EntryId(id),
         crc: 0x1000 + id as u32,
         header: [id as u8; ENTRY_HEADER_LEN],
         payload: Bytes::copy_from_slice(payload),
     };
-    Sourced { entry, publish_ms: 1000 + id * 10, first_index: MessageIndex(70 + id) }
+    IndexedEntry { entry, publish_ms: 1000 + id * 10, first_index: MessageIndex(70 + id) }
 }
 
-fn object(entries: &[Sourced], block_bytes: usize, compression: Compression) -> Vec<u8> {
+fn object(entries: &[IndexedEntry], block_bytes: usize, compression: Compression) -> Vec<u8> {
     let length = entries.iter().map(|s| s.entry.size() as u64).sum();
-    let closed = Closed { entries: entries.len() as u64, length };
+    let closed = LedgerTotals { entries: entries.len() as u64, length };
     let mut writer = ObjectWriter::new(attributes(), closed, block_bytes, compression);
     let mut object = writer.begin().to_vec();
     for entry in entries {
@@ -129,7 +129,7 @@ fn an_index_of_impossible_entries_is_refused() {
 
 #[test]
 fn an_incomplete_or_unordered_ledger_is_rejected() {
-    let closed = Closed { entries: 2, length: 2 * 32 + 2 };
+    let closed = LedgerTotals { entries: 2, length: 2 * 32 + 2 };
     let mut writer = ObjectWriter::new(attributes(), closed, 1 << 20, Compression::None);
     assert_eq!(writer.push(&sourced(0, b"a")), Ok(None));
     let again = writer.push(&sourced(0, b"a"));

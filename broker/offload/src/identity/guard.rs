@@ -1,14 +1,19 @@
-//! A [`Blobs`] wrapper that blocks access until the store is confirmed as this cluster's. Brokers reach the
-//! bucket only through it.
+//! A [`BlobStore`] wrapper that blocks access until the store is confirmed as this cluster's. Brokers reach
+//! the bucket only through it.
 //!
 //! The store can be swapped under a running broker; for example, an unmounted file system leaves an empty
-//! directory. [`Blobs::ready`] therefore reads the identity on every call, and uploads, releases and
-//! deletions call it before and after their work. Other calls rely on the last result. After a mismatch,
+//! directory. [`BlobStore::check_identity`] therefore reads the identity on every call, and uploads, releases
+//! and deletions call it before and after their work. Other calls rely on the last result. After a mismatch,
 //! every call checks again and fails with the reason until the right store is back. Concurrent callers share
 //! one check.
 
-use super::{InBucket, Recorded, Refusal, Step, StoreId, Tag, TagError, decide, look};
-use crate::blob::{Answer, Arriving, BlobError, Blobs, Listed, Part, Throttled, UploadId};
+use super::{
+    IdentityDecodeError, IdentityObject, IdentityRecord, InBucket, Step, StoreId, StoreMismatch, decide,
+    read_identity,
+};
+use crate::blob::{
+    BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, ThrottleStats, UploadId,
+};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key;
 use bytes::Bytes;
@@ -45,7 +50,7 @@ pub struct StoreLocation {
 
 /// An object store whose identity is checked before use.
 pub struct GuardedStore {
-    blobs: Arc<dyn Blobs>,
+    blobs: Arc<dyn BlobStore>,
     meta: Arc<dyn MetadataStore>,
     clock: Arc<dyn Clock>,
     rng: Mutex<Rng>,
@@ -61,7 +66,7 @@ impl GuardedStore {
     /// Guards a store.
     #[must_use]
     pub fn new(
-        blobs: Arc<dyn Blobs>,
+        blobs: Arc<dyn BlobStore>,
         meta: Arc<dyn MetadataStore>,
         clock: Arc<dyn Clock>,
         rng: Rng,
@@ -121,7 +126,7 @@ impl GuardedStore {
         if let Some(id) = known
             && !active(InjectedBug::CheckIdentityOnce)
         {
-            match look(&*self.blobs, &self.place.cluster).await? {
+            match read_identity(&*self.blobs, &self.place.cluster).await? {
                 InBucket::Is(tag) if tag.id == id => return Ok(()),
                 // The full check below either confirms the store again or reports the mismatch.
                 _ => *self.confirmed.lock() = None,
@@ -132,7 +137,7 @@ impl GuardedStore {
 
     /// Rechecks the identity on "not found": the object may exist, and the store may have been swapped.
     async fn recheck_if_absent<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
-        if matches!(found, Err(BlobError::Absent(_))) {
+        if matches!(found, Err(BlobError::NotFound(_))) {
             self.recheck().await?;
         }
         found
@@ -145,9 +150,9 @@ impl GuardedStore {
         let record = Keys::new(cluster).object_store();
         for _ in 0..STEPS_MAX {
             let stored = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
-            let recorded = stored.as_ref().map(|stored| Recorded::decode(&stored.value)).transpose();
+            let recorded = stored.as_ref().map(|stored| IdentityRecord::decode(&stored.value)).transpose();
             let recorded = recorded.map_err(|why| self.unreadable(&record, why))?;
-            let bucket = look(&*self.blobs, cluster).await?;
+            let bucket = read_identity(&*self.blobs, cluster).await?;
             let step = decide(cluster, here, recorded.as_ref(), &bucket);
             match (step, recorded) {
                 (Step::Refuse(refusal), _) => {
@@ -155,7 +160,7 @@ impl GuardedStore {
                     // unchanged.
                     let again = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
                     if again == stored {
-                        return Err(BlobError::Wrong(Box::new(refusal)));
+                        return Err(BlobError::WrongStore(Box::new(refusal)));
                     }
                 }
                 (Step::Good, Some(recorded)) => {
@@ -167,18 +172,19 @@ impl GuardedStore {
                 _ if !claim => return Ok(Ownership::Unclaimed),
                 (Step::Write(id), Some(recorded)) => {
                     let made_ms = recorded.made_ms;
-                    let tag = Tag { id, cluster: cluster.clone(), made_ms };
+                    let tag = IdentityObject { id, cluster: cluster.clone(), made_ms };
                     // The next iteration shows whose write came first.
                     self.blobs.create(&key::identity(cluster), tag.encode()).await?;
                 }
                 (Step::Confirm, Some(recorded)) => {
                     let place = here.clone();
-                    self.record(&record, stored, Recorded { confirmed: true, place, ..recorded }).await?;
+                    self.record(&record, stored, IdentityRecord { confirmed: true, place, ..recorded })
+                        .await?;
                 }
                 (_, _) => {
                     let id = StoreId(u128::from(self.random()) << 64 | u128::from(self.random()));
                     let (place, made_ms) = (here.clone(), self.clock.wall_ms());
-                    let intended = Recorded { id, confirmed: false, place, made_ms };
+                    let intended = IdentityRecord { id, confirmed: false, place, made_ms };
                     self.record(&record, stored, intended).await?;
                 }
             }
@@ -191,7 +197,7 @@ impl GuardedStore {
     }
 
     /// Compare-and-swaps the record. On a conflict, the caller's next iteration reads it again.
-    async fn record(&self, key: &str, was: Option<Record>, now: Recorded) -> Result<(), BlobError> {
+    async fn record(&self, key: &str, was: Option<Record>, now: IdentityRecord) -> Result<(), BlobError> {
         match self.replace(key, was, now).await {
             // The next iteration resolves an unknown outcome.
             Ok(_) | Err(MetaError::Unknown(_)) => Ok(()),
@@ -199,7 +205,12 @@ impl GuardedStore {
         }
     }
 
-    async fn replace(&self, key: &str, was: Option<Record>, now: Recorded) -> Result<TxnOutcome, MetaError> {
+    async fn replace(
+        &self,
+        key: &str,
+        was: Option<Record>,
+        now: IdentityRecord,
+    ) -> Result<TxnOutcome, MetaError> {
         let unchanged = match was {
             None => Compare::Absent(key.to_owned()),
             Some(was) => Compare::ValueIs(key.to_owned(), was.value),
@@ -208,12 +219,12 @@ impl GuardedStore {
     }
 
     /// Records the store's new location if it has moved, so that error messages name the right one.
-    async fn update_location(&self, key: &str, stored: Option<Record>, recorded: Recorded) {
+    async fn update_location(&self, key: &str, stored: Option<Record>, recorded: IdentityRecord) {
         if recorded.place == self.place.here {
             return;
         }
         tracing::info!(was = recorded.place, now = self.place.here, "object store location changed");
-        let now = Recorded { place: self.place.here.clone(), ..recorded };
+        let now = IdentityRecord { place: self.place.here.clone(), ..recorded };
         if let Err(error) = self.replace(key, stored, now).await {
             tracing::debug!(%error, "cannot record the new object store location");
         }
@@ -224,9 +235,9 @@ impl GuardedStore {
         BlobError::Failed { key: key::identity(&self.place.cluster), reason }
     }
 
-    fn unreadable(&self, record: &str, why: TagError) -> BlobError {
+    fn unreadable(&self, record: &str, why: IdentityDecodeError) -> BlobError {
         let here = self.place.here.clone();
-        BlobError::Wrong(Box::new(Refusal::Unreadable { here, key: record.to_owned(), why }))
+        BlobError::WrongStore(Box::new(StoreMismatch::Unreadable { here, key: record.to_owned(), why }))
     }
 }
 
@@ -241,23 +252,23 @@ macro_rules! guarded {
     };
 }
 
-impl Blobs for GuardedStore {
-    fn ready(&self) -> Answer<'_, ()> {
+impl BlobStore for GuardedStore {
+    fn check_identity(&self) -> StoreFuture<'_, ()> {
         self.recheck().boxed()
     }
-    fn throttled(&self) -> Throttled {
+    fn throttled(&self) -> ThrottleStats {
         self.blobs.throttled()
     }
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         guarded!(self, self.blobs.create(key, bytes))
     }
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        guarded!(self, self.blobs.small(key))
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
+        guarded!(self, self.blobs.get_small(key))
     }
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         guarded!(self, self.blobs.put(key, bytes, until_ms))
     }
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         guarded!(self, self.blobs.begin(key, until_ms))
     }
     fn part<'a>(
@@ -266,36 +277,41 @@ impl Blobs for GuardedStore {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         guarded!(self, self.blobs.part(key, upload, number, bytes))
     }
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
         guarded!(self, self.blobs.complete(key, upload, parts))
     }
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         guarded!(self, async { self.recheck_if_absent(self.blobs.size(key).await).await })
     }
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         guarded!(self, async { self.recheck_if_absent(self.blobs.range(key, range).await).await })
     }
-    fn arriving<'a>(&'a self, key: &'a str, range: Range<u64>) -> Arriving<'a> {
+    fn stream_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> ChunkStream<'a> {
         let begun = async move {
             self.ensure_confirmed().await?;
-            let pieces = self.blobs.arriving(key, range);
+            let pieces = self.blobs.stream_range(key, range);
             Ok::<_, BlobError>(pieces.then(move |piece| self.recheck_if_absent(piece)))
         };
         begun.try_flatten_stream().boxed()
     }
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         guarded!(self, self.blobs.uploads(prefix))
     }
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         guarded!(self, self.blobs.abort(key, upload))
     }
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         guarded!(self, self.blobs.remove(key))
     }
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         guarded!(self, self.blobs.list(prefix, after, limit))
     }
 }

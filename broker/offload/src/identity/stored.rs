@@ -2,7 +2,7 @@
 //! protobuf record in metadata.
 
 use super::StoreId;
-use crate::identity_error::TagError;
+use crate::identity_error::IdentityDecodeError;
 use bytes::Bytes;
 use geminga_common::checksum::crc32c;
 use prost::Message;
@@ -21,7 +21,7 @@ const RECORD_VERSION: u32 = 1;
 
 /// The identity object in the bucket.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Tag {
+pub struct IdentityObject {
     /// The store id.
     pub id: StoreId,
     /// Name of the cluster that claimed the store. Only used in messages.
@@ -30,7 +30,7 @@ pub struct Tag {
     pub made_ms: u64,
 }
 
-impl fmt::Display for Tag {
+impl fmt::Display for IdentityObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The name comes from the bucket and is untrusted.
         let shown: String = self.cluster.chars().filter(|c| !c.is_control()).collect();
@@ -38,7 +38,7 @@ impl fmt::Display for Tag {
     }
 }
 
-impl Tag {
+impl IdentityObject {
     /// Encodes the identity object.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -58,19 +58,19 @@ impl Tag {
     /// Decodes the identity object.
     ///
     /// # Errors
-    /// See [`TagError`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, TagError> {
-        let bytes: &[u8; LEN] = bytes.try_into().map_err(|_| TagError::Damaged)?;
+    /// See [`IdentityDecodeError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, IdentityDecodeError> {
+        let bytes: &[u8; LEN] = bytes.try_into().map_err(|_| IdentityDecodeError::Damaged)?;
         let number = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
         if bytes[..8] != *MAGIC {
-            return Err(TagError::Damaged);
+            return Err(IdentityDecodeError::Damaged);
         }
         // A newer version may keep its checksum elsewhere.
         if number(8) != VERSION {
-            return Err(TagError::Version(number(8)));
+            return Err(IdentityDecodeError::Version(number(8)));
         }
         if bytes[CHECKSUM_AT..] != crc32c(&bytes[..CHECKSUM_AT]).to_le_bytes() {
-            return Err(TagError::Damaged);
+            return Err(IdentityDecodeError::Damaged);
         }
         let name = bytes[NAME_AT..].get(..usize::from(number(10)).min(NAME_MAX)).unwrap_or_default();
         let (mut id, mut made) = ([0; 16], [0; 8]);
@@ -86,7 +86,7 @@ impl Tag {
 
 /// The identity record in metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Recorded {
+pub struct IdentityRecord {
     /// The store id.
     pub id: StoreId,
     /// Whether the bucket holds the id. Nothing else is written to the bucket until then.
@@ -113,7 +113,7 @@ struct StoredIdentity {
     made_ms: u64,
 }
 
-impl Recorded {
+impl IdentityRecord {
     /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -133,8 +133,8 @@ impl Recorded {
     ///
     /// # Errors
     /// The record is corrupt or of an unknown version.
-    pub fn decode(bytes: &[u8]) -> Result<Self, TagError> {
-        let stored = StoredIdentity::decode(bytes).map_err(|_| TagError::Damaged)?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, IdentityDecodeError> {
+        let stored = StoredIdentity::decode(bytes).map_err(|_| IdentityDecodeError::Damaged)?;
         match stored.version {
             RECORD_VERSION => Ok(Self {
                 id: StoreId(u128::from(stored.id_high) << 64 | u128::from(stored.id_low)),
@@ -142,8 +142,8 @@ impl Recorded {
                 place: stored.place,
                 made_ms: stored.made_ms,
             }),
-            0 => Err(TagError::Damaged),
-            newer => Err(TagError::Version(newer.min(u32::from(u16::MAX)) as u16)),
+            0 => Err(IdentityDecodeError::Damaged),
+            newer => Err(IdentityDecodeError::Version(newer.min(u32::from(u16::MAX)) as u16)),
         }
     }
 }

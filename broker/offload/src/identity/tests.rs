@@ -45,13 +45,13 @@ impl World {
         GuardedStore::new(blobs, self.meta.clone(), clock, Rng::seeded(self.seed), place)
     }
 
-    async fn recorded(&self) -> Option<Recorded> {
+    async fn recorded(&self) -> Option<IdentityRecord> {
         let record = self.meta.get(&Keys::new(CLUSTER).object_store()).await.unwrap();
-        record.map(|record| Recorded::decode(&record.value).unwrap())
+        record.map(|record| IdentityRecord::decode(&record.value).unwrap())
     }
 
     async fn tag(&self, bucket: usize) -> Option<StoreId> {
-        match look(&self.buckets[bucket].observer(), CLUSTER).await.unwrap() {
+        match read_identity(&self.buckets[bucket].observer(), CLUSTER).await.unwrap() {
             InBucket::Is(tag) => Some(tag.id),
             InBucket::Nothing => None,
             InBucket::Unreadable(why) => panic!("{why}"),
@@ -77,12 +77,12 @@ impl World {
 }
 
 fn tag(id: u128) -> InBucket {
-    InBucket::Is(Tag { id: StoreId(id), cluster: "x".into(), made_ms: 0 })
+    InBucket::Is(IdentityObject { id: StoreId(id), cluster: "x".into(), made_ms: 0 })
 }
 
-fn refused(step: &Result<Ownership, BlobError>) -> Option<&Refusal> {
+fn refused(step: &Result<Ownership, BlobError>) -> Option<&StoreMismatch> {
     match step {
-        Err(BlobError::Wrong(refusal)) => Some(refusal),
+        Err(BlobError::WrongStore(refusal)) => Some(refusal),
         _ => None,
     }
 }
@@ -90,11 +90,11 @@ fn refused(step: &Result<Ownership, BlobError>) -> Option<&Refusal> {
 #[test]
 fn decide_follows_the_documented_table() {
     let recorded = |confirmed, place: &str| {
-        Some(Recorded { id: StoreId(1), confirmed, place: place.into(), made_ms: 0 })
+        Some(IdentityRecord { id: StoreId(1), confirmed, place: place.into(), made_ms: 0 })
     };
     let (none, here, there) = (None, recorded(false, "here"), recorded(false, "there"));
     let (confirmed, moved) = (recorded(true, "here"), recorded(true, "there"));
-    let unreadable = InBucket::Unreadable(TagError::Damaged);
+    let unreadable = InBucket::Unreadable(IdentityDecodeError::Damaged);
     for (recorded, bucket, wanted) in [
         (&none, InBucket::Nothing, "intend"),
         (&none, tag(1), "GM-6010"),
@@ -112,7 +112,7 @@ fn decide_follows_the_documented_table() {
         (&moved, tag(2), "GM-6010"),
         (&none, unreadable.clone(), "GM-4005"),
         (&confirmed, unreadable, "GM-4005"),
-        (&confirmed, InBucket::Unreadable(TagError::Version(2)), "GM-6002"),
+        (&confirmed, InBucket::Unreadable(IdentityDecodeError::Version(2)), "GM-6002"),
     ] {
         let step = decide(CLUSTER, "here", recorded.as_ref(), &bucket);
         let actual = match &step {
@@ -125,7 +125,7 @@ fn decide_follows_the_documented_table() {
         assert_eq!(actual, wanted, "{recorded:?} {bucket:?}");
         if let (Step::Refuse(refusal), Some(recorded)) = (&step, recorded)
             && recorded.confirmed
-            && !matches!(refusal, Refusal::Unreadable { .. })
+            && !matches!(refusal, StoreMismatch::Unreadable { .. })
         {
             let text = refusal.to_string();
             assert!(text.contains("here") && text.contains(&recorded.place), "both are named: {text}");
@@ -135,8 +135,11 @@ fn decide_follows_the_documented_table() {
 
 #[test]
 fn identity_encodings_match_their_golden_bytes() {
-    let made =
-        Tag { id: StoreId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10), cluster: "eu".into(), made_ms: 9 };
+    let made = IdentityObject {
+        id: StoreId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10),
+        cluster: "eu".into(),
+        made_ms: 9,
+    };
     let bytes = made.encode();
     let mut golden = b"GMSTORE1\x01\x00\x02\x00".to_vec();
     golden.extend((1..=16).rev());
@@ -145,24 +148,25 @@ fn identity_encodings_match_their_golden_bytes() {
     golden.resize(188, 0);
     golden.extend(0x1a26_13de_u32.to_le_bytes());
     assert_eq!(bytes[..], golden[..]);
-    assert_eq!(Tag::decode(&bytes), Ok(made));
+    assert_eq!(IdentityObject::decode(&bytes), Ok(made));
     for at in 0..bytes.len() {
         let mut changed = bytes.to_vec();
         changed[at] ^= 0x10;
-        assert!(Tag::decode(&changed).is_err(), "byte {at}");
-        assert!(Tag::decode(&bytes[..at]).is_err(), "cut at {at}");
+        assert!(IdentityObject::decode(&changed).is_err(), "byte {at}");
+        assert!(IdentityObject::decode(&bytes[..at]).is_err(), "cut at {at}");
     }
-    let long = Tag { id: StoreId(1), cluster: "ä".repeat(100), made_ms: 0 };
-    assert_eq!(Tag::decode(&long.encode()).unwrap().cluster, "ä".repeat(64));
-    let recorded = Recorded { id: StoreId(1 << 64 | 2), confirmed: true, place: "s3://b".into(), made_ms: 3 };
+    let long = IdentityObject { id: StoreId(1), cluster: "ä".repeat(100), made_ms: 0 };
+    assert_eq!(IdentityObject::decode(&long.encode()).unwrap().cluster, "ä".repeat(64));
+    let recorded =
+        IdentityRecord { id: StoreId(1 << 64 | 2), confirmed: true, place: "s3://b".into(), made_ms: 3 };
     let bytes = recorded.encode();
     assert_eq!(
         &bytes[..],
         b"\x08\x01\x11\x01\0\0\0\0\0\0\0\x19\x02\0\0\0\0\0\0\0\x20\x01\x2a\x06s3://b\x30\x03"
     );
-    assert_eq!(Recorded::decode(&bytes), Ok(recorded));
-    assert_eq!(Recorded::decode(&[8, 2]), Err(TagError::Version(2)));
-    assert_eq!(Recorded::decode(&[]), Err(TagError::Damaged));
+    assert_eq!(IdentityRecord::decode(&bytes), Ok(recorded));
+    assert_eq!(IdentityRecord::decode(&[8, 2]), Err(IdentityDecodeError::Version(2)));
+    assert_eq!(IdentityRecord::decode(&[]), Err(IdentityDecodeError::Damaged));
 }
 
 #[tokio::test]
@@ -190,23 +194,23 @@ async fn another_bucket_is_neither_read_nor_written() {
     let text = outcome.unwrap_err().to_string();
     assert!(text.starts_with("GM-6011: ") && text.contains("s3://b0") && text.contains("s3://b1"), "{text}");
     for outcome in [
-        wrong.ready().await,
+        wrong.check_identity().await,
         wrong.put("c/y", vec![], u64::MAX).await,
         wrong.begin("c/y", u64::MAX).await.map(drop),
         wrong.create("c/y", Default::default()).await.map(drop),
         wrong.size("c/x").await.map(drop),
-        wrong.small("c/x").await.map(drop),
+        wrong.get_small("c/x").await.map(drop),
         wrong.range("c/x", 0..0).await.map(drop),
         wrong.uploads("c").await.map(drop),
         wrong.list("c", None, 1).await.map(drop),
         wrong.remove("c/x").await,
     ] {
-        assert!(matches!(outcome, Err(BlobError::Wrong(_))), "{outcome:?}");
+        assert!(matches!(outcome, Err(BlobError::WrongStore(_))), "{outcome:?}");
     }
     assert_eq!(world.buckets[1].keys().len(), 0);
     // A bucket with another cluster's identity.
     let mut theirs = World::with_numbers_from(100);
-    theirs.process(0).ready().await.unwrap();
+    theirs.process(0).check_identity().await.unwrap();
     world.buckets[1] = theirs.buckets[0].clone();
     let outcome = world.process(1).check().await;
     assert_eq!(refused(&outcome).map(Coded::code), Some(Code::OBJECT_STORE_FOREIGN));
@@ -214,8 +218,8 @@ async fn another_bucket_is_neither_read_nor_written() {
     let mut fresh = World::new();
     fresh.buckets[0] = theirs.buckets[0].clone();
     let outcome = fresh.process(0).check().await;
-    assert!(matches!(refused(&outcome), Some(Refusal::Taken { .. })));
-    assert!(fresh.process(0).ready().await.is_err() && fresh.recorded().await.is_none());
+    assert!(matches!(refused(&outcome), Some(StoreMismatch::Taken { .. })));
+    assert!(fresh.process(0).check_identity().await.is_err() && fresh.recorded().await.is_none());
 }
 
 #[tokio::test]
@@ -225,7 +229,7 @@ async fn a_copied_store_is_accepted_without_a_restart() {
     let process = world.process(1);
     assert!(process.size("c/x").await.is_err());
     for key in world.buckets[0].keys() {
-        let bytes = world.buckets[0].small(&key).await.unwrap();
+        let bytes = world.buckets[0].get_small(&key).await.unwrap();
         world.buckets[1].put(&key, vec![bytes], u64::MAX).await.unwrap();
     }
     assert_eq!(process.size("c/x").await, Ok(1));
@@ -261,7 +265,7 @@ async fn a_claim_survives_every_fault_at_every_step() {
                 .unwrap_or_else(|e| panic!("{fault:?} at {at}: {e}"));
             world.deliver_delayed().await;
             world.assert_confirmed(0).await;
-            world.process(0).ready().await.unwrap();
+            world.process(0).check_identity().await.unwrap();
             if !reached {
                 break;
             }
@@ -273,14 +277,14 @@ async fn a_claim_survives_every_fault_at_every_step() {
 
 #[tokio::test]
 async fn an_interrupted_claim_does_not_bind_the_cluster() {
-    for fault in [Fault::CrashBefore, Fault::CrashAfter, Fault::Asleep] {
+    for fault in [Fault::CrashBefore, Fault::CrashAfter, Fault::Stalled] {
         for at in 0..16 {
             let mut world = World::new();
             let dead = world.faults.plan(Some((at, fault)));
             let first = world.process(0);
             let done = tokio::select! {
                 biased;
-                outcome = first.ready() => outcome.is_ok(),
+                outcome = first.check_identity() => outcome.is_ok(),
                 () = dead.cancelled() => false,
             };
             world.faults.plan(None);
@@ -324,5 +328,5 @@ async fn concurrent_callers_share_one_check_and_its_error() {
     let outcomes = futures::future::join_all((0..50).map(|_| process.size("c/x"))).await;
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(BlobError::Failed { .. }))), "{outcomes:?}");
     assert_eq!(world.faults.steps(), 1, "one shared check");
-    assert!(matches!(process.size("c/x").await, Err(BlobError::Absent(_))), "the next use asks again");
+    assert!(matches!(process.size("c/x").await, Err(BlobError::NotFound(_))), "the next use asks again");
 }

@@ -2,7 +2,7 @@
 
 use super::tests::{Rig, reader, rig};
 use super::*;
-use crate::blob::Blobs as _;
+use crate::blob::BlobStore as _;
 use crate::key::AttemptId;
 
 /// Stores `count` copies of the rig's ledger, and adds latency to the store.
@@ -27,7 +27,7 @@ async fn readers_stay_within_the_in_flight_limit_and_report_waits() {
     rig.blobs.add_latency();
     let bound = 16 << 20;
     let limits = ReaderLimits { cache_bytes: 256 << 20, in_flight_bytes: bound };
-    let reader = reader(&rig.blobs, limits, &TaskGroup::new(), Lane::here());
+    let reader = reader(&rig.blobs, limits, &TaskGroup::new(), LowPriorityPool::inline());
     let reported_limit = std::sync::atomic::AtomicU64::new(0);
     // Each reader starts at a different MiB and reads sequentially.
     let reads = (0..48).map(|nth| {
@@ -37,7 +37,7 @@ async fn readers_stay_within_the_in_flight_limit_and_report_waits() {
             for _ in 0..4 {
                 let ids = EntryId(at)..=EntryId(4095);
                 at += reader.read(target, ids, 1 << 20, Vec::new(), |read| read.len() as u64).await.unwrap();
-                assert!(reader.figures().in_flight_bytes <= bound);
+                assert!(reader.stats().in_flight_bytes <= bound);
                 reported_limit.fetch_max(reader.waits_for(target.topic).unwrap_or(0), Ordering::Relaxed);
             }
             at - nth * 64
@@ -47,7 +47,7 @@ async fn readers_stay_within_the_in_flight_limit_and_report_waits() {
     assert!(read.iter().all(|entries| *entries >= 4), "every read makes progress: {read:?}");
     assert!(rig.blobs.peak_in_flight() <= bound, "{} bytes under way", rig.blobs.peak_in_flight());
     assert_eq!(reported_limit.into_inner(), bound, "a waiting topic reports the limit");
-    let left = reader.figures();
+    let left = reader.stats();
     assert!(left.waited > 0 && left.waiting == 0, "{left:?}");
     assert_eq!(reader.waits_for(rig.target.topic), None);
 }
@@ -62,7 +62,7 @@ async fn read_concurrently(
 ) -> (u64, Vec<u64>) {
     let rig = rig(entries, 16 << 10, block_bytes, 16 << 20).await;
     let targets = copies(&rig, topics).await;
-    let reader = reader(&rig.blobs, limits, &TaskGroup::new(), Lane::here());
+    let reader = reader(&rig.blobs, limits, &TaskGroup::new(), LowPriorityPool::inline());
     let reads = targets.iter().map(|target| {
         let reader = &reader;
         async move {

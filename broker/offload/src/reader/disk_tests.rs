@@ -4,7 +4,7 @@
 use super::tests::{Rig, entry, rig, stored};
 use super::*;
 use crate::blob::sim::{Faults, SimBlobs};
-use crate::disk_cache::{ERROR_PAUSE, Figures as Disk, QUEUE_MAX, Reason, Settings};
+use crate::disk_cache::{CacheErrorKind, DiskCacheStats as Disk, ERROR_PAUSE, QUEUE_MAX, Settings};
 use crate::key::AttemptId;
 use bytes::Bytes;
 use geminga_common::clock::{Clock, ManualClock};
@@ -33,13 +33,19 @@ fn settings(bytes: u64) -> Settings {
 async fn process(blobs: &SimBlobs, disk: impl Drive, bytes: u64) -> Process {
     let (clock, tasks) = (Arc::new(ManualClock::at_wall_ms(0)), TaskGroup::new());
     let shared: Arc<dyn Clock> = clock.clone();
-    let opened =
-        DiskCache::open(settings(bytes), Arc::new(disk), shared.clone(), tasks.clone(), Lane::here());
+    let opened = DiskCache::open(
+        settings(bytes),
+        Arc::new(disk),
+        shared.clone(),
+        tasks.clone(),
+        LowPriorityPool::inline(),
+    );
     let cache = opened.await.unwrap();
     let limits = ReaderLimits { cache_bytes: 32 << 20, in_flight_bytes: 64 << 20 };
     let meters = Meters::new(shared);
     let blobs = Arc::new(blobs.clone());
-    let reader = Reader::new(blobs, "c", limits, tasks, Lane::here(), meters, Some(cache.clone()));
+    let reader =
+        Reader::new(blobs, "c", limits, tasks, LowPriorityPool::inline(), meters, Some(cache.clone()));
     let process = Process { reader, cache, clock };
     process.settle().await;
     process
@@ -56,7 +62,7 @@ impl Process {
 
     /// Reads and verifies all entries. Returns the number of store requests.
     async fn read_all(&self, target: Target, entries: u64, size: usize) -> u64 {
-        let before = self.reader.figures().requests;
+        let before = self.reader.stats().requests;
         let mut at = 0;
         while at < entries {
             let ids = EntryId(at)..=EntryId(entries - 1);
@@ -66,14 +72,14 @@ impl Process {
             }
         }
         self.settle().await;
-        self.reader.figures().requests - before
+        self.reader.stats().requests - before
     }
 
     fn disk(&self) -> Disk {
-        self.reader.figures().disk.unwrap()
+        self.reader.stats().disk.unwrap()
     }
 
-    fn errors(&self, reason: Reason) -> u64 {
+    fn errors(&self, reason: CacheErrorKind) -> u64 {
         self.disk().errors[reason as usize]
     }
 }
@@ -104,7 +110,7 @@ async fn cached_blocks_need_no_requests_after_a_restart() {
         assert_eq!((stats.misses, stats.written_bytes, stats.errors), (0, 0, [0; 4]), "{stats:?}");
         assert!(stats.hits > 160 && stats.read_bytes > ENTRIES * SIZE as u64, "{stats:?}");
         process.reader.footer(rig.target).await.unwrap();
-        assert_eq!(process.reader.figures().requests, 0);
+        assert_eq!(process.reader.stats().requests, 0);
     }
 }
 
@@ -129,7 +135,7 @@ async fn a_flipped_bit_costs_a_request_and_is_written_anew() {
     }
     let second = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     let asked = second.read_all(rig.target, ENTRIES, SIZE).await;
-    assert!(asked > 0 && second.errors(Reason::Damaged) > 100, "{asked}, {:?}", second.disk());
+    assert!(asked > 0 && second.errors(CacheErrorKind::Damaged) > 100, "{asked}, {:?}", second.disk());
     let third = process(&rig.blobs, disk.fork(), 64 * MIB).await;
     assert_eq!(third.read_all(rig.target, ENTRIES, SIZE).await, 0);
     assert_eq!(third.disk().errors, [0; 4]);
@@ -145,7 +151,7 @@ async fn only_the_corrupt_block_of_a_run_is_fetched() {
     assert_eq!(process.read_all(rig.target, ENTRIES, SIZE).await, 1);
     let asked = rig.blobs.reads();
     assert!(asked[0].1.end - asked[0].1.start < 70 << 10, "{asked:?}");
-    assert_eq!(process.errors(Reason::Damaged), 1);
+    assert_eq!(process.errors(CacheErrorKind::Damaged), 1);
 }
 
 #[tokio::test]
@@ -157,7 +163,7 @@ async fn truncated_or_unknown_files_fall_back_to_the_store() {
         let running = process(&rig.blobs, disk.clone(), 64 * MIB).await;
         files(&disk).iter().for_each(cut);
         assert!(running.read_all(rig.target, ENTRIES, SIZE).await > 0);
-        assert!(running.errors(Reason::Damaged) > 0);
+        assert!(running.errors(CacheErrorKind::Damaged) > 0);
         let disk = disk.fork();
         for path in files(&disk) {
             disk.open(&path, OpenMode::ReadWrite).unwrap().set_len(kept).unwrap();
@@ -171,7 +177,7 @@ async fn truncated_or_unknown_files_fall_back_to_the_store() {
     files(&disk).iter().for_each(|path| disk.flip(path, 8, 1));
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
     assert!(process.read_all(rig.target, ENTRIES, SIZE).await > 0, "files of another version are not read");
-    assert!(process.errors(Reason::Damaged) > 0);
+    assert!(process.errors(CacheErrorKind::Damaged) > 0);
     let names = disk.list(Path::new("/cache")).unwrap();
     assert!(names.contains(&"notes".to_owned()) && names.contains(&"blocks-1".to_owned()), "{names:?}");
 }
@@ -242,10 +248,10 @@ impl DiskFile for FailingFile {
 #[tokio::test]
 async fn writes_pause_on_a_full_or_failing_disk_and_resume() {
     for (call, kind, reason) in [
-        ("write", ErrorKind::StorageFull, Reason::ReaderLimits),
-        ("write", ErrorKind::Other, Reason::Write),
-        ("create", ErrorKind::ReadOnlyFilesystem, Reason::Write),
-        ("open", ErrorKind::PermissionDenied, Reason::Write),
+        ("write", ErrorKind::StorageFull, CacheErrorKind::ReaderLimits),
+        ("write", ErrorKind::Other, CacheErrorKind::Write),
+        ("create", ErrorKind::ReadOnlyFilesystem, CacheErrorKind::Write),
+        ("open", ErrorKind::PermissionDenied, CacheErrorKind::Write),
     ] {
         let (rig, disk) = (rig(ENTRIES, SIZE, 64 << 10, 16 << 20).await, SimDisk::new());
         let broken = Broken::default();
@@ -280,7 +286,7 @@ async fn a_disk_that_cannot_be_read_costs_requests() {
     let process = process(&rig.blobs, Failing(disk, broken.clone()), 64 * MIB).await;
     *broken.lock() = Some(("read", ErrorKind::Other));
     assert!(process.read_all(rig.target, ENTRIES, SIZE).await > 0);
-    assert!(process.errors(Reason::Read) > 100, "{:?}", process.disk());
+    assert!(process.errors(CacheErrorKind::Read) > 100, "{:?}", process.disk());
 }
 
 #[tokio::test]
@@ -290,25 +296,25 @@ async fn reads_pause_on_a_hung_disk() {
     let before = process(&rig.blobs, disk.fork(), 64 * MIB).await;
     let length = before.reader.footer(rig.target).await.unwrap().rows[7].length;
     let (broken, tasks, clock) = (Broken::default(), TaskGroup::new(), Arc::new(ManualClock::at_wall_ms(0)));
-    let lane = Lane::new(&tasks, "lane", 1).unwrap();
+    let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
     let settings = Settings { read_timeout: Duration::from_millis(50), ..settings(64 * MIB) };
     let drive = Arc::new(Failing(disk, broken.clone()));
-    let cache = DiskCache::open(settings, drive, clock.clone(), tasks.clone(), lane).await.unwrap();
+    let cache = DiskCache::open(settings, drive, clock.clone(), tasks.clone(), pool).await.unwrap();
     let part = rig.target.object.id();
     // Wait for the startup scan: until then the wrong length is a miss, not corruption.
-    while cache.figures().errors[Reason::Damaged as usize] == 0 {
+    while cache.stats().errors[CacheErrorKind::Damaged as usize] == 0 {
         assert_eq!(cache.read(part, vec![(5, 1)], |_, bytes| Some(bytes.len())).await, [None]);
         tokio::task::yield_now().await;
     }
     let hung = broken.lock();
-    let begun = cache.figures();
+    let begun = cache.stats();
     for _ in 0..9 {
         let read = cache.read(part, vec![(7, length), (8, length)], |_, bytes| Some(bytes.len())).await;
         assert_eq!(read, [None, None]);
     }
-    let stats = cache.figures();
+    let stats = cache.stats();
     assert_eq!(
-        (stats.errors[Reason::Read as usize], stats.misses - begun.misses),
+        (stats.errors[CacheErrorKind::Read as usize], stats.misses - begun.misses),
         (1, 18),
         "waited for once"
     );
@@ -343,7 +349,10 @@ async fn the_size_and_free_space_limits_are_enforced() {
     disk.capacity(Some(MIB + 5000));
     process.reader.0.cache.lock().clear();
     process.read_all(rig.target, ENTRIES, SIZE).await;
-    assert_eq!((process.errors(Reason::ReaderLimits), process.disk().bytes, files(&disk).len()), (1, 0, 0));
+    assert_eq!(
+        (process.errors(CacheErrorKind::ReaderLimits), process.disk().bytes, files(&disk).len()),
+        (1, 0, 0)
+    );
 }
 
 /// Copies the object to the key of another attempt.
@@ -372,7 +381,7 @@ async fn bytes_of_another_object_are_never_served() {
         .read(impostor, EntryId(0)..=EntryId(ENTRIES - 1), 1 << 20, Vec::new(), |read| read)
         .await;
     assert!(read.unwrap().iter().all(|entry| entry.payload.iter().all(|byte| *byte == 0xee)));
-    assert!(process.errors(Reason::Damaged) > 0);
+    assert!(process.errors(CacheErrorKind::Damaged) > 0);
 }
 
 #[tokio::test]
@@ -400,8 +409,13 @@ async fn reads_are_correct_after_a_crash_at_any_point() {
 async fn the_directory_is_locked_and_a_full_queue_drops_writes() {
     let (rig, disk) = (rig(10, 100, 200, 16 << 20).await, SimDisk::new());
     let process = process(&rig.blobs, disk.clone(), 64 * MIB).await;
-    let again =
-        DiskCache::open(settings(MIB), Arc::new(disk), process.clock.clone(), TaskGroup::new(), Lane::here());
+    let again = DiskCache::open(
+        settings(MIB),
+        Arc::new(disk),
+        process.clock.clone(),
+        TaskGroup::new(),
+        LowPriorityPool::inline(),
+    );
     assert_eq!(again.await.err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
     let offer =
         |nth| process.cache.offer(rig.target.object.id(), vec![(nth, Bytes::from_static(b"x"))], QUEUE_MAX);

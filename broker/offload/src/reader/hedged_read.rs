@@ -6,7 +6,7 @@
 
 use super::ReaderInner;
 use super::hedge::Progress;
-use crate::blob::{Arriving, BlobError};
+use crate::blob::{BlobError, ChunkStream};
 use crate::format::footer::Row;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::StreamExt as _;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// One request.
 struct Request<'a> {
-    pieces: Arriving<'a>,
+    pieces: ChunkStream<'a>,
     /// Object offset of this request's next chunk.
     at: u64,
     from: u64,
@@ -113,7 +113,7 @@ impl<'a> HedgedRead<'a> {
         let progress = Progress { received: self.first.at - self.first.from, left: self.range.end - self.at };
         let took = self.first.elapsed(self.shared.meters.now());
         if self.shared.hedge.lock().should_hedge(progress, took) {
-            self.shared.asked_again.fetch_add(1, Ordering::Relaxed);
+            self.shared.hedged.fetch_add(1, Ordering::Relaxed);
             self.second = Some(Request::send(self.shared, self.key, self.at..self.range.end));
         }
     }
@@ -170,7 +170,7 @@ impl<'a> Request<'a> {
         shared.requests.fetch_add(1, Ordering::Relaxed);
         shared.hedge.lock().sent();
         let (at, sent) = (range.start, shared.meters.now());
-        Self { pieces: shared.blobs.arriving(key, range), at, from: at, sent, first_byte: None }
+        Self { pieces: shared.blobs.stream_range(key, range), at, from: at, sent, first_byte: None }
     }
 
     fn record_speed(&self, shared: &ReaderInner) {

@@ -27,7 +27,7 @@ mod scheduler;
 #[cfg(test)]
 mod tests;
 
-use crate::blob::Blobs;
+use crate::blob::BlobStore;
 use crate::disk_cache::{self, DiskCache};
 use crate::format::block::Entry;
 use crate::format::footer::Footer;
@@ -37,7 +37,7 @@ use crate::verify::ObjectError;
 use cache::{Cache, Found, SharedFetch};
 use futures::FutureExt as _;
 use geminga_common::ids::{EntryId, LedgerId, TopicId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::tasks::TaskGroup;
 use hedge::Hedge;
 use in_flight::InFlight;
@@ -67,7 +67,7 @@ pub struct Target {
 
 /// Reader statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct ReaderStats {
     /// Requests to the store.
     pub requests: u64,
     /// Bytes received.
@@ -75,7 +75,7 @@ pub struct Figures {
     /// Failed requests. A request and its retries count as one.
     pub failed: u64,
     /// Hedged requests, sent because the first one was slow.
-    pub asked_again: u64,
+    pub hedged: u64,
     /// Blocks that were already cached or being fetched when a reader needed them.
     pub hits: u64,
     /// Bytes of blocks in memory.
@@ -87,7 +87,7 @@ pub struct Figures {
     /// Total requests that have had to wait for the in-flight limit.
     pub waited: u64,
     /// The disk cache, if there is one.
-    pub disk: Option<disk_cache::Figures>,
+    pub disk: Option<disk_cache::DiskCacheStats>,
 }
 
 /// The blocks to fetch together with an index that is not cached.
@@ -118,10 +118,10 @@ struct Indexes {
 }
 
 struct ReaderInner {
-    blobs: Arc<dyn Blobs>,
+    blobs: Arc<dyn BlobStore>,
     cluster: String,
     tasks: TaskGroup,
-    lane: Lane,
+    pool: LowPriorityPool,
     meters: Meters,
     disk: Option<DiskCache>,
     in_flight: InFlight,
@@ -135,7 +135,7 @@ struct ReaderInner {
     requests: AtomicU64,
     bytes: AtomicU64,
     failed: AtomicU64,
-    asked_again: AtomicU64,
+    hedged: AtomicU64,
     hits: AtomicU64,
     hedge: Mutex<Hedge>,
 }
@@ -145,14 +145,14 @@ struct ReaderInner {
 pub struct Reader(Arc<ReaderInner>);
 
 impl Reader {
-    /// Creates a reader that spawns its requests in `tasks` and runs on the low-priority pool `lane`.
+    /// Creates a reader that spawns its requests in `tasks` and runs on the low-priority pool `pool`.
     #[must_use]
     pub fn new(
-        blobs: Arc<dyn Blobs>,
+        blobs: Arc<dyn BlobStore>,
         cluster: &str,
         limits: ReaderLimits,
         tasks: TaskGroup,
-        lane: Lane,
+        pool: LowPriorityPool,
         meters: Meters,
         disk: Option<DiskCache>,
     ) -> Self {
@@ -162,7 +162,7 @@ impl Reader {
             blobs,
             cluster: cluster.to_owned(),
             tasks,
-            lane,
+            pool,
             meters,
             disk,
             in_flight,
@@ -174,7 +174,7 @@ impl Reader {
             requests: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             failed: AtomicU64::new(0),
-            asked_again: AtomicU64::new(0),
+            hedged: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             hedge: Mutex::default(),
         };
@@ -183,20 +183,20 @@ impl Reader {
 
     /// Returns current statistics.
     #[must_use]
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> ReaderStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (waiting, waited) = self.0.in_flight.waiting();
-        Figures {
+        ReaderStats {
             requests: get(&self.0.requests),
             bytes: get(&self.0.bytes),
             failed: get(&self.0.failed),
-            asked_again: get(&self.0.asked_again),
+            hedged: get(&self.0.hedged),
             hits: get(&self.0.hits),
             cached_bytes: self.0.cache.lock().bytes().0 as u64,
             in_flight_bytes: self.0.in_flight.bytes(),
             waiting,
             waited,
-            disk: self.0.disk.as_ref().map(DiskCache::figures),
+            disk: self.0.disk.as_ref().map(DiskCache::stats),
         }
     }
 
@@ -228,7 +228,7 @@ impl Reader {
             let (first, last) = ids.into_inner();
             reader.read_on_pool(&target, first, last, bytes_max, &next).await.map(open)
         };
-        self.0.lane.run(read).await?
+        self.0.pool.run(read).await?
     }
 
     async fn read_on_pool(
@@ -241,7 +241,8 @@ impl Reader {
     ) -> Result<Vec<Entry>, ObjectError> {
         let footer =
             self.index(target, Some(Prefetch { first, whole: READ_BYTES_MAX, is_ahead: false })).await?;
-        let gone = || ObjectError::Other { key: self.key(target), what: "the requested entry is not in it" };
+        let gone =
+            || ObjectError::Mismatch { key: self.key(target), what: "the requested entry is not in it" };
         let from = footer.block_of(first).ok_or_else(gone)?;
         let last = last.min(EntryId(footer.entries - 1));
         let to = footer.block_of(last).ok_or_else(gone)? + 1;
@@ -296,7 +297,7 @@ impl Reader {
     /// As [`Self::read`].
     pub async fn footer(&self, target: Target) -> Result<Arc<Footer>, ObjectError> {
         let reader = self.clone();
-        self.0.lane.run(async move { reader.index(&target, None).await }).await?
+        self.0.pool.run(async move { reader.index(&target, None).await }).await?
     }
 
     /// Returns the index. On a cache miss, also fetches the blocks that `prefetch` describes.

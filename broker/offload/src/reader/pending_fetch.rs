@@ -8,7 +8,7 @@ use crate::format::footer::Row;
 use crate::state::PartId;
 use crate::verify::ObjectError;
 use futures::FutureExt as _;
-use geminga_common::lane::Stopped;
+use geminga_common::low_priority::Stopped;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;

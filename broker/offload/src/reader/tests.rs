@@ -5,7 +5,7 @@ use crate::blob::sim::{Fault, Faults, SimBlobs};
 use crate::format::attributes::Attributes;
 use crate::format::block::Compression;
 use crate::key::AttemptId;
-use crate::writer::{Closed, ObjectWriter, Sourced};
+use crate::writer::{IndexedEntry, LedgerTotals, ObjectWriter};
 use bytes::Bytes;
 use geminga_common::clock::SystemClock;
 use geminga_common::ids::{MessageIndex, OwnerEpoch};
@@ -21,9 +21,14 @@ pub(super) fn entry(id: u64, bytes: usize) -> Entry {
     Entry { id: EntryId(id), crc: id as u32, header: [1; 32], payload: vec![id as u8; bytes].into() }
 }
 
-pub(super) fn reader(blobs: &SimBlobs, limits: ReaderLimits, tasks: &TaskGroup, lane: Lane) -> Reader {
+pub(super) fn reader(
+    blobs: &SimBlobs,
+    limits: ReaderLimits,
+    tasks: &TaskGroup,
+    pool: LowPriorityPool,
+) -> Reader {
     let meters = Meters::new(SystemClock::shared());
-    Reader::new(Arc::new(blobs.clone()), "c", limits, tasks.clone(), lane, meters, None)
+    Reader::new(Arc::new(blobs.clone()), "c", limits, tasks.clone(), pool, meters, None)
 }
 
 pub(super) async fn rig(entries: u64, bytes: usize, block_bytes: usize, cache: usize) -> Rig {
@@ -31,7 +36,7 @@ pub(super) async fn rig(entries: u64, bytes: usize, block_bytes: usize, cache: u
     let blobs = SimBlobs::new(faults.clone());
     let target = stored(&blobs, entries, block_bytes, |id| entry(id, bytes)).await;
     let limits = ReaderLimits { cache_bytes: cache, in_flight_bytes: 64 << 20 };
-    let reader = reader(&blobs, limits, &TaskGroup::new(), Lane::here());
+    let reader = reader(&blobs, limits, &TaskGroup::new(), LowPriorityPool::inline());
     Rig { blobs, faults, reader, target }
 }
 
@@ -54,11 +59,11 @@ pub(super) async fn stored(
         record: Bytes::new(),
     };
     let length = (0..entries).map(|id| entry(id).size() as u64).sum();
-    let closed = Closed { entries, length };
+    let closed = LedgerTotals { entries, length };
     let mut writer = ObjectWriter::new(attributes, closed, block_bytes, Compression::None);
     let mut parts = vec![writer.begin()];
     for id in 0..entries {
-        let sourced = Sourced { entry: entry(id), publish_ms: id, first_index: MessageIndex(id) };
+        let sourced = IndexedEntry { entry: entry(id), publish_ms: id, first_index: MessageIndex(id) };
         parts.extend(writer.push(&sourced).unwrap());
     }
     let (last, shape) = writer.finish().unwrap();
@@ -159,7 +164,7 @@ async fn the_cache_keeps_its_budget() {
     let mut next = 0;
     while next < 2000 {
         next += rig.read(next, 200_000).await.len() as u64;
-        let cached = rig.reader.figures().cached_bytes;
+        let cached = rig.reader.stats().cached_bytes;
         assert!(cached <= (1 << 20) + 110_000, "{cached} bytes in memory");
     }
 }
@@ -216,7 +221,7 @@ async fn a_first_read_anywhere_takes_one_round_trip() {
     whole.blobs.add_latency();
     for first in [0, 1, 31, 32, 1000, 2000, 2047] {
         let limits = ReaderLimits { cache_bytes: 64 << 20, in_flight_bytes: 64 << 20 };
-        let reader = reader(&whole.blobs, limits, &TaskGroup::new(), Lane::here());
+        let reader = reader(&whole.blobs, limits, &TaskGroup::new(), LowPriorityPool::inline());
         let ids = EntryId(first)..=EntryId(2047);
         let read = reader.read(whole.target, ids, 1, Vec::new(), |read| read).await.unwrap();
         assert_eq!(read, [entry(first, 16 << 10)]);
@@ -318,17 +323,17 @@ async fn a_failed_read_leaves_nothing_in_flight() {
     rig.read(5, 1).await;
     rig.faults.plan(Some((0, Fault::FailBefore)));
     assert!(rig.tried(2500, 2509, 1).await.is_err());
-    assert_eq!(rig.reader.figures().in_flight_bytes, 0);
+    assert_eq!(rig.reader.stats().in_flight_bytes, 0);
 }
 
 #[tokio::test]
 async fn reads_run_on_the_low_priority_pool() {
     let rig = rig(1024, 16 << 10, 64 << 10, 64 << 20).await;
     let tasks = TaskGroup::new();
-    let lane = Lane::new(&tasks, "lane", 1).unwrap();
+    let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
     let limits = ReaderLimits { cache_bytes: 64 << 20, in_flight_bytes: 64 << 20 };
-    let reader = reader(&rig.blobs, limits, &tasks, lane.clone());
-    let pool_thread = lane.run(async { std::thread::current().id() }).await.unwrap();
+    let reader = reader(&rig.blobs, limits, &tasks, pool.clone());
+    let pool_thread = pool.run(async { std::thread::current().id() }).await.unwrap();
     let mut at = 0;
     while at < 1024 {
         let ids = EntryId(at)..=EntryId(1023);
@@ -352,7 +357,7 @@ async fn slow_requests_are_hedged_without_duplicating_entries() {
     rig.blobs.trickle(12);
     let tasks = TaskGroup::new();
     let limits = ReaderLimits { cache_bytes: 16 << 20, in_flight_bytes: 16 << 20 };
-    let reader = reader(&rig.blobs, limits, &tasks, Lane::here());
+    let reader = reader(&rig.blobs, limits, &tasks, LowPriorityPool::inline());
     let begun = tokio::time::Instant::now();
     for _ in 0..3 {
         let mut at = 0;
@@ -364,7 +369,7 @@ async fn slow_requests_are_hedged_without_duplicating_entries() {
             }
         }
     }
-    let (stats, took) = (reader.figures(), begun.elapsed());
-    assert!(stats.asked_again > 1 && stats.asked_again * 6 <= stats.requests, "{stats:?}");
+    let (stats, took) = (reader.stats(), begun.elapsed());
+    assert!(stats.hedged > 1 && stats.hedged * 6 <= stats.requests, "{stats:?}");
     assert!(took < std::time::Duration::from_secs(10), "{took:?}, {stats:?}");
 }

@@ -3,28 +3,28 @@
 //!
 //! - [`plan`]: a change of several ledgers is atomic. An attempt is prepared, committed or abandoned for all
 //!   of its ledgers at once.
-//! - [`unnamed`]: an attempt becomes garbage in exactly the transaction that removes its last reference. All
-//!   references are in one topic record, and every transaction compares that record's revision, so two
+//! - [`unreferenced`]: an attempt becomes garbage in exactly the transaction that removes its last reference.
+//!   All references are in one topic record, and every transaction compares that record's revision, so two
 //!   concurrent removals cannot each assume that the other reference remains.
 
-use super::{Change, Garbage, Offload, Refused};
+use super::{Change, Garbage, OffloadState, Refused};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key::AttemptId;
 use geminga_common::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Garbage from a transaction, with the ledger id that is in its object key.
-pub type Thrown = (LedgerId, Garbage);
+pub type LedgerGarbage = (LedgerId, Garbage);
 
 /// The combined result of a set of changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     /// The new state of each changed ledger.
-    pub next: Vec<(LedgerId, Offload)>,
-    /// Candidate garbage. Filter it with [`unnamed`], because other ledgers may still reference it.
-    pub garbage: Vec<Thrown>,
+    pub next: Vec<(LedgerId, OffloadState)>,
+    /// Candidate garbage. Filter it with [`unreferenced`], because other ledgers may still reference it.
+    pub garbage: Vec<LedgerGarbage>,
     /// Ledgers that are to be tombstoned.
-    pub bury: Vec<LedgerId>,
+    pub tombstones: Vec<LedgerId>,
 }
 
 /// Applies changes to a topic's closed ledgers.
@@ -32,7 +32,7 @@ pub struct Plan {
 /// # Errors
 /// See [`Refused`]. If one change is refused, none is applied.
 pub fn plan<'a>(
-    chain: impl Iterator<Item = (LedgerId, &'a Offload)> + Clone,
+    chain: impl Iterator<Item = (LedgerId, &'a OffloadState)> + Clone,
     changes: &[(LedgerId, Change)],
 ) -> Result<Plan, Refused> {
     let requested: BTreeMap<_, _> = changes.iter().map(|(ledger, change)| (*ledger, change)).collect();
@@ -44,19 +44,19 @@ pub fn plan<'a>(
             step.is_safe() || active(InjectedBug::CommitTwice),
             "a referenced attempt became garbage"
         );
-        if let Offload::Prepared(attempt) = state {
+        if let OffloadState::Prepared(attempt) = state {
             shared.insert(attempt.id);
         }
-        let named_by = state.named_by(ledger);
-        plan.garbage.extend(step.garbage.map(|garbage| (named_by, garbage)));
-        plan.bury.extend(step.bury.then_some(ledger));
+        let key_ledger = state.key_ledger(ledger);
+        plan.garbage.extend(step.garbage.map(|garbage| (key_ledger, garbage)));
+        plan.tombstones.extend(step.tombstone.then_some(ledger));
         plan.next.push((ledger, step.next));
     }
     if plan.next.len() != changes.len() {
         return Err(Refused::OtherAttempt);
     }
-    let is_omitted = |(ledger, state): (LedgerId, &Offload)| {
-        matches!(state, Offload::Prepared(attempt) if shared.contains(&attempt.id))
+    let is_omitted = |(ledger, state): (LedgerId, &OffloadState)| {
+        matches!(state, OffloadState::Prepared(attempt) if shared.contains(&attempt.id))
             && !requested.contains_key(&ledger)
     };
     if chain.clone().any(is_omitted) { Err(Refused::OtherLedgers) } else { Ok(plan) }
@@ -65,12 +65,15 @@ pub fn plan<'a>(
 /// Keeps only the garbage that no ledger references, one item per attempt. `left` must yield the state of
 /// every ledger of the topic after the transaction.
 #[must_use]
-pub fn unnamed<'a>(candidates: Vec<Thrown>, left: impl Iterator<Item = &'a Offload>) -> Vec<Thrown> {
+pub fn unreferenced<'a>(
+    candidates: Vec<LedgerGarbage>,
+    left: impl Iterator<Item = &'a OffloadState>,
+) -> Vec<LedgerGarbage> {
     if candidates.is_empty() {
         return candidates;
     }
-    let named: BTreeSet<AttemptId> = left.filter_map(Offload::attempt).collect();
-    let mut last: BTreeMap<AttemptId, Thrown> = BTreeMap::new();
+    let named: BTreeSet<AttemptId> = left.filter_map(OffloadState::attempt).collect();
+    let mut last: BTreeMap<AttemptId, LedgerGarbage> = BTreeMap::new();
     for (ledger, garbage) in candidates {
         let museum = active(InjectedBug::DeleteReferenced) || active(InjectedBug::CommitTwice);
         if named.contains(&garbage.attempt) && !museum {

@@ -77,7 +77,7 @@ async fn an_existing_object_keeps_its_reference() {
 #[tokio::test]
 async fn museum_bugs_with_missing_objects_are_caught() {
     use crate::injected_bugs::InjectedBug;
-    let back = geminga_common::museum::bring_back(InjectedBug::ReturnReleased);
+    let back = geminga_common::museum::inject(InjectedBug::ReturnReleased);
     let violation = released().await;
     drop(back);
     println!("{:?}: caught: {violation:?}", InjectedBug::ReturnReleased);

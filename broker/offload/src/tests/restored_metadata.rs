@@ -49,7 +49,7 @@ async fn an_object_that_restored_metadata_shows_as_unfinished_is_committed() {
 #[tokio::test]
 async fn museum_bugs_with_restored_metadata_are_caught() {
     use crate::injected_bugs::InjectedBug;
-    let back = geminga_common::museum::bring_back(InjectedBug::AbandonUnchecked);
+    let back = geminga_common::museum::inject(InjectedBug::AbandonUnchecked);
     let (_, violation) = explore(1 << 20, 1).await;
     drop(back);
     println!("{:?}: caught: {violation:?}", InjectedBug::AbandonUnchecked);

@@ -3,7 +3,7 @@
 
 use super::world::World;
 use crate::blob::sim::SimBlobs;
-use crate::blob::{Answer, Blobs, Listed, Part, UploadId};
+use crate::blob::{BlobStore, ListedObject, Part, StoreFuture, UploadId};
 use crate::identity::guard::{GuardedStore, StoreLocation};
 use bytes::Bytes;
 use geminga_common::clock::ManualClock;
@@ -39,17 +39,17 @@ impl SwappableStore {
     }
 }
 
-impl Blobs for SwappableStore {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+impl BlobStore for SwappableStore {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         self.now().create(key, bytes)
     }
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        self.now().small(key)
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
+        self.now().get_small(key)
     }
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         self.now().put(key, bytes, until_ms)
     }
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         self.now().begin(key, until_ms)
     }
     fn part<'a>(
@@ -58,28 +58,33 @@ impl Blobs for SwappableStore {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         self.now().part(key, upload, number, bytes)
     }
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
         self.now().complete(key, upload, parts)
     }
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         self.now().size(key)
     }
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.now().range(key, range)
     }
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         self.now().uploads(prefix)
     }
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         self.now().abort(key, upload)
     }
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         self.now().remove(key)
     }
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         self.now().list(prefix, after, limit)
     }
 }
@@ -147,10 +152,10 @@ async fn a_swapped_store_loses_nothing_and_offloading_resumes() {
 #[tokio::test]
 async fn museum_bugs_with_a_swapped_store_are_caught() {
     use crate::injected_bugs::InjectedBug;
-    use geminga_common::museum::bring_back;
+    use geminga_common::museum::inject;
     for mutant in [InjectedBug::CheckIdentityOnce, InjectedBug::ReleaseUnchecked] {
         for part_bytes in [1 << 20, 700] {
-            let back = bring_back(mutant);
+            let back = inject(mutant);
             let (schedules, _, lost) = explore(part_bytes, 1).await;
             drop(back);
             println!("{mutant:?}: caught after {schedules}: {lost:?}");

@@ -2,26 +2,26 @@
 //! copies. It is small enough to check all invariants after every step.
 
 use crate::blob::sim::{Fault, Faults, SimBlobs};
-use crate::blob::{Answer, BlobError, Blobs, Listed, Part, UploadId};
+use crate::blob::{BlobError, BlobStore, ListedObject, Part, StoreFuture, UploadId};
 use crate::config::Config;
 use crate::format::attributes::Attributes;
 use crate::format::block::Entry;
 use crate::key::{self, AttemptId};
 use crate::meters::Meters;
 use crate::offloader::{ChangeError, Job, OffloadError, Offloader, Source, TopicRecord};
-use crate::release::{self, Held};
-use crate::state::chain::{Thrown, plan, unnamed};
-use crate::state::{Attempt, Change, ObjectRef, Offload, Part as CompoundPart, Seen};
+use crate::release::{self, CommittedLedger};
+use crate::state::chain::{LedgerGarbage, plan, unreferenced};
+use crate::state::{Attempt, Change, ObjectPresent, ObjectRef, OffloadState, Part as CompoundPart};
 use crate::unfinished::Unfinished;
 use crate::verify;
-use crate::writer::{Closed, Shape, Sourced};
+use crate::writer::{IndexedEntry, LedgerTotals, ObjectLayout};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::{Clock as _, ManualClock};
 use geminga_common::config::ByteSize;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, TopicId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::memory::MemoryStore;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Revision, Txn, TxnOutcome};
@@ -74,7 +74,7 @@ impl FaultyMeta {
 }
 
 impl MetadataStore for FaultyMeta {
-    geminga_common::pass_on!(inner: get watch leases);
+    geminga_common::delegate_store!(inner: get watch leases);
 
     fn list<'a>(
         &'a self,
@@ -109,7 +109,7 @@ impl MetadataStore for FaultyMeta {
                     self.inner.txn(txn).await?;
                     self.faults.die().await
                 }
-                Some(Fault::Asleep) => {
+                Some(Fault::Stalled) => {
                     self.asleep.lock().push(txn);
                     self.faults.die().await
                 }
@@ -125,14 +125,14 @@ struct Tampering {
     on: Arc<AtomicBool>,
 }
 
-impl Blobs for Tampering {
-    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> Answer<'a, bool> {
+impl BlobStore for Tampering {
+    fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool> {
         self.inner.create(key, bytes)
     }
-    fn small<'a>(&'a self, key: &'a str) -> Answer<'a, Bytes> {
-        self.inner.small(key)
+    fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes> {
+        self.inner.get_small(key)
     }
-    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, key: &'a str, bytes: Vec<Bytes>, until_ms: u64) -> StoreFuture<'a, ()> {
         async move {
             self.inner.put(key, bytes, until_ms).await?;
             if self.on.load(Ordering::Relaxed) {
@@ -142,7 +142,7 @@ impl Blobs for Tampering {
         }
         .boxed()
     }
-    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> Answer<'a, UploadId> {
+    fn begin<'a>(&'a self, key: &'a str, until_ms: u64) -> StoreFuture<'a, UploadId> {
         self.inner.begin(key, until_ms)
     }
     fn part<'a>(
@@ -151,28 +151,33 @@ impl Blobs for Tampering {
         upload: &'a UploadId,
         number: usize,
         bytes: Vec<Bytes>,
-    ) -> Answer<'a, Part> {
+    ) -> StoreFuture<'a, Part> {
         self.inner.part(key, upload, number, bytes)
     }
-    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> Answer<'a, ()> {
+    fn complete<'a>(&'a self, key: &'a str, upload: &'a UploadId, parts: Vec<Part>) -> StoreFuture<'a, ()> {
         self.inner.complete(key, upload, parts)
     }
-    fn size<'a>(&'a self, key: &'a str) -> Answer<'a, u64> {
+    fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         self.inner.size(key)
     }
-    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.inner.range(key, range)
     }
-    fn uploads<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<(String, UploadId)>> {
+    fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         self.inner.uploads(prefix)
     }
-    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> Answer<'a, ()> {
+    fn abort<'a>(&'a self, key: &'a str, upload: &'a UploadId) -> StoreFuture<'a, ()> {
         self.inner.abort(key, upload)
     }
-    fn remove<'a>(&'a self, key: &'a str) -> Answer<'a, ()> {
+    fn remove<'a>(&'a self, key: &'a str) -> StoreFuture<'a, ()> {
         self.inner.remove(key)
     }
-    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Answer<'a, Vec<Listed>> {
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<ListedObject>> {
         self.inner.list(prefix, after, limit)
     }
 }
@@ -198,14 +203,15 @@ impl Handle {
 }
 
 /// The offload state of each closed ledger.
-type Ledgers = BTreeMap<LedgerId, Offload>;
+type Ledgers = BTreeMap<LedgerId, OffloadState>;
 
 fn decoded(record: &Record) -> Ledgers {
     let (mut rest, mut ledgers) = (&record.value[..], Ledgers::new());
     while let Some((head, after)) = rest.split_first_chunk::<9>() {
         let ledger = LedgerId(u64::from_be_bytes(head[..8].try_into().unwrap()));
         let (state, after) = after.split_at(usize::from(head[8]));
-        let state = if state.is_empty() { Offload::Bookies } else { Offload::decode(state).unwrap() };
+        let state =
+            if state.is_empty() { OffloadState::Bookies } else { OffloadState::decode(state).unwrap() };
         ledgers.insert(ledger, state);
         rest = after;
     }
@@ -223,8 +229,8 @@ fn encoded(ledgers: &Ledgers) -> Bytes {
     out.into()
 }
 
-fn garbage_ops<'a>(keys: &'a Keys, thrown: Vec<Thrown>) -> impl Iterator<Item = Op> + 'a {
-    let op = |(ledger, garbage): Thrown| {
+fn garbage_ops<'a>(keys: &'a Keys, thrown: Vec<LedgerGarbage>) -> impl Iterator<Item = Op> + 'a {
+    let op = |(ledger, garbage): LedgerGarbage| {
         Op::put(keys.object_garbage(garbage.attempt.0), garbage.encode(TOPIC, ledger))
     };
     thrown.into_iter().map(op)
@@ -241,8 +247,10 @@ impl TopicRecord for Handle {
             let planned = planned.map_err(ChangeError::Refused)?;
             ledgers.extend(planned.next);
             let mut ops = vec![Op::put(RECORD, encoded(&ledgers))];
-            ops.extend(garbage_ops(&self.keys, unnamed(planned.garbage, ledgers.values())));
-            ops.extend(planned.bury.iter().map(|ledger| Op::put(self.keys.tombstone(*ledger), "tombstone")));
+            ops.extend(garbage_ops(&self.keys, unreferenced(planned.garbage, ledgers.values())));
+            ops.extend(
+                planned.tombstones.iter().map(|ledger| Op::put(self.keys.tombstone(*ledger), "tombstone")),
+            );
             let compares = vec![Compare::ModRevision(RECORD.to_owned(), revision)];
             match self.meta.txn(Txn { compares, ops }).await {
                 Ok(TxnOutcome::Committed(revision)) => {
@@ -260,10 +268,10 @@ impl TopicRecord for Handle {
     }
 }
 
-struct Entries(Vec<Sourced>);
+struct Entries(Vec<IndexedEntry>);
 
 impl Source for Entries {
-    fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
+    fn read(&self, first: EntryId, _: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         // Return a few entries at a time, as a bookie does.
         let run = self.0.iter().skip(first.0 as usize).take(3).cloned().collect();
         std::future::ready(Ok(run)).boxed()
@@ -277,10 +285,10 @@ pub(super) struct World {
     meta: Arc<FaultyMeta>,
     keys: Keys,
     clock: Arc<ManualClock>,
-    store: Arc<dyn Blobs>,
+    store: Arc<dyn BlobStore>,
     offloader: Offloader,
     source: Entries,
-    closed: Closed,
+    closed: LedgerTotals,
     ledgers: u64,
     epoch: AtomicU64,
     /// Bookies deleted their copies before the metadata was restored.
@@ -288,10 +296,15 @@ pub(super) struct World {
     violation: Mutex<Option<String>>,
 }
 
-fn offloader(store: &Arc<dyn Blobs>, clock: &Arc<ManualClock>, part_bytes: u64, lane: Lane) -> Offloader {
+fn offloader(
+    store: &Arc<dyn BlobStore>,
+    clock: &Arc<ManualClock>,
+    part_bytes: u64,
+    pool: LowPriorityPool,
+) -> Offloader {
     let config = Config { part_size: ByteSize(part_bytes), block_size: ByteSize(300), ..Config::default() };
     let meters = Meters::new(clock.clone());
-    Offloader::new(store.clone(), clock.clone(), Rng::seeded(5), config, meters, lane)
+    Offloader::new(store.clone(), clock.clone(), Rng::seeded(5), config, meters, pool)
 }
 
 impl World {
@@ -306,18 +319,18 @@ impl World {
     pub(super) fn over(
         part_bytes: u64,
         ledgers: u64,
-        wrap: impl FnOnce(SimBlobs, Arc<FaultyMeta>) -> Arc<dyn Blobs>,
+        wrap: impl FnOnce(SimBlobs, Arc<FaultyMeta>) -> Arc<dyn BlobStore>,
     ) -> Self {
         let faults = Faults::default();
         let clock = Arc::new(ManualClock::at_wall_ms(1_700_000_000_000));
         let blobs = SimBlobs::new(faults.clone());
         let inner = Arc::new(MemoryStore::new(clock.clone()));
         let meta = Arc::new(FaultyMeta::new(inner.clone(), faults.clone()));
-        let fresh = (0..ledgers).map(|nth| (LedgerId(LEDGER.0 + nth), Offload::Bookies)).collect();
+        let fresh = (0..ledgers).map(|nth| (LedgerId(LEDGER.0 + nth), OffloadState::Bookies)).collect();
         let made = inner.txn(Txn { compares: Vec::new(), ops: vec![Op::put(RECORD, encoded(&fresh))] });
         made.now_or_never().expect("memory answers at once").unwrap();
         let store = wrap(blobs.clone(), meta.clone());
-        let offloader = offloader(&store, &clock, part_bytes, Lane::here());
+        let offloader = offloader(&store, &clock, part_bytes, LowPriorityPool::inline());
         let source = Entries((0..ENTRIES).map(sourced).collect());
         let length = source.0.iter().map(|s| s.entry.size() as u64).sum();
         Self {
@@ -329,7 +342,7 @@ impl World {
             clock,
             store,
             offloader,
-            closed: Closed { entries: ENTRIES, length },
+            closed: LedgerTotals { entries: ENTRIES, length },
             ledgers,
             source,
             epoch: AtomicU64::new(1),
@@ -339,8 +352,8 @@ impl World {
     }
 
     /// Moves the offloader's work to the given thread pool.
-    pub(super) fn in_lane(mut self, lane: Lane) -> Self {
-        self.offloader = offloader(&self.store, &self.clock, 700, lane);
+    pub(super) fn in_pool(mut self, pool: LowPriorityPool) -> Self {
+        self.offloader = offloader(&self.store, &self.clock, 700, pool);
         self
     }
 
@@ -412,21 +425,24 @@ impl World {
         drop(self.offload_once().await);
     }
 
-    async fn try_invalid_changes(&self, handle: &Handle, ledger: LedgerId, state: &Offload) {
-        let nothing = Shape { size: 0, footer_offset: 0, footer_crc: 0 };
+    async fn try_invalid_changes(&self, handle: &Handle, ledger: LedgerId, state: &OffloadState) {
+        let nothing = ObjectLayout { size: 0, footer_offset: 0, footer_crc: 0 };
         let attempt = state.attempt().unwrap_or(AttemptId(0));
         let object = state.object().copied();
         let object = object.unwrap_or(ObjectRef { attempt, begun_ms: 0, shape: nothing, part: None });
-        let early =
-            Change::Release { seen: Seen::of(&object), now_ms: self.clock.wall_ms(), lag_ms: 600_000 };
+        let early = Change::Release {
+            seen: ObjectPresent::of(&object),
+            now_ms: self.clock.wall_ms(),
+            lag_ms: 600_000,
+        };
         let _refused = handle.change_one(ledger, early).await;
         if let Some(object) = state.object() {
             let again = Change::Commit(object.attempt, object.shape, object.part, self.clock.wall_ms());
             let _refused = handle.change_one(ledger, again).await;
         }
         // A shared attempt cannot be abandoned or committed for only one of its ledgers.
-        if let Offload::Prepared(attempt) = state
-            && let Some(first) = attempt.together
+        if let OffloadState::Prepared(attempt) = state
+            && let Some(first) = attempt.compound_first
         {
             let part = Some(CompoundPart { first, offset: 0, whole: 0 });
             for change in [Change::Abandon(attempt.id), Change::Commit(attempt.id, nothing, part, 0)] {
@@ -445,7 +461,7 @@ impl World {
         let mut ledgers = Vec::new();
         let mut under_way = None;
         for (ledger, state) in self.states() {
-            let Offload::Prepared(attempt) = state else { continue };
+            let OffloadState::Prepared(attempt) = state else { continue };
             ledgers.push((ledger, self.closed));
             under_way = Some(attempt);
         }
@@ -454,9 +470,9 @@ impl World {
             true => Err("the bookie copies were deleted".to_owned()),
             false => Ok(()),
         };
-        let (copies, wrap) = (std::future::ready(copies), (&self.store, &Lane::here()));
+        let (copies, wrap) = (std::future::ready(copies), (&self.store, &LowPriorityPool::inline()));
         let unfinished = Unfinished { topic: TOPIC, attempt, ledgers };
-        if let Ok(changes) = unfinished.end(wrap, "c", copies, self.clock.wall_ms()).await {
+        if let Ok(changes) = unfinished.resolve(wrap, "c", copies, self.clock.wall_ms()).await {
             let _unknown_outcome = handle.change(changes).await;
         }
     }
@@ -468,10 +484,10 @@ impl World {
         for (ledger, state) in &mut ledgers {
             let object = *state.object().expect("it was offloaded");
             let (id, begun_ms) = (object.attempt, object.begun_ms);
-            let together = object.part.map(|part| part.first);
+            let compound_first = object.part.map(|part| part.first);
             let settled_ms = begun_ms + 1000;
-            let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: OwnerEpoch(1), together };
-            *state = Offload::Prepared(attempt);
+            let attempt = Attempt { id, begun_ms, settled_ms, owner_epoch: OwnerEpoch(1), compound_first };
+            *state = OffloadState::Prepared(attempt);
             let ops = vec![Op::delete(self.keys.tombstone(*ledger))];
             self.meta.inner.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
         }
@@ -533,8 +549,8 @@ impl World {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {
             let Some(object) = state.object().copied() else { continue };
-            let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
-            let Ok(seen) = release::look(&*self.store, "c", &held).await else { continue };
+            let held = CommittedLedger { topic: TOPIC, ledger, closed: self.closed, object };
+            let Ok(seen) = release::check_present(&*self.store, "c", &held).await else { continue };
             let release = Change::Release { seen, now_ms: self.clock.wall_ms(), lag_ms: 600_000 };
             let _unknown_outcome = handle.change_one(ledger, release).await;
         }
@@ -554,8 +570,8 @@ impl World {
             self.resolve_unfinished(&handle).await;
             for (ledger, state) in self.states() {
                 let Some(object) = state.object().copied() else { continue };
-                let held = Held { topic: TOPIC, ledger, closed: self.closed, object };
-                let Ok(gone) = release::gone(&*self.store, "c", &held).await else { continue };
+                let held = CommittedLedger { topic: TOPIC, ledger, closed: self.closed, object };
+                let Ok(gone) = release::confirm_missing(&*self.store, "c", &held).await else { continue };
                 let back = Change::Return { gone, now_ms: self.clock.wall_ms(), grace_ms: 600_000 };
                 let _unknown_outcome = handle.change_one(ledger, back).await;
             }
@@ -568,7 +584,7 @@ impl World {
 
     /// Checks the store identity, claiming the store if necessary.
     pub(super) async fn use_store(&self) -> Result<(), BlobError> {
-        self.store.ready().await
+        self.store.check_identity().await
     }
 
     /// An owner resolves any unfinished attempt, offloads, waits out the deletion lag and releases the bookie
@@ -642,13 +658,13 @@ impl World {
         let (mut thrown, mut ops) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let Some((ledger, state)) = ledgers.pop_first() else { break };
-            let (garbage, bury) = state.remove(self.clock.wall_ms(), 600_000);
-            thrown.extend(garbage.map(|garbage| (state.named_by(ledger), garbage)));
-            ops.extend(bury.then(|| Op::put(self.keys.tombstone(ledger), "tombstone")));
+            let (garbage, tombstone) = state.remove(self.clock.wall_ms(), 600_000);
+            thrown.extend(garbage.map(|garbage| (state.key_ledger(ledger), garbage)));
+            ops.extend(tombstone.then(|| Op::put(self.keys.tombstone(ledger), "tombstone")));
         }
         let gone = ledgers.is_empty();
         ops.push(if gone { Op::delete(RECORD) } else { Op::put(RECORD, encoded(&ledgers)) });
-        ops.extend(garbage_ops(&self.keys, unnamed(thrown, ledgers.values())));
+        ops.extend(garbage_ops(&self.keys, unreferenced(thrown, ledgers.values())));
         let compares = vec![Compare::ModRevision(RECORD.to_owned(), record.mod_revision)];
         let _unknown_outcome = self.meta.txn(Txn { compares, ops }).await;
     }
@@ -662,7 +678,7 @@ impl World {
     }
 
     /// The state of the first ledger.
-    pub(super) fn state(&self) -> Offload {
+    pub(super) fn state(&self) -> OffloadState {
         self.states().into_values().next().unwrap_or_default()
     }
 
@@ -682,7 +698,7 @@ impl World {
         let mut stages: BTreeMap<AttemptId, bool> = BTreeMap::new();
         for state in self.states().values() {
             let Some(attempt) = state.attempt() else { continue };
-            let is_prepared = matches!(state, Offload::Prepared(_));
+            let is_prepared = matches!(state, OffloadState::Prepared(_));
             if *stages.entry(attempt).or_insert(is_prepared) != is_prepared {
                 self.record_violation(format!(
                     "{when}: one ledger of {attempt:?} is committed, another is not"
@@ -691,7 +707,7 @@ impl World {
         }
     }
 
-    fn check_ledger(&self, when: &str, ledger: LedgerId, state: &Offload) {
+    fn check_ledger(&self, when: &str, ledger: LedgerId, state: &OffloadState) {
         let buried = self.stored(&self.keys.tombstone(ledger)).is_some();
         if state.on_bookies() == buried {
             self.record_violation(format!("{when}: {state:?}, but ledger {ledger} is tombstoned: {buried}"));
@@ -723,7 +739,7 @@ impl World {
     /// Checks that the store has no unreferenced object or upload. Valid only after all deadlines and a
     /// sweep.
     fn check_no_leaks(&self) {
-        let key = |(ledger, state): (LedgerId, Offload)| Some(state.object()?.key("c", TOPIC, ledger));
+        let key = |(ledger, state): (LedgerId, OffloadState)| Some(state.object()?.key("c", TOPIC, ledger));
         let referenced: Vec<_> = self.states().into_iter().filter_map(key).collect();
         let there = self.blobs.keys();
         if there.iter().any(|key| !referenced.contains(key)) || self.blobs.uploads_open() > 0 {
@@ -738,7 +754,7 @@ impl World {
     pub(super) fn violation(&self) -> Option<String> {
         if self.stored(RECORD).is_none() {
             self.check_no_leaks();
-            if self.blobs.keys().iter().any(|key| key.starts_with(&key::below("c"))) {
+            if self.blobs.keys().iter().any(|key| key.starts_with(&key::cluster_prefix("c"))) {
                 self.record_violation("objects of a removed topic are left".to_owned());
             }
         }
@@ -746,8 +762,8 @@ impl World {
     }
 }
 
-fn sourced(id: u64) -> Sourced {
+fn sourced(id: u64) -> IndexedEntry {
     let payload = Bytes::from(vec![id as u8; 90]);
     let entry = Entry { id: EntryId(id), crc: id as u32, header: [id as u8; 32], payload };
-    Sourced { entry, publish_ms: 1000 + id, first_index: MessageIndex(id) }
+    IndexedEntry { entry, publish_ms: 1000 + id, first_index: MessageIndex(id) }
 }

@@ -42,7 +42,7 @@ impl Stalling {
 }
 
 impl MetadataStore for Stalling {
-    geminga_common::pass_on!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases);
 
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Record>, MetaError>> {
         async move {

@@ -13,7 +13,7 @@ use geminga_broker_core::format::EntryFormats;
 use geminga_broker_core::testing::{TestCluster, TestCore};
 use geminga_broker_core::{Config, Core, Plugins};
 use geminga_common::connections::ConnectionLimiter;
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_proto::encode::encode_command;
 use geminga_proto::frame::{FrameLimits, next_frame};
 use geminga_proto::pulsar::BaseCommand;
@@ -43,7 +43,7 @@ fn listen(server: &TestCore) -> SocketAddr {
     let listener = socket.listen(16).unwrap();
     let address = listener.local_addr().unwrap();
     let limiter = ConnectionLimiter::new("pulsar", usize::MAX);
-    tokio::spawn(crate::serve(server.core.clone(), listener, limiter, Lane::here()));
+    tokio::spawn(crate::serve(server.core.clone(), listener, limiter, LowPriorityPool::inline()));
     address
 }
 
@@ -60,7 +60,7 @@ impl TestClient {
         let (ours, theirs) =
             tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
         let (peer, socket) = (peer.clone(), ours.unwrap().into_split().1);
-        let writer = tokio::spawn(async move { drain(&peer, socket, &Lane::here()).await });
+        let writer = tokio::spawn(async move { drain(&peer, socket, &LowPriorityPool::inline()).await });
         (Self { socket: theirs.unwrap().0, buffer: BytesMut::new() }, writer)
     }
 

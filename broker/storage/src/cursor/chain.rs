@@ -120,7 +120,7 @@ impl Chain {
     /// false.
     #[must_use]
     pub fn adopt(&mut self, stored: &Self) -> bool {
-        let at = |moved: &ClosedLedger| self.closed.iter().position(|own| own.is_repaired(moved));
+        let at = |moved: &ClosedLedger| self.closed.iter().position(|own| own.differs_only_by_repair(moved));
         let places: Option<Vec<usize>> = stored.closed.iter().map(at).collect();
         let Some(places) = places else { return false };
         for (at, moved) in places.into_iter().zip(&stored.closed) {

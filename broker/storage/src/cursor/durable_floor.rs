@@ -6,7 +6,7 @@
 
 use super::record::CursorId;
 use geminga_common::ids::Position;
-use geminga_common::museum::{Exhibit, active};
+use geminga_common::museum::{Injectable, active};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -67,7 +67,7 @@ impl DurableFloor {
     /// The position below which no cursor needs any entry. `None` without cursors.
     #[must_use]
     pub fn minimum(&self) -> Option<Position> {
-        let trim_by_memory = active(Mutant::TrimByMemory);
+        let trim_by_memory = active(InjectedBug::TrimByMemory);
         let floor = |floors: &Floors| match floors.resetting {
             _ if trim_by_memory => floors.memory,
             Some(to) => floors.durable.min(to),
@@ -79,9 +79,9 @@ impl DurableFloor {
 
 /// Bugs that tests inject, to show that they are caught.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mutant {
+pub enum InjectedBug {
     /// Trims by the in-memory floor instead of the durable one.
     TrimByMemory,
 }
 
-impl Exhibit for Mutant {}
+impl Injectable for InjectedBug {}

@@ -18,7 +18,7 @@ use geminga_bookie_client::ledgers::{ClosePlan, CreatePlan};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::metadata::{Compare, Op, Revision, Txn};
 use geminga_offload::state::Refused;
-use geminga_offload::state::chain::{self, Thrown, unnamed};
+use geminga_offload::state::chain::{self, LedgerGarbage, unreferenced};
 
 /// The object removal grace period on a broker without an object store, in ms.
 const GRACE_MS: u64 = 600_000;
@@ -34,15 +34,15 @@ pub(super) struct Obsolete {
     /// Ledgers to delete from bookies.
     ledgers: Vec<ClosedLedger>,
     /// Objects to delete, unless a remaining ledger still refers to them.
-    garbage: Vec<Thrown>,
+    garbage: Vec<LedgerGarbage>,
 }
 
 impl Obsolete {
     /// Adds the data of a segment that leaves the chain.
     fn add(&mut self, segment: &Segment, now_ms: u64, grace_ms: u64) {
         let (garbage, on_bookies) = segment.offload.remove(now_ms, grace_ms);
-        let named_by = segment.offload.named_by(segment.id());
-        self.garbage.extend(garbage.map(|garbage| (named_by, garbage)));
+        let key_ledger = segment.offload.key_ledger(segment.id());
+        self.garbage.extend(garbage.map(|garbage| (key_ledger, garbage)));
         self.ledgers.extend(on_bookies.then(|| segment.ledger().clone()));
     }
 }
@@ -108,7 +108,7 @@ impl CommittedRecord {
     pub(super) fn plan_offload(&self, changes: &[OffloadChange]) -> Result<(Change, Obsolete), Refused> {
         let segments = self.state.segments().iter().map(|segment| (segment.id(), &segment.offload));
         let plan = chain::plan(segments, changes)?;
-        let released = plan.bury.iter().filter_map(|ledger| self.state.segment(*ledger));
+        let released = plan.tombstones.iter().filter_map(|ledger| self.state.segment(*ledger));
         let ledgers = released.map(|segment| segment.ledger().clone()).collect();
         Ok((Change { offload: plan.next, ..Change::default() }, Obsolete { ledgers, garbage: plan.garbage }))
     }
@@ -151,7 +151,9 @@ impl CommittedRecord {
         let mut next = self.state.clone();
         next.apply(&update.change);
         let remaining = if deletes { &[] } else { next.segments() };
-        for (ledger, garbage) in unnamed(obsolete.garbage, remaining.iter().map(|segment| &segment.offload)) {
+        for (ledger, garbage) in
+            unreferenced(obsolete.garbage, remaining.iter().map(|segment| &segment.offload))
+        {
             let key = deps.keys.object_garbage(garbage.attempt.0);
             txn.ops.push(Op::put(key, garbage.encode(self.state.topic_id, ledger)));
         }

@@ -15,7 +15,7 @@ pub enum ReadError {
     Unavailable(Position),
     /// The only copy of the entry is corrupt. The text gives the location and the remedy.
     #[error("entry {0}: {1}")]
-    Damaged(Position, String),
+    Corrupt(Position, String),
     /// Bookies cannot serve the entry, and the read from the object store failed. Retry later.
     #[error("entry {0} cannot be read from the object store now: {2}")]
     ObjectStore(Position, Code, String),

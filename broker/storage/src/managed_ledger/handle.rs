@@ -16,7 +16,7 @@ use super::refresh::LastRefresh;
 use super::source::Sources;
 use super::state::State;
 use super::write_path::{Life, WritePath};
-use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::Position;
 use geminga_common::names::TopicName;
@@ -65,8 +65,10 @@ impl ManagedLedger {
     ) -> Result<Self, OpenError> {
         let opened = open::open(&deps, &topic, create).await?;
         let cache = TopicCache::new(&deps.cache, deps.config.chunk_bytes);
-        let meter =
-            deps.tier.as_ref().map(|tier| tier.meters.of(opened.state.topic_id, topic.tenant().as_str()));
+        let meter = deps
+            .tier
+            .as_ref()
+            .map(|tier| tier.meters.for_topic(opened.state.topic_id, topic.tenant().as_str()));
         Ok(Self {
             writes: WritePath::new(CommittedRecord::new(opened, &deps.config)),
             cx: Context { deps, topic, events, cache },

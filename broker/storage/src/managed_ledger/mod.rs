@@ -64,5 +64,5 @@ pub use event::{Event, Events, Output, ReadOutcome, Token};
 pub use handle::ManagedLedger;
 pub use open::{CreateMode, OpenError};
 pub use stats::{EntryTime, LedgerStats, Stats};
-pub use tombstones::{bury, sweep_tombstones};
+pub use tombstones::{delete_ledgers, sweep_tombstones};
 pub use topic_ids::TopicIds;

@@ -4,17 +4,17 @@ use super::committed::removal_grace_ms;
 use super::config::Retention;
 use super::entry::ReadLimit;
 use super::handle::ManagedLedger;
-use super::offload::{Amount, Due, LedgerReader, Rules, due};
+use super::offload::{Due, LedgerReader, LedgerTotals, Rules, due};
 use super::state::Segment;
 use super::stats::{self, EntryTime, Stats};
 use super::write_path::Life;
 use geminga_common::ids::{LedgerId, Position, TopicId};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_common::names::TopicName;
 use geminga_offload::format::attributes::Attributes;
 use geminga_offload::offloader::Job;
-use geminga_offload::release::Held;
-use geminga_offload::state::Offload;
+use geminga_offload::release::CommittedLedger;
+use geminga_offload::state::OffloadState;
 use geminga_offload::unfinished::Unfinished;
 use std::collections::BTreeMap;
 
@@ -85,7 +85,7 @@ impl ManagedLedger {
     #[must_use]
     pub fn stats(&self) -> Stats {
         let meters = self.cx.deps.tier.as_ref().zip(self.meter.as_ref());
-        stats::snapshot(&self.writes, meters.map(|(tier, meter)| tier.meters.figures(meter)))
+        stats::snapshot(&self.writes, meters.map(|(tier, meter)| tier.meters.stats(meter)))
     }
 
     // ---- ledgers ------------------------------------------------------------------------------------------
@@ -122,7 +122,7 @@ impl ManagedLedger {
 
     /// Whether the oldest closed ledger ends before `to`.
     #[must_use]
-    pub fn closes_below(&self, to: Position) -> bool {
+    pub fn first_ledger_ends_before(&self, to: Position) -> bool {
         self.state().segments().first().is_some_and(|first| Position::new(first.id(), first.last()) < to)
     }
 
@@ -231,7 +231,7 @@ impl ManagedLedger {
 
     /// Whether any ledger is offloaded or being offloaded.
     pub fn uses_store(&self) -> bool {
-        self.state().segments().iter().any(|segment| segment.offload != Offload::Bookies)
+        self.state().segments().iter().any(|segment| segment.offload != OffloadState::Bookies)
     }
 
     /// The offload work that is due now. See [`due`].
@@ -256,11 +256,11 @@ impl ManagedLedger {
 
     /// The number and size of the closed ledgers before `before` that are not in the object store.
     #[must_use]
-    pub fn not_offloaded_before(&self, before: LedgerId) -> Amount {
+    pub fn not_offloaded_before(&self, before: LedgerId) -> LedgerTotals {
         let segments = self.state().segments().iter().take_while(|segment| segment.id() < before);
         segments.filter(|segment| segment.offload.object().is_none()).fold(
-            Amount::default(),
-            |sum, segment| Amount { ledgers: sum.ledgers + 1, bytes: sum.bytes + segment.bytes() },
+            LedgerTotals::default(),
+            |sum, segment| LedgerTotals { ledgers: sum.ledgers + 1, bytes: sum.bytes + segment.bytes() },
         )
     }
 
@@ -279,7 +279,7 @@ impl ManagedLedger {
             attempt: 0,
             record: segment.ledger().encode(),
         };
-        let reader = LedgerReader::new(self.sources().of(ledger), segment.last(), tier.lane.clone());
+        let reader = LedgerReader::new(self.sources().of(ledger), segment.last(), tier.pool.clone());
         Some((Job { attributes, closed: segment.closed() }, reader))
     }
 
@@ -287,30 +287,35 @@ impl ManagedLedger {
     #[must_use]
     pub fn bookie_reader(&self, ledger: LedgerId) -> Option<LedgerReader> {
         let segment = self.state().segment(ledger).filter(|segment| segment.offload.on_bookies())?;
-        Some(LedgerReader::new(self.sources().of(ledger).bookies_only(), segment.last(), Lane::here()))
+        Some(LedgerReader::new(
+            self.sources().of(ledger).bookies_only(),
+            segment.last(),
+            LowPriorityPool::inline(),
+        ))
     }
 
     /// A reader for the topic's last entry, if it is in one of `ledgers` and its batch size is unknown.
     #[must_use]
-    pub fn unknown_last(&self, ledgers: &[LedgerId]) -> Option<LedgerReader> {
+    pub fn last_entry_reader(&self, ledgers: &[LedgerId]) -> Option<LedgerReader> {
         let last = self.state().last?;
         let wanted = ledgers.contains(&last.ledger) && self.last_batch().is_none();
-        wanted.then(|| LedgerReader::new(self.sources().of(last.ledger), last.entry, Lane::here()))
+        wanted
+            .then(|| LedgerReader::new(self.sources().of(last.ledger), last.entry, LowPriorityPool::inline()))
     }
 
     /// The object of an offloaded ledger, to be verified before the ledger is deleted from bookies.
     #[must_use]
-    pub fn held(&self, ledger: LedgerId) -> Option<Held> {
+    pub fn offloaded_object(&self, ledger: LedgerId) -> Option<CommittedLedger> {
         let segment = self.state().segment(ledger)?;
         let object = *segment.offload.object()?;
-        Some(Held { topic: self.state().topic_id, ledger, closed: segment.closed(), object })
+        Some(CommittedLedger { topic: self.state().topic_id, ledger, closed: segment.closed(), object })
     }
 
     /// The unfinished upload attempt that covers exactly `ledgers`, with a bookie reader for each ledger.
     #[must_use]
     pub fn unfinished(&self, ledgers: &[LedgerId]) -> Option<(Unfinished, Vec<LedgerReader>)> {
         let state = self.state();
-        let Offload::Prepared(attempt) = &state.segment(*ledgers.first()?)?.offload else { return None };
+        let OffloadState::Prepared(attempt) = &state.segment(*ledgers.first()?)?.offload else { return None };
         let closed = |ledger: &LedgerId| Some((*ledger, state.segment(*ledger)?.closed()));
         let (topic, attempt) = (state.topic_id, attempt.clone());
         let unfinished = Unfinished { topic, attempt, ledgers: ledgers.iter().filter_map(closed).collect() };

@@ -191,7 +191,7 @@ pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
     let first = sources.state.first();
     match error {
         ReadError::Unavailable(p)
-        | ReadError::Damaged(p, _)
+        | ReadError::Corrupt(p, _)
         | ReadError::Missing(p)
         | ReadError::ObjectStore(p, ..)
         | ReadError::NoObjectStore(p)

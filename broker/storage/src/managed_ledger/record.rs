@@ -7,7 +7,7 @@ use super::state::{OpenTail, Segment, State};
 use bytes::Bytes;
 use geminga_bookie_client::record::{self as ledger_record, ClosedLedger};
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
-use geminga_offload::state::Offload;
+use geminga_offload::state::OffloadState;
 use geminga_offload::stored::StoredError;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ struct StoredSegment {
     first_publish_ms: u64,
     #[prost(uint64, tag = "4")]
     closed_ms: u64,
-    /// Encoded by `Offload::encode`. Absent while the ledger is only on bookies.
+    /// Encoded by `OffloadState::encode`. Absent while the ledger is only on bookies.
     #[prost(bytes = "bytes", optional, tag = "5")]
     offload: Option<Bytes>,
 }
@@ -125,7 +125,7 @@ pub fn encode(state: &State, op_id: u64) -> Bytes {
         closed_ms: s.closed_ms,
         offload: s.offload.encode(),
     };
-    let offloads = state.segments().iter().any(|s| s.offload != Offload::Bookies);
+    let offloads = state.segments().iter().any(|s| s.offload != OffloadState::Bookies);
     // The record says nothing about the entries of the open ledger. Recovery determines them.
     let last = match (open, state.last) {
         (Some(o), Some(last)) if last.ledger == o.id => {
@@ -177,7 +177,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
         let segment = Segment::new(ledger, MessageIndex(s.first_index), s.first_publish_ms, s.closed_ms);
         let mut segment = segment.ok_or(RecordError::Inconsistent("a segment is empty"))?;
         if let Some(offload) = &s.offload {
-            segment.offload = Offload::decode(offload)?;
+            segment.offload = OffloadState::decode(offload)?;
         }
         segments.push(segment);
     }
@@ -198,7 +198,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
 pub fn closed_ledgers(bytes: &[u8]) -> Result<Vec<ClosedLedger>, RecordError> {
     let mut held = Vec::new();
     for segment in known(bytes)?.segments {
-        let offload = segment.offload.as_ref().map(|offload| Offload::decode(offload)).transpose()?;
+        let offload = segment.offload.as_ref().map(|offload| OffloadState::decode(offload)).transpose()?;
         if offload.is_none_or(|offload| offload.on_bookies()) {
             held.push(ClosedLedger::decode(&segment.ledger)?);
         }

@@ -151,7 +151,7 @@ impl LedgerSource {
             LedgerReadError::NoSuchEntry(id) => ReadError::Missing(Position::new(self.ledger, id)),
             LedgerReadError::Unavailable(id) => ReadError::Unavailable(Position::new(self.ledger, id)),
             LedgerReadError::Damaged(id, _) => {
-                ReadError::Damaged(Position::new(self.ledger, id), e.to_string())
+                ReadError::Corrupt(Position::new(self.ledger, id), e.to_string())
             }
             LedgerReadError::Lost(ids) => ReadError::Lost(Position::new(self.ledger, ids.first), ids.last),
         })?;

@@ -13,8 +13,8 @@ use super::config::{Config, Retention};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
-use geminga_offload::state::Offload;
-use geminga_offload::writer::Closed;
+use geminga_offload::state::OffloadState;
+use geminga_offload::writer::LedgerTotals;
 use std::collections::BTreeMap;
 
 /// The largest backward step of the wall clock that counts as jitter. Timestamps then stand still, so that
@@ -37,7 +37,7 @@ pub struct Segment {
     /// When it was closed, ms since 1970.
     pub closed_ms: u64,
     /// Whether it is on bookies, in the object store or being uploaded.
-    pub offload: Offload,
+    pub offload: OffloadState,
 }
 
 impl Segment {
@@ -50,7 +50,7 @@ impl Segment {
         closed_ms: u64,
     ) -> Option<Self> {
         let last = ledger.last?;
-        Some(Self { ledger, last, first_index, first_publish_ms, closed_ms, offload: Offload::Bookies })
+        Some(Self { ledger, last, first_index, first_publish_ms, closed_ms, offload: OffloadState::Bookies })
     }
 
     /// The closed ledger.
@@ -73,8 +73,8 @@ impl Segment {
 
     /// Its entry count and length, which its offloaded object must match.
     #[must_use]
-    pub fn closed(&self) -> Closed {
-        Closed { entries: self.entries(), length: self.bytes() }
+    pub fn closed(&self) -> LedgerTotals {
+        LedgerTotals { entries: self.entries(), length: self.bytes() }
     }
 
     /// How many entries it holds.
@@ -150,7 +150,7 @@ pub struct Change {
     /// New topic epoch.
     pub topic_epoch: Option<u64>,
     /// New offload states of closed ledgers.
-    pub offload: Vec<(LedgerId, Offload)>,
+    pub offload: Vec<(LedgerId, OffloadState)>,
 }
 
 /// The content of the topic record, plus the progress of the open ledger.
@@ -224,7 +224,11 @@ impl State {
     #[must_use]
     pub fn adopt(&mut self, stored: &State) -> bool {
         let same = self.segments.len() == stored.segments.len()
-            && self.segments.iter().zip(&stored.segments).all(|(a, b)| a.ledger.is_repaired(&b.ledger));
+            && self
+                .segments
+                .iter()
+                .zip(&stored.segments)
+                .all(|(a, b)| a.ledger.differs_only_by_repair(&b.ledger));
         if same {
             for (own, moved) in self.segments.iter_mut().zip(&stored.segments) {
                 own.ledger.fragments.clone_from(&moved.ledger.fragments);

@@ -4,9 +4,9 @@ use super::cache::TopicCache;
 use super::entry::ReadLimit;
 use super::state::State;
 use super::write_path::{Life, WritePath};
-use geminga_bookie_client::ledgers::Copies;
+use geminga_bookie_client::ledgers::ReplicationStatus;
 use geminga_common::ids::{LedgerId, Position};
-use geminga_offload::meters::Figures;
+use geminga_offload::meters::OffloadStats;
 
 /// One ledger of the chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,7 +53,7 @@ pub struct Stats {
     /// `LedgerOpened`, `NoLedger`, `Terminated`, `Closing` or `Closed`.
     pub state: &'static str,
     /// Offload metrics. `None` without an object store.
-    pub offload: Option<Figures>,
+    pub offload: Option<OffloadStats>,
     /// Ledgers, oldest first.
     pub ledgers: Vec<LedgerStats>,
 }
@@ -87,7 +87,7 @@ pub(super) fn entry_time(state: &State, cache: &TopicCache, at: Position) -> Opt
 }
 
 /// The current stats.
-pub(super) fn snapshot(writes: &WritePath, offload: Option<Figures>) -> Stats {
+pub(super) fn snapshot(writes: &WritePath, offload: Option<OffloadStats>) -> Stats {
     let (state, tail) = (&writes.record.state, &writes.tail);
     let (entries, bytes) = state.totals();
     let closed = state.segments().iter().map(|s| LedgerStats {
@@ -102,7 +102,10 @@ pub(super) fn snapshot(writes: &WritePath, offload: Option<Figures>) -> Stats {
         id: o.id,
         entries: o.confirmed,
         bytes: o.confirmed_bytes,
-        under_replicated: tail.writer.as_ref().is_some_and(|w| w.progress().copies != Copies::Full),
+        under_replicated: tail
+            .writer
+            .as_ref()
+            .is_some_and(|w| w.progress().copies != ReplicationStatus::Full),
         offloaded: false,
         closed_ms: None,
     });

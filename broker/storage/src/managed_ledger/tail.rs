@@ -5,7 +5,9 @@ use super::context::Context;
 use super::event::{Event, EventKind};
 use super::state::State;
 use crate::repair_roll::RepairRoll;
-use geminga_bookie_client::ledgers::{AppendError, ClosePlan, Copies, CreatePlan, ID_LIFE, Writer};
+use geminga_bookie_client::ledgers::{
+    AppendError, ClosePlan, CreatePlan, ID_LIFETIME, ReplicationStatus, Writer,
+};
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};
 use geminga_common::clock::Mono;
 use geminga_common::ids::LedgerId;
@@ -27,7 +29,7 @@ enum NextId {
     #[default]
     Unknown,
     Requested,
-    /// The id and the time of its allocation. It expires after [`ID_LIFE`].
+    /// The id and the time of its allocation. It expires after [`ID_LIFETIME`].
     Ready(LedgerId, Mono),
 }
 
@@ -71,7 +73,7 @@ impl Tail {
     /// repaired.
     pub(super) fn repair_is_due(&mut self, now: Mono, rng: &mut Rng) -> bool {
         let copies = self.writer.as_ref().map(|writer| writer.progress().copies);
-        self.repair_roll.observe(copies == Some(Copies::RepairDue), now, rng);
+        self.repair_roll.observe(copies == Some(ReplicationStatus::RepairDue), now, rng);
         self.repair_roll.is_due(now)
     }
 
@@ -105,7 +107,7 @@ impl Tail {
     /// The id for the next ledger. If none is ready, requests one and returns `None`.
     pub(super) fn next_id(&mut self, cx: &Context, state: &State) -> Option<LedgerId> {
         match self.next_id {
-            NextId::Ready(id, since) if cx.deps.clock.mono() < since + ID_LIFE => return Some(id),
+            NextId::Ready(id, since) if cx.deps.clock.mono() < since + ID_LIFETIME => return Some(id),
             NextId::Ready(..) => self.next_id = NextId::Unknown,
             NextId::Unknown | NextId::Requested => {}
         }

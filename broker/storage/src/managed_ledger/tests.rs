@@ -398,19 +398,19 @@ fn the_record_round_trips_and_invalid_records_are_refused() {
 #[test]
 fn offload_state_round_trips_in_a_version_that_older_builds_refuse() {
     use geminga_offload::key::AttemptId;
-    use geminga_offload::state::{ObjectRef, Offload};
+    use geminga_offload::state::{ObjectRef, OffloadState};
     let mut s = chain();
     assert_eq!(record::encode(&s, 1)[..2], [8, 1], "a topic without offloaded ledgers is written as ever");
-    let shape = geminga_offload::writer::Shape { size: 900, footer_offset: 800, footer_crc: 7 };
+    let shape = geminga_offload::writer::ObjectLayout { size: 900, footer_offset: 800, footer_crc: 7 };
     let object = ObjectRef { attempt: AttemptId(u64::MAX), begun_ms: 5, shape, part: None };
-    let offload = vec![(LedgerId(7), Offload::Committed(object, 6))];
+    let offload = vec![(LedgerId(7), OffloadState::Committed(object, 6))];
     s.apply(&Change { offload: offload.clone(), ..Change::default() });
     let stored = record::encode(&s, 1);
     assert_eq!(stored[..2], [8, 2]);
     let (back, _) = record::decode(&stored).unwrap();
     assert_eq!(back.segments(), s.segments());
     assert_eq!(back.segment(LedgerId(7)).map(|s| s.offload.clone()), Some(offload[0].1.clone()));
-    assert_eq!(back.segment(LedgerId(3)).map(|s| s.offload.clone()), Some(Offload::Bookies));
+    assert_eq!(back.segment(LedgerId(3)).map(|s| s.offload.clone()), Some(OffloadState::Bookies));
 }
 
 #[test]

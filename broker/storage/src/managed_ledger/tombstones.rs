@@ -13,7 +13,7 @@ use geminga_common::tasks::OnFailure;
 use std::time::Duration;
 
 /// Deletes tombstoned ledgers in a background task.
-pub fn bury(deps: &Deps, gone: Vec<ClosedLedger>) {
+pub fn delete_ledgers(deps: &Deps, gone: Vec<ClosedLedger>) {
     let (task, stop) = (deps.clone(), deps.tasks.token());
     deps.tasks.spawn("ledger deletion", OnFailure::Log, async move {
         for ledger in gone {

@@ -4,7 +4,7 @@
 //! The unused rest of a block is abandoned when the process ends, and so is a lease with an unknown outcome.
 
 use super::record::{RecordError, decode_counter, encode_counter};
-use geminga_bookie_client::registry::seen::PASSED_OVER;
+use geminga_bookie_client::registry::rollback_detection::SKIPPED_IDS;
 use geminga_common::ids::TopicId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome};
@@ -70,7 +70,7 @@ pub async fn raise(meta: &dyn MetadataStore, keys: &Keys, above: TopicId) -> Res
 /// No broker may be running.
 pub async fn pass_over(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RaiseError> {
     let (last, _) = counter(meta, &keys.topic_ids()).await?;
-    raise(meta, keys, TopicId(last.saturating_add(PASSED_OVER))).await
+    raise(meta, keys, TopicId(last.saturating_add(SKIPPED_IDS))).await
 }
 
 /// The last id that was leased, and the condition that it is still the last.

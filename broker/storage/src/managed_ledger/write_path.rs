@@ -419,7 +419,7 @@ impl WritePath {
             out.push(Output::Trimmed { first, ledgers: change.trim });
         }
         if !done.tombstoned.is_empty() {
-            tombstones::bury(&cx.deps, done.tombstoned);
+            tombstones::delete_ledgers(&cx.deps, done.tombstoned);
         }
         match job {
             // There may be more to trim than fitted into one transaction.

@@ -15,14 +15,14 @@
 
 use super::leader::leader_name;
 use super::round::lacks_copies;
-use super::status::{Figures, Status};
+use super::status::{RepairStats, Status};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_bookie_client::record::LedgerRecord;
 use geminga_bookie_client::registry;
-use geminga_bookie_client::repair::open::behind;
-use geminga_bookie_client::repair::plan::{self, Standing};
-use geminga_bookie_client::repair::standing::Standings;
+use geminga_bookie_client::repair::open::lagging_member;
+use geminga_bookie_client::repair::plan::{self, MemberStatus};
+use geminga_bookie_client::repair::status::BookieStatuses;
 use geminga_bookie_client::rpc::{BookieRpc, ControlError};
 use geminga_common::ids::{EntryId, LedgerId};
 use geminga_common::metadata::keys::Keys;
@@ -44,7 +44,7 @@ const RECHECK_DELAYS: [Duration; 3] =
     [Duration::from_millis(20), Duration::from_millis(180), Duration::from_millis(800)];
 
 /// A replica audit, with the services that it queries.
-pub struct RollCall<'r> {
+pub struct ReplicaAudit<'r> {
     /// Calls to bookies.
     pub rpc: &'r dyn BookieRpc,
     /// The metadata store.
@@ -53,16 +53,16 @@ pub struct RollCall<'r> {
     pub keys: &'r Keys,
 }
 
-impl RollCall<'_> {
+impl ReplicaAudit<'_> {
     /// The last round's stats, updated with the first problem that the live checks find.
-    pub async fn of(&self, status: &Status) -> Figures {
-        let mut figures = status.figures();
-        figures.unknown = self.check(status, &mut figures).await.err();
-        figures
+    pub async fn run(&self, status: &Status) -> RepairStats {
+        let mut stats = status.stats();
+        stats.unknown = self.check(status, &mut stats).await.err();
+        stats
     }
 
-    async fn check(&self, status: &Status, figures: &mut Figures) -> Result<(), String> {
-        if !figures.leader {
+    async fn check(&self, status: &Status, stats: &mut RepairStats) -> Result<(), String> {
+        if !stats.leader {
             return Err(match with_timeout(METADATA, leader_name(self.metadata, self.keys)).await? {
                 Some(member) => {
                     format!("broker {member} is the repair leader until its lease expires; query that broker")
@@ -70,54 +70,54 @@ impl RollCall<'_> {
                 None => "no repair leader has been elected yet".to_owned(),
             });
         }
-        let Some(standings) = figures.standings.clone() else { return Ok(()) };
-        self.probe_bookies(&standings, figures).await;
-        if !figures.is_whole() {
+        let Some(statuses) = stats.statuses.clone() else { return Ok(()) };
+        self.probe_bookies(&statuses, stats).await;
+        if !stats.is_fully_replicated() {
             return Ok(());
         }
         let _alone = status.audit_lock.lock().await;
-        let ledgers = self.ledgers(&standings, figures).await;
+        let ledgers = self.ledgers(&statuses, stats).await;
         // Probe again: the ledger check may have been slow, or may have failed because a bookie just went
         // down.
-        self.probe_bookies(&standings, figures).await;
+        self.probe_bookies(&statuses, stats).await;
         ledgers?;
-        figures.looking |=
-            !standings.hold_for(with_timeout(METADATA, registry::list(self.metadata, self.keys)).await?);
+        stats.scanning |= !statuses
+            .still_valid_for(with_timeout(METADATA, registry::list(self.metadata, self.keys)).await?);
         Ok(())
     }
 
     /// Probes the bookies, and adds those that do not respond to the unreachable ones.
-    async fn probe_bookies(&self, standings: &Standings, figures: &mut Figures) {
-        let silent = standings.all(Standing::Sound).map(|store| async move {
+    async fn probe_bookies(&self, statuses: &BookieStatuses, stats: &mut RepairStats) {
+        let silent = statuses.all(MemberStatus::Healthy).map(|store| async move {
             let answer = tokio::time::timeout(TIMEOUT, self.rpc.stat(&store, PROBE_LEDGER)).await;
             (!matches!(answer, Ok(Ok(_) | Err(ControlError::Tombstoned)))).then_some(store.id)
         });
-        figures.away.extend(join_all(silent).await.into_iter().flatten());
+        stats.unreachable.extend(join_all(silent).await.into_iter().flatten());
     }
 
     /// Checks the ledger records, and stops after the first page with an under-replicated ledger.
-    async fn ledgers(&self, standings: &Standings, figures: &mut Figures) -> Result<(), String> {
+    async fn ledgers(&self, statuses: &BookieStatuses, stats: &mut RepairStats) -> Result<(), String> {
         let prefix = self.keys.ledgers_prefix();
         let mut pages = Pages::new(self.metadata, &prefix);
-        while figures.is_whole() {
+        while stats.is_fully_replicated() {
             let Some(page) = with_timeout(METADATA, pages.next()).await? else { break };
             let mut open = Vec::new();
             for stored in &page {
                 let record = LedgerRecord::decode(&stored.value);
                 let record = record.map_err(|_| format!("the record {} cannot be read", stored.key))?;
                 match record.closed() {
-                    None if lacks_copies(&record) => figures.open_due += 1,
+                    None if lacks_copies(&record) => stats.open_due += 1,
                     None => open.push((record, None)),
-                    Some(closed) if plan::needs(&closed, |member| standings.of(member)).none() => {}
+                    Some(closed) if plan::needs(&closed, |member| statuses.of(member)).none() => {}
                     Some(_) => {
                         let tombstone =
                             with_timeout(METADATA, self.metadata.get(&self.keys.tombstone(record.id)))
                                 .await?;
-                        figures.due += u64::from(tombstone.is_none());
+                        stats.due += u64::from(tombstone.is_none());
                     }
                 }
             }
-            self.check_tails(open, figures).await?;
+            self.check_tails(open, stats).await?;
         }
         Ok(())
     }
@@ -126,10 +126,11 @@ impl RollCall<'_> {
     async fn check_tails(
         &self,
         mut open: Vec<(LedgerRecord, Option<EntryId>)>,
-        figures: &mut Figures,
+        stats: &mut RepairStats,
     ) -> Result<(), String> {
         let ask = |(record, last): (LedgerRecord, Option<EntryId>)| async move {
-            let found = with_timeout("the bookies of an open ledger", behind(self.rpc, &record, last)).await;
+            let found =
+                with_timeout("the bookies of an open ledger", lagging_member(self.rpc, &record, last)).await;
             found.map(|found| found.map(|found| (record, found)))
         };
         let mut pauses = RECHECK_DELAYS.into_iter();
@@ -146,8 +147,8 @@ impl RollCall<'_> {
                 "{bookie} has not confirmed all entries up to {last} of this open ledger of {owner}. If \
                  the owning broker has died, another broker closes the ledger for repair in about a minute"
             );
-            figures.open_due += 1;
-            figures.stuck.insert(record.id, why);
+            stats.open_due += 1;
+            stats.stuck.insert(record.id, why);
         }
         Ok(())
     }

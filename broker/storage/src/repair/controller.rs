@@ -3,9 +3,9 @@
 use super::deps::Deps;
 use super::leader;
 use super::round::{self, Round};
-use super::status::Figures;
+use super::status::RepairStats;
 use geminga_bookie_client::record::{LedgerRecord, LedgerState};
-use geminga_bookie_client::repair::standing::Absences;
+use geminga_bookie_client::repair::status::Absences;
 use geminga_common::clock::Mono;
 use geminga_common::metadata::{WatchEvent, WatchStream};
 use geminga_common::retry::{Backoff, Retries};
@@ -60,7 +60,7 @@ impl Controller {
         loop {
             let generation = leader::elected(&*d.metadata, &d.keys, &d.session, &d.member, d.process).await;
             tracing::info!("this broker is now the repair leader");
-            d.status.change(|f| (f.leader, f.looking) = (true, true));
+            d.status.change(|f| (f.leader, f.scanning) = (true, true));
             let mut generations = d.session.generations();
             tokio::select! {
                 // The lease expired, which deleted the leader key.
@@ -68,8 +68,16 @@ impl Controller {
                 () = self.lead() => {}
             }
             d.status.change(|f| {
-                let (stuck, away, standings) = Default::default();
-                *f = Figures { leader: false, due: 0, open_due: 0, stuck, away, standings, ..f.clone() }
+                let (stuck, unreachable, statuses) = Default::default();
+                *f = RepairStats {
+                    leader: false,
+                    due: 0,
+                    open_due: 0,
+                    stuck,
+                    unreachable,
+                    statuses,
+                    ..f.clone()
+                }
             });
         }
     }
@@ -84,15 +92,15 @@ impl Controller {
         let mut again = std::collections::BTreeSet::new();
         let mut watched = round::OpenLedgers::new();
         loop {
-            d.status.change(|f| f.looking = true);
-            let mut registry = d.means.registry.subscribe();
+            d.status.change(|f| f.scanning = true);
+            let mut registry = d.bookies.registry.subscribe();
             registry.borrow_and_update();
             let watch = d.metadata.watch(&d.keys.ledgers_prefix()).await;
             let now = d.clock.mono();
-            let (standings, given_up_at) = absences.look(d.means.registry.view(), now, d.means.grace);
-            let stores = standings.stores();
+            let (statuses, given_up_at) = absences.look(d.bookies.registry.view(), now, d.bookies.grace);
+            let stores = statuses.stores();
             let all = now >= full_scan_at || seen.as_ref() != Some(&stores);
-            let round = Round::new(d, &self.rng, standings);
+            let round = Round::new(d, &self.rng, statuses);
             let done = round.run(all, &again).await;
             let finished = watch.is_ok() && done.as_ref().is_ok_and(|found| !found.stuck);
             match &done {
@@ -107,7 +115,7 @@ impl Controller {
             let (mut vanished, mut open_at) = (false, None);
             // After a failed round, keep watching the same ledgers.
             if let Ok(found) = done {
-                if found.counted_on {
+                if found.any_needed {
                     full_scan_at = full_scan_at.min(now + DATA_LOSS_RESCAN);
                 }
                 again = found.stuck_owners;
@@ -116,7 +124,7 @@ impl Controller {
                 // round.
                 vanished = !all && !watched.is_subset(&found.open_on_lost);
                 watched = found.open_on_lost;
-                d.status.change(|f| f.looking = vanished);
+                d.status.change(|f| f.scanning = vanished);
             }
             if vanished {
                 seen = None;
@@ -135,7 +143,7 @@ impl Controller {
                 folded = changed => folded,
                 () = tokio::time::sleep(sleep) => false,
             };
-            d.status.change(|f| f.looking = true);
+            d.status.change(|f| f.scanning = true);
             if folded {
                 // An open ledger on a lost bookie has closed. Only a full scan finds it in its owner's
                 // record.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The repair task's access to bookies.
 #[derive(Clone)]
-pub struct Means {
+pub struct BookieAccess {
     /// Calls to bookies.
     pub rpc: Arc<dyn BookieRpc>,
     /// The known bookies.
@@ -27,7 +27,7 @@ pub struct Means {
 /// What the repair task needs from its broker.
 pub struct Deps {
     /// Access to bookies.
-    pub means: Means,
+    pub bookies: BookieAccess,
     /// Time.
     pub clock: Arc<dyn Clock>,
     /// The metadata store.

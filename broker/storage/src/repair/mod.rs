@@ -27,8 +27,8 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use audit::RollCall;
+pub use audit::ReplicaAudit;
 pub use controller::Controller;
-pub use deps::{Deps, Means};
+pub use deps::{BookieAccess, Deps};
 pub use leader::leader_name;
-pub use status::{Figures, Status};
+pub use status::{RepairStats, Status};

@@ -9,7 +9,7 @@ use crate::cursor::chain::Chain;
 use crate::managed_ledger::record as topic_record;
 use bytes::Bytes;
 use geminga_bookie_client::record::{ClosedLedger, LedgerKind, LedgerRecord, LedgerState, OpId};
-use geminga_bookie_client::repair::former;
+use geminga_bookie_client::repair::former_holders;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
@@ -115,7 +115,7 @@ fn transaction(
     let value = with_ledger(keys, owner, new)?;
     let mut compares = vec![Compare::ModRevision(owner.key.clone(), owner.mod_revision)];
     let mut ops = vec![Op::put(owner.key.clone(), value)];
-    ops.extend(former::noted(keys, new.id, &old.fragments, &new.fragments));
+    ops.extend(former_holders::holder_updates(keys, new.id, &old.fragments, &new.fragments));
     let key = keys.ledger(new.id);
     match own {
         None => compares.push(Compare::Absent(key)),

@@ -5,11 +5,11 @@ use super::owner_record::{self, Published};
 use futures::FutureExt as _;
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId};
 use geminga_bookie_client::repair::drive::{self, Outcome};
-use geminga_bookie_client::repair::former;
-use geminga_bookie_client::repair::open::Inquiry;
-use geminga_bookie_client::repair::plan::{self, Standing};
+use geminga_bookie_client::repair::former_holders;
+use geminga_bookie_client::repair::open::OpenLedgerScan;
+use geminga_bookie_client::repair::plan::{self, MemberStatus};
 use geminga_bookie_client::repair::release::Releases;
-use geminga_bookie_client::repair::standing::Standings;
+use geminga_bookie_client::repair::status::BookieStatuses;
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::error::Code;
 use geminga_common::ids::LedgerId;
@@ -34,7 +34,7 @@ pub(super) struct RoundResult {
     /// See [`OpenLedgers`].
     pub(super) open_on_lost: OpenLedgers,
     /// A ledger still depends on a bookie that lost data, so another full scan is needed.
-    pub(super) counted_on: bool,
+    pub(super) any_needed: bool,
     /// Keys of owner records with a stuck repair. The next round must read them to find those ledgers again.
     pub(super) stuck_owners: BTreeSet<String>,
     /// Closed ledgers that are stuck. It is a set because a ledger may be found in both its own and its
@@ -47,15 +47,15 @@ pub(super) struct RoundResult {
 pub(super) struct Round<'r> {
     deps: &'r Deps,
     rng: &'r Mutex<Rng>,
-    standings: Standings,
+    statuses: BookieStatuses,
     releases: Mutex<Releases>,
-    inquiry: Inquiry<'r>,
+    inquiry: OpenLedgerScan<'r>,
 }
 
 impl<'r> Round<'r> {
-    pub(super) fn new(deps: &'r Deps, rng: &'r Mutex<Rng>, standings: Standings) -> Self {
-        let releases = Mutex::new(Releases::of(&standings));
-        Self { deps, rng, standings, releases, inquiry: Inquiry::new(&*deps.means.rpc) }
+    pub(super) fn new(deps: &'r Deps, rng: &'r Mutex<Rng>, statuses: BookieStatuses) -> Self {
+        let releases = Mutex::new(Releases::of(&statuses));
+        Self { deps, rng, statuses, releases, inquiry: OpenLedgerScan::new(&*deps.bookies.rpc) }
     }
 
     /// Checks all ledger records and the owner records in `again`. With `all`, checks every owner record
@@ -64,16 +64,16 @@ impl<'r> Round<'r> {
         let mut found = RoundResult::default();
         let keys = &self.deps.keys;
         self.deps.status.change(|f| {
-            f.away = self.standings.all(Standing::Away).map(|store| store.id).collect();
-            f.standings = Some(self.standings.clone());
+            f.unreachable = self.statuses.all(MemberStatus::Unreachable).map(|store| store.id).collect();
+            f.statuses = Some(self.statuses.clone());
         });
         self.pages(&keys.ledgers_prefix(), &mut found, RecordKind::Ledger).await?;
         if all {
-            tracing::info!(bookies = self.standings.in_service(), "scanning all ledgers for lost copies");
+            tracing::info!(bookies = self.statuses.in_service(), "scanning all ledgers for lost copies");
             self.pages(&keys.all_topics_prefix(), &mut found, RecordKind::Owner).await?;
             self.pages(&keys.all_cursor_logs_prefix(), &mut found, RecordKind::Owner).await?;
             let releases = self.releases.lock().clone();
-            found.counted_on = releases.counted();
+            found.any_needed = releases.any_needed();
             releases.publish(&*self.deps.metadata, keys).await?;
         } else {
             for key in again {
@@ -115,13 +115,13 @@ impl<'r> Round<'r> {
             return Ok(());
         };
         let LedgerState::Closed { .. } = record.state else {
-            let on_lost = former::members(&record.fragments).iter().any(|member| self.lost(member))
-                || self.inquiry.may_lack_copies(&record, |member| self.standings.has_damage(member)).await;
+            let on_lost = former_holders::members(&record.fragments).iter().any(|member| self.lost(member))
+                || self.inquiry.may_lack_copies(&record, |member| self.statuses.has_damage(member)).await;
             if on_lost {
                 found.open_on_lost.insert(record.id);
             }
             found.open_due += u64::from(on_lost || lacks_copies(&record));
-            self.releases.lock().look_at_open(&record, |member| self.standings.of(member));
+            self.releases.lock().check_open_ledger(&record, |member| self.statuses.of(member));
             return Ok(());
         };
         let (Some(key), Some(ledger)) = (owner_record::key_of(&self.deps.keys, &record), record.closed())
@@ -146,9 +146,9 @@ impl<'r> Round<'r> {
     /// confirms, and is released once no ledger depends on it. Races are harmless here: ids are never reused,
     /// and the next round notices a later deletion.
     async fn deleted(&self, ledger: &ClosedLedger) -> Result<bool, MetaError> {
-        let needs = plan::needs(ledger, |member| self.standings.of(member));
+        let needs = plan::needs(ledger, |member| self.statuses.of(member));
         // Thousands of ledgers may be waiting for a bookie to return. Skip the metadata read for them.
-        if needs.jobs.is_empty() && !members(ledger).any(|member| self.standings.has_damage(member)) {
+        if needs.jobs.is_empty() && !members(ledger).any(|member| self.statuses.has_damage(member)) {
             return Ok(false);
         }
         Ok(self.deps.metadata.get(&self.deps.keys.tombstone(ledger.id)).await?.is_some())
@@ -168,7 +168,7 @@ impl<'r> Round<'r> {
     }
 
     fn lost(&self, member: &BookieRef) -> bool {
-        matches!(self.standings.of(member), Standing::Gone | Standing::Damaged)
+        matches!(self.statuses.of(member), MemberStatus::Gone | MemberStatus::Damaged)
     }
 
     async fn repair(
@@ -178,9 +178,9 @@ impl<'r> Round<'r> {
         found: &mut RoundResult,
     ) -> Result<(), MetaError> {
         let d = self.deps;
-        d.status.change(|f| f.looked_at += 1);
-        let damaged = |member: &BookieRef| self.standings.has_damage(member);
-        if plan::needs(&ledger, |member| self.standings.of(member)).none() && !members(&ledger).any(damaged) {
+        d.status.change(|f| f.scanned += 1);
+        let damaged = |member: &BookieRef| self.statuses.has_damage(member);
+        if plan::needs(&ledger, |member| self.statuses.of(member)).none() && !members(&ledger).any(damaged) {
             return Ok(());
         }
         let due = found.due.len() + usize::from(!found.due.contains(&ledger.id));
@@ -193,7 +193,10 @@ impl<'r> Round<'r> {
         };
         let refused = Mutex::new(None);
         let note = |bookie: &BookieRef| {
-            let txn = Txn { compares: Vec::new(), ops: vec![former::note(&d.keys, ledger.id, bookie)] };
+            let txn = Txn {
+                compares: Vec::new(),
+                ops: vec![former_holders::record_holder(&d.keys, ledger.id, bookie)],
+            };
             let refused = &refused;
             async move {
                 let noted = d.metadata.txn(txn).await;
@@ -201,15 +204,15 @@ impl<'r> Round<'r> {
             }
             .boxed()
         };
-        let means = drive::Means {
-            rpc: &*d.means.rpc,
-            placement: &*d.means.placement,
-            standing: &|member| self.standings.of(member),
+        let repair_deps = drive::RepairDeps {
+            rpc: &*d.bookies.rpc,
+            placement: &*d.bookies.placement,
+            status: &|member| self.statuses.of(member),
             copied: &copied,
             note: &note,
         };
-        let Outcome { ledger: next, mut stuck } = drive::repair(&means, ledger.clone()).await;
-        match drive::make_good(&means, &next, damaged).await {
+        let Outcome { ledger: next, mut stuck } = drive::repair(&repair_deps, ledger.clone()).await;
+        match drive::restore_corrupt_copies(&repair_deps, &next, damaged).await {
             Ok(false) => {}
             Ok(true) => {
                 tracing::info!(ledger = %ledger.id, key, "corrupt copies have been repaired");
@@ -221,8 +224,8 @@ impl<'r> Round<'r> {
         let damaged_stores = self.releases.lock().open();
         for store in damaged_stores {
             let on = |ledger: &ClosedLedger| members(ledger).any(|member| *member == store);
-            if (on(&next) || on(&ledger)) && !drive::held_elsewhere(&means, &ledger, &store).await {
-                self.releases.lock().counted_on(&store, ledger.id);
+            if (on(&next) || on(&ledger)) && !drive::held_elsewhere(&repair_deps, &ledger, &store).await {
+                self.releases.lock().mark_needed(&store, ledger.id);
             }
         }
         let why = stuck.map(|stuck| stuck.to_string());
@@ -290,7 +293,7 @@ impl<'r> Round<'r> {
         }
         let before: BTreeSet<&BookieRef> = members(old).collect();
         for member in members(new).filter(|member| !before.contains(member)) {
-            if let Err(error) = d.means.rpc.delete(member, old.id).await {
+            if let Err(error) = d.bookies.rpc.delete(member, old.id).await {
                 tracing::warn!(
                     ledger = %old.id, bookie = %member, %error,
                     "cannot delete the new copies of a deleted ledger"

@@ -1,6 +1,6 @@
 //! Repair stats for `/metrics` and the REST API.
 
-use geminga_bookie_client::repair::standing::Standings;
+use geminga_bookie_client::repair::status::BookieStatuses;
 use geminga_common::ids::{BookieId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ const LOGGED_MAX: usize = 20;
 /// This broker's repair status.
 #[derive(Debug, Default)]
 pub struct Status {
-    figures: Mutex<Figures>,
+    stats: Mutex<RepairStats>,
     /// The most recently logged number of under-replicated ledgers.
     logged: Mutex<u64>,
     /// Allows one audit at a time to query ledgers. Bookies limit concurrent control calls, and fencing needs
@@ -24,7 +24,7 @@ pub struct Status {
 
 /// A snapshot of the repair stats.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct RepairStats {
     /// Whether this broker is the one that repairs.
     pub leader: bool,
     /// Closed ledgers below their write quorum, as of the last round or the current round's progress.
@@ -32,13 +32,13 @@ pub struct Figures {
     /// Open ledgers that are below their write quorum, as of the last round.
     pub open_due: u64,
     /// Unreachable bookies that are still within their grace period, as of the last round.
-    pub away: Vec<BookieId>,
+    pub unreachable: Vec<BookieId>,
     /// The bookies as the last round saw them.
-    pub standings: Option<Standings>,
+    pub statuses: Option<BookieStatuses>,
     /// Why an audit could not confirm these stats.
     pub unknown: Option<String>,
     /// Whether a change has been seen whose effect on ledgers is not yet known.
-    pub looking: bool,
+    pub scanning: bool,
     /// Ledgers brought back to their write quorum.
     pub repaired: u64,
     /// Entries copied.
@@ -46,50 +46,50 @@ pub struct Figures {
     /// Bytes copied.
     pub bytes: u64,
     /// Ledgers checked, summed over all rounds.
-    pub looked_at: u64,
+    pub scanned: u64,
     /// Ledgers that cannot be repaired now, with the reason. Holds at most 1,000.
     pub stuck: BTreeMap<LedgerId, String>,
 }
 
-impl Figures {
+impl RepairStats {
     /// Whether every ledger is fully replicated. If this holds after an audit, another bookie may be taken
     /// down.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_replicated(&self) -> bool {
         let none_due = self.due == 0 && self.open_due == 0 && self.stuck.is_empty();
-        self.leader && !self.looking && self.unknown.is_none() && none_due && self.away.is_empty()
+        self.leader && !self.scanning && self.unknown.is_none() && none_due && self.unreachable.is_empty()
     }
 }
 
 impl Status {
     /// The current stats.
     #[must_use]
-    pub fn figures(&self) -> Figures {
-        self.figures.lock().clone()
+    pub fn stats(&self) -> RepairStats {
+        self.stats.lock().clone()
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Figures)) {
-        change(&mut self.figures.lock());
+    pub(super) fn change(&self, change: impl FnOnce(&mut RepairStats)) {
+        change(&mut self.stats.lock());
     }
 
     /// Records why a ledger is stuck. Returns whether to log it.
     pub(super) fn stuck(&self, ledger: LedgerId, why: &str) -> bool {
-        let mut figures = self.figures.lock();
-        let should_log = figures.stuck.get(&ledger).map(String::as_str) != Some(why);
-        let kept = figures.stuck.len() < REASONS_MAX || figures.stuck.contains_key(&ledger);
+        let mut stats = self.stats.lock();
+        let should_log = stats.stuck.get(&ledger).map(String::as_str) != Some(why);
+        let kept = stats.stuck.len() < REASONS_MAX || stats.stuck.contains_key(&ledger);
         if should_log && kept {
-            figures.stuck.insert(ledger, why.to_owned());
+            stats.stuck.insert(ledger, why.to_owned());
         }
-        should_log && kept && figures.stuck.len() <= LOGGED_MAX
+        should_log && kept && stats.stuck.len() <= LOGGED_MAX
     }
 
     /// Records the end of a round. Returns the count if it should be logged: it is large and has doubled or
     /// halved since it was last logged, or it has become small again.
     pub(super) fn round(&self, due: u64, open_due: u64) -> Option<u64> {
-        let mut figures = self.figures.lock();
-        (figures.due, figures.open_due) = (due, open_due);
+        let mut stats = self.stats.lock();
+        (stats.due, stats.open_due) = (due, open_due);
         if due == 0 {
-            figures.stuck.clear();
+            stats.stuck.clear();
         }
         let mut logged = self.logged.lock();
         let should_log =
@@ -101,7 +101,7 @@ impl Status {
     }
 
     pub(super) fn free(&self, ledger: LedgerId) {
-        self.figures.lock().stuck.remove(&ledger);
+        self.stats.lock().stuck.remove(&ledger);
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
             lines += usize::from(status.round(due, 0).is_some());
         }
         assert!((LOGGED_MAX..LOGGED_MAX + 10).contains(&lines), "{lines}");
-        assert_eq!(status.figures().stuck.len(), REASONS_MAX);
+        assert_eq!(status.stats().stuck.len(), REASONS_MAX);
         for ledger in 3..5000 {
             status.free(LedgerId(ledger));
         }
@@ -129,6 +129,6 @@ mod tests {
         assert_eq!(status.round(3, 0), None);
         assert!(status.stuck(LedgerId(9000), "another"), "few are named again");
         assert_eq!((status.round(0, 0), status.round(0, 0)), (None, None));
-        assert!(status.figures().stuck.is_empty());
+        assert!(status.stats().stuck.is_empty());
     }
 }

@@ -5,7 +5,7 @@ mod races;
 
 use super::owner_record::{self, Published};
 use super::round::Round;
-use super::{Controller, Deps, Means, Status};
+use super::{BookieAccess, Controller, Deps, Status};
 use crate::cursor::chain::Chain;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, Header, Kind};
@@ -16,8 +16,8 @@ use geminga_bookie_client::record::{
     ClosedLedger, Fragment, LedgerAttributes, LedgerKind, LedgerRecord, LedgerState, OpId, RepairRange,
 };
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
-use geminga_bookie_client::registry::{Known, Registry, View};
-use geminga_bookie_client::repair::standing::Absences;
+use geminga_bookie_client::registry::{BookieEntry, Registry, View};
+use geminga_bookie_client::repair::status::Absences;
 use geminga_bookie_client::rpc::{Add, BookieRef};
 use geminga_common::clock::ManualClock;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Term, TopicId};
@@ -141,9 +141,9 @@ impl Scene {
 
     async fn run(&self, deps: Deps, look: &Scan<'_>) -> (super::round::RoundResult, Arc<Status>) {
         let now = deps.clock.mono();
-        let (standings, _) = Absences::default().look(deps.means.registry.view(), now, deps.means.grace);
+        let (statuses, _) = Absences::default().look(deps.bookies.registry.view(), now, deps.bookies.grace);
         let rng = Mutex::new(Rng::seeded(3));
-        let found = Round::new(&deps, &rng, standings).run(look.all, &look.again).await.unwrap();
+        let found = Round::new(&deps, &rng, statuses).run(look.all, &look.again).await.unwrap();
         (found, deps.status)
     }
 
@@ -171,7 +171,7 @@ impl Scene {
                 damage,
                 room: Default::default(),
             };
-            (bookie.id.clone(), Known { record: Some(record), live })
+            (bookie.id.clone(), BookieEntry { record: Some(record), live })
         };
         let view = View { bookies: now.iter().enumerate().map(one).collect() };
         let registry = Registry::fixed(view);
@@ -179,7 +179,7 @@ impl Scene {
         let settings = session::Settings { ttl: Duration::from_secs(3600), keys: Vec::new() };
         let session = Session::start(self.store.clone(), clock.clone(), settings, &self.tasks).await.unwrap();
         Deps {
-            means: Means {
+            bookies: BookieAccess {
                 rpc: Arc::new(self.bookies.clone()),
                 placement: Arc::new(ZonePlacement::new(registry.clone(), None, 3, Rng::seeded(1))),
                 registry: registry.clone(),
@@ -217,9 +217,9 @@ async fn a_ledger_with_repair_ranges_is_replicated_and_its_record_deleted() {
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), record.encode())).await;
     let before = scene.chain(&[&record], Some(9)).await;
     let (found, status) = scene.round(&[]).await;
-    assert!(!found.stuck, "{:?}", status.figures());
-    assert_eq!(status.figures().repaired, 1);
-    assert_eq!(status.figures().entries, 20);
+    assert!(!found.stuck, "{:?}", status.stats());
+    assert_eq!(status.stats().repaired, 1);
+    assert_eq!(status.stats().entries, 20);
     assert!(scene.holds_all(&scene.refs[2], 5));
     assert_eq!(scene.store.get(&scene.keys.ledger(LedgerId(5))).await.unwrap(), None);
     // Only the repair range changed in the owner's record. The op id is the same.
@@ -228,7 +228,7 @@ async fn a_ledger_with_repair_ranges_is_replicated_and_its_record_deleted() {
     assert_eq!(scene.stored_chain().await, expected);
     // A second round finds nothing to do.
     let (_, status) = scene.round(&[]).await;
-    assert_eq!((status.figures().repaired, status.figures().due, status.figures().looked_at), (0, 0, 1));
+    assert_eq!((status.stats().repaired, status.stats().due, status.stats().scanned), (0, 0, 1));
 }
 
 #[tokio::test]
@@ -246,7 +246,7 @@ async fn only_corruption_in_an_open_ledger_itself_makes_it_under_replicated() {
     }
     let look = Scan { damaged: Some(1), ..Scan::default() };
     let (found, status) = scene.look(&look).await;
-    assert_eq!((found.open_on_lost, status.figures().open_due), ([LedgerId(5)].into(), 1));
+    assert_eq!((found.open_on_lost, status.stats().open_due), ([LedgerId(5)].into(), 1));
     scene.bookies.faults(&scene.refs[1].id, |f| f.down = true);
     assert_eq!(scene.look(&look).await.0.open_due, 3, "what cannot be asked is not known to be whole");
 }
@@ -255,8 +255,8 @@ async fn only_corruption_in_an_open_ledger_itself_makes_it_under_replicated() {
 async fn the_cluster_is_not_fully_replicated_while_a_bookie_is_unreachable() {
     let scene = Scene::new(4);
     for (dead, whole) in [(&[][..], true), (&[2], false)] {
-        let figures = super::Figures { leader: true, ..scene.round(dead).await.1.figures() };
-        assert_eq!((figures.is_whole(), figures.away.len()), (whole, dead.len()));
+        let stats = super::RepairStats { leader: true, ..scene.round(dead).await.1.stats() };
+        assert_eq!((stats.is_fully_replicated(), stats.unreachable.len()), (whole, dead.len()));
     }
 }
 
@@ -272,7 +272,7 @@ async fn a_wiped_store_is_found_in_every_record_and_replaced_by_itself_when_ther
     scene.chain(&records.iter().collect::<Vec<_>>(), None).await;
     scene.bookies.wipe(&scene.refs[1].id, true);
     let (found, status) = scene.round(&[]).await;
-    assert!(!found.stuck, "{:?}", status.figures());
+    assert!(!found.stuck, "{:?}", status.stats());
     let new = scene.bookies.refs()[1].clone();
     for ledger in &scene.stored_chain().await.closed {
         assert_eq!(ledger.fragments[0].ensemble[1], Some(new.clone()));
@@ -291,7 +291,7 @@ async fn a_replaced_bookie_is_recorded_for_the_deletion() {
     let record = scene.record(5, members, vec![]);
     scene.chain(&[&record], None).await;
     let (found, status) = scene.round(&[3]).await;
-    assert!(!found.stuck, "{:?}", status.figures());
+    assert!(!found.stuck, "{:?}", status.stats());
     let noted = scene.store.get(&scene.keys.former_holder(LedgerId(5), &gone.id)).await.unwrap();
     assert_eq!(noted.unwrap().value, gone.incarnation.0.to_be_bytes().to_vec());
 }
@@ -312,7 +312,7 @@ async fn a_copy_target_is_recorded_for_the_deletion_until_it_joins_the_ensemble(
     assert!(scene.store.get(&note).await.unwrap().is_some());
     scene.bookies.faults(&scene.refs[2].id, |faults| faults.down = false);
     let (found, status) = scene.round(&[]).await;
-    assert!(!found.stuck, "{:?}", status.figures());
+    assert!(!found.stuck, "{:?}", status.stats());
     assert!(scene.store.get(&note).await.unwrap().is_none(), "a member is told anyway");
 }
 
@@ -325,7 +325,7 @@ async fn corrupt_entries_are_copied_to_their_bookie_again() {
     let record = scene.record(5, scene.refs.iter().cloned().map(Some).collect(), vec![]);
     let before = scene.chain(&[&record], None).await;
     let (_, status) = scene.round(&[]).await;
-    assert_eq!(status.figures().entries, 0, "nobody says that anything is lost");
+    assert_eq!(status.stats().entries, 0, "nobody says that anything is lost");
     // With the source unreachable, the owner's record is rechecked without a full scan.
     let sources = [0, 1].map(|at| scene.refs[at].id.clone());
     sources.iter().for_each(|id| scene.bookies.faults(id, |faults| faults.down = true));
@@ -334,8 +334,8 @@ async fn corrupt_entries_are_copied_to_their_bookie_again() {
     sources.iter().for_each(|id| scene.bookies.faults(id, |faults| faults.down = false));
     let again = Scan { damaged: Some(2), again: found.stuck_owners, ..Scan::default() };
     let (found, status) = scene.look(&again).await;
-    assert!(!found.stuck && found.stuck_owners.is_empty(), "{:?}", status.figures());
-    assert_eq!((status.figures().repaired, status.figures().entries), (1, 2));
+    assert!(!found.stuck && found.stuck_owners.is_empty(), "{:?}", status.stats());
+    assert_eq!((status.stats().repaired, status.stats().entries), (1, 2));
     assert!(scene.holds_all(&scene.refs[2], 5));
     assert_eq!(scene.stored_chain().await, before);
 }
@@ -393,7 +393,7 @@ async fn a_bookie_that_lost_data_is_released_when_no_ledger_depends_on_it() {
     let open = LedgerRecord { state: LedgerState::Open, ..scene.record(9, vacant, vec![]) };
     scene.put(Op::put(scene.keys.ledger(LedgerId(9)), open.encode())).await;
     let (found, _) = scene.look(&look).await;
-    assert!(found.counted_on);
+    assert!(found.any_needed);
     assert_eq!(scene.state_of(2).await, NodeState::DataLoss);
     // A vacancy in an earlier fragment does not matter: its acknowledged entries are on all other members.
     let mut open = open;
@@ -406,11 +406,11 @@ async fn a_bookie_that_lost_data_is_released_when_no_ledger_depends_on_it() {
     let seven = scene.record(7, members, vec![]);
     scene.chain(&[&five, &six, &seven], None).await;
     let (found, _) = scene.look(&look).await;
-    assert!(found.counted_on);
+    assert!(found.any_needed);
     assert_eq!(scene.state_of(2).await, NodeState::DataLoss);
     scene.give(1, 7, 29..=LAST);
     let (found, _) = scene.look(&look).await;
-    assert!(!found.counted_on);
+    assert!(!found.any_needed);
     assert_eq!(scene.state_of(2).await, NodeState::Lost);
 }
 
@@ -432,9 +432,9 @@ async fn repair_waits_for_an_unreachable_bookie_and_skips_open_ledgers() {
     let (found, status) = scene.round(&[2]).await;
     assert!(found.stuck);
     assert_eq!(found.open_on_lost.into_iter().collect::<Vec<_>>(), [LedgerId(9)]);
-    assert!(status.figures().stuck[&LedgerId(5)].contains("away"), "{:?}", status.figures());
+    assert!(status.stats().stuck[&LedgerId(5)].contains("away"), "{:?}", status.stats());
     let (_, status) = scene.look(&Scan { dead: &[2], all: true, ..Scan::default() }).await;
-    assert_eq!(status.figures().due, 1, "it is met in its own record and in its topic's");
+    assert_eq!(status.stats().due, 1, "it is met in its own record and in its topic's");
     assert_eq!(scene.stored_chain().await, before);
     let stored = scene.store.get(&scene.keys.ledger(LedgerId(9))).await.unwrap().unwrap();
     assert_eq!(stored.value, open.encode());
@@ -477,7 +477,7 @@ async fn new_copies_of_a_concurrently_deleted_ledger_are_deleted() {
     // The owner has dropped the ledger, and the ledger's record is not deleted yet.
     scene.chain(&[], None).await;
     let (_, status) = scene.round(&[]).await;
-    assert_eq!((status.figures().repaired, status.figures().entries), (0, LAST + 1));
+    assert_eq!((status.stats().repaired, status.stats().entries), (0, LAST + 1));
     assert!(!scene.holds_all(&scene.refs[2], 5) && !scene.holds_all(&scene.refs[3], 5));
     assert!(scene.holds_all(&scene.refs[0], 5), "its deletion is the owner's");
     let notes = scene.store.list(&scene.keys.former_holders_prefix(LedgerId(5)), None, 10).await.unwrap();
@@ -513,7 +513,7 @@ async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
     scene.put(Op::put(scene.keys.ledger(LedgerId(9)), open.encode())).await;
     let deps = scene.deps(&Scan { dead: &[2], ..Scan::default() }).await;
     let status = deps.status.clone();
-    let stuck = |id| status.figures().stuck.contains_key(&LedgerId(id));
+    let stuck = |id| status.stats().stuck.contains_key(&LedgerId(id));
     Controller::start(deps, &scene.tasks);
     let until = async |id| {
         let there = async {
@@ -522,10 +522,10 @@ async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
             }
         };
         let waited = tokio::time::timeout(Duration::from_secs(30), there).await;
-        waited.unwrap_or_else(|_| panic!("{id} is not seen: {:?}", status.figures()));
+        waited.unwrap_or_else(|_| panic!("{id} is not seen: {:?}", status.stats()));
     };
     until(5).await;
-    assert!(!stuck(9), "{:?}", status.figures());
+    assert!(!stuck(9), "{:?}", status.stats());
     // Trigger the watch, then close the ledger during the pause that follows.
     tokio::time::sleep(Duration::from_millis(500)).await;
     scene.put(Op::put(scene.keys.ledger(LedgerId(5)), five.encode())).await;

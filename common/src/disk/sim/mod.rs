@@ -166,7 +166,7 @@ impl SimDisk {
 
     /// Like [`SimDisk::fail_sync_of`], but reports a full disk. Many file systems allocate space only at
     /// write-back.
-    pub fn no_room_at_sync_of(&self, extension: &'static str, n: u64) {
+    pub fn fail_sync_as_full(&self, extension: &'static str, n: u64) {
         self.fail_sync(n, Some(extension), true);
     }
 
@@ -262,7 +262,7 @@ impl SimDisk {
 
     /// Makes the page that contains `byte` unreadable until it is overwritten. Forks and crash images do not
     /// inherit this.
-    pub fn spoil(&self, path: &Path, byte: u64) {
+    pub fn make_unreadable(&self, path: &Path, byte: u64) {
         let mut state = self.state.lock();
         if let Some(file) = state.live.names.get(path).copied() {
             state.faults.bad_pages.insert((file, byte / ALIGN as u64));

@@ -97,7 +97,7 @@ fn only_the_bad_page_is_unreadable_until_it_is_overwritten() {
     let disk = disk();
     let file = disk.open(&path("a"), OpenMode::CreateNew).unwrap();
     file.write_all_at(&[1; 3 * 4096], 0).unwrap();
-    disk.spoil(&path("a"), 5000);
+    disk.make_unreadable(&path("a"), 5000);
     let read = |from: usize, to: usize| file.read_exact_at(&mut vec![0; to - from], from as u64);
     assert!(read(0, 4096).is_ok() && read(2 * 4096, 3 * 4096).is_ok());
     assert!(read(0, 4097).is_err_and(|error| crate::disk::unreadable(&error)));

@@ -87,7 +87,7 @@ impl Members {
         loop {
             let waited = begun.elapsed();
             if let Ok((route, ..)) = timeout(REFUSAL_PAUSE, &mut found).await {
-                if reminders.has_spoken() {
+                if reminders.has_logged() {
                     tracing::info!(endpoint = %self.members[route.member].url, ?waited, "etcd answers");
                 }
                 return route;

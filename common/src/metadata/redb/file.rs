@@ -7,7 +7,7 @@
 use super::outage::{Reason, Remedy};
 use super::tables::{self, OpenFailure};
 use super::{CACHE_BYTES, OpenError, refused};
-use crate::disk::{Disk, Doubts, RedbFile};
+use crate::disk::{Disk, RedbFile, WriteTracker};
 use crate::metadata::Revision;
 use redb::Database;
 use std::io;
@@ -21,14 +21,14 @@ const FREE_BYTES_MIN: u64 = 4 << 20;
 pub(super) struct File {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    doubts: Doubts,
+    doubts: WriteTracker,
 }
 
 impl File {
     /// Opens or creates the database, and deletes the leased keys of the previous process.
     pub(super) fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<(Self, Database, Revision), OpenError> {
         let backend = RedbFile::open(&*disk, path)?;
-        let file = Self { disk, path: path.to_owned(), doubts: backend.doubts() };
+        let file = Self { disk, path: path.to_owned(), doubts: backend.tracker() };
         let database = open(backend)?;
         let revision = tables::prepare(&database).map_err(OpenFailure::into_open_error)?;
         Ok((file, database, revision))

@@ -9,7 +9,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use state::{Standing, State};
+pub use state::{LeaseStatus, State};
 
 use super::{LeaseId, MetaError, MetadataStore, Op, Txn};
 use crate::clock::{Clock, Mono};
@@ -78,17 +78,17 @@ impl Session {
 
     /// The current status of the lease.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.shared.state.lock().standing(self.shared.clock.mono())
+    pub fn lease_status(&self) -> LeaseStatus {
+        self.shared.state.lock().lease_status(self.shared.clock.mono())
     }
 
     /// The lease and its generation, if the lease is certainly held.
     #[must_use]
     pub fn held(&self) -> Option<(LeaseId, u64)> {
         let state = self.shared.state.lock();
-        match state.standing(self.shared.clock.mono()) {
-            Standing::Held => state.lease().map(|lease| (lease, state.generation())),
-            Standing::Doubtful | Standing::Lost => None,
+        match state.lease_status(self.shared.clock.mono()) {
+            LeaseStatus::Held => state.lease().map(|lease| (lease, state.generation())),
+            LeaseStatus::Doubtful | LeaseStatus::Lost => None,
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The status of a process's lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum LeaseStatus {
     /// The lease is alive.
     Held,
     /// Not renewed for two thirds of its TTL. Start nothing that depends on the lease.
@@ -69,11 +69,11 @@ impl State {
 
     /// The status of the lease at `now`.
     #[must_use]
-    pub fn standing(&self, now: Mono) -> Standing {
+    pub fn lease_status(&self, now: Mono) -> LeaseStatus {
         match self.lease {
-            None => Standing::Lost,
-            Some(_) if now.saturating_sub(self.renewed) * 3 >= self.ttl * 2 => Standing::Doubtful,
-            Some(_) => Standing::Held,
+            None => LeaseStatus::Lost,
+            Some(_) if now.saturating_sub(self.renewed) * 3 >= self.ttl * 2 => LeaseStatus::Doubtful,
+            Some(_) => LeaseStatus::Held,
         }
     }
 
@@ -98,14 +98,21 @@ mod tests {
     #[test]
     fn a_lease_is_doubtful_two_thirds_of_its_ttl_after_the_request() {
         let mut state = State::new(TTL);
-        assert_eq!(state.standing(at(0)), Standing::Lost);
+        assert_eq!(state.lease_status(at(0)), LeaseStatus::Lost);
         state.granted(LEASE, at(10));
-        assert_eq!(state.standing(at(17)), Standing::Held);
-        assert_eq!(state.standing(at(18)), Standing::Doubtful);
+        assert_eq!(state.lease_status(at(17)), LeaseStatus::Held);
+        assert_eq!(state.lease_status(at(18)), LeaseStatus::Doubtful);
         state.renewed(LEASE, at(14));
-        assert_eq!((state.standing(at(21)), state.standing(at(22))), (Standing::Held, Standing::Doubtful));
+        assert_eq!(
+            (state.lease_status(at(21)), state.lease_status(at(22))),
+            (LeaseStatus::Held, LeaseStatus::Doubtful)
+        );
         state.renewed(LEASE, at(12));
-        assert_eq!(state.standing(at(21)), Standing::Held, "a late response does not shorten the lease");
+        assert_eq!(
+            state.lease_status(at(21)),
+            LeaseStatus::Held,
+            "a late response does not shorten the lease"
+        );
     }
 
     #[test]
@@ -113,11 +120,14 @@ mod tests {
         let mut state = State::new(TTL);
         state.granted(LEASE, at(0));
         state.gone(LEASE);
-        assert_eq!(state.standing(at(1)), Standing::Lost);
+        assert_eq!(state.lease_status(at(1)), LeaseStatus::Lost);
         state.granted(LeaseId(8), at(2));
         state.gone(LEASE);
         state.renewed(LEASE, at(100));
-        assert_eq!((state.standing(at(3)), state.standing(at(50))), (Standing::Held, Standing::Doubtful));
+        assert_eq!(
+            (state.lease_status(at(3)), state.lease_status(at(50))),
+            (LeaseStatus::Held, LeaseStatus::Doubtful)
+        );
         assert_eq!(state.generation(), 2);
     }
 }

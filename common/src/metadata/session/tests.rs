@@ -18,11 +18,11 @@ async fn a_renewed_lease_outlives_its_ttl() {
     let ttl = Duration::from_millis(200);
     let session = Session::start(store.clone(), clock, settings(ttl), &tasks).await.unwrap();
     tokio::time::sleep(ttl * 5).await;
-    assert_eq!(session.standing(), Standing::Held);
+    assert_eq!(session.lease_status(), LeaseStatus::Held);
     assert!(store.get("live/r/me").await.unwrap().is_some());
     session.end().await;
     assert_eq!(store.get("live/r/me").await.unwrap(), None, "ending a session deletes its keys");
-    assert_eq!((session.standing(), session.held()), (Standing::Lost, None));
+    assert_eq!((session.lease_status(), session.held()), (LeaseStatus::Lost, None));
     tasks.stop();
 }
 

@@ -15,7 +15,7 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOu
 use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use geminga_common::tasks::TaskGroup;
-use geminga_offload::identity::{Recorded, StoreId};
+use geminga_offload::identity::{IdentityRecord, StoreId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -173,7 +173,7 @@ async fn create_parents(
         unless(made, |error| matches!(error, NamespaceError::TenantExists(_)), "its tenant")?;
     }
     if namespaces.policies(namespace).is_none() {
-        let made = namespaces.create_namespace(namespace, &namespaces.fresh_policies()).await;
+        let made = namespaces.create_namespace(namespace, &namespaces.initial_policies()).await;
         unless(made, |error| matches!(error, NamespaceError::NamespaceExists(_)), "its namespace")?;
     }
     if let Some(wanted) = counts.get(&base).copied().filter(|_| name.partition_index().is_some()) {
@@ -211,14 +211,14 @@ async fn adopt_bucket(
 ) -> Result<(), RebuildError> {
     let Some((stored, tag)) = plan.identity.take() else { return Ok(()) };
     let key = keys.object_store();
-    let named = Recorded { id: tag.id, confirmed: true, place: place.to_owned(), made_ms: tag.made_ms };
+    let named = IdentityRecord { id: tag.id, confirmed: true, place: place.to_owned(), made_ms: tag.made_ms };
     let unchanged = match stored {
         None => Compare::Absent(key.clone()),
         Some(stored) => Compare::ValueIs(key.clone(), stored.value),
     };
     let txn = Txn { compares: vec![unchanged], ops: vec![Op::put(key.clone(), named.encode())] };
     if let (TxnOutcome::CompareFailed, id) = (meta.txn(txn).await?, tag.id) {
-        let now = meta.get(&key).await?.and_then(|record| Recorded::decode(&record.value).ok());
+        let now = meta.get(&key).await?.and_then(|record| IdentityRecord::decode(&record.value).ok());
         if !now.is_some_and(|now| now.confirmed && now.id == id) {
             return Err(RebuildError::Contended(key));
         }

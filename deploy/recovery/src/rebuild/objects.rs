@@ -10,13 +10,13 @@ use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_broker_storage::managed_ledger::state::Segment;
 use geminga_common::ids::{LedgerId, MessageIndex, OwnerEpoch, TopicId};
-use geminga_offload::blob::{BlobError, Blobs};
+use geminga_offload::blob::{BlobError, BlobStore};
 use geminga_offload::format::footer::Footer;
 use geminga_offload::format::{FormatError, block};
-use geminga_offload::key::{self, Named};
-use geminga_offload::state::{ObjectRef, Offload};
+use geminga_offload::key::{self, ParsedKey};
+use geminga_offload::state::{ObjectRef, OffloadState};
 use geminga_offload::verify::{self, ObjectError};
-use geminga_offload::writer::Closed;
+use geminga_offload::writer::LedgerTotals;
 
 /// A ledger in an object.
 #[derive(Clone, Debug)]
@@ -41,15 +41,15 @@ impl Found {
         self.segment.id()
     }
 
-    fn closed(&self) -> Closed {
-        Closed { entries: self.segment.entries(), length: self.segment.bytes() }
+    fn closed(&self) -> LedgerTotals {
+        LedgerTotals { entries: self.segment.entries(), length: self.segment.bytes() }
     }
 
     /// Reads the ledger's data and verifies its checksums.
-    pub(super) async fn is_intact(&self, blobs: &dyn Blobs) -> Result<bool, BlobError> {
+    pub(super) async fn is_intact(&self, blobs: &dyn BlobStore) -> Result<bool, BlobError> {
         match verify::whole(blobs, &self.key, self.ledger(), self.closed(), &self.object).await {
             Ok(()) => Ok(true),
-            Err(ObjectError::Blob(error)) if !matches!(error, BlobError::Absent(_)) => Err(error),
+            Err(ObjectError::Blob(error)) if !matches!(error, BlobError::NotFound(_)) => Err(error),
             Err(_) => Ok(false),
         }
     }
@@ -60,7 +60,7 @@ pub(super) enum Read {
     /// A usable ledger.
     Found(Box<Found>),
     /// The key is a valid object key, but the content is unusable.
-    Unusable(Named, Finding),
+    Unusable(ParsedKey, Finding),
     /// The key is not a valid object key.
     InvalidKey(Finding),
     /// The object was deleted after the listing.
@@ -69,13 +69,13 @@ pub(super) enum Read {
 
 /// Reads one listed object, and returns a result for each of its ledgers.
 pub(super) async fn read(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     cluster: &str,
     key: String,
     size: u64,
     options: &Options,
 ) -> Result<Vec<Read>, BlobError> {
-    let Some(named) = key::read(cluster, &key) else {
+    let Some(named) = key::parse(cluster, &key) else {
         let why = "its key does not have the format of an offloaded ledger";
         return Ok(vec![Read::InvalidKey(Finding::Spare { key, size, why })]);
     };
@@ -87,15 +87,15 @@ pub(super) async fn read(
     for (ledger, object) in ledgers {
         reads.push(match open(blobs, cluster, &key, (ledger, object), named, options.read_back).await {
             Ok(found) => Read::Found(Box::new(found)),
-            Err(error) => failed(key.clone(), Named { ledger, ..named }, error)?,
+            Err(error) => failed(key.clone(), ParsedKey { ledger, ..named }, error)?,
         });
     }
     Ok(reads)
 }
 
-fn failed(key: String, named: Named, error: ObjectError) -> Result<Read, BlobError> {
+fn failed(key: String, named: ParsedKey, error: ObjectError) -> Result<Read, BlobError> {
     Ok(match error {
-        ObjectError::Blob(BlobError::Absent(_)) => Read::Gone,
+        ObjectError::Blob(BlobError::NotFound(_)) => Read::Gone,
         ObjectError::Blob(error) => return Err(error),
         ObjectError::Format { error: error @ FormatError::Version(_), .. } => {
             Read::Unusable(named, Finding::TooNew { key, what: error.to_string() })
@@ -105,20 +105,20 @@ fn failed(key: String, named: Named, error: ObjectError) -> Result<Read, BlobErr
 }
 
 async fn open(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     cluster: &str,
     key: &str,
     (ledger_id, object): (LedgerId, ObjectRef),
-    named: Named,
+    named: ParsedKey,
     read_back: bool,
 ) -> Result<Found, ObjectError> {
     let footer = verify::footer(blobs, key, ledger_id, &object).await?;
-    let other = |what| ObjectError::Other { key: key.to_owned(), what };
+    let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     let attributes = &footer.attributes;
     // An object's key names its first ledger.
-    let named_by = object.part.map_or(ledger_id, |part| part.first);
+    let key_ledger = object.part.map_or(ledger_id, |part| part.first);
     let is_named = attributes.cluster == cluster
-        && (attributes.topic_id, named_by, attributes.attempt)
+        && (attributes.topic_id, key_ledger, attributes.attempt)
             == (named.topic, named.ledger, named.attempt.0);
     if !is_named {
         return Err(other("a ledger that does not match its key"));
@@ -129,14 +129,14 @@ async fn open(
         return Err(other("entries that do not match its ledger's record"));
     }
     if read_back {
-        let closed = Closed { entries: footer.entries, length: footer.length };
+        let closed = LedgerTotals { entries: footer.entries, length: footer.length };
         verify::whole(blobs, key, ledger_id, closed, &object).await?;
     }
     let last = last_header(blobs, key, &footer, object.base()).await?;
     let first_publish_ms = footer.rows[0].first_publish_ms;
     let segment = Segment::new(ledger, attributes.first_index, first_publish_ms, attributes.closed_ms);
     let mut segment = segment.ok_or_else(|| other("an empty ledger"))?;
-    segment.offload = Offload::Released(object);
+    segment.offload = OffloadState::Released(object);
     Ok(Found {
         key: key.to_owned(),
         name: attributes.topic.clone(),
@@ -151,12 +151,12 @@ async fn open(
 
 /// The header of the ledger's last entry.
 async fn last_header(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     key: &str,
     footer: &Footer,
     base: u64,
 ) -> Result<Header, ObjectError> {
-    let other = |what| ObjectError::Other { key: key.to_owned(), what };
+    let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
     let row = footer.rows.last().ok_or_else(|| other("no block"))?;
     let range = row.range();
     let bytes = blobs.range(key, base + range.start..base + range.end).await?;

@@ -6,7 +6,7 @@ use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::metadata::Record;
 use geminga_common::names::TopicName;
-use geminga_offload::identity::{StoreId, Tag};
+use geminga_offload::identity::{IdentityObject, StoreId};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -56,7 +56,7 @@ pub struct Plan {
     /// The highest ids in the bucket.
     pub(super) highest: Option<(LedgerId, TopicId)>,
     /// The current identity record in the metadata, and the bucket's identity. Set if adoption is needed.
-    pub(super) identity: Option<(Option<Record>, Tag)>,
+    pub(super) identity: Option<(Option<Record>, IdentityObject)>,
 }
 
 impl fmt::Display for Plan {

@@ -12,9 +12,9 @@ use geminga_common::ids::{LedgerId, Position, TopicId};
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore};
 use geminga_common::names::TopicName;
-use geminga_offload::blob::{BlobError, Blobs};
-use geminga_offload::identity::{InBucket, Recorded, Refusal, Step, decide, look};
-use geminga_offload::key::Named;
+use geminga_offload::blob::{BlobError, BlobStore};
+use geminga_offload::identity::{IdentityRecord, InBucket, Step, StoreMismatch, decide, read_identity};
+use geminga_offload::key::ParsedKey;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of objects that are read concurrently.
@@ -29,7 +29,7 @@ pub async fn plan(
     meta: &dyn MetadataStore,
     cluster: &str,
     place: &str,
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     options: &Options,
     progress: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Plan, RebuildError> {
@@ -71,18 +71,18 @@ async fn check_identity(
     meta: &dyn MetadataStore,
     cluster: &str,
     place: &str,
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     plan: &mut Plan,
 ) -> Result<(), RebuildError> {
     let key = Keys::new(cluster).object_store();
     let stored = meta.get(&key).await?;
-    let recorded = stored.as_ref().map(|record| Recorded::decode(&record.value)).transpose();
+    let recorded = stored.as_ref().map(|record| IdentityRecord::decode(&record.value)).transpose();
     let recorded = recorded.map_err(|why| FsckError::Identity(key, why))?;
-    let bucket = look(blobs, cluster).await?;
+    let bucket = read_identity(blobs, cluster).await?;
     match (decide(cluster, place, recorded.as_ref(), &bucket), bucket) {
         (Step::Good, _) => {}
         // The metadata is not bound to another bucket, so this one can be adopted.
-        (Step::Confirm | Step::Refuse(Refusal::Taken { .. }), InBucket::Is(tag)) => {
+        (Step::Confirm | Step::Refuse(StoreMismatch::Taken { .. }), InBucket::Is(tag)) => {
             plan.to_adopt = Some(tag.id);
             plan.identity = Some((stored, tag));
         }
@@ -138,7 +138,7 @@ pub(super) async fn existing(
 #[derive(Default)]
 struct Inventory {
     ledgers: BTreeMap<TopicId, BTreeMap<LedgerId, Vec<Found>>>,
-    bad: Vec<(Named, Finding)>,
+    bad: Vec<(ParsedKey, Finding)>,
 }
 
 impl Inventory {
@@ -159,7 +159,12 @@ impl Inventory {
     }
 
     /// Assembles the ledgers into topics.
-    async fn topics(self, blobs: &dyn Blobs, options: &Options, plan: &mut Plan) -> Result<(), BlobError> {
+    async fn topics(
+        self,
+        blobs: &dyn BlobStore,
+        options: &Options,
+        plan: &mut Plan,
+    ) -> Result<(), BlobError> {
         let mut chosen: BTreeMap<TopicId, Vec<Found>> = BTreeMap::new();
         for (topic, ledgers) in self.ledgers {
             for (_, attempts) in ledgers {
@@ -195,7 +200,7 @@ impl Inventory {
 /// Picks one intact upload of a ledger. If there are several, prefers the latest owner's, and verifies all of
 /// its checksums first.
 async fn choose(
-    blobs: &dyn Blobs,
+    blobs: &dyn BlobStore,
     mut attempts: Vec<Found>,
     options: &Options,
     plan: &mut Plan,

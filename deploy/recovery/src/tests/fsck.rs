@@ -3,7 +3,7 @@
 use super::*;
 use crate::fsck::{Finding, Report, fsck};
 use geminga_common::metadata::list_all;
-use geminga_offload::blob::Blobs;
+use geminga_offload::blob::BlobStore;
 use geminga_offload::blob::sim::Fault;
 use geminga_offload::state::Garbage;
 

@@ -4,9 +4,9 @@ use super::*;
 use crate::rebuild::{Finding, Options, Plan, RebuildError, Target, apply, plan};
 use geminga_common::error::Coded as _;
 use geminga_common::metadata::list_all;
-use geminga_offload::blob::Blobs;
+use geminga_offload::blob::BlobStore;
 use geminga_offload::blob::sim::{Faults, SimBlobs};
-use geminga_offload::identity::{Recorded, StoreId, Tag};
+use geminga_offload::identity::{IdentityObject, IdentityRecord, StoreId};
 use geminga_offload::key;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -21,7 +21,7 @@ struct Cut {
 }
 
 impl MetadataStore for Cut {
-    geminga_common::pass_on!(inner: get list watch leases);
+    geminga_common::delegate_store!(inner: get list watch leases);
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
         Box::pin(async move {
@@ -51,7 +51,7 @@ async fn left_together(story: &OffloadRig) -> SimBlobs {
 }
 
 async fn claimed(story: &OffloadRig) -> SimBlobs {
-    let tag = Tag { id: STORE, cluster: "test".into(), made_ms: 5 };
+    let tag = IdentityObject { id: STORE, cluster: "test".into(), made_ms: 5 };
     story.blobs.create(&key::identity("test"), tag.encode()).await.unwrap();
     story.blobs.observer()
 }
@@ -124,7 +124,7 @@ async fn cut_short_at_every_write(old: &OffloadRig, blobs: SimBlobs) {
             let plan = carried_out(new.rig.meta.clone(), &blobs, &Options::default()).await.unwrap();
             assert_eq!((kinds(&plan), plan.topics.len(), plan.topics[0].attached), (vec![], 1, true));
             let stored = new.rig.meta.get(&new.rig.deps.keys.object_store()).await.unwrap().unwrap();
-            let recorded = Recorded::decode(&stored.value).unwrap();
+            let recorded = IdentityRecord::decode(&stored.value).unwrap();
             assert!(recorded.confirmed && recorded.id == STORE);
             let mut owner = new.rig.open().await;
             let all = owner.read_all(owner.ml.first_position()).await;
@@ -164,7 +164,7 @@ async fn findings_distinguish_lost_messages_from_wasted_space() {
         (vec!["GM-4015 unfinished upload".to_owned(), "GM-4014 spare".to_owned()], false)
     );
     blobs.remove(&stray).await.unwrap();
-    geminga_offload::blob::end_uploads(&blobs, &objects[0].0).await.unwrap();
+    geminga_offload::blob::abort_uploads(&blobs, &objects[0].0).await.unwrap();
     // A corrupt block is found only with verification. A missing object leaves a gap.
     blobs.tamper(&objects[1].0, |bytes| bytes[60] ^= 1);
     assert_eq!(look(false).await.0, Vec::<String>::new());
@@ -245,7 +245,7 @@ async fn an_existing_topic_is_unchanged_and_adoption_needs_the_bucket_identity()
     // Refusals: metadata bound to another bucket, running brokers, and an unclaimed bucket.
     let meta = fresh(&old).rig.meta;
     let keys = Keys::new("test");
-    let other = Recorded { id: StoreId(1), confirmed: true, place: "s3://there".into(), made_ms: 0 };
+    let other = IdentityRecord { id: StoreId(1), confirmed: true, place: "s3://there".into(), made_ms: 0 };
     let live = Op::put(keys.live_broker("a:1"), "x");
     meta.txn(Txn { compares: vec![], ops: vec![live] }).await.unwrap();
     let running = carried_out(meta.clone(), &blobs, &Options::default()).await.unwrap_err();

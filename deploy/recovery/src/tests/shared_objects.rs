@@ -3,9 +3,9 @@
 use super::*;
 use crate::fsck::{Finding, fsck};
 use geminga_broker_storage::managed_ledger::ChangeError;
-use geminga_offload::blob::Blobs as _;
+use geminga_offload::blob::BlobStore as _;
 use geminga_offload::blob::sim::Fault;
-use geminga_offload::state::{Change as OffloadChange, Offload};
+use geminga_offload::state::{Change as OffloadChange, OffloadState};
 
 async fn findings(story: &OffloadRig, whole: bool) -> (usize, Vec<Finding>) {
     let report = fsck(&story.rig.meta.inner, "test", "s3://here", &story.blobs, whole).await.unwrap();
@@ -49,7 +49,7 @@ async fn an_attempt_of_several_ledgers_of_a_dead_owner_is_given_up_as_a_whole_al
     let mut owner = story.reopened(owner).await;
     story.trim_first(&mut owner, ledgers[1]).await;
     assert_eq!(story.garbage().await, 0, "two ledgers name the attempt");
-    let Offload::Prepared(attempt) = owner.segment(ledgers[1]).offload.clone() else {
+    let OffloadState::Prepared(attempt) = owner.segment(ledgers[1]).offload.clone() else {
         panic!("it is under way")
     };
     let alone = owner.ml.change_offload(vec![(ledgers[1], OffloadChange::Abandon(attempt.id))]);

@@ -1,6 +1,6 @@
 //! A broker with in-memory bookies and metadata.
 
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::memory::MemoryBookies;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
@@ -50,7 +50,7 @@ impl Running {
         let metadata: Arc<dyn MetadataStore> = Arc::new(MemoryStore::new(clock.clone()));
         let config = config();
         let bookies = MemoryBookies::new(1);
-        let ledgers = LedgerClient::new(Parts {
+        let ledgers = LedgerClient::new(LedgerClientDeps {
             placement: Arc::new(StaticPlacement::new(bookies.refs())),
             rpc: Arc::new(bookies),
             meta: metadata.clone(),

@@ -227,7 +227,7 @@ impl Caller {
 fn step_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Effect> {
     let mut out = Vec::new();
     match event {
-        Event::PatienceOver => state.on_patience_over(&mut out),
+        Event::PatienceOver => state.on_slow_bookie_timeout(&mut out),
         Event::Deadline => state.on_deadline(&mut out),
         Event::LastRead(entry) => state.on_last(entry.as_deref().cloned(), &mut out),
         Event::Answer(slot, answer) => match Answer::clone(&answer) {

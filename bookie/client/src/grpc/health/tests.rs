@@ -61,7 +61,7 @@ fn consecutive_quarantines_double_up_to_an_hour() {
         assert!(!quarantined(&health, begun + hold), "it is tried again after {minutes} min");
         now = begun + hold;
     }
-    assert_eq!(health.verdicts(), 8);
+    assert_eq!(health.quarantines(), 8);
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn generation_advances_at_and_during_a_quarantine() {
     let now = run(&health, start, 4, &[2, 2, 40]);
     assert_eq!(health.generation(), 0);
     let now = run(&health, now, 3, &[2, 2, 40]);
-    assert_eq!((health.generation(), health.verdicts()), (1, 1));
+    assert_eq!((health.generation(), health.quarantines()), (1, 1));
     run(&health, now, 10, &[2, 2, 40]);
-    assert_eq!((health.generation(), health.verdicts()), (3, 1));
+    assert_eq!((health.generation(), health.quarantines()), (3, 1));
 }
 
 #[test]

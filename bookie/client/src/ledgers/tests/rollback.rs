@@ -1,20 +1,23 @@
 //! Tests of recovery after an accepted metadata rollback.
 
 use super::*;
-use crate::older::Older;
+use crate::rollback::RollbackBookies;
 use crate::rpc::BookieRpc as _;
 use std::collections::BTreeSet;
 
 fn over_older(w: &World, up_to: u64, end_empty: Option<BTreeSet<LedgerId>>) -> LedgerClient {
     let refs = w.bookies.refs();
-    LedgerClient::new(Parts {
-        rpc: Arc::new(Older::new(Arc::new(w.bookies.clone()), LedgerId(up_to), end_empty)),
+    LedgerClient::new(LedgerClientDeps {
+        rpc: Arc::new(RollbackBookies::new(Arc::new(w.bookies.clone()), LedgerId(up_to), end_empty)),
         meta: w.meta.clone(),
         keys: w.keys.clone(),
         placement: Arc::new(StaticPlacement::new(refs)),
         quorum: QuorumSpec::new(3, 3, 2).unwrap(),
         limits: Limits::default(),
-        recovery: Timing { patience: Duration::from_millis(20), deadline: Duration::from_millis(200) },
+        recovery: Timing {
+            slow_bookie_wait: Duration::from_millis(20),
+            deadline: Duration::from_millis(200),
+        },
         rng: Rng::seeded(3),
         tasks: TaskGroup::new(),
     })

@@ -1,7 +1,7 @@
 //! Tests of zone-aware placement: zone spread, avoided bookies and the degraded flag.
 
 use super::*;
-use crate::registry::Known;
+use crate::registry::BookieEntry;
 use crate::registry::record::{BookieRecord, LiveRecord};
 use geminga_common::ids::Incarnation;
 use geminga_common::rng::Rng;
@@ -26,7 +26,7 @@ fn view(names: &[&str]) -> View {
             room: Default::default(),
         };
         let live = LiveRecord { incarnation: Incarnation(1), address: "h:1".into(), process: 1 };
-        (id(name), Known { record: Some(record), live: Some(live) })
+        (id(name), BookieEntry { record: Some(record), live: Some(live) })
     });
     View { bookies: bookies.collect() }
 }
@@ -108,24 +108,28 @@ fn slow_among(slow: &str, others: &[&str]) -> Arc<Health> {
 #[tokio::test]
 async fn slow_member_is_replaced_only_by_a_better_bookie() {
     let health = slow_among("a1", &["a2", "b1", "c1"]);
-    let instead = |names: &[&str], member: &str, room: Room| {
+    let instead = |names: &[&str], member: &str, room: DiskSpace| {
         let mut view = view(names);
         view.bookies.values_mut().filter_map(|k| k.record.as_mut()).for_each(|r| r.room = room);
         let placement = ZonePlacement::new(Registry::fixed(view), Some(health.clone()), 3, Rng::seeded(1));
         let members = refs(&["a1", "b1", "c1"]);
         let member = refs(&[member]).remove(0);
         let keep: Vec<BookieRef> = members.iter().filter(|m| **m != member).cloned().collect();
-        placement.instead_of_slow(&member, &keep, &members)
+        placement.replacement_for_slow(&member, &keep, &members)
     };
-    assert_eq!(instead(&["a1", "a2", "b1", "c1"], "a1", Room::default()), Some(refs(&["a2"]).remove(0)));
-    assert_eq!(instead(&["a1", "a2", "b1", "c1"], "b1", Room::default()), None, "b1 is not slow");
-    assert_eq!(instead(&["a1", "b1", "c1"], "a1", Room::default()), None, "better slow than missing");
+    assert_eq!(instead(&["a1", "a2", "b1", "c1"], "a1", DiskSpace::default()), Some(refs(&["a2"]).remove(0)));
+    assert_eq!(instead(&["a1", "a2", "b1", "c1"], "b1", DiskSpace::default()), None, "b1 is not slow");
+    assert_eq!(instead(&["a1", "b1", "c1"], "a1", DiskSpace::default()), None, "better slow than missing");
     assert_eq!(
-        instead(&["a1", "b1", "b2", "c1"], "a1", Room::default()),
+        instead(&["a1", "b1", "b2", "c1"], "a1", DiskSpace::default()),
         None,
         "better slow than in two zones"
     );
-    assert_eq!(instead(&["a1", "a2", "b1", "c1"], "a1", Room::NoNewLedgers), None, "better slow than full");
+    assert_eq!(
+        instead(&["a1", "a2", "b1", "c1"], "a1", DiskSpace::NoNewLedgers),
+        None,
+        "better slow than full"
+    );
 }
 
 #[tokio::test]
@@ -137,7 +141,7 @@ async fn slow_member_is_not_replaced_by_a_new_incarnation_of_another_member() {
     reborn.record.as_mut().unwrap().incarnation = Incarnation(2);
     reborn.live.as_mut().unwrap().incarnation = Incarnation(2);
     let placement = ZonePlacement::new(Registry::fixed(view), Some(health), 3, Rng::seeded(1));
-    assert_eq!(placement.instead_of_slow(&members[0], &members[1..], &members), None);
+    assert_eq!(placement.replacement_for_slow(&members[0], &members[1..], &members), None);
     assert_eq!(placement.replace(1, &members[1..], &members).len(), 1, "a dead member is replaced by it");
 }
 
@@ -156,25 +160,28 @@ async fn a_slow_bookie_is_taken_only_when_there_is_no_other() {
 
 #[test]
 fn nearly_full_bookie_is_avoided_and_a_full_one_comes_last() {
-    let of = |room: Room, names: &[&str], seed| {
+    let of = |room: DiskSpace, names: &[&str], seed| {
         let mut view = view(names);
         view.bookies.get_mut(&id("a1")).unwrap().record.as_mut().unwrap().room = room;
         placement(view, seed).choose(2, &[])
     };
     let a1 = &refs(&["a1"])[0];
     for seed in 0..50 {
-        for room in [Room::NoNewLedgers, Room::RecoveryOnly, Room::Nothing] {
+        for room in [DiskSpace::NoNewLedgers, DiskSpace::RecoveryOnly, DiskSpace::Nothing] {
             assert!(!of(room, &["a1", "a2", "b1"], seed).contains(a1), "{room:?}");
         }
         assert!(
-            of(Room::NoNewLedgers, &["a1", "b1", "b2"], seed).contains(a1),
+            of(DiskSpace::NoNewLedgers, &["a1", "b1", "b2"], seed).contains(a1),
             "better nearly full than one zone"
         );
         assert!(
-            !of(Room::RecoveryOnly, &["a1", "b1", "b2"], seed).contains(a1),
+            !of(DiskSpace::RecoveryOnly, &["a1", "b1", "b2"], seed).contains(a1),
             "better one zone than no room"
         );
-        assert!(of(Room::Nothing, &["a1", "b1"], seed).contains(a1), "cursor logs are written even there");
+        assert!(
+            of(DiskSpace::Nothing, &["a1", "b1"], seed).contains(a1),
+            "cursor logs are written even there"
+        );
     }
 }
 
@@ -233,7 +240,7 @@ fn only_gone_and_lost_bookies_count_as_removed() {
         let known = view.bookies.get_mut(&id("a1")).unwrap();
         known.record.as_mut().unwrap().state = state;
         known.live = None;
-        assert_eq!(placement(view, 1).given_up(&refs(&["a1"])[0]), given_up, "{state:?}");
+        assert_eq!(placement(view, 1).is_removed(&refs(&["a1"])[0]), given_up, "{state:?}");
     }
-    assert!(!placement(view(&[]), 1).given_up(&refs(&["a1"])[0]), "an unregistered bookie may return");
+    assert!(!placement(view(&[]), 1).is_removed(&refs(&["a1"])[0]), "an unregistered bookie may return");
 }

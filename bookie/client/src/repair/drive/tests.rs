@@ -45,11 +45,11 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
 }
 
 /// Returns dependencies in which all bookies are healthy and former-holder writes succeed.
-fn means<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> Means<'m> {
-    Means {
+fn deps<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> RepairDeps<'m> {
+    RepairDeps {
         rpc,
         placement,
-        standing: &|_| Standing::Sound,
+        status: &|_| MemberStatus::Healthy,
         copied: &|_, _| {},
         note: &|_| async { true }.boxed(),
     }
@@ -60,10 +60,10 @@ async fn go(bookies: &MemoryBookies, ledger: &ClosedLedger, gone: &[BookieRef]) 
     let alive = bookies.refs().into_iter().filter(|bookie| !gone.contains(bookie)).collect();
     let placement = StaticPlacement::new(alive);
     let now = bookies.refs();
-    let standing = |b: &BookieRef| {
-        if gone.contains(b) || !now.contains(b) { Standing::Gone } else { Standing::Sound }
+    let status = |b: &BookieRef| {
+        if gone.contains(b) || !now.contains(b) { MemberStatus::Gone } else { MemberStatus::Healthy }
     };
-    repair(&Means { standing: &standing, ..means(bookies, &placement) }, ledger.clone()).await
+    repair(&RepairDeps { status: &status, ..deps(bookies, &placement) }, ledger.clone()).await
 }
 
 fn holds(bookies: &MemoryBookies, at: &BookieRef, ids: std::ops::RangeInclusive<u64>) -> bool {
@@ -169,8 +169,8 @@ async fn repair_keeps_terms_and_detects_a_hidden_loss_on_the_destination() {
     };
     bookies.wipe(&refs[2].id, false);
     let placement = StaticPlacement::new(refs.clone());
-    let means = means(&bookies, &placement);
-    let proof = verify(&means, &before, &job, &refs[2]).await;
+    let deps = deps(&bookies, &placement);
+    let proof = verify(&deps, &before, &job, &refs[2]).await;
     assert_eq!(proof, Err(Stuck::Unproven(refs[2].clone(), EntryId(0))));
 }
 
@@ -196,12 +196,12 @@ async fn a_member_that_found_damage_fetches_what_it_lost_and_the_ledger_stays_as
     give(&bookies, &refs[2], 0..=LAST);
     let whole = ledger(refs.iter().cloned().map(Some).collect(), vec![]);
     let placement = StaticPlacement::new(refs.clone());
-    let means = means(&bookies, &placement);
+    let deps = deps(&bookies, &placement);
     // The record does not show the gap, and only members with known corruption are checked.
-    assert_eq!(repair(&means, whole.clone()).await, Outcome { ledger: whole.clone(), stuck: None });
-    assert_eq!(make_good(&means, &whole, |member| *member == refs[0]).await, Ok(false));
+    assert_eq!(repair(&deps, whole.clone()).await, Outcome { ledger: whole.clone(), stuck: None });
+    assert_eq!(restore_corrupt_copies(&deps, &whole, |member| *member == refs[0]).await, Ok(false));
     assert!(!holds(&bookies, &refs[1], 20..=24));
-    assert_eq!(make_good(&means, &whole, |member| *member == refs[1]).await, Ok(true));
+    assert_eq!(restore_corrupt_copies(&deps, &whole, |member| *member == refs[1]).await, Ok(true));
     assert!(holds(&bookies, &refs[1], 0..=LAST));
-    assert_eq!(make_good(&means, &whole, |member| *member == refs[1]).await, Ok(false));
+    assert_eq!(restore_corrupt_copies(&deps, &whole, |member| *member == refs[1]).await, Ok(false));
 }

@@ -49,7 +49,7 @@ fn a_vacancy_a_lag_and_a_lost_store_each_make_a_job() {
         ],
         &[(38, Some(45), 2), (70, Some(71), 0)],
     );
-    let found = needs(&l, |b| if *b == bookie(2) { Standing::Gone } else { Standing::Sound });
+    let found = needs(&l, |b| if *b == bookie(2) { MemberStatus::Gone } else { MemberStatus::Healthy });
     let short: Vec<_> =
         found.jobs.iter().map(|j| (j.copies, j.fragment, j.slot, j.ids, j.keep.is_some())).collect();
     assert_eq!(
@@ -69,18 +69,21 @@ fn a_vacancy_a_lag_and_a_lost_store_each_make_a_job() {
 #[test]
 fn repair_waits_for_an_unreachable_member() {
     let l = ledger(9, &[(0, [Some(1), Some(2), Some(3)])], &[(3, None, 2)]);
-    let found = needs(&l, |b| if *b == bookie(3) { Standing::Away } else { Standing::Sound });
+    let found =
+        needs(&l, |b| if *b == bookie(3) { MemberStatus::Unreachable } else { MemberStatus::Healthy });
     assert_eq!(found, Needs { jobs: Vec::new(), waiting: 1 });
-    assert!(needs(&ledger(9, &[(0, [Some(1), Some(2), Some(3)])], &[]), |_| Standing::Away).none());
+    assert!(
+        needs(&ledger(9, &[(0, [Some(1), Some(2), Some(3)])], &[]), |_| MemberStatus::Unreachable).none()
+    );
 }
 
 #[test]
 fn an_empty_ledger_and_a_fragment_beyond_the_end_need_nothing() {
     let mut empty = ledger(0, &[(0, [None, None, None])], &[(0, None, 1)]);
     empty.last = None;
-    assert!(needs(&empty, |_| Standing::Gone).none());
+    assert!(needs(&empty, |_| MemberStatus::Gone).none());
     let beyond = ledger(4, &[(0, [Some(1), Some(2), Some(3)]), (5, [None, Some(2), Some(3)])], &[]);
-    assert!(needs(&beyond, |_| Standing::Sound).none());
+    assert!(needs(&beyond, |_| MemberStatus::Healthy).none());
 }
 
 #[test]
@@ -137,13 +140,14 @@ fn after_all_jobs_nothing_is_left_and_nothing_else_moved() {
             .collect();
         let before = ledger(39, &fragments, &repair);
         let gone = rng.below(4);
-        let standing = |b: &BookieRef| if *b == bookie(gone) { Standing::Gone } else { Standing::Sound };
+        let status =
+            |b: &BookieRef| if *b == bookie(gone) { MemberStatus::Gone } else { MemberStatus::Healthy };
         let mut now = before.clone();
-        for job in needs(&before, standing).jobs {
+        for job in needs(&before, status).jobs {
             let spare = bookie(10 + u64::from(job.slot));
             now = apply(&now, &job, job.keep.as_ref().unwrap_or(&spare));
         }
-        assert!(needs(&now, standing).none(), "seed {seed}: {:?}", needs(&now, standing));
+        assert!(needs(&now, status).none(), "seed {seed}: {:?}", needs(&now, status));
         assert!(now.repair.is_empty(), "seed {seed}: {:?}", now.repair);
         for (f, g) in before.fragments.iter().zip(&now.fragments) {
             assert_eq!(f.first, g.first);

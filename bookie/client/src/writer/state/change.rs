@@ -1,8 +1,8 @@
 //! Ensemble changes: planning, committing and applying them, and recording the entries that then need repair.
 
 use super::{Change, ChangeOutcome, Effect, Pending, Slot, State, Status};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::ledgers::AppendError;
-use crate::mutant::{Mutant, active};
 use crate::quorum::SlotSet;
 use crate::record::{Fragment, LedgerRecord, LedgerState, RepairRange};
 use crate::rpc::BookieRef;
@@ -44,7 +44,7 @@ impl State {
         }
         let mut repair = self.repair_with(planned.vacant());
         let worse = self.failed.or(self.vacant());
-        if active(Mutant::SlowOwesNothing) && replaced.minus(worse) == replaced {
+        if active(InjectedBug::SlowOwesNothing) && replaced.minus(worse) == replaced {
             repair.retain(|range| self.record.repair.contains(range));
         }
         let record =
@@ -218,7 +218,7 @@ impl State {
         // The committed record includes the previous unrecorded losses. Save those reported during the commit
         // before the slots are overwritten.
         self.unrecorded_losses = self.lost_during_commit(replaced, &repair);
-        if active(Mutant::LateLossForgotten) {
+        if active(InjectedBug::LateLossForgotten) {
             self.unrecorded_losses.clear();
         }
         self.record.fragments = fragments;
@@ -229,9 +229,9 @@ impl State {
             let generation = self.slots[slot as usize].generation + 1;
             self.excluded.extend(self.slots[slot as usize].bookie.take());
             self.slots[slot as usize] =
-                Slot { bookie: ensemble[slot as usize].clone(), generation, introduced: false };
+                Slot { bookie: ensemble[slot as usize].clone(), generation, has_attributes: false };
         }
-        let void = if active(Mutant::SlowKeepsAcks) { replaced.and(self.failed) } else { replaced };
+        let void = if active(InjectedBug::SlowKeepsAcks) { replaced.and(self.failed) } else { replaced };
         self.failed = self.failed.minus(replaced);
         self.lost = self.lost.minus(replaced);
         self.disk_full &= !(self.failed.is_empty() && self.vacant().is_empty());

@@ -2,8 +2,8 @@
 
 use super::{Effect, Pending, SlotAdd, State, Status};
 use crate::entry::{Entry, Payload};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::ledgers::{AppendError, NewEntry};
-use crate::mutant::{Mutant, active};
 use crate::quorum::{AckSet, SlotSet};
 use crate::rpc::AddError;
 use crate::writer::invariants;
@@ -58,7 +58,7 @@ impl State {
         match result {
             Ok(()) if stale => {}
             Ok(()) => {
-                self.slots[slot as usize].introduced = true;
+                self.slots[slot as usize].has_attributes = true;
                 self.acknowledge(slot, first, last);
                 self.complete(out);
             }
@@ -99,7 +99,7 @@ impl State {
             Err(AddError::StaleTerm(_) | AddError::Sealed(_) | AddError::Tombstoned) => {
                 self.fail(AppendError::Fenced);
             }
-            Ok(()) if holder => self.slots[slot as usize].introduced = true,
+            Ok(()) if holder => self.slots[slot as usize].has_attributes = true,
             Err(AddError::WrongIncarnation | AddError::Failed | AddError::Unknown(_))
                 if holder && self.status == Status::Open =>
             {
@@ -162,7 +162,7 @@ impl State {
                 self.acked_end = self.acked_end.next();
             }
         }
-        let vacant = if active(Mutant::WindowFromLafr) { SlotSet::EMPTY } else { self.vacant() };
+        let vacant = if active(InjectedBug::WindowFromLafr) { SlotSet::EMPTY } else { self.vacant() };
         while self.full_end < self.acked_end {
             let Some(head) = self.pending.front() else { break };
             if !self.quorum.write_set(head.entry.id).minus(vacant).minus(head.acked).is_empty() {
@@ -174,7 +174,7 @@ impl State {
         }
         if self.bytes_lagging > self.limits.lag_bytes_max
             && self.change.is_none()
-            && !active(Mutant::LagUnbounded)
+            && !active(InjectedBug::LagUnbounded)
             && let Some(head) = self.pending.front()
         {
             let lagging = self.quorum.write_set(head.entry.id).minus(vacant).minus(head.acked);
@@ -188,7 +188,7 @@ impl State {
             .pending
             .iter()
             .filter(|p| self.quorum.write_set(p.entry.id).contains(slot))
-            .map(|p| match active(Mutant::ResendDrained) {
+            .map(|p| match active(InjectedBug::ResendDrained) {
                 true => Entry { payload: Payload::default(), ..p.entry.clone() },
                 false => p.entry.clone(),
             })

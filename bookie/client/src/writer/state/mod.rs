@@ -24,7 +24,7 @@ mod entries;
 mod symmetry;
 
 use crate::entry::Entry;
-use crate::ledgers::{AppendError, Copies};
+use crate::ledgers::{AppendError, ReplicationStatus};
 use crate::quorum::{AckSet, QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, RepairRange, close_repair};
 use crate::rpc::BookieRef;
@@ -70,7 +70,7 @@ pub struct Slot {
     /// Incremented whenever the slot's bookie changes.
     pub generation: u32,
     /// Whether the bookie has acknowledged the ledger's attributes.
-    pub introduced: bool,
+    pub has_attributes: bool,
 }
 
 /// An entry that is unacknowledged or not yet fully replicated.
@@ -191,8 +191,11 @@ impl State {
             record.quorum.ensemble() as usize,
             "one bookie or vacancy per slot"
         );
-        let slot =
-            |bookie: &Option<BookieRef>| Slot { bookie: bookie.clone(), generation: 0, introduced: false };
+        let slot = |bookie: &Option<BookieRef>| Slot {
+            bookie: bookie.clone(),
+            generation: 0,
+            has_attributes: false,
+        };
         Self {
             ledger: record.id,
             term: record.term,
@@ -311,12 +314,12 @@ impl State {
 
     /// Returns the replication status of the acknowledged entries.
     #[must_use]
-    pub fn copies(&self) -> Copies {
+    pub fn copies(&self) -> ReplicationStatus {
         let none_due = self.record.repair.is_empty() && self.unrecorded_losses.is_empty();
         match (self.vacant().is_empty(), none_due) {
-            (false, _) => Copies::Vacant,
-            (true, false) => Copies::RepairDue,
-            (true, true) => Copies::Full,
+            (false, _) => ReplicationStatus::Vacant,
+            (true, false) => ReplicationStatus::RepairDue,
+            (true, true) => ReplicationStatus::Full,
         }
     }
 

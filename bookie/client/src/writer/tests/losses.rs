@@ -31,7 +31,7 @@ fn loss_reported_during_commit() -> Harness {
 fn late_loss_is_recorded_by_the_close() {
     let mut s = loss_reported_during_commit();
     assert_eq!((s.asks_for(), s.state.changing()), (None, false), "no write of metadata for this alone");
-    assert_eq!(s.state.copies(), Copies::RepairDue, "its owner closes it early");
+    assert_eq!(s.state.copies(), ReplicationStatus::RepairDue, "its owner closes it early");
     s.append(&[1]).unwrap();
     (0..2).for_each(|slot| s.acks(slot, 0, 2, 2));
     s.acks(2, 1, 2, 2);
@@ -89,7 +89,7 @@ fn data_loss_of_a_slow_bookie_marks_all_its_entries_for_repair() {
     assert!(s.state.on_slow(2, bookie(7), &mut s.out));
     s.fails(2, AddError::WrongIncarnation);
     s.outcome(ChangeOutcome::Committed(Revision(2)));
-    assert_eq!((s.asks_for(), s.state.copies()), (None, Copies::RepairDue));
+    assert_eq!((s.asks_for(), s.state.copies()), (None, ReplicationStatus::RepairDue));
     assert_eq!(s.state.close().unwrap().repair, [range(0, 1, 2)]);
 }
 
@@ -113,7 +113,11 @@ fn loss_without_acknowledged_entries_needs_no_repair() {
     s.replaced_by(&[(2, 7)]).unwrap();
     s.fails(2, AddError::WrongIncarnation);
     s.outcome(ChangeOutcome::Committed(Revision(2)));
-    assert_eq!(s.state.copies(), Copies::Full, "its acks were void, and the entry is sent to its successor");
+    assert_eq!(
+        s.state.copies(),
+        ReplicationStatus::Full,
+        "its acks were void, and the entry is sent to its successor"
+    );
     (0..2).for_each(|slot| s.acks(slot, 0, 0, 0));
     s.acks(2, 1, 0, 0);
     assert_eq!(s.state.close().unwrap().repair, []);

@@ -37,8 +37,8 @@ pub(super) fn spec(key: u64) -> ConsumerSpec {
     }
 }
 
-pub(super) fn shape() -> TopicShape {
-    TopicShape { name: "persistent://public/default/t".into(), partition: None }
+pub(super) fn shape() -> TopicInfo {
+    TopicInfo { name: "persistent://public/default/t".into(), partition: None }
 }
 
 /// The client's own view of its state.

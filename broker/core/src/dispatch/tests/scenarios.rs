@@ -119,7 +119,7 @@ fn a_read_begun_for_the_old_active_consumer_is_stale() {
 #[test]
 fn failover_of_partition_i_is_consumer_i_modulo_n_by_name() {
     for (partition, expected) in [(0, 3), (1, 1), (2, 2), (3, 3)] {
-        let shape = TopicShape { name: "t".into(), partition: Some(partition) };
+        let shape = TopicInfo { name: "t".into(), partition: Some(partition) };
         let mut d = Dispatcher::new(Failover, &shape, DispatchConfig::default(), position(0));
         for (key, name) in [(1, "b"), (2, "c"), (3, "a")] {
             d.add_consumer(named(key, name), 0).unwrap();
@@ -270,8 +270,8 @@ fn batch_acks_and_moves_of_mark_delete_release_the_holder() {
     w.publish_with(3, |meta| meta.messages = 5);
     w.pump();
     let released = |messages| Released { consumer: ConsumerKey(1), messages };
-    assert_eq!(w.d.acked_partly(position(0), 2), Some(released(3)));
-    assert_eq!(w.d.acked_partly(position(0), 2), None, "nothing new");
+    assert_eq!(w.d.acked_partially(position(0), 2), Some(released(3)));
+    assert_eq!(w.d.acked_partially(position(0), 2), None, "nothing new");
     assert_eq!(w.d.stats().unacked_messages, 12);
     assert_eq!(w.d.acked_below(position(2)), [released(7)]);
     assert_eq!(w.d.acked(position(2)), Some(released(5)));
@@ -504,7 +504,7 @@ fn a_replay_in_flight_does_not_overtake_a_redelivered_entry_of_its_key() {
 #[test]
 fn failover_on_a_non_partitioned_topic_chooses_as_pulsar_does() {
     for (topic, expected) in [("ring-a", "gamma"), ("ring-b", "beta"), ("ring-c", "gamma")] {
-        let shape = TopicShape { name: format!("persistent://public/default/{topic}"), partition: None };
+        let shape = TopicInfo { name: format!("persistent://public/default/{topic}"), partition: None };
         let mut d = Dispatcher::new(Failover, &shape, DispatchConfig::default(), position(0));
         for (key, name) in [(1, "alpha"), (2, "beta"), (3, "gamma")] {
             d.add_consumer(named(key, name), 0).unwrap();

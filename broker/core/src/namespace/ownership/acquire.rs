@@ -35,9 +35,9 @@ pub enum Step {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Outcome {
     /// This broker owns the bundle, and the owner key holds this value.
-    Mine(Owner),
+    Local(Owner),
     /// Another broker owns the bundle.
-    Other(Owner),
+    Remote(Owner),
     /// The lease has ended, so nothing acquired under it is valid.
     LeaseGone,
     /// The store failed, a record is invalid, or there were too many conflicts. Retry later.
@@ -163,14 +163,14 @@ impl Acquisition {
                     if owner.process == self.candidate.process
                         && owner.acquisition_id == self.candidate.acquisition_id =>
                 {
-                    self.done(Outcome::Mine(owner));
+                    self.done(Outcome::Local(owner));
                 }
                 // The key was left by an earlier process or an earlier acquisition of this broker. Neither is
                 // still valid, so overwrite it.
                 Ok(owner) if owner.member.id == self.candidate.member.id => {
                     self.phase = Phase::Counter(Some(record.value));
                 }
-                Ok(owner) => self.done(Outcome::Other(owner)),
+                Ok(owner) => self.done(Outcome::Remote(owner)),
                 Err(error) => self.done(Outcome::Undecided(error.to_string())),
             },
             Err(error) => self.done(Outcome::Undecided(error.to_string())),
@@ -198,7 +198,7 @@ impl Acquisition {
         let Phase::Commit { counter, .. } = &self.phase else { return };
         let epoch = OwnerEpoch(counter.map_or(0, |(_, last)| last.0) + 1);
         match result {
-            Ok(TxnOutcome::Committed(_)) => self.done(Outcome::Mine(self.owner_record(epoch))),
+            Ok(TxnOutcome::Committed(_)) => self.done(Outcome::Local(self.owner_record(epoch))),
             Ok(TxnOutcome::CompareFailed) => {
                 self.retry("cannot acquire the bundle: too many conflicts with other brokers")
             }

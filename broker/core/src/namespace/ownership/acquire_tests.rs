@@ -88,7 +88,7 @@ impl World {
                 };
                 p.acquisition.on_commit(answer);
             }
-            Step::Done(Outcome::Mine(owner)) => {
+            Step::Done(Outcome::Local(owner)) => {
                 if let Some(stored) = self.stored()
                     && stored.acquisition_id == owner.acquisition_id
                 {
@@ -142,12 +142,12 @@ fn a_broker_overwrites_its_own_stale_owner_key_but_not_another_brokers() {
     now(w.store.txn(Txn { compares: vec![], ops: vec![put, counter] })).unwrap();
     let mut other = w.player(1);
     w.step(&mut other);
-    assert_eq!(other.acquisition.step(), Step::Done(Outcome::Other(former)));
+    assert_eq!(other.acquisition.step(), Step::Done(Outcome::Remote(former)));
     let mut same = w.player(0);
     same.acquisition.on_owner_read(now(w.store.get("owner/b")));
     same.acquisition.on_counter_read(now(w.store.get("bd/b")));
     let Step::Commit(txn) = same.acquisition.step() else { panic!() };
     same.acquisition.on_commit(w.run(txn));
-    let Step::Done(Outcome::Mine(owner)) = same.acquisition.step() else { panic!() };
+    let Step::Done(Outcome::Local(owner)) = same.acquisition.step() else { panic!() };
     assert_eq!((owner.epoch, w.stored()), (OwnerEpoch(5), Some(owner.clone())));
 }

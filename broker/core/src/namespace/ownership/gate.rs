@@ -7,7 +7,7 @@
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use geminga_common::metadata::session::{Session, Standing};
+use geminga_common::metadata::session::{LeaseStatus, Session};
 use geminga_common::metadata::{MetaError, MetadataStore, Txn, TxnOutcome};
 use std::sync::Arc;
 
@@ -26,12 +26,12 @@ impl GatedStore {
 }
 
 impl MetadataStore for GatedStore {
-    geminga_common::pass_on!(inner: get list watch leases);
+    geminga_common::delegate_store!(inner: get list watch leases);
 
     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> {
-        match self.session.standing() {
-            Standing::Held => self.inner.txn(txn),
-            Standing::Doubtful | Standing::Lost => {
+        match self.session.lease_status() {
+            LeaseStatus::Held => self.inner.txn(txn),
+            LeaseStatus::Doubtful | LeaseStatus::Lost => {
                 let why = "this broker's lease is in doubt; metadata writes are rejected until it is renewed";
                 ready(Err(MetaError::Unavailable(why.to_owned()))).boxed()
             }

@@ -34,7 +34,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use geminga_common::ids::OwnerEpoch;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::session::{Session, Standing};
+use geminga_common::metadata::session::{LeaseStatus, Session};
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, WatchEvent, WatchStream};
 use geminga_common::names::Bundle;
 use geminga_common::rng::Rng;
@@ -65,16 +65,16 @@ pub struct Grant {
 
 /// The owner of a bundle.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum BundleOwner {
     /// This broker.
-    Mine(Grant),
+    Local(Grant),
     /// Another broker.
-    Other(Member),
+    Remote(Member),
 }
 
 /// Why the owner of a bundle could not be determined. Always retryable.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Undecided {
+pub enum OwnershipError {
     /// This broker's own session is in doubt or lost.
     #[error("this broker's metadata lease is in doubt or lost; retry later")]
     NoSession,
@@ -83,7 +83,7 @@ pub enum Undecided {
     Metadata(String),
 }
 
-type PendingAcquisition = Shared<BoxFuture<'static, Result<Place, Undecided>>>;
+type PendingAcquisition = Shared<BoxFuture<'static, Result<BundleOwner, OwnershipError>>>;
 
 /// The dependencies of [`Ownership`].
 pub struct Deps {
@@ -156,18 +156,18 @@ impl Ownership {
 
     /// The state of this broker's lease: held, in doubt or lost.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.inner.session.standing()
+    pub fn lease_status(&self) -> LeaseStatus {
+        self.inner.session.lease_status()
     }
 
     /// Returns the owner of the bundle, and acquires the bundle if it has none. Concurrent calls for one
     /// bundle share one acquisition.
     ///
     /// # Errors
-    /// [`Undecided`].
-    pub async fn resolve(&self, bundle: &Bundle) -> Result<Place, Undecided> {
+    /// [`OwnershipError`].
+    pub async fn resolve(&self, bundle: &Bundle) -> Result<BundleOwner, OwnershipError> {
         if let Some(grant) = self.held(bundle) {
-            return Ok(Place::Mine(grant));
+            return Ok(BundleOwner::Local(grant));
         }
         let acquiring = {
             let mut acquiring = self.inner.acquiring.lock();
@@ -192,7 +192,7 @@ impl Ownership {
 
     /// Whether a grant is still valid, as far as this broker knows.
     #[must_use]
-    pub fn stands(&self, grant: &Grant) -> bool {
+    pub fn is_valid(&self, grant: &Grant) -> bool {
         self.held(&grant.bundle).is_some_and(|held| held.acquisition_id == grant.acquisition_id)
     }
 
@@ -243,8 +243,10 @@ impl Ownership {
         }
     }
 
-    async fn acquire(self, bundle: Bundle) -> Result<Place, Undecided> {
-        let Some((lease, generation)) = self.inner.session.held() else { return Err(Undecided::NoSession) };
+    async fn acquire(self, bundle: Bundle) -> Result<BundleOwner, OwnershipError> {
+        let Some((lease, generation)) = self.inner.session.held() else {
+            return Err(OwnershipError::NoSession);
+        };
         let keys =
             BundleKeys { owner: self.inner.keys.owner(&bundle), counter: self.inner.keys.bundle(&bundle) };
         let acquisition_id = self.inner.rng.lock().next_u64();
@@ -255,18 +257,18 @@ impl Ownership {
             acquisition_id,
         };
         match run(&*self.inner.metadata, Acquisition::new(keys.clone(), candidate)).await {
-            Outcome::Mine(owner) => {
+            Outcome::Local(owner) => {
                 let guard = vec![Compare::ValueIs(keys.owner, owner.encode())];
                 let grant =
                     Grant { bundle: bundle.clone(), epoch: owner.epoch, guard, acquisition_id, generation };
                 tracing::info!(%bundle, epoch = %grant.epoch, "acquired bundle");
                 self.inner.held.lock().insert(bundle.clone(), grant);
                 // The lease may have been lost meanwhile.
-                self.held(&bundle).map(Place::Mine).ok_or(Undecided::NoSession)
+                self.held(&bundle).map(BundleOwner::Local).ok_or(OwnershipError::NoSession)
             }
-            Outcome::Other(owner) => Ok(Place::Other(owner.member)),
-            Outcome::LeaseGone => Err(Undecided::NoSession),
-            Outcome::Undecided(why) => Err(Undecided::Metadata(why)),
+            Outcome::Remote(owner) => Ok(BundleOwner::Remote(owner.member)),
+            Outcome::LeaseGone => Err(OwnershipError::NoSession),
+            Outcome::Undecided(why) => Err(OwnershipError::Metadata(why)),
         }
     }
 

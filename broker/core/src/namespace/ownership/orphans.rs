@@ -33,7 +33,7 @@ pub(crate) struct Orphan {
 /// A bundle that a broker must maintain: either it owns the bundle, or the bundle is unowned and rendezvous
 /// hashing selects this broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Charge {
+pub(crate) struct AssignedBundle {
     /// The bundle.
     pub(crate) bundle: Bundle,
     /// The epoch of the current or most recent owner.
@@ -48,11 +48,11 @@ pub(crate) async fn live_brokers(store: &dyn MetadataStore, keys: &Keys) -> Resu
 }
 
 /// Returns the bundles that the broker `member` must maintain.
-pub(crate) async fn in_charge_of(
+pub(crate) async fn assigned_bundles(
     store: &dyn MetadataStore,
     keys: &Keys,
     member: &str,
-) -> Result<Vec<Charge>, MetaError> {
+) -> Result<Vec<AssignedBundle>, MetaError> {
     // For each owned bundle, whether `member` is the owner.
     let owned: HashMap<Bundle, bool> = list_all(store, &keys.all_owners_prefix())
         .await?
@@ -68,30 +68,30 @@ pub(crate) async fn in_charge_of(
         let epoch = decode_epoch(&record.value).ok()?;
         let ours = owned.get(&bundle).copied();
         let is_mine = ours.unwrap_or_else(|| wins_rendezvous(&bundle, member, &live));
-        is_mine.then(|| Charge { bundle, epoch, is_own: ours.is_some() })
+        is_mine.then(|| AssignedBundle { bundle, epoch, is_own: ours.is_some() })
     };
     Ok(list_all(store, &keys.all_bundles_prefix()).await?.iter().filter_map(charge).collect())
 }
 
 /// Scans for orphans, and remembers which bundles were clean at which epoch.
 #[derive(Debug, Default)]
-pub(crate) struct Sweep {
+pub(crate) struct OrphanScanner {
     /// Unowned bundles with no open ledger.
     clean_unowned: HashMap<Bundle, OwnerEpoch>,
     /// This broker's bundles in which no previous owner left a ledger open.
     clean_owned: HashMap<Bundle, OwnerEpoch>,
 }
 
-impl Sweep {
+impl OrphanScanner {
     /// Returns the orphans that the broker `member` must recover.
-    pub(crate) async fn look(
+    pub(crate) async fn scan(
         &mut self,
         store: &dyn MetadataStore,
         keys: &Keys,
         member: &str,
     ) -> Result<Vec<Orphan>, MetaError> {
         let mut orphans = Vec::new();
-        for Charge { bundle, epoch, is_own } in in_charge_of(store, keys, member).await? {
+        for AssignedBundle { bundle, epoch, is_own } in assigned_bundles(store, keys, member).await? {
             let known = if is_own { &mut self.clean_owned } else { &mut self.clean_unowned };
             if known.get(&bundle) == Some(&epoch) {
                 continue;

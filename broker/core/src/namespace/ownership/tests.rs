@@ -1,6 +1,6 @@
 //! Tests of ownership over an in-memory store: exclusivity, lost leases, the gated store and orphans.
 
-use super::orphans::Sweep;
+use super::orphans::OrphanScanner;
 use super::*;
 use geminga_broker_storage::managed_ledger::record::encode;
 use geminga_broker_storage::managed_ledger::state::{OpenTail, State};
@@ -46,7 +46,7 @@ async fn broker(store: &Arc<MemoryStore>, clock: Arc<dyn Clock>, n: u64, tasks: 
 
 async fn mine(broker: &Broker) -> Grant {
     match broker.ownership.resolve(&bundle()).await {
-        Ok(Place::Mine(grant)) => grant,
+        Ok(BundleOwner::Local(grant)) => grant,
         other => panic!("{other:?}"),
     }
 }
@@ -64,14 +64,14 @@ async fn a_lost_lease_passes_the_bundle_to_a_new_owner_with_the_next_epoch() {
     let second = broker(&store, clock, 2, &tasks).await;
     let grant = mine(&first).await;
     assert_eq!(grant.epoch, OwnerEpoch(1));
-    assert_eq!(second.ownership.resolve(&bundle()).await, Ok(Place::Other(member(1))));
+    assert_eq!(second.ownership.resolve(&bundle()).await, Ok(BundleOwner::Remote(member(1))));
     assert!(matches!(guarded(&store, &grant).await, TxnOutcome::Committed(_)));
 
     // Revoke the lease externally. The broker finds out through its watch.
     store.lease_revoke(first.session.held().unwrap().0).await.unwrap();
     assert_eq!(guarded(&store, &grant).await, TxnOutcome::CompareFailed, "the guard fails immediately");
     assert_eq!(first.lost.recv().await, Some(bundle()));
-    assert!(!first.ownership.stands(&grant));
+    assert!(!first.ownership.is_valid(&grant));
     let next = mine(&second).await;
     assert_eq!(next.epoch, OwnerEpoch(2));
     assert!(matches!(guarded(&store, &next).await, TxnOutcome::Committed(_)));
@@ -102,9 +102,13 @@ async fn a_lease_in_doubt_blocks_writes_but_keeps_existing_grants() {
     clock.advance(TTL * 2 / 3 + Duration::from_secs(1));
     assert!(matches!(gate.txn(change()).await, Err(MetaError::Unavailable(_))));
     assert!(gate.get("k").await.unwrap().is_some());
-    assert!(one.ownership.stands(&grant), "loaded topics are still served");
+    assert!(one.ownership.is_valid(&grant), "loaded topics are still served");
     let other = Bundle { range: BundleRange::parse("0x40000000_0x80000000").unwrap(), ..bundle() };
-    assert_eq!(one.ownership.resolve(&other).await, Err(Undecided::NoSession), "no new bundle is acquired");
+    assert_eq!(
+        one.ownership.resolve(&other).await,
+        Err(OwnershipError::NoSession),
+        "no new bundle is acquired"
+    );
     tasks.stop();
 }
 
@@ -129,9 +133,13 @@ async fn ledgers_left_open_by_a_previous_owner_are_found_in_owned_bundles() {
         let put = Op::put(keys.topic(name), encode(&state, 1));
         store.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
     }
-    let found = Sweep::default().look(&*store, &keys, &member(2).id).await.unwrap();
+    let found = OrphanScanner::default().scan(&*store, &keys, &member(2).id).await.unwrap();
     assert_eq!(found.iter().map(|orphan| &orphan.topics[..]).collect::<Vec<_>>(), [&inside[..1]]);
-    assert_eq!(Sweep::default().look(&*store, &keys, &member(1).id).await.unwrap(), [], "not the owner");
+    assert_eq!(
+        OrphanScanner::default().scan(&*store, &keys, &member(1).id).await.unwrap(),
+        [],
+        "not the owner"
+    );
     tasks.stop();
 }
 
@@ -148,8 +156,9 @@ async fn exactly_one_live_broker_finds_an_orphan() {
     };
     let put = Op::put(keys.cursor_log(&bundle()), open.encode());
     store.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();
-    let look = async |sweep: &mut Sweep, member: &str| sweep.look(&*store, &keys, member).await.unwrap();
-    let mut sweep = Sweep::default();
+    let look =
+        async |sweep: &mut OrphanScanner, member: &str| sweep.scan(&*store, &keys, member).await.unwrap();
+    let mut sweep = OrphanScanner::default();
     assert_eq!(look(&mut sweep, "h:1").await, [], "it has an owner");
     one.session.end().await;
     let found = look(&mut sweep, "h:1").await;
@@ -161,7 +170,7 @@ async fn exactly_one_live_broker_finds_an_orphan() {
     }
     let mut finders = 0;
     for n in [1, 2, 3] {
-        finders += look(&mut Sweep::default(), &member(n).id).await.len();
+        finders += look(&mut OrphanScanner::default(), &member(n).id).await.len();
     }
     assert_eq!(finders, 1);
     // Once the cursor log is gone, the bundle is no longer an orphan.

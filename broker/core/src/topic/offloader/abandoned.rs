@@ -61,7 +61,7 @@ pub(super) async fn resolve(
     let mut blocked = None;
     for (upload, copies) in uploads {
         let first = upload.ledgers[0].0;
-        match tier.end(upload, verify_on_bookies(copies)).await {
+        match tier.resolve_unfinished(upload, verify_on_bookies(copies)).await {
             Ok(changes) => apply(changes),
             Err(reason) => blocked = blocked.or(Some((first, format!("{}: {reason}", reason.code())))),
         }
@@ -71,7 +71,7 @@ pub(super) async fn resolve(
 
 async fn verify_on_bookies(ledgers: Vec<LedgerReader>) -> Result<(), String> {
     for ledger in ledgers {
-        ledger.read_whole().await.map_err(|error| error.to_string())?;
+        ledger.check_readable().await.map_err(|error| error.to_string())?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::error::TopicError;
 use abandoned::AbandonedUploads;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_broker_storage::managed_ledger::offload::{Amount, Rules};
+use geminga_broker_storage::managed_ledger::offload::{LedgerTotals, Rules};
 use geminga_broker_storage::managed_ledger::{self as ml, Token};
 use geminga_common::error::Coded as _;
 use geminga_common::ids::{LedgerId, Position};
@@ -50,7 +50,7 @@ pub(super) struct Offloader {
     changing: BTreeSet<LedgerId>,
     changes: HashMap<Token, (Vec<LedgerId>, Option<ChangeReply>)>,
     /// The end of the latest manual offload, and the amount before it at that time.
-    requested: Option<(LedgerId, Amount)>,
+    requested: Option<(LedgerId, LedgerTotals)>,
     uploads: Uploads,
     releases: Releases,
     abandoned: AbandonedUploads,
@@ -236,8 +236,9 @@ impl Offloader {
         }
         let (Some(tier), Some(ledger)) = (topic.context.tier.clone(), topic.log.ledgers()) else { return };
         let copies = |id| self.releases.is_last_chance(id).then(|| ledger.bookie_reader(id)).flatten();
-        let objects = due.iter().filter_map(|id| Some((ledger.held(*id)?, copies(*id)))).collect();
-        let (last, resume) = (ledger.unknown_last(due), self.resume.clone());
+        let objects =
+            due.iter().filter_map(|id| Some((ledger.offloaded_object(*id)?, copies(*id)))).collect();
+        let (last, resume) = (ledger.last_entry_reader(due), self.resume.clone());
         let report = move |event| resume.run(|this, topic| this.release_event(topic, event));
         let check = release::check_objects(tier, objects, last, report);
         self.releases.checking = Some(topic.spawn_guarded("check offloaded ledgers".to_owned(), check));

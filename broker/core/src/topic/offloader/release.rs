@@ -10,8 +10,8 @@ use geminga_broker_storage::managed_ledger::offload::LedgerReader;
 use geminga_common::ids::LedgerId;
 use geminga_common::retry::Backoff;
 use geminga_offload::Tier;
-use geminga_offload::release::{Held, by_store, is_absent, reason};
-use geminga_offload::state::{Gone, Seen};
+use geminga_offload::release::{CommittedLedger, is_absent, is_store_failure, reason};
+use geminga_offload::state::{ObjectMissing, ObjectPresent};
 use geminga_offload::verify::ObjectError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl Releases {
         !due.is_empty() && self.checking.is_none() && now_ms >= self.not_before_ms
     }
 
-    pub(super) fn checked(&mut self, ledger: LedgerId, result: &Result<Seen, ObjectError>) {
+    pub(super) fn checked(&mut self, ledger: LedgerId, result: &Result<ObjectPresent, ObjectError>) {
         match result {
             Err(error) if is_absent(error) => *self.misses.entry(ledger).or_default() += 1,
             _ => drop(self.misses.remove(&ledger)),
@@ -83,16 +83,16 @@ pub(super) enum CheckEvent {
     /// The topic's last entry. Its batch size is stored with the release, so that the last message id of an idle topic
     /// is known even while the object store is unreachable.
     LastEntry(ReadEntry),
-    Checked(LedgerId, Result<Seen, ObjectError>),
+    Checked(LedgerId, Result<ObjectPresent, ObjectError>),
     /// The object is gone, and the bookies have the whole ledger.
-    Missing(LedgerId, Gone),
+    Missing(LedgerId, ObjectMissing),
     Finished,
 }
 
 /// Checks objects one at a time. An object comes with a reader of its bookie copies if it may be given up.
 pub(super) async fn check_objects(
     tier: Arc<Tier>,
-    objects: Vec<(Held, Option<LedgerReader>)>,
+    objects: Vec<(CommittedLedger, Option<LedgerReader>)>,
     last_ledger: Option<LedgerReader>,
     report: impl Fn(CheckEvent),
 ) {
@@ -103,7 +103,7 @@ pub(super) async fn check_objects(
     }
     let mut objects = objects.into_iter();
     while let Some((object, copies)) = objects.next() {
-        let result = tier.look(&object).await;
+        let result = tier.check_present(&object).await;
         if let (Err(error), Some(copies)) = (&result, copies)
             && is_absent(error)
             && let Some(gone) = confirm_missing(&tier, &object, &copies).await
@@ -111,7 +111,7 @@ pub(super) async fn check_objects(
             report(CheckEvent::Missing(object.ledger, gone));
         }
         // If the store itself has failed, the remaining checks would fail in the same way.
-        if result.as_ref().is_err_and(by_store) {
+        if result.as_ref().is_err_and(is_store_failure) {
             objects.by_ref().for_each(|(other, _)| report(CheckEvent::Checked(other.ledger, result.clone())));
         }
         report(CheckEvent::Checked(object.ledger, result));
@@ -120,15 +120,19 @@ pub(super) async fn check_objects(
 }
 
 /// Reads the whole ledger from the bookies, and then asks the store once more.
-async fn confirm_missing(tier: &Tier, object: &Held, copies: &LedgerReader) -> Option<Gone> {
-    if let Err(error) = copies.read_whole().await {
+async fn confirm_missing(
+    tier: &Tier,
+    object: &CommittedLedger,
+    copies: &LedgerReader,
+) -> Option<ObjectMissing> {
+    if let Err(error) = copies.check_readable().await {
         tracing::warn!(
             ledger = %object.ledger, %error,
             "the object is missing from the store, and bookies do not have the whole ledger; restore the object"
         );
         return None;
     }
-    tier.gone(object).await.ok()
+    tier.confirm_missing(object).await.ok()
 }
 
 #[cfg(test)]
@@ -136,8 +140,8 @@ mod tests {
     use super::*;
     use geminga_offload::blob::BlobError;
 
-    fn absent() -> Result<Seen, ObjectError> {
-        Err(ObjectError::Blob(BlobError::Absent("k".into())))
+    fn absent() -> Result<ObjectPresent, ObjectError> {
+        Err(ObjectError::Blob(BlobError::NotFound("k".into())))
     }
 
     #[test]

@@ -19,7 +19,7 @@ use geminga_common::ids::{EntryId, LedgerId, OwnerEpoch, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_common::rng::Rng;
 use geminga_offload::Tier;
-use geminga_offload::blob::Blobs as _;
+use geminga_offload::blob::BlobStore as _;
 use geminga_offload::blob::sim::{Faults, SimBlobs};
 use std::sync::Arc;
 use std::time::Duration;

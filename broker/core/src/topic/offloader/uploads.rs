@@ -87,7 +87,7 @@ mod tests {
             (Some(LedgerId(9)), &OffloadStatus::Running)
         );
         // A timeout can be the fault of either side.
-        let of_store = OffloadError::from(BlobError::Absent("k".into()));
+        let of_store = OffloadError::from(BlobError::NotFound("k".into()));
         for (error, skipped_until) in [(of_store, None), (OffloadError::TooLate, Some(5_000))] {
             let mut uploads = manual();
             assert_eq!((uploads.failed(LedgerId(3), &error, 0), uploads.not_before_ms), (5_000, 5_000));

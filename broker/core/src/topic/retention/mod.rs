@@ -151,7 +151,7 @@ impl Retention {
     fn trim_limits(&self, topic: &TopicState, subs: &Subscriptions) -> (Option<Position>, ml::Retention) {
         let floor = subs.trim_floor();
         // A ledger that received entries after the truncation follows retention, as do all later ledgers.
-        match self.truncated.filter(|to| topic.log.closes_below(*to)) {
+        match self.truncated.filter(|to| topic.log.first_ledger_ends_before(*to)) {
             Some(to) => (Some(floor.map_or(to, |floor| floor.min(to))), ml::Retention::NONE),
             None => (floor, topic.policies.backlog.retention),
         }

@@ -57,7 +57,7 @@ fn acknowledge_one(sub: &mut Subscription, topic: &TopicState, id: &AckedId) {
             sub.dispatcher.acked(position);
         }
         cursor::Ack::Part => {
-            sub.dispatcher.acked_partly(position, sub.acks.unacked_in_batch(position).unwrap_or(0));
+            sub.dispatcher.acked_partially(position, sub.acks.unacked_in_batch(position).unwrap_or(0));
         }
         cursor::Ack::Duplicate | cursor::Ack::NotFound => {}
     }

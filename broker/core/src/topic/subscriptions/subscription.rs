@@ -4,7 +4,7 @@
 
 use super::read_backoff::ReadBackoff;
 use crate::dispatch::{
-    self, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicShape, WaitReason,
+    self, AddError, ConsumerKey, Dispatcher, Effect, ReadId, SubscriptionType, TopicInfo, WaitReason,
 };
 use crate::error::TopicError;
 use crate::meter::Meter;
@@ -348,6 +348,6 @@ impl Subscription {
 }
 
 fn new_dispatcher(topic: &TopicState, kind: SubscriptionType, floor: Position) -> Dispatcher {
-    let shape = TopicShape { name: topic.name.to_string(), partition: topic.name.partition_index() };
+    let shape = TopicInfo { name: topic.name.to_string(), partition: topic.name.partition_index() };
     Dispatcher::new(kind, &shape, topic.policies.dispatch.clone(), floor)
 }

@@ -1,18 +1,18 @@
 //! Scripted and property tests of the rules for ledgers that share a compound object.
 
 use super::*;
-use crate::state::{Attempt, Gone, Part, Seen};
-use crate::writer::Shape;
+use crate::state::{Attempt, ObjectMissing, ObjectPresent, Part};
+use crate::writer::ObjectLayout;
 use geminga_common::ids::OwnerEpoch;
 use proptest::prelude::*;
 
-type Chain = BTreeMap<LedgerId, Offload>;
+type Chain = BTreeMap<LedgerId, OffloadState>;
 
-const SHAPE: Shape = Shape { size: 10, footer_offset: 5, footer_crc: 1 };
+const SHAPE: ObjectLayout = ObjectLayout { size: 10, footer_offset: 5, footer_crc: 1 };
 
 fn attempt(id: u64, first: Option<u64>) -> Attempt {
-    let together = first.map(LedgerId);
-    Attempt { id: AttemptId(id), begun_ms: 5, settled_ms: 100, owner_epoch: OwnerEpoch(1), together }
+    let compound_first = first.map(LedgerId);
+    Attempt { id: AttemptId(id), begun_ms: 5, settled_ms: 100, owner_epoch: OwnerEpoch(1), compound_first }
 }
 
 fn commit(id: u64, first: u64, nth: u64) -> Change {
@@ -21,10 +21,10 @@ fn commit(id: u64, first: u64, nth: u64) -> Change {
 }
 
 fn fresh(ledgers: u64) -> Chain {
-    (1..=ledgers).map(|id| (LedgerId(id), Offload::Bookies)).collect()
+    (1..=ledgers).map(|id| (LedgerId(id), OffloadState::Bookies)).collect()
 }
 
-fn of(chain: &Chain) -> impl Iterator<Item = (LedgerId, &Offload)> + Clone {
+fn of(chain: &Chain) -> impl Iterator<Item = (LedgerId, &OffloadState)> + Clone {
     chain.iter().map(|(ledger, state)| (*ledger, state))
 }
 
@@ -33,7 +33,7 @@ fn change(chain: &mut Chain, changes: &[(u64, Change)]) -> Result<Vec<AttemptId>
     let changes: Vec<_> = changes.iter().map(|(id, change)| (LedgerId(*id), change.clone())).collect();
     let plan = plan(of(chain), &changes)?;
     chain.extend(plan.next);
-    Ok(unnamed(plan.garbage, chain.values()).into_iter().map(|(_, garbage)| garbage.attempt).collect())
+    Ok(unreferenced(plan.garbage, chain.values()).into_iter().map(|(_, garbage)| garbage.attempt).collect())
 }
 
 fn prepared(ledgers: u64) -> Chain {
@@ -50,11 +50,11 @@ fn committed(ledgers: u64) -> Chain {
     chain
 }
 
-fn leaves(chain: &mut Chain, ledger: u64, now_ms: u64) -> Vec<Thrown> {
+fn leaves(chain: &mut Chain, ledger: u64, now_ms: u64) -> Vec<LedgerGarbage> {
     let state = chain.remove(&LedgerId(ledger)).unwrap();
     let (garbage, _) = state.remove(now_ms, 50);
-    let thrown = garbage.map(|garbage| (state.named_by(LedgerId(ledger)), garbage));
-    unnamed(thrown.into_iter().collect(), chain.values())
+    let thrown = garbage.map(|garbage| (state.key_ledger(LedgerId(ledger)), garbage));
+    unreferenced(thrown.into_iter().collect(), chain.values())
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_compound_object_becomes_garbage_with_its_last_ledger() {
 #[test]
 fn checking_one_ledger_does_not_release_another() {
     let chain = committed(2);
-    let seen = Seen::of(chain[&LedgerId(1)].object().unwrap());
+    let seen = ObjectPresent::of(chain[&LedgerId(1)].object().unwrap());
     let release = Change::Release { seen, now_ms: 2_000, lag_ms: 0 };
     assert_eq!(chain[&LedgerId(2)].apply(&release), Err(Refused::StillNeeded));
     let mut chain = chain;
@@ -154,14 +154,14 @@ proptest! {
                 }
                 Operation::Release(ledger) => {
                     let state = chain.get(&LedgerId(ledger));
-                    let Some(object) = state.and_then(Offload::object) else { continue };
-                    let seen = Seen::of(object);
+                    let Some(object) = state.and_then(OffloadState::object) else { continue };
+                    let seen = ObjectPresent::of(object);
                     vec![(ledger, Change::Release { seen, now_ms: 9_000, lag_ms: 0 })]
                 }
                 Operation::Return(ledger) => {
                     let state = chain.get(&LedgerId(ledger));
-                    let Some(object) = state.and_then(Offload::object) else { continue };
-                    vec![(ledger, Change::Return { gone: Gone::of(object), now_ms: 9_000, grace_ms: 0 })]
+                    let Some(object) = state.and_then(OffloadState::object) else { continue };
+                    vec![(ledger, Change::Return { gone: ObjectMissing::of(object), now_ms: 9_000, grace_ms: 0 })]
                 }
                 Operation::Leave(ledger) => {
                     if chain.contains_key(&LedgerId(ledger)) {
@@ -180,14 +180,14 @@ proptest! {
                 Err(_) => prop_assert_eq!(&chain, &before),
             }
             // Every attempt that was ever recorded is either referenced or garbage, never both.
-            let named: BTreeSet<_> = chain.values().filter_map(Offload::attempt).collect();
+            let named: BTreeSet<_> = chain.values().filter_map(OffloadState::attempt).collect();
             prop_assert!(named.is_disjoint(&thrown));
-            let before: BTreeSet<_> = before.values().filter_map(Offload::attempt).collect();
+            let before: BTreeSet<_> = before.values().filter_map(OffloadState::attempt).collect();
             prop_assert!(before.iter().all(|attempt| named.contains(attempt) || thrown.contains(attempt)));
             for attempt in named {
-                let of_it = |state: &&Offload| state.attempt() == Some(attempt);
+                let of_it = |state: &&OffloadState| state.attempt() == Some(attempt);
                 let mut stages: Vec<_> =
-                    chain.values().filter(of_it).map(|state| matches!(state, Offload::Prepared(_))).collect();
+                    chain.values().filter(of_it).map(|state| matches!(state, OffloadState::Prepared(_))).collect();
                 stages.dedup();
                 prop_assert_eq!(stages.len(), 1, "ledgers of one attempt are in the same stage");
             }

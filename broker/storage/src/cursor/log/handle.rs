@@ -8,7 +8,7 @@ use super::worker::Worker;
 use crate::cursor::codec::Properties;
 use crate::cursor::record::{CursorId, CursorImage, PROPERTIES_MAX, Record};
 use crate::cursor::state::{Acked, Delta};
-use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_common::ids::TopicId;
 use geminga_common::names::{Bundle, SubscriptionName};
 use geminga_common::tasks::OnFailure;

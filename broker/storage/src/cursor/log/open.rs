@@ -84,7 +84,7 @@ async fn replayed_or_salvaged(
     chain: &Chain,
     replayed: Result<Replay, OpenError>,
 ) -> Result<Cursors, OpenError> {
-    if !chain.closed.iter().any(|ledger| deps.ledgers.may_lack(&ledger.view())) {
+    if !chain.closed.iter().any(|ledger| deps.ledgers.has_accepted_loss(&ledger.view())) {
         return Ok(replayed?.finish());
     }
     let mut cursors = match replayed {

@@ -4,7 +4,7 @@ use super::error::{Failed, WriteError};
 use crate::cursor::record::{CursorId, CursorImage, Record};
 use crate::cursor::state::Delta;
 use geminga_bookie_client::ledgers::WriterEvent;
-use geminga_bookie_client::registry::absence::Suspect;
+use geminga_bookie_client::registry::suspects::Suspect;
 use geminga_common::ids::TopicId;
 use geminga_common::names::SubscriptionName;
 use parking_lot::Mutex;

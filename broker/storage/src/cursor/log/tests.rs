@@ -9,13 +9,13 @@ use crate::cursor::{AckState, DurableFloor, Log, Span};
 use crate::cursor::{Acked, CursorId, CursorImage, Delta, Properties};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use geminga_bookie_client::ledgers::{LedgerClient, Parts};
+use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
 use geminga_bookie_client::memory::MemoryBookies;
-use geminga_bookie_client::older::Older;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::recovery::Timing;
+use geminga_bookie_client::rollback::RollbackBookies;
 use geminga_bookie_client::rpc::BookieRpc;
 use geminga_bookie_client::writer::state::Limits;
 use geminga_common::clock::SystemClock;
@@ -107,7 +107,7 @@ impl Faulty {
 use geminga_common::metadata::Op;
 
 impl MetadataStore for Faulty {
-    geminga_common::pass_on!(inner: list watch leases);
+    geminga_common::delegate_store!(inner: list watch leases);
 
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Stored>, MetaError>> {
         async move {
@@ -152,9 +152,9 @@ impl World {
         self.runs.set(self.runs.get() + 1);
         let (keys, tasks) = (Keys::new("test"), TaskGroup::new());
         let rpc: Arc<dyn BookieRpc> = Arc::new(self.bookies.clone());
-        let ledgers = LedgerClient::new(Parts {
+        let ledgers = LedgerClient::new(LedgerClientDeps {
             rpc: match self.older.get() {
-                Some(up_to) => Arc::new(Older::new(rpc, up_to, None)),
+                Some(up_to) => Arc::new(RollbackBookies::new(rpc, up_to, None)),
                 None => rpc,
             },
             meta: self.store.clone(),
@@ -162,7 +162,10 @@ impl World {
             placement: Arc::new(StaticPlacement::new(self.bookies.refs())),
             quorum: QuorumSpec::new(3, 3, 2).unwrap(),
             limits: Limits::default(),
-            recovery: Timing { patience: Duration::from_millis(20), deadline: Duration::from_millis(500) },
+            recovery: Timing {
+                slow_bookie_wait: Duration::from_millis(20),
+                deadline: Duration::from_millis(500),
+            },
             rng: Rng::seeded(self.runs.get()),
             tasks: tasks.clone(),
         });
@@ -521,8 +524,8 @@ async fn nothing_is_trimmed_that_the_stored_cursor_needs() {
 #[cfg(feature = "museum")]
 #[tokio::test]
 async fn the_museums_mutant_21_is_caught() {
-    use crate::cursor::durable_floor::Mutant;
-    let _back = geminga_common::museum::bring_back(Mutant::TrimByMemory);
+    use crate::cursor::durable_floor::InjectedBug;
+    let _back = geminga_common::museum::inject(InjectedBug::TrimByMemory);
     assert!(trimmed_below_the_stored_cursor().await, "trimming by memory must show");
 }
 

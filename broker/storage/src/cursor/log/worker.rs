@@ -15,7 +15,7 @@ use crate::cursor::record::{Cursor, Packer, Record};
 use crate::repair_roll::RepairRoll;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{HEADER_LEN, Header, Kind};
-use geminga_bookie_client::ledgers::{Copies, CreatePlan, NewEntry, Progress, Writer};
+use geminga_bookie_client::ledgers::{CreatePlan, NewEntry, Progress, ReplicationStatus, Writer};
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerKind};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
@@ -263,7 +263,7 @@ impl Worker {
             }
         }
         let progress = writer.progress();
-        let wanted = progress.copies == Copies::RepairDue;
+        let wanted = progress.copies == ReplicationStatus::RepairDue;
         self.repair_roll.observe(wanted, self.now(), &mut self.store.deps.rng.lock());
         match progress.failed.clone() {
             Some(failed) => Err(failed.into()),

@@ -6,5 +6,5 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
-pub use policy::{Amount, Due, Rules, due};
+pub use policy::{Due, LedgerTotals, Rules, due};
 pub use reader::LedgerReader;

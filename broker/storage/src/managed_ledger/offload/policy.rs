@@ -2,9 +2,9 @@
 
 use crate::managed_ledger::state::Segment;
 use geminga_common::ids::LedgerId;
-use geminga_offload::config::{TOGETHER_MAX, Together};
+use geminga_offload::config::{COMPOUND_LEDGERS_MAX, CompoundPolicy};
 use geminga_offload::key::AttemptId;
-use geminga_offload::state::Offload;
+use geminga_offload::state::OffloadState;
 use std::collections::BTreeMap;
 
 /// The offload policy of a topic, with manual requests and the upload in progress.
@@ -25,7 +25,7 @@ pub struct Rules {
     /// The first and last ledger of the upload that this broker is running.
     pub uploading: Option<(LedgerId, LedgerId)>,
     /// The rule for packing small ledgers into one object.
-    pub together: Together,
+    pub compound_policy: CompoundPolicy,
 }
 
 impl Rules {
@@ -42,7 +42,7 @@ impl Rules {
 
 /// A number of closed ledgers and their size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Amount {
+pub struct LedgerTotals {
     /// Number of ledgers.
     pub ledgers: u64,
     /// Their total size in bytes.
@@ -86,14 +86,14 @@ pub fn due(
         let mut goes = None;
         match &segment.offload {
             // An attempt that a previous owner, or an earlier load of this topic, left behind.
-            Offload::Prepared(attempt) if !rules.is_uploading(segment.id()) => {
+            OffloadState::Prepared(attempt) if !rules.is_uploading(segment.id()) => {
                 interrupted.entry(attempt.id).or_default().push(segment.id());
             }
-            Offload::Committed(_, at_ms) if at_ms.saturating_add(rules.lag_ms) <= now_ms => {
+            OffloadState::Committed(_, at_ms) if at_ms.saturating_add(rules.lag_ms) <= now_ms => {
                 due.releases.push(segment.id());
             }
-            Offload::Committed(_, at_ms) => wake(at_ms.saturating_add(rules.lag_ms)),
-            Offload::Bookies => {
+            OffloadState::Committed(_, at_ms) => wake(at_ms.saturating_add(rules.lag_ms)),
+            OffloadState::Bookies => {
                 let old_at = rules.age_max_ms.map(|age| segment.closed_ms.saturating_add(age));
                 let old = old_at.is_some_and(|at| at <= now_ms);
                 let asked = rules.before.is_some_and(|before| segment.id() < before)
@@ -104,7 +104,7 @@ pub fn due(
                     old_at.into_iter().for_each(&mut wake);
                 }
             }
-            Offload::Prepared(_) | Offload::Released(_) => {}
+            OffloadState::Prepared(_) | OffloadState::Released(_) => {}
         }
         let retry_ms = goes.and_then(|_| retry_at(segment.id()));
         if let Some(until_ms) = retry_ms {
@@ -115,11 +115,11 @@ pub fn due(
             }
             upload = upload.or_else(|| next.cut());
         } else if upload.is_none() {
-            upload = next.take(segment, goes, &rules.together);
+            upload = next.take(segment, goes, &rules.compound_policy);
         }
     }
     if rules.uploading.is_none() {
-        match upload.map_or_else(|| next.end(&rules.together, now_ms), Ok) {
+        match upload.map_or_else(|| next.end(&rules.compound_policy, now_ms), Ok) {
             Ok(ledgers) => due.upload = ledgers,
             Err(at_ms) => wake(at_ms),
         }
@@ -144,11 +144,16 @@ struct UploadGroup {
 impl UploadGroup {
     /// Considers the next ledger of the chain. `goes` is `None` if it is not due, and otherwise says whether
     /// it was requested manually. Returns an upload once nothing more can be added to it.
-    fn take(&mut self, segment: &Segment, goes: Option<bool>, rule: &Together) -> Option<Vec<LedgerId>> {
+    fn take(
+        &mut self,
+        segment: &Segment,
+        goes: Option<bool>,
+        rule: &CompoundPolicy,
+    ) -> Option<Vec<LedgerId>> {
         let is_small = segment.bytes() < rule.below;
         let Some(is_asked) = goes else {
             // A small ledger that is not due yet may join later. Any other ledger ends the consecutive run.
-            let may_go_later = is_small && segment.offload == Offload::Bookies;
+            let may_go_later = is_small && segment.offload == OffloadState::Bookies;
             return if may_go_later { None } else { self.cut() };
         };
         if !is_small {
@@ -160,7 +165,7 @@ impl UploadGroup {
         self.ledgers.push(segment.id());
         self.bytes += segment.bytes();
         self.is_asked |= is_asked;
-        let is_full = self.bytes >= rule.size || self.ledgers.len() >= TOGETHER_MAX;
+        let is_full = self.bytes >= rule.size || self.ledgers.len() >= COMPOUND_LEDGERS_MAX;
         is_full.then(|| std::mem::take(&mut self.ledgers))
     }
 
@@ -171,7 +176,7 @@ impl UploadGroup {
 
     /// Called at the end of the chain. Returns the ledgers to upload now, or else the time (ms since 1970) at
     /// which they are uploaded even if no more join them.
-    fn end(self, rule: &Together, now_ms: u64) -> Result<Vec<LedgerId>, u64> {
+    fn end(self, rule: &CompoundPolicy, now_ms: u64) -> Result<Vec<LedgerId>, u64> {
         let at_ms = self.oldest_ms.saturating_add(rule.age_ms);
         if self.ledgers.is_empty() || self.is_asked || at_ms <= now_ms {
             Ok(self.ledgers)

@@ -7,10 +7,10 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
-use geminga_common::lane::Lane;
+use geminga_common::low_priority::LowPriorityPool;
 use geminga_offload::format::block;
 use geminga_offload::offloader::Source;
-use geminga_offload::writer::Sourced;
+use geminga_offload::writer::IndexedEntry;
 
 /// Bytes per read when a ledger is only checked for readability.
 const CHECK_BYTES: usize = 4 << 20;
@@ -20,19 +20,19 @@ pub struct LedgerReader {
     source: LedgerSource,
     last: EntryId,
     /// The pool on which checksums are computed for the upload.
-    lane: Lane,
+    pool: LowPriorityPool,
 }
 
 impl LedgerReader {
-    pub(in crate::managed_ledger) fn new(source: LedgerSource, last: EntryId, lane: Lane) -> Self {
-        Self { source, last, lane }
+    pub(in crate::managed_ledger) fn new(source: LedgerSource, last: EntryId, pool: LowPriorityPool) -> Self {
+        Self { source, last, pool }
     }
 
     /// Reads the whole ledger to check that it is readable.
     ///
     /// # Errors
     /// The first read that fails.
-    pub async fn read_whole(&self) -> Result<(), ReadError> {
+    pub async fn check_readable(&self) -> Result<(), ReadError> {
         let mut next = EntryId(0);
         while next <= self.last {
             let read = self.source.read(next, self.last, CHECK_BYTES, ReadClass::CatchUp).await?;
@@ -49,23 +49,23 @@ impl LedgerReader {
 }
 
 impl Source for LedgerReader {
-    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<Sourced>, String>> {
+    fn read(&self, first: EntryId, bytes_max: usize) -> BoxFuture<'_, Result<Vec<IndexedEntry>, String>> {
         let read = self.source.read(first, self.last, bytes_max, ReadClass::CatchUp);
         let ledger = self.source.ledger();
         async move {
             let entries = read.await.map_err(|error| error.to_string())?;
             let ready = async move { entries.into_iter().map(|read| sourced(ledger, read)).collect() };
-            self.lane.run(ready).await.map_err(|stopped| stopped.to_string())
+            self.pool.run(ready).await.map_err(|stopped| stopped.to_string())
         }
         .boxed()
     }
 }
 
-fn sourced(ledger: LedgerId, read: ReadEntry) -> Sourced {
+fn sourced(ledger: LedgerId, read: ReadEntry) -> IndexedEntry {
     let (id, Entry { header, payload }) = (read.position.entry, read.entry);
     let bytes = header.encode();
     let crc = geminga_bookie_client::entry::checksum(ledger, id, &header, &payload);
-    Sourced {
+    IndexedEntry {
         entry: block::Entry { id, crc, header: bytes, payload },
         publish_ms: header.timestamp_ms,
         first_index: MessageIndex(header.first_index.0),

@@ -7,11 +7,11 @@ use geminga_bookie_client::record::ClosedLedger;
 use geminga_bookie_client::record::Fragment;
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 use geminga_common::ids::{OwnerEpoch, Term};
-use geminga_offload::config::{TOGETHER_MAX, Together};
+use geminga_offload::config::{COMPOUND_LEDGERS_MAX, CompoundPolicy};
 use geminga_offload::key::AttemptId;
-use geminga_offload::state::Offload;
+use geminga_offload::state::OffloadState;
 use geminga_offload::state::{Attempt, ObjectRef};
-use geminga_offload::writer::Shape;
+use geminga_offload::writer::ObjectLayout;
 
 const NOTHING: Rules = Rules {
     bytes_max: None,
@@ -20,7 +20,7 @@ const NOTHING: Rules = Rules {
     before: None,
     again: None,
     uploading: None,
-    together: Together { below: 0, size: 0, age_ms: 0 },
+    compound_policy: CompoundPolicy { below: 0, size: 0, age_ms: 0 },
 };
 
 /// As the real function, with no failed uploads.
@@ -43,11 +43,11 @@ fn chain() -> Vec<Segment> {
 }
 
 fn attempt() -> Attempt {
-    Attempt { id: AttemptId(9), begun_ms: 0, settled_ms: 0, owner_epoch: OwnerEpoch(1), together: None }
+    Attempt { id: AttemptId(9), begun_ms: 0, settled_ms: 0, owner_epoch: OwnerEpoch(1), compound_first: None }
 }
 
 fn object() -> ObjectRef {
-    let shape = Shape { size: 1, footer_offset: 0, footer_crc: 0 };
+    let shape = ObjectLayout { size: 1, footer_offset: 0, footer_crc: 0 };
     ObjectRef { attempt: AttemptId(9), begun_ms: 0, shape, part: None }
 }
 
@@ -58,7 +58,7 @@ fn the_size_threshold_offloads_the_oldest_ledgers() {
     assert_eq!(due_over(450), []);
     assert_eq!(due_over(449), [LedgerId(1)]);
     let mut chain = chain();
-    chain[0].offload = Offload::Released(object());
+    chain[0].offload = OffloadState::Released(object());
     let rules = Rules { bytes_max: Some(249), ..NOTHING };
     assert_eq!(due(&chain, 50, &rules, 0).upload, [LedgerId(2)]);
     assert_eq!(due(&chain, 50, &Rules { bytes_max: Some(350), ..NOTHING }, 0).upload, []);
@@ -80,16 +80,16 @@ fn a_manual_request_offloads_earlier_ledgers_one_at_a_time() {
     let busy = Rules { uploading: Some((LedgerId(1), LedgerId(1))), ..rules };
     assert_eq!(due(&chain(), 0, &busy, 0), Due::default());
     let mut chain = chain();
-    chain[0].offload = Offload::Committed(object(), 0);
-    chain[1].offload = Offload::Committed(object(), 0);
+    chain[0].offload = OffloadState::Committed(object(), 0);
+    chain[1].offload = OffloadState::Committed(object(), 0);
     assert_eq!(due(&chain, 0, &rules, 50), Due { wake_ms: Some(100), ..Due::default() });
 }
 
 #[test]
 fn an_interrupted_upload_is_finished_and_bookie_copies_are_released_after_the_lag() {
     let mut chain = chain();
-    chain[0].offload = Offload::Committed(object(), 1000);
-    chain[1].offload = Offload::Prepared(attempt());
+    chain[0].offload = OffloadState::Committed(object(), 1000);
+    chain[1].offload = OffloadState::Prepared(attempt());
     let early = due(&chain, 0, &NOTHING, 1099);
     assert_eq!((early.unfinished, early.wake_ms), (vec![ids(&[2])], Some(1100)));
     let mine = Rules { uploading: Some((LedgerId(2), LedgerId(2))), ..NOTHING };
@@ -98,7 +98,8 @@ fn an_interrupted_upload_is_finished_and_bookie_copies_are_released_after_the_la
 }
 
 /// Ledgers of 100 bytes are packed together until there are 250 bytes or 10 seconds have passed.
-const TOGETHER: Rules = Rules { together: Together { below: 101, size: 250, age_ms: 10_000 }, ..NOTHING };
+const TOGETHER: Rules =
+    Rules { compound_policy: CompoundPolicy { below: 101, size: 250, age_ms: 10_000 }, ..NOTHING };
 
 fn ids(ids: &[u64]) -> Vec<LedgerId> {
     ids.iter().map(|id| LedgerId(*id)).collect()
@@ -116,7 +117,8 @@ fn small_ledgers_wait_for_each_other_until_there_are_enough_or_time_has_passed()
     // A manual request does not wait for more ledgers, and neither does a rule without a delay.
     let asked = Rules { before: Some(LedgerId(3)), ..TOGETHER };
     assert_eq!(due(&chain, 0, &asked, 5000).upload, ids(&[1, 2]));
-    let at_once = Rules { together: Together { age_ms: 0, ..TOGETHER.together }, ..rules };
+    let at_once =
+        Rules { compound_policy: CompoundPolicy { age_ms: 0, ..TOGETHER.compound_policy }, ..rules };
     assert_eq!(due(&chain, 0, &at_once, 5000).upload, ids(&[1, 2]));
     let busy = Rules { uploading: Some((LedgerId(1), LedgerId(2))), ..rules };
     assert_eq!(due(&chain, 0, &busy, 99_000), Due::default());
@@ -124,12 +126,16 @@ fn small_ledgers_wait_for_each_other_until_there_are_enough_or_time_has_passed()
 
 #[test]
 fn a_large_or_offloaded_ledger_ends_a_group() {
-    let off = Rules { bytes_max: Some(0), together: Together { below: 100, ..TOGETHER.together }, ..NOTHING };
+    let off = Rules {
+        bytes_max: Some(0),
+        compound_policy: CompoundPolicy { below: 100, ..TOGETHER.compound_policy },
+        ..NOTHING
+    };
     assert_eq!(due(&chain(), 0, &off, 5000).upload, ids(&[1]), "a ledger as large as the bound goes alone");
     let rules = Rules { bytes_max: Some(0), ..TOGETHER };
     let mut chain = chain();
-    chain[0].offload = Offload::Released(object());
-    chain[2].offload = Offload::Committed(object(), 5000);
+    chain[0].offload = OffloadState::Released(object());
+    chain[2].offload = OffloadState::Committed(object(), 5000);
     assert_eq!(due(&chain, 0, &rules, 5000).upload, ids(&[2]), "nothing can be added to it");
     // The oldest ledger waits, because the others may become due in time to join it.
     let old = Rules { age_max_ms: Some(500), ..TOGETHER };
@@ -140,20 +146,23 @@ fn a_large_or_offloaded_ledger_ends_a_group() {
 #[test]
 fn a_group_of_ledgers_fits_into_one_transaction() {
     let one = &chain()[0];
-    let many = (1..=TOGETHER_MAX as u64 + 5).map(|id| {
+    let many = (1..=COMPOUND_LEDGERS_MAX as u64 + 5).map(|id| {
         let ledger = ClosedLedger { id: LedgerId(id), ..one.ledger().clone() };
         Segment::new(ledger, MessageIndex(id), 0, 0)
     });
     let many: Vec<_> = many.flatten().collect();
-    let rules =
-        Rules { together: Together { size: u64::MAX, ..TOGETHER.together }, bytes_max: Some(0), ..TOGETHER };
-    assert_eq!(due(&many, 0, &rules, 0).upload.len(), TOGETHER_MAX);
+    let rules = Rules {
+        compound_policy: CompoundPolicy { size: u64::MAX, ..TOGETHER.compound_policy },
+        bytes_max: Some(0),
+        ..TOGETHER
+    };
+    assert_eq!(due(&many, 0, &rules, 0).upload.len(), COMPOUND_LEDGERS_MAX);
 }
 
 #[test]
 fn an_interrupted_upload_of_several_ledgers_is_finished_for_all_at_once() {
     let mut chain = chain();
-    let shared = Offload::Prepared(Attempt { together: Some(LedgerId(1)), ..attempt() });
+    let shared = OffloadState::Prepared(Attempt { compound_first: Some(LedgerId(1)), ..attempt() });
     for segment in &mut chain[..3] {
         segment.offload = shared.clone();
     }
@@ -169,7 +178,7 @@ fn a_failed_upload_blocks_no_newer_ledger_and_is_retried_alone_after_its_backoff
     let rules = Rules { bytes_max: Some(0), ..TOGETHER };
     assert_eq!(due_at(&chain(), &rules, 5000).upload, ids(&[1]), "what goes together is consecutive");
     let mut chain = chain();
-    chain[0].offload = Offload::Released(object());
+    chain[0].offload = OffloadState::Released(object());
     let early = due_at(&chain, &Rules { bytes_max: Some(0), ..NOTHING }, 5000);
     assert_eq!((early.upload, early.wake_ms), (ids(&[3]), Some(7000)));
     assert_eq!(
@@ -177,8 +186,8 @@ fn a_failed_upload_blocks_no_newer_ledger_and_is_retried_alone_after_its_backoff
         ids(&[3, 4]),
         "others come before it, also when it may go"
     );
-    chain[2].offload = Offload::Released(object());
-    chain[3].offload = Offload::Released(object());
+    chain[2].offload = OffloadState::Released(object());
+    chain[3].offload = OffloadState::Released(object());
     assert_eq!(due_at(&chain, &rules, 6999), Due { wake_ms: Some(7000), ..Due::default() });
     assert_eq!(due_at(&chain, &rules, 7000).upload, ids(&[2]));
     // A manual request does not retry it, and without a policy there is no retry either.

@@ -2,7 +2,7 @@
 
 use super::*;
 use geminga_bookie_client::record::LedgerRecord;
-use geminga_bookie_client::registry::absence::{Suspect, Suspicion};
+use geminga_bookie_client::registry::suspects::{Suspect, Suspicion};
 use geminga_common::ids::Incarnation;
 
 impl Owner {
@@ -39,7 +39,7 @@ async fn an_idle_topic_replaces_a_wiped_member_and_closes_the_ledger_for_repair(
     rig.bookies.wipe(&wiped.id, true);
     let suspect = |incarnation| Suspect {
         id: wiped.id.clone(),
-        standing: Some(Incarnation(incarnation)),
+        exempt_incarnation: Some(Incarnation(incarnation)),
         why: Suspicion::Lost,
     };
     owner.ml.probe(&[suspect(1)]);

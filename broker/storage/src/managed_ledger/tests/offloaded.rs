@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::managed_ledger::event::{EventKind, Fetched};
-use geminga_offload::blob::Blobs as _;
+use geminga_offload::blob::BlobStore as _;
 use geminga_offload::blob::sim::Fault;
 use geminga_offload::offloader::ChangeError as OffloadChangeError;
-use geminga_offload::state::{Change as OffloadChange, Offload};
+use geminga_offload::state::{Change as OffloadChange, OffloadState};
 use tokio::sync::oneshot;
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn an_attempt_of_a_dead_owner_is_given_up_by_the_next() {
     story.sweep().await;
     assert_eq!(story.blobs.keys().len(), 1, "what the dead owner left is gone");
     assert!(story.release(&mut owner, ledger).await.is_ok());
-    assert!(matches!(owner.ml.state().segment(ledger).unwrap().offload, Offload::Released(_)));
+    assert!(matches!(owner.ml.state().segment(ledger).unwrap().offload, OffloadState::Released(_)));
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn a_release_without_a_verified_object_is_refused() {
     let mut owner = story.rig.open().await;
     owner.append(0..25).await;
     let ledgers: Vec<_> = owner.ml.stats().ledgers.iter().map(|l| l.id).collect();
-    assert_eq!(owner.ml.held(ledgers[1]), None, "there is nothing to look at");
+    assert_eq!(owner.ml.offloaded_object(ledgers[1]), None, "there is nothing to look at");
     // The verification of one ledger's object must not release another ledger.
     story.offload(&mut owner, ledgers[0]).await.unwrap();
     let seen = story.seen(&owner, ledgers[0]).await;
@@ -214,17 +214,17 @@ async fn a_ledger_with_a_missing_object_is_read_from_bookies_and_uploaded_again(
     let mut owner = story.reopened(owner).await;
     assert_entries(&owner.read_all(owner.ml.first_position()).await, 0, 25);
     // The bookie copies remain. They are what makes it safe to abandon the object.
-    let held = owner.ml.held(ledger).unwrap();
-    assert!(story.tier().look(&held).await.is_err());
+    let held = owner.ml.offloaded_object(ledger).unwrap();
+    assert!(story.tier().check_present(&held).await.is_err());
     let copies = owner.ml.bookie_reader(ledger).unwrap();
-    copies.read_whole().await.unwrap();
+    copies.check_readable().await.unwrap();
     let of_all = |down| {
         story.rig.bookies.refs().iter().for_each(|b| story.rig.bookies.faults(&b.id, |f| f.down = down));
     };
     of_all(true);
-    assert!(copies.read_whole().await.is_err(), "of bookies alone");
+    assert!(copies.check_readable().await.is_err(), "of bookies alone");
     of_all(false);
-    let gone = story.tier().gone(&held).await.unwrap();
+    let gone = story.tier().confirm_missing(&held).await.unwrap();
     let back = OffloadChange::Return { gone, now_ms: story.rig.clock.wall_ms(), grace_ms: 0 };
     let token = owner.ml.change_offload(vec![(ledger, back)]);
     owner.changed(token).await.unwrap();

@@ -2,7 +2,7 @@
 
 use super::*;
 use geminga_offload::blob::sim::Fault;
-use geminga_offload::state::Offload;
+use geminga_offload::state::OffloadState;
 
 #[tokio::test]
 async fn three_ledgers_in_one_object_read_back_when_bookies_have_none_of_them() {
@@ -60,6 +60,8 @@ async fn garbage_is_recorded_when_a_change_races_with_a_repair() {
     assert_eq!(story.end_unfinished(&mut owner).await, ledgers);
     assert_eq!(story.garbage().await, 1);
     assert!(
-        ledgers.iter().all(|ledger| owner.ml.state().segment(*ledger).unwrap().offload == Offload::Bookies)
+        ledgers
+            .iter()
+            .all(|ledger| owner.ml.state().segment(*ledger).unwrap().offload == OffloadState::Bookies)
     );
 }

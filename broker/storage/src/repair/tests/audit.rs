@@ -1,8 +1,8 @@
 //! The audit finds changes that happened after a clean round and that the controller has not seen.
 
 use super::*;
-use crate::repair::{Figures, RollCall};
-use geminga_common::metadata::{Answer, Record};
+use crate::repair::{RepairStats, ReplicaAudit};
+use geminga_common::metadata::{MetaFuture, Record};
 
 struct Whole {
     scene: Scene,
@@ -15,7 +15,7 @@ impl Whole {
     async fn new() -> Self {
         let scene = Scene::new(4);
         let deps = scene.deps(&Scan::default()).await;
-        let view = deps.means.registry.view();
+        let view = deps.bookies.registry.view();
         for (id, known) in &view.bookies {
             scene.put(Op::put(scene.keys.bookie(id), known.record.as_ref().unwrap().encode())).await;
             scene.put(Op::put(scene.keys.live_bookie(id), known.live.as_ref().unwrap().encode())).await;
@@ -25,7 +25,7 @@ impl Whole {
         let whole = Self { scene, status, view };
         (0..3).for_each(|at| whole.scene.give(at, 5, 0..=LAST));
         whole.put(&whole.open()).await;
-        assert!(whole.now().await.is_whole());
+        assert!(whole.now().await.is_fully_replicated());
         whole
     }
 
@@ -38,12 +38,12 @@ impl Whole {
         self.scene.put(Op::put(self.scene.keys.ledger(record.id), record.encode())).await;
     }
 
-    async fn by(&self, metadata: &dyn MetadataStore) -> Figures {
-        assert!(self.status.figures().is_whole(), "no round has seen anything");
-        RollCall { rpc: &self.scene.bookies, metadata, keys: &self.scene.keys }.of(&self.status).await
+    async fn by(&self, metadata: &dyn MetadataStore) -> RepairStats {
+        assert!(self.status.stats().is_fully_replicated(), "no round has seen anything");
+        ReplicaAudit { rpc: &self.scene.bookies, metadata, keys: &self.scene.keys }.run(&self.status).await
     }
 
-    async fn now(&self) -> Figures {
+    async fn now(&self) -> RepairStats {
         self.by(&*self.scene.store).await
     }
 }
@@ -54,9 +54,9 @@ async fn a_dead_replaced_or_hanging_bookie_is_unreachable() {
     let Scene { bookies, refs, .. } = &whole.scene;
     bookies.faults(&refs[1].id, |f| f.down = true);
     bookies.wipe(&refs[3].id, true);
-    assert_eq!(whole.now().await.away, [1, 3].map(|at| refs[at].id.clone()));
+    assert_eq!(whole.now().await.unreachable, [1, 3].map(|at| refs[at].id.clone()));
     bookies.stepping(true);
-    assert_eq!(whole.now().await.away.len(), 4);
+    assert_eq!(whole.now().await.unreachable.len(), 4);
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn a_new_repair_range_counts_unless_the_ledger_is_deleted() {
         .await;
     assert_eq!(whole.now().await.due, 1);
     whole.scene.put(Op::put(whole.scene.keys.tombstone(LedgerId(5)), Bytes::from_static(b"deleted"))).await;
-    assert!(whole.now().await.is_whole());
+    assert!(whole.now().await.is_fully_replicated());
 }
 
 #[tokio::test]
@@ -78,15 +78,15 @@ async fn missing_last_entries_are_reported_unless_they_were_in_flight() {
     let whole = Whole::new().await;
     let scene = &whole.scene;
     (0..2).for_each(|at| scene.give(at, 5, LAST + 1..LAST + 3));
-    let figures = whole.now().await;
-    assert!(figures.stuck[&LedgerId(5)].starts_with(scene.refs[2].id.as_str()), "{figures:?}");
+    let stats = whole.now().await;
+    assert!(stats.stuck[&LedgerId(5)].starts_with(scene.refs[2].id.as_str()), "{stats:?}");
     // The writer continues in the meantime, so that member is behind again.
     let arrives = async {
         scene.give(2, 5, LAST + 1..LAST + 3);
         (0..2).for_each(|at| scene.give(at, 5, LAST + 3..LAST + 5));
     };
-    let (figures, ()) = tokio::join!(biased; whole.now(), arrives);
-    assert!(figures.is_whole(), "{figures:?}");
+    let (stats, ()) = tokio::join!(biased; whole.now(), arrives);
+    assert!(stats.is_fully_replicated(), "{stats:?}");
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn a_ledger_that_is_being_deleted_lacks_nothing() {
     let whole = Whole::new().await;
     let first = &whole.scene.refs[0];
     whole.scene.bookies.with_store(&first.id, |s| s.delete(first, LedgerId(5))).unwrap().unwrap();
-    assert!(whole.now().await.is_whole());
+    assert!(whole.now().await.is_fully_replicated());
 }
 
 #[tokio::test]
@@ -107,8 +107,8 @@ async fn a_bookie_that_dies_while_an_audit_waits_is_unreachable() {
             whole.scene.bookies.faults(id, |f| f.down = true);
             drop(turn);
         };
-        let (figures, ()) = tokio::join!(biased; whole.now(), dies);
-        assert!(figures.away == [id.clone()] && figures.stuck.is_empty(), "{figures:?}");
+        let (stats, ()) = tokio::join!(biased; whole.now(), dies);
+        assert!(stats.unreachable == [id.clone()] && stats.stuck.is_empty(), "{stats:?}");
     }
 }
 
@@ -116,8 +116,8 @@ async fn a_bookie_that_dies_while_an_audit_waits_is_unreachable() {
 async fn a_broker_that_does_not_repair_names_the_one_that_does() {
     let scene = Scene::new(3);
     let d = scene.deps(&Scan::default()).await;
-    let call = RollCall { rpc: &scene.bookies, metadata: &*d.metadata, keys: &d.keys };
-    let told = async || call.of(&Status::default()).await.unknown.unwrap();
+    let call = ReplicaAudit { rpc: &scene.bookies, metadata: &*d.metadata, keys: &d.keys };
+    let told = async || call.run(&Status::default()).await.unknown.unwrap();
     assert_eq!(told().await, "no repair leader has been elected yet");
     crate::repair::leader::elected(&*d.metadata, &d.keys, &d.session, "host:1", 7).await;
     assert!(told().await.starts_with("broker host:1 is the repair leader"));
@@ -131,7 +131,7 @@ async fn corruption_that_no_watch_delivered_is_found() {
     let (id, known) = whole.view.bookies.first_key_value().unwrap();
     let record = BookieRecord { damage: 1, ..known.record.clone().unwrap() };
     whole.scene.put(Op::put(whole.scene.keys.bookie(id), record.encode())).await;
-    assert!(whole.now().await.looking);
+    assert!(whole.now().await.scanning);
 }
 
 /// A metadata store whose listings never complete.
@@ -140,9 +140,9 @@ struct CutOff {
 }
 
 impl MetadataStore for CutOff {
-    geminga_common::pass_on!(inner: get txn watch leases);
+    geminga_common::delegate_store!(inner: get txn watch leases);
 
-    fn list<'a>(&'a self, _: &'a str, _: Option<&'a str>, _: usize) -> Answer<'a, Vec<Record>> {
+    fn list<'a>(&'a self, _: &'a str, _: Option<&'a str>, _: usize) -> MetaFuture<'a, Vec<Record>> {
         Box::pin(std::future::pending())
     }
 }
@@ -150,6 +150,9 @@ impl MetadataStore for CutOff {
 #[tokio::test]
 async fn without_metadata_nothing_is_known() {
     let whole = Whole::new().await;
-    let figures = whole.by(&CutOff { inner: whole.scene.store.clone() }).await;
-    assert!(!figures.is_whole() && figures.unknown.unwrap().contains("no response from the metadata store"));
+    let stats = whole.by(&CutOff { inner: whole.scene.store.clone() }).await;
+    assert!(
+        !stats.is_fully_replicated()
+            && stats.unknown.unwrap().contains("no response from the metadata store")
+    );
 }

@@ -1,7 +1,7 @@
 //! Ledgers that their owners close or delete during a repair.
 
 use super::*;
-use geminga_common::metadata::{Answer, Record};
+use geminga_common::metadata::{MetaFuture, Record};
 
 /// A metadata store in which an owner writes its record just after the first read of it.
 struct Overtaken {
@@ -11,9 +11,9 @@ struct Overtaken {
 }
 
 impl MetadataStore for Overtaken {
-    geminga_common::pass_on!(inner: list txn watch leases);
+    geminga_common::delegate_store!(inner: list txn watch leases);
 
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Record>> {
+    fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>> {
         Box::pin(async move {
             let found = self.inner.get(key).await?;
             let by = if key == self.key { self.by.lock().take() } else { None };
@@ -43,7 +43,7 @@ async fn new_copies_of_a_concurrently_closed_ledger_are_kept() {
     // The only spare accepts the copies. It would refuse them permanently had it been told to delete the
     // ledger.
     let (found, status) = scene.round(&[]).await;
-    assert!(!found.stuck, "{:?}", status.figures());
+    assert!(!found.stuck, "{:?}", status.stats());
     assert_eq!(scene.stored_chain().await.closed[0].fragments[0].ensemble[2], Some(scene.refs[2].clone()));
 }
 
@@ -62,6 +62,6 @@ async fn a_deleted_ledger_does_not_block_the_release_of_a_bookie() {
     }
     scene.lost_data(2).await;
     let (found, status) = scene.look(&Scan { lost_data: Some(2), all: true, ..Scan::default() }).await;
-    assert!(!found.stuck && !found.counted_on, "{:?}", status.figures());
+    assert!(!found.stuck && !found.any_needed, "{:?}", status.stats());
     assert_eq!(scene.state_of(2).await, NodeState::Lost);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use geminga_bookie_client::record::LedgerRecord;
-use geminga_bookie_client::registry::absence::{Suspect, Suspicion};
+use geminga_bookie_client::registry::suspects::{Suspect, Suspicion};
 use geminga_bookie_client::rpc::{Add, BookieRef};
 use geminga_common::ids::Incarnation;
 
@@ -123,7 +123,8 @@ async fn an_idle_log_replaces_a_wiped_bookie_and_drops_the_under_replicated_ledg
     let first = world.open_record().await.unwrap();
     let wiped = world.bookies.refs()[1].clone();
     world.bookies.wipe(&wiped.id, true);
-    let suspect = Suspect { id: wiped.id.clone(), standing: Some(Incarnation(2)), why: Suspicion::Lost };
+    let suspect =
+        Suspect { id: wiped.id.clone(), exempt_incarnation: Some(Incarnation(2)), why: Suspicion::Lost };
     let clock = SystemClock::shared();
     let told = clock.mono();
     log.probe(Arc::new(vec![suspect]));

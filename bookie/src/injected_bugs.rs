@@ -1,11 +1,11 @@
 //! Bugs known from other storage systems. Tests inject them to show that the test suite detects them.
 
-use geminga_common::museum::Exhibit;
+use geminga_common::museum::Injectable;
 pub(crate) use geminga_common::museum::active;
 
 /// A bug that tests can inject.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Mutant {
+pub enum InjectedBug {
     /// A store that lost data answers `NotFound` (BK #2612).
     AmnesiacNotFound,
     /// An unreadable segment is treated as not holding the entry (BK #2908).
@@ -52,4 +52,4 @@ pub enum Mutant {
     OlderMetadataTrusted,
 }
 
-impl Exhibit for Mutant {}
+impl Injectable for InjectedBug {}

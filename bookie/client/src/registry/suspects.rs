@@ -18,7 +18,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Suspicion {
     /// The bookie has no lease, but may return with all its data.
-    Away,
+    Unreachable,
     /// Its copies are considered lost. They can be re-replicated as soon as another store is available.
     Lost,
     /// It is running but cannot read some of its copies. They can be restored to it now.
@@ -31,7 +31,7 @@ pub struct Suspect {
     /// Its name.
     pub id: BookieId,
     /// The incarnation that is exempt from the suspicion; `None` if all are suspect.
-    pub standing: Option<Incarnation>,
+    pub exempt_incarnation: Option<Incarnation>,
     /// The reason for the suspicion.
     pub why: Suspicion,
 }
@@ -40,7 +40,7 @@ impl Suspect {
     /// Returns whether the suspicion applies to this ensemble member.
     #[must_use]
     pub fn is(&self, member: &BookieRef) -> bool {
-        self.id == member.id && self.standing != Some(member.incarnation)
+        self.id == member.id && self.exempt_incarnation != Some(member.incarnation)
     }
 }
 
@@ -51,7 +51,8 @@ pub struct Observed {
     pub suspects: Vec<Suspect>,
     /// A bookie has returned or was permanently removed, so operations that waited for it can be retried.
     pub settled: bool,
-    /// When to call [`Absence::observe`] again if the registry does not change; `None` if no timer is needed.
+    /// When to call [`SuspectDetector::observe`] again if the registry does not change; `None` if no timer is
+    /// needed.
     pub again: Option<Mono>,
 }
 
@@ -67,7 +68,7 @@ struct History {
 
 /// Timeouts for a bookie without a lease.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct AbsenceTimeouts {
     /// Time until open ledgers replace the bookie.
     pub grace: Duration,
     /// Time until its entries are re-replicated to other bookies.
@@ -76,17 +77,17 @@ pub struct Patience {
 
 /// Compares each registry snapshot with the previous ones.
 #[derive(Debug)]
-pub struct Absence {
-    patience: Patience,
+pub struct SuspectDetector {
+    timeouts: AbsenceTimeouts,
     past: BTreeMap<BookieId, History>,
     begun: bool,
 }
 
-impl Absence {
+impl SuspectDetector {
     /// Creates a detector with no history.
     #[must_use]
-    pub fn new(patience: Patience) -> Self {
-        Self { patience, past: BTreeMap::new(), begun: false }
+    pub fn new(timeouts: AbsenceTimeouts) -> Self {
+        Self { timeouts, past: BTreeMap::new(), begun: false }
     }
 
     /// Processes the current registry snapshot.
@@ -97,8 +98,9 @@ impl Absence {
         for id in ids {
             let known = view.bookies.get(&id);
             let past = self.past.entry(id.clone()).or_default();
-            let mut suspect =
-                |standing, why| observed.suspects.push(Suspect { id: id.clone(), standing, why });
+            let mut suspect = |exempt_incarnation, why| {
+                observed.suspects.push(Suspect { id: id.clone(), exempt_incarnation, why })
+            };
             if let Some(record) = known.and_then(|known| known.record.as_ref()) {
                 let incarnation = Some(record.incarnation);
                 if past.incarnation.is_some() && past.incarnation != incarnation {
@@ -122,8 +124,10 @@ impl Absence {
                 continue;
             }
             let (since, reported) = past.absent.get_or_insert((now, None));
-            let Patience { grace, repair_after } = self.patience;
-            for (due, why) in [(*since + repair_after, Suspicion::Lost), (*since + grace, Suspicion::Away)] {
+            let AbsenceTimeouts { grace, repair_after } = self.timeouts;
+            for (due, why) in
+                [(*since + repair_after, Suspicion::Lost), (*since + grace, Suspicion::Unreachable)]
+            {
                 if *reported < Some(why) && due <= now {
                     *reported = Some(why);
                     suspect(None, why);
@@ -138,12 +142,12 @@ impl Absence {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Known;
+    use super::super::BookieEntry;
     use super::super::record::{BookieRecord, Labels, LiveRecord};
     use super::*;
 
-    const PATIENCE: Patience =
-        Patience { grace: Duration::from_secs(5), repair_after: Duration::from_secs(30) };
+    const PATIENCE: AbsenceTimeouts =
+        AbsenceTimeouts { grace: Duration::from_secs(5), repair_after: Duration::from_secs(30) };
 
     fn id() -> BookieId {
         BookieId::new("b1").unwrap()
@@ -163,7 +167,7 @@ mod tests {
             room: Default::default(),
         };
         let live = live.then(|| LiveRecord { incarnation, address: "h:1".into(), process: 1 });
-        View { bookies: BTreeMap::from([(id(), Known { record: Some(record), live })]) }
+        View { bookies: BTreeMap::from([(id(), BookieEntry { record: Some(record), live })]) }
     }
 
     fn at(seconds: u64) -> Mono {
@@ -176,14 +180,14 @@ mod tests {
 
     #[test]
     fn a_bookie_without_a_lease_is_suspect_after_the_grace_and_once() {
-        let mut absence = Absence::new(PATIENCE);
+        let mut absence = SuspectDetector::new(PATIENCE);
         let (alive, dead) = (view(1, NodeState::ReadWrite, true), view(1, NodeState::ReadWrite, false));
         assert_eq!(absence.observe(&alive, at(0)), Observed::default(), "nothing is due while all live");
         let observed = absence.observe(&dead, at(1));
         assert_eq!((observed.suspects.len(), observed.again), (0, Some(at(6))));
         assert!(absence.observe(&dead, at(5)).suspects.is_empty());
-        for (now, why, again) in [(6, Suspicion::Away, Some(at(31))), (31, Suspicion::Lost, None)] {
-            let suspects = vec![Suspect { id: id(), standing: None, why }];
+        for (now, why, again) in [(6, Suspicion::Unreachable, Some(at(31))), (31, Suspicion::Lost, None)] {
+            let suspects = vec![Suspect { id: id(), exempt_incarnation: None, why }];
             assert_eq!(absence.observe(&dead, at(now)), Observed { suspects, again, settled: false });
         }
         assert_eq!(absence.observe(&dead, at(60)), Observed::default(), "reported once; no timer left");
@@ -197,7 +201,7 @@ mod tests {
 
     #[test]
     fn corruption_is_reported_once_per_boot() {
-        let mut absence = Absence::new(PATIENCE);
+        let mut absence = SuspectDetector::new(PATIENCE);
         let reported = [(1, 0), (1, 1), (1, 1), (1, 2), (2, 2), (2, 0), (3, 0)].map(|(boot, damage)| {
             let mut view = view(1, NodeState::ReadWrite, true);
             let record = view.bookies.get_mut(&id()).unwrap().record.as_mut().unwrap();
@@ -210,7 +214,7 @@ mod tests {
 
     #[test]
     fn new_incarnation_makes_old_ones_suspect_and_data_loss_makes_all_suspect() {
-        let mut absence = Absence::new(PATIENCE);
+        let mut absence = SuspectDetector::new(PATIENCE);
         assert_eq!(absence.observe(&view(1, NodeState::ReadWrite, true), at(0)), Observed::default());
         let observed = absence.observe(&view(2, NodeState::ReadWrite, true), at(1));
         let [suspect] = &observed.suspects[..] else { panic!("{observed:?}") };

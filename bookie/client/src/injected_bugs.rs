@@ -2,12 +2,12 @@
 //!
 //! Without the `museum` feature, [`active`] is always false and the compiler removes the injected code.
 
-use geminga_common::museum::Exhibit;
+use geminga_common::museum::Injectable;
 pub use geminga_common::museum::active;
 
 /// An injectable bug. The numbers identify the bugs in test names and in the simulators' documentation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Mutant {
+pub enum InjectedBug {
     /// 1: a bookie answers a fence request but keeps accepting the old writer's adds (BookKeeper #2614).
     FenceWithoutTerm,
     /// 2: recovery starts below the last fragment when its bookies know no LAC (BookKeeper #2615).
@@ -48,4 +48,4 @@ pub enum Mutant {
     WindowFromLafr,
 }
 
-impl Exhibit for Mutant {}
+impl Injectable for InjectedBug {}

@@ -21,7 +21,7 @@ pub fn members(fragments: &[Fragment]) -> BTreeSet<BookieRef> {
 
 /// Returns the operation that records a former holder.
 #[must_use]
-pub fn note(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
+pub fn record_holder(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
     Op::put(keys.former_holder(ledger, &holder.id), holder.incarnation.0.to_be_bytes().to_vec())
 }
 
@@ -29,14 +29,14 @@ pub fn note(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
 /// bookies that leave and delete the keys of bookies that join. A bookie that stays under another incarnation
 /// needs no key.
 #[must_use]
-pub fn noted(keys: &Keys, ledger: LedgerId, old: &[Fragment], new: &[Fragment]) -> Vec<Op> {
+pub fn holder_updates(keys: &Keys, ledger: LedgerId, old: &[Fragment], new: &[Fragment]) -> Vec<Op> {
     let (before, after) = (members(old), members(new));
     let left = before.iter().filter(|member| !after.iter().any(|stays| stays.id == member.id));
     let joined = after.iter().filter(|member| !before.contains(member));
     let struck = joined.map(|member| (&member.id, Op::delete(keys.former_holder(ledger, &member.id))));
     // A transaction must not name a key twice, so keep one operation per bookie id.
     let notes: BTreeMap<_, _> =
-        left.map(|member| (&member.id, note(keys, ledger, member))).chain(struck).collect();
+        left.map(|member| (&member.id, record_holder(keys, ledger, member))).chain(struck).collect();
     notes.into_values().collect()
 }
 
@@ -104,8 +104,10 @@ mod tests {
         let new = [fragment(&[("a", 3), ("d", 1)]), fragment(&[("a", 4), ("d", 1)])];
         let latest = BookieRef { id: BookieId::new("x").unwrap(), incarnation: Incarnation(2) };
         let struck = ["a", "d"].map(|id| Op::delete(keys.former_holder(ledger, &BookieId::new(id).unwrap())));
-        let ops = noted(&keys, ledger, &old, &new);
-        assert!(ops.contains(&note(&keys, ledger, &latest)) && struck.iter().all(|op| ops.contains(op)));
+        let ops = holder_updates(&keys, ledger, &old, &new);
+        assert!(
+            ops.contains(&record_holder(&keys, ledger, &latest)) && struck.iter().all(|op| ops.contains(op))
+        );
         assert_eq!(ops.len(), 3);
     }
 }

@@ -1,17 +1,17 @@
 //! A [`BookieRpc`] wrapper for a cluster that has accepted a metadata rollback (see
-//! [`crate::registry::seen`]). Ledgers in the restored metadata may have been closed, moved or deleted after
-//! the backup, and no record of that remains.
+//! [`crate::registry::rollback_detection`]). Ledgers in the restored metadata may have been closed, moved or
+//! deleted after the backup, and no record of that remains.
 //!
 //! If a ledger is open in the restored metadata and any bookie reports it as deleted, recovery closes it as
 //! empty, even if other bookies missed the deletion. The exception is a ledger that may have been offloaded
 //! and is still readable there: it is left unchanged, and its topic stays unavailable. A closed ledger that
 //! was deleted after the backup has no entries, and a subscription positioned in it waits until an operator
-//! skips it. `may_lack` is true for all ledgers from before the rollback, so that cursor recovery knows that
-//! subscriptions may be missing.
+//! skips it. `has_accepted_loss` is true for all ledgers from before the rollback, so that cursor recovery
+//! knows that subscriptions may be missing.
 
 use crate::rpc::{
-    Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, Doubt, IdRange, LedgerStat, Presence, Proof,
-    Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail,
+    AbsenceProof, Add, AddDone, AddError, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence,
+    Read, ReadAnswer, Replicate, ReplicateError, Replicated, Tail, UnknownReason,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -22,14 +22,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Wraps calls to bookies after an accepted metadata rollback.
-pub struct Older {
+pub struct RollbackBookies {
     rpc: Arc<dyn BookieRpc>,
     up_to: LedgerId,
     end_empty: Option<BTreeSet<LedgerId>>,
     deleted: Arc<Mutex<BTreeSet<LedgerId>>>,
 }
 
-impl Older {
+impl RollbackBookies {
     /// Creates the wrapper. `up_to` is the highest ledger id from before the rollback was accepted.
     /// `end_empty` lists the ledgers that may be closed as empty if they were deleted; the others may be in
     /// the object store. `None` allows it for all.
@@ -48,11 +48,11 @@ fn empty_tail() -> Tail {
         doubtful: Vec::new(),
         entries: Vec::new(),
         attributes: None,
-        lacks: false,
+        loss_accepted: false,
     }
 }
 
-impl BookieRpc for Older {
+impl BookieRpc for RollbackBookies {
     fn fence_tail(
         &self,
         to: &BookieRef,
@@ -93,8 +93,8 @@ impl BookieRpc for Older {
         .boxed()
     }
 
-    fn may_lack(&self, to: &BookieRef, ledger: LedgerId) -> bool {
-        ledger <= self.up_to || self.rpc.may_lack(to, ledger)
+    fn has_accepted_loss(&self, to: &BookieRef, ledger: LedgerId) -> bool {
+        ledger <= self.up_to || self.rpc.has_accepted_loss(to, ledger)
     }
 
     fn add(&self, to: &BookieRef, add: Add, done: AddDone) {
@@ -126,11 +126,11 @@ impl BookieRpc for Older {
         async move {
             match answer.await {
                 // `DataLoss` does not distinguish a lost ledger from a deleted one.
-                ReadAnswer::Unknown(Doubt::DataLoss)
+                ReadAnswer::Unknown(UnknownReason::DataLoss)
                     if matches!(rpc.stat(&to, ledger).await, Err(ControlError::Tombstoned)) =>
                 {
                     // The tombstone comes from the bookie's index.
-                    ReadAnswer::NotFound(Proof::from_intact_index())
+                    ReadAnswer::NotFound(AbsenceProof::from_intact_index())
                 }
                 answer => answer,
             }

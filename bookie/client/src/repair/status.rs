@@ -1,7 +1,7 @@
 //! Classifies bookies for repair, from the registry and from how long each has been unreachable. Pure: the
 //! caller passes the time.
 
-use super::plan::Standing;
+use super::plan::MemberStatus;
 use crate::registry::View;
 use crate::registry::record::{BookieRecord, NodeState};
 use crate::rpc::BookieRef;
@@ -16,31 +16,35 @@ pub type Store = (BookieId, Option<Incarnation>, bool, Option<(u64, u64)>);
 
 /// The status of all bookies for one repair round.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Standings {
+pub struct BookieStatuses {
     view: Arc<View>,
     /// Bookies that have been unreachable for longer than the grace period.
     given_up: BTreeSet<BookieId>,
 }
 
-impl Standings {
+impl BookieStatuses {
     /// Returns the status of an ensemble member.
     #[must_use]
-    pub fn of(&self, member: &BookieRef) -> Standing {
+    pub fn of(&self, member: &BookieRef) -> MemberStatus {
         let known = self.view.bookies.get(&member.id);
         let Some(record) = known.and_then(|known| known.record.as_ref()) else {
             // A bookie never deletes its own record, so a missing record does not prove that its data is
             // gone.
-            return if self.given_up.contains(&member.id) { Standing::Gone } else { Standing::Away };
+            return if self.given_up.contains(&member.id) {
+                MemberStatus::Gone
+            } else {
+                MemberStatus::Unreachable
+            };
         };
         let live = known.and_then(|known| known.live.as_ref());
         let there = live.is_some_and(|live| live.incarnation == member.incarnation);
         match record.state {
-            _ if record.incarnation != member.incarnation => Standing::Gone,
-            NodeState::Gone | NodeState::Lost => Standing::Gone,
-            NodeState::DataLoss => Standing::Damaged,
-            _ if there => Standing::Sound,
-            _ if self.given_up.contains(&member.id) => Standing::Gone,
-            _ => Standing::Away,
+            _ if record.incarnation != member.incarnation => MemberStatus::Gone,
+            NodeState::Gone | NodeState::Lost => MemberStatus::Gone,
+            NodeState::DataLoss => MemberStatus::Damaged,
+            _ if there => MemberStatus::Healthy,
+            _ if self.given_up.contains(&member.id) => MemberStatus::Gone,
+            _ => MemberStatus::Unreachable,
         }
     }
 
@@ -48,14 +52,14 @@ impl Standings {
     #[must_use]
     pub fn has_damage(&self, member: &BookieRef) -> bool {
         let record = self.view.bookies.get(&member.id).and_then(|known| known.record.as_ref());
-        self.of(member) == Standing::Sound && record.is_some_and(|record| record.damage > 0)
+        self.of(member) == MemberStatus::Healthy && record.is_some_and(|record| record.damage > 0)
     }
 
     /// Returns the registered stores that have this status.
-    pub fn all(&self, standing: Standing) -> impl Iterator<Item = BookieRef> + '_ {
+    pub fn all(&self, status: MemberStatus) -> impl Iterator<Item = BookieRef> + '_ {
         self.view.bookies.iter().filter_map(move |(id, known)| {
             let store = BookieRef { id: id.clone(), incarnation: known.record.as_ref()?.incarnation };
-            (self.of(&store) == standing).then_some(store)
+            (self.of(&store) == status).then_some(store)
         })
     }
 
@@ -72,7 +76,7 @@ impl Standings {
     /// change in it calls for a scan of all ledgers.
     #[must_use]
     pub fn stores(&self) -> BTreeSet<Store> {
-        let one = |(id, known): (&BookieId, &crate::registry::Known)| {
+        let one = |(id, known): (&BookieId, &crate::registry::BookieEntry)| {
             let record = known.record.as_ref();
             let lost = record.is_some_and(|record| {
                 matches!(record.state, NodeState::Gone | NodeState::Lost | NodeState::DataLoss)
@@ -87,15 +91,15 @@ impl Standings {
     /// Returns whether results based on this snapshot are still valid for a newer view: the store summary and
     /// the set of healthy stores are unchanged.
     #[must_use]
-    pub fn hold_for(&self, view: View) -> bool {
+    pub fn still_valid_for(&self, view: View) -> bool {
         let now = Self { view: Arc::new(view), given_up: self.given_up.clone() };
-        now.stores() == self.stores() && now.all(Standing::Sound).eq(self.all(Standing::Sound))
+        now.stores() == self.stores() && now.all(MemberStatus::Healthy).eq(self.all(MemberStatus::Healthy))
     }
 
     /// Returns the number of bookies that accept new entries.
     #[must_use]
     pub fn in_service(&self) -> usize {
-        let serving = |known: &&crate::registry::Known| {
+        let serving = |known: &&crate::registry::BookieEntry| {
             known.live.is_some() && known.record.as_ref().is_some_and(|r| r.state == NodeState::ReadWrite)
         };
         self.view.bookies.values().filter(serving).count()
@@ -109,7 +113,7 @@ pub struct Absences(BTreeMap<BookieId, Mono>);
 impl Absences {
     /// Classifies the bookies in `view`. A bookie that has had no lease for `grace` counts as gone. Also
     /// returns the time at which the next grace period ends.
-    pub fn look(&mut self, view: Arc<View>, now: Mono, grace: Duration) -> (Standings, Option<Mono>) {
+    pub fn look(&mut self, view: Arc<View>, now: Mono, grace: Duration) -> (BookieStatuses, Option<Mono>) {
         let away = |id: &BookieId| view.bookies.get(id).is_some_and(|known| known.live.is_none());
         self.0.retain(|id, _| away(id));
         for id in view.bookies.keys().filter(|id| away(id)) {
@@ -118,14 +122,14 @@ impl Absences {
         let given_up = self.0.iter().filter(|(_, since)| now >= **since + grace).map(|(id, _)| id.clone());
         let given_up: BTreeSet<BookieId> = given_up.collect();
         let next = self.0.values().map(|since| *since + grace).filter(|due| *due > now).min();
-        (Standings { view, given_up }, next)
+        (BookieStatuses { view, given_up }, next)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::Known;
+    use crate::registry::BookieEntry;
     use crate::registry::record::{Labels, LiveRecord};
 
     const GRACE: Duration = Duration::from_secs(600);
@@ -146,7 +150,7 @@ mod tests {
                 damage: 0,
                 room: Default::default(),
             };
-            (BookieId::new(name).unwrap(), Known { record: Some(record), live })
+            (BookieId::new(name).unwrap(), BookieEntry { record: Some(record), live })
         };
         Arc::new(View { bookies: bookies.iter().map(one).collect() })
     }
@@ -161,20 +165,24 @@ mod tests {
         let mut absences = Absences::default();
         let at = |secs| Mono::ZERO + Duration::from_secs(secs);
         let away = view(&[("a", 1, ReadWrite, false), ("b", 1, ReadWrite, true)]);
-        let (standings, next) = absences.look(away.clone(), at(5), GRACE);
+        let (statuses, next) = absences.look(away.clone(), at(5), GRACE);
         assert_eq!(
-            (standings.of(&member("a", 1)), standings.of(&member("b", 1))),
-            (Standing::Away, Standing::Sound)
+            (statuses.of(&member("a", 1)), statuses.of(&member("b", 1))),
+            (MemberStatus::Unreachable, MemberStatus::Healthy)
         );
         assert_eq!(next, Some(at(605)));
-        let (standings, next) = absences.look(away.clone(), at(605), GRACE);
-        assert_eq!((standings.of(&member("a", 1)), next), (Standing::Gone, None));
-        assert_eq!(standings.in_service(), 1);
+        let (statuses, next) = absences.look(away.clone(), at(605), GRACE);
+        assert_eq!((statuses.of(&member("a", 1)), next), (MemberStatus::Gone, None));
+        assert_eq!(statuses.in_service(), 1);
         let back = view(&[("a", 1, ReadWrite, true), ("b", 1, ReadWrite, true)]);
-        let (standings, _) = absences.look(back, at(606), GRACE);
-        assert_eq!(standings.of(&member("a", 1)), Standing::Sound);
-        let (standings, next) = absences.look(away, at(607), GRACE);
-        assert_eq!((standings.of(&member("a", 1)), next), (Standing::Away, Some(at(1207))), "counted anew");
+        let (statuses, _) = absences.look(back, at(606), GRACE);
+        assert_eq!(statuses.of(&member("a", 1)), MemberStatus::Healthy);
+        let (statuses, next) = absences.look(away, at(607), GRACE);
+        assert_eq!(
+            (statuses.of(&member("a", 1)), next),
+            (MemberStatus::Unreachable, Some(at(1207))),
+            "counted anew"
+        );
     }
 
     #[test]
@@ -187,7 +195,7 @@ mod tests {
         record.unwrap().damage = 1;
         let after = absences.look(Arc::new(seen), Mono::ZERO, GRACE).0;
         assert_ne!(before.stores(), after.stores(), "news");
-        assert_eq!(after.of(&member("a", 1)), Standing::Sound);
+        assert_eq!(after.of(&member("a", 1)), MemberStatus::Healthy);
         assert!(after.has_damage(&member("a", 1)) && !after.has_damage(&member("a", 2)));
         assert!(!after.has_damage(&member("b", 1)) && !before.has_damage(&member("a", 1)));
     }
@@ -202,8 +210,8 @@ mod tests {
         };
         for (damage, holds) in [(0, true), (1, false)] {
             let before = Absences::default().look(Arc::new(started(1, damage)), Mono::ZERO, GRACE).0;
-            assert!(before.hold_for(started(1, damage)));
-            assert_eq!(before.hold_for(started(2, damage)), holds);
+            assert!(before.still_valid_for(started(1, damage)));
+            assert_eq!(before.still_valid_for(started(2, damage)), holds);
         }
     }
 
@@ -216,12 +224,12 @@ mod tests {
             ("c", 1, NodeState::Lost, false),
             ("d", 1, NodeState::Draining, true),
         ]);
-        let (standings, _) = absences.look(seen, Mono::ZERO, GRACE);
-        assert_eq!(standings.of(&member("a", 1)), Standing::Gone, "its store was wiped");
-        assert_eq!(standings.of(&member("a", 2)), Standing::Sound);
-        assert_eq!(standings.of(&member("b", 1)), Standing::Damaged);
-        assert_eq!(standings.of(&member("c", 1)), Standing::Gone);
-        assert_eq!(standings.of(&member("d", 1)), Standing::Sound);
-        assert_eq!(standings.of(&member("x", 1)), Standing::Away, "nothing is known of it");
+        let (statuses, _) = absences.look(seen, Mono::ZERO, GRACE);
+        assert_eq!(statuses.of(&member("a", 1)), MemberStatus::Gone, "its store was wiped");
+        assert_eq!(statuses.of(&member("a", 2)), MemberStatus::Healthy);
+        assert_eq!(statuses.of(&member("b", 1)), MemberStatus::Damaged);
+        assert_eq!(statuses.of(&member("c", 1)), MemberStatus::Gone);
+        assert_eq!(statuses.of(&member("d", 1)), MemberStatus::Healthy);
+        assert_eq!(statuses.of(&member("x", 1)), MemberStatus::Unreachable, "nothing is known of it");
     }
 }

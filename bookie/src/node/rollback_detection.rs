@@ -1,19 +1,21 @@
 //! Metadata rollback detection. A store keeps a counter both in metadata and in its `SEEN` file, and
 //! increments it periodically while it writes. It serves nothing while the metadata is older than its
 //! counter, or while another bookie reports a rollback. The same counter detects a rollback of the store's
-//! own volume. The client crate's `SeenRecord` has the rules for comparing.
+//! own volume. The client crate's `RollbackRecord` has the rules for comparing.
 //!
 //! The counter is committed in metadata before it is written to the disk. If the disk write is lost, only the
 //! most recent period goes undetected. An idle store does not count, so its disk stays idle.
 
 use super::registration::{BACKOFF, with_retries};
-use super::{NodeError, Parts};
+use super::{NodeDeps, NodeError};
 use crate::Bookie;
 use crate::format::seen as format;
-use crate::mutant::{Mutant, active};
+use crate::injected_bugs::{InjectedBug, active};
 use crate::store::{read_file, replace_file};
 use geminga_bookie_client::ledgers::next_unleased;
-use geminga_bookie_client::registry::seen::{self, COUNTED_EVERY, SeenRecord, Sight};
+use geminga_bookie_client::registry::rollback_detection::{
+    self, COUNTER_INTERVAL, ObservedMetadata, RollbackRecord,
+};
 use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Code;
@@ -43,7 +45,7 @@ const FINAL_UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The disk cannot be read.
-pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result<u64> {
+pub fn read_counter(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result<u64> {
     let Some(bytes) = read_file(disk, &data_dir.join(FILE))? else { return Ok(0) };
     let seen = format::decode(&bytes);
     if seen.is_none() {
@@ -52,7 +54,7 @@ pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result
             "file is unreadable: cannot check for a rollback of the metadata or of this store"
         );
     }
-    let own = seen.filter(|(_, name)| name == id.as_str() && !active(Mutant::OlderMetadataTrusted));
+    let own = seen.filter(|(_, name)| name == id.as_str() && !active(InjectedBug::OlderMetadataTrusted));
     Ok(own.map_or(0, |(count, _)| count))
 }
 
@@ -60,7 +62,7 @@ pub fn remembered(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Result
 ///
 /// # Errors
 /// The write failed. The file then holds either the old or the new value.
-pub fn remember(disk: &dyn Disk, data_dir: &Path, id: &BookieId, count: u64) -> io::Result<()> {
+pub fn write_counter(disk: &dyn Disk, data_dir: &Path, id: &BookieId, count: u64) -> io::Result<()> {
     replace_file(disk, data_dir, FILE, &format::encode(count, id.as_str()))
 }
 
@@ -80,7 +82,7 @@ pub(super) struct RollbackDetector {
 }
 
 impl RollbackDetector {
-    pub(super) fn new(config: &crate::Config, parts: &Parts, bookie: &Bookie, tasks: &TaskGroup) -> Self {
+    pub(super) fn new(config: &crate::Config, parts: &NodeDeps, bookie: &Bookie, tasks: &TaskGroup) -> Self {
         Self {
             meta: parts.metadata.clone(),
             keys: Keys::new(&config.cluster),
@@ -96,7 +98,7 @@ impl RollbackDetector {
     /// Waits until the metadata is at least as new as the store's counter, and returns the counter. Does not
     /// increment it: a store that has written nothing may still switch to other metadata.
     pub(super) async fn current(&self) -> Result<u64, NodeError> {
-        let count = self.on_disk(remembered).await?;
+        let count = self.on_disk(read_counter).await?;
         let begun = Instant::now();
         let mut reminders = Reminders::default();
         let current = with_retries(async || {
@@ -118,7 +120,7 @@ impl RollbackDetector {
             Ok(None)
         });
         current.await?;
-        if reminders.has_spoken() {
+        if reminders.has_logged() {
             tracing::info!(bookie = %self.bookie.id(), "metadata rollback resolved: the bookie resumes");
         }
         Ok(count)
@@ -127,7 +129,8 @@ impl RollbackDetector {
     /// Whether the volume, whose `SEEN` file holds `count`, has been rolled back.
     pub(super) async fn volume_rolled_back(&self, count: u64) -> Result<bool, NodeError> {
         let key = self.keys.seen(self.bookie.id());
-        let (record, _) = with_retries(async || Ok(Some(seen::read(&*self.meta, &key).await?))).await?;
+        let (record, _) =
+            with_retries(async || Ok(Some(rollback_detection::read(&*self.meta, &key).await?))).await?;
         let volume_rolled_back = record.is_ahead(self.bookie.incarnation(), count);
         if volume_rolled_back {
             tracing::error!(
@@ -148,7 +151,7 @@ impl RollbackDetector {
     }
 
     async fn another_waits(&self) -> Result<Option<BookieId>, MetaError> {
-        let waiting = seen::waiting(&*self.meta, &self.keys).await?;
+        let waiting = rollback_detection::waiting(&*self.meta, &self.keys).await?;
         Ok(waiting.into_iter().map(|one| one.bookie).find(|who| who != self.bookie.id()))
     }
 
@@ -158,17 +161,18 @@ impl RollbackDetector {
         let key = self.keys.seen(self.bookie.id());
         // Read this before the next unleased id, so that a ledger created in between does not look like a
         // rollback.
-        let mine = Sight { count, ledger: LedgerId(self.bookie.figures().highest_ledger) };
-        let (record, unchanged) = seen::read(&*self.meta, &key).await?;
+        let mine = ObservedMetadata { count, ledger: LedgerId(self.bookie.stats().highest_ledger) };
+        let (record, unchanged) = rollback_detection::read(&*self.meta, &key).await?;
         let next = next_unleased(&*self.meta, &self.keys.ids()).await?;
-        let behind = record.is_behind(next, seen::accepted(&*self.meta, &self.keys).await?, mine);
+        let behind =
+            record.is_behind(next, rollback_detection::accepted(&*self.meta, &self.keys).await?, mine);
         // A stored count of 0 means "not waiting".
-        let waits = behind.then_some(Sight { count: count.max(1), ..mine });
+        let waits = behind.then_some(ObservedMetadata { count: count.max(1), ..mine });
         let written = match behind {
             false if writes => record.counted(self.clock.wall_ms()),
-            _ => SeenRecord { waits, ..record },
+            _ => RollbackRecord { waits, ..record },
         };
-        if written != record && !seen::write(&*self.meta, &key, &written, unchanged).await? {
+        if written != record && !rollback_detection::write(&*self.meta, &key, &written, unchanged).await? {
             return Ok(Counted::Raced);
         }
         Ok(match behind {
@@ -208,7 +212,7 @@ impl RollbackDetector {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let writes = self.bookie.journal_writes();
-            let long_ago = |at: Instant| at.elapsed() >= COUNTED_EVERY;
+            let long_ago = |at: Instant| at.elapsed() >= COUNTER_INTERVAL;
             let counts = writes != progress.writes && progress.counted.is_none_or(long_ago);
             if !counts && !long_ago(progress.scanned) {
                 continue;
@@ -242,15 +246,16 @@ impl RollbackDetector {
         let write = move |disk: &dyn Disk, dir: &Path, id: &BookieId| {
             let mut highest = highest.lock();
             *highest = count.max(*highest);
-            remember(disk, dir, id, *highest)
+            write_counter(disk, dir, id, *highest)
         };
         let kept = async {
             self.on_disk(write).await?;
             let key = self.keys.seen(self.bookie.id());
-            let (record, unchanged) = seen::read(&*self.meta, &key).await?;
-            let told = SeenRecord { kept: Some((self.bookie.incarnation(), count)), ..record };
+            let (record, unchanged) = rollback_detection::read(&*self.meta, &key).await?;
+            let told = RollbackRecord { kept: Some((self.bookie.incarnation(), count)), ..record };
             // A different count means that the metadata was just rolled back. The next check detects it.
-            Ok(record.count == count && seen::write(&*self.meta, &key, &told, unchanged).await?)
+            Ok(record.count == count
+                && rollback_detection::write(&*self.meta, &key, &told, unchanged).await?)
         };
         kept.await.unwrap_or_else(|error: NodeError| {
             tracing::warn!(

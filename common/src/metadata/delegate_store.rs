@@ -1,4 +1,4 @@
-//! [`pass_on!`](crate::pass_on): method delegation for metadata stores that wrap another store.
+//! [`delegate_store!`](crate::delegate_store): method delegation for metadata stores that wrap another store.
 
 /// Inside `impl MetadataStore`, delegates the named methods to the store in a field. Useful for wrappers that
 /// gate, count or fail only some calls. The names are `get`, `list`, `txn`, `watch` and `leases` (all three
@@ -11,10 +11,10 @@
 /// }
 /// ```
 #[macro_export]
-macro_rules! pass_on {
-    ($inner:ident: $($call:ident)+) => { $($crate::pass_on!(@$call $inner);)+ };
+macro_rules! delegate_store {
+    ($inner:ident: $($call:ident)+) => { $($crate::delegate_store!(@$call $inner);)+ };
     (@get $inner:ident) => {
-        fn get<'a>(&'a self, key: &'a str) -> $crate::metadata::Answer<'a, Option<$crate::metadata::Record>> {
+        fn get<'a>(&'a self, key: &'a str) -> $crate::metadata::MetaFuture<'a, Option<$crate::metadata::Record>> {
             self.$inner.get(key)
         }
     };
@@ -24,28 +24,28 @@ macro_rules! pass_on {
             prefix: &'a str,
             after: Option<&'a str>,
             limit: usize,
-        ) -> $crate::metadata::Answer<'a, Vec<$crate::metadata::Record>> {
+        ) -> $crate::metadata::MetaFuture<'a, Vec<$crate::metadata::Record>> {
             self.$inner.list(prefix, after, limit)
         }
     };
     (@txn $inner:ident) => {
-        fn txn(&self, txn: $crate::metadata::Txn) -> $crate::metadata::Answer<'_, $crate::metadata::TxnOutcome> {
+        fn txn(&self, txn: $crate::metadata::Txn) -> $crate::metadata::MetaFuture<'_, $crate::metadata::TxnOutcome> {
             self.$inner.txn(txn)
         }
     };
     (@watch $inner:ident) => {
-        fn watch<'a>(&'a self, prefix: &'a str) -> $crate::metadata::Answer<'a, $crate::metadata::WatchStream> {
+        fn watch<'a>(&'a self, prefix: &'a str) -> $crate::metadata::MetaFuture<'a, $crate::metadata::WatchStream> {
             self.$inner.watch(prefix)
         }
     };
     (@leases $inner:ident) => {
-        fn lease_grant(&self, ttl: std::time::Duration) -> $crate::metadata::Answer<'_, $crate::metadata::LeaseId> {
+        fn lease_grant(&self, ttl: std::time::Duration) -> $crate::metadata::MetaFuture<'_, $crate::metadata::LeaseId> {
             self.$inner.lease_grant(ttl)
         }
-        fn lease_keep_alive(&self, lease: $crate::metadata::LeaseId) -> $crate::metadata::Answer<'_, ()> {
+        fn lease_keep_alive(&self, lease: $crate::metadata::LeaseId) -> $crate::metadata::MetaFuture<'_, ()> {
             self.$inner.lease_keep_alive(lease)
         }
-        fn lease_revoke(&self, lease: $crate::metadata::LeaseId) -> $crate::metadata::Answer<'_, ()> {
+        fn lease_revoke(&self, lease: $crate::metadata::LeaseId) -> $crate::metadata::MetaFuture<'_, ()> {
             self.$inner.lease_revoke(lease)
         }
     };

@@ -10,7 +10,7 @@
 //! | The counter is lower, or a stored ledger's id is not leased | Stops serving and sets `waits` |
 //! | Current again, after [`accept`] or a newer backup | Resumes serving |
 //!
-//! A bookie advances the counter when it starts writing, then every [`COUNTED_EVERY`], and at a clean
+//! A bookie advances the counter when it starts writing, then every [`COUNTER_INTERVAL`], and at a clean
 //! shutdown. After a crash, a rollback of up to the last minute may go undetected.
 //!
 //! The same counter detects a rollback of the bookie's *disk*. Once a value is on disk, the bookie stores it
@@ -29,15 +29,15 @@ use prost::Message;
 use std::time::Duration;
 
 /// Interval at which a bookie checks its record and, while it is writing, advances the counter.
-pub const COUNTED_EVERY: Duration = Duration::from_secs(60);
+pub const COUNTER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Number of ledger ids skipped when a rollback is accepted. It far exceeds the ids that can have been leased
 /// since the backup.
-pub const PASSED_OVER: u64 = 1 << 32;
+pub const SKIPPED_IDS: u64 = 1 << 32;
 
 /// The most recent metadata state that a store has observed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Sight {
+pub struct ObservedMetadata {
     /// The counter: the time of its last update in ms since the Unix epoch, or the previous value plus one if
     /// the clock went backwards.
     pub count: u64,
@@ -47,12 +47,12 @@ pub struct Sight {
 
 /// A bookie's rollback detection record, stored at `seen/{id}`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct SeenRecord {
+pub struct RollbackRecord {
     /// The latest counter value.
     pub count: u64,
     /// Set if the bookie has detected a rollback: the state that it had observed before. It serves nothing
     /// until an operator resolves the rollback.
-    pub waits: Option<Sight>,
+    pub waits: Option<ObservedMetadata>,
     /// An incarnation, and a counter value that is known to be on its disk.
     pub kept: Option<(Incarnation, u64)>,
 }
@@ -73,7 +73,7 @@ struct PbSeen {
     kept_count: u64,
 }
 
-impl SeenRecord {
+impl RollbackRecord {
     /// Encodes the record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -88,7 +88,7 @@ impl SeenRecord {
     /// The version is unknown or the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let PbSeen { count, waits_count, waits_ledger, kept_by, kept_count } = unframed(bytes)?;
-        let sight = Sight { count: waits_count, ledger: LedgerId(waits_ledger) };
+        let sight = ObservedMetadata { count: waits_count, ledger: LedgerId(waits_ledger) };
         let kept = (kept_count > 0).then_some((Incarnation(kept_by), kept_count));
         Ok(Self { count, waits: (waits_count > 0).then_some(sight), kept })
     }
@@ -97,7 +97,7 @@ impl SeenRecord {
     /// first unleased ledger id, read after this record. A lower counter is ignored if the store has no
     /// ledger above `accepted` (see [`accepted()`]), because that rollback has already been accepted.
     #[must_use]
-    pub fn is_behind(&self, next: LedgerId, accepted: Option<LedgerId>, mine: Sight) -> bool {
+    pub fn is_behind(&self, next: LedgerId, accepted: Option<LedgerId>, mine: ObservedMetadata) -> bool {
         let is_decided = accepted.is_some_and(|up_to| mine.ledger <= up_to);
         self.count < mine.count && !is_decided || mine.ledger >= next
     }
@@ -119,17 +119,17 @@ impl SeenRecord {
 ///
 /// # Errors
 /// The metadata store returned an error, or the record cannot be decoded.
-pub async fn read(meta: &dyn MetadataStore, key: &str) -> Result<(SeenRecord, Compare), MetaError> {
+pub async fn read(meta: &dyn MetadataStore, key: &str) -> Result<(RollbackRecord, Compare), MetaError> {
     let stored = meta.get(key).await?;
     let unchanged = match &stored {
         Some(stored) => Compare::ModRevision(key.to_owned(), stored.mod_revision),
         None => Compare::Absent(key.to_owned()),
     };
-    Ok((stored.as_ref().map_or(Ok(SeenRecord::default()), decode)?, unchanged))
+    Ok((stored.as_ref().map_or(Ok(RollbackRecord::default()), decode)?, unchanged))
 }
 
-fn decode(stored: &Record) -> Result<SeenRecord, MetaError> {
-    SeenRecord::decode(&stored.value)
+fn decode(stored: &Record) -> Result<RollbackRecord, MetaError> {
+    RollbackRecord::decode(&stored.value)
         .map_err(|_| MetaError::Invalid("cannot decode a bookie's rollback detection record"))
 }
 
@@ -140,7 +140,7 @@ fn decode(stored: &Record) -> Result<SeenRecord, MetaError> {
 pub async fn write(
     meta: &dyn MetadataStore,
     key: &str,
-    record: &SeenRecord,
+    record: &RollbackRecord,
     unchanged: Compare,
 ) -> Result<bool, MetaError> {
     let txn = Txn { compares: vec![unchanged], ops: vec![Op::put(key, record.encode())] };
@@ -153,7 +153,7 @@ pub struct Waiting {
     /// The bookie's id.
     pub bookie: BookieId,
     /// The state that the bookie had observed.
-    pub saw: Sight,
+    pub saw: ObservedMetadata,
     /// The counter value in the rolled-back metadata.
     pub known: u64,
 }
@@ -192,8 +192,8 @@ async fn is_given_up(meta: &dyn MetadataStore, keys: &Keys, bookie: &BookieId) -
 pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> Result<(), MetaError> {
     let Some(highest) = all.iter().map(|one| one.saw.ledger).max() else { return Ok(()) };
     let next = next_unleased(meta, &keys.ids()).await?;
-    let passed = LedgerId(highest.max(next).0.saturating_add(PASSED_OVER));
-    let older = Op::put(keys.older(), watermark_value(passed));
+    let passed = LedgerId(highest.max(next).0.saturating_add(SKIPPED_IDS));
+    let older = Op::put(keys.rollback_boundary(), watermark_value(passed));
     meta.txn(Txn { compares: Vec::new(), ops: vec![older] }).await?;
     raise_ids(meta, &keys.ids(), passed).await?;
     watermark::run(meta, keys, passed).await?;
@@ -201,7 +201,7 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> R
         let key = keys.seen(&one.bookie);
         loop {
             let (record, unchanged) = read(meta, &key).await?;
-            let accepted = SeenRecord { count: record.count.max(one.saw.count), waits: None, ..record };
+            let accepted = RollbackRecord { count: record.count.max(one.saw.count), waits: None, ..record };
             if record.waits != Some(one.saw) || write(meta, &key, &accepted, unchanged).await? {
                 break;
             }
@@ -211,12 +211,12 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, all: &[Waiting]) -> R
 }
 
 /// Returns the highest ledger id from before the last accepted rollback, if there was one. See
-/// [`crate::older`].
+/// [`crate::rollback`].
 ///
 /// # Errors
 /// The metadata store returned an error, or the value cannot be decoded.
 pub async fn accepted(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<LedgerId>, MetaError> {
-    let Some(stored) = meta.get(&keys.older()).await? else { return Ok(None) };
+    let Some(stored) = meta.get(&keys.rollback_boundary()).await? else { return Ok(None) };
     let up_to = watermark::decode(Some(&stored.value));
     up_to.map(Some).ok_or(MetaError::Invalid("cannot decode the record of the accepted metadata rollback"))
 }
@@ -228,13 +228,13 @@ mod tests {
     use geminga_common::metadata::memory::MemoryStore;
     use std::sync::Arc;
 
-    fn sight(count: u64, ledger: u64) -> Sight {
-        Sight { count, ledger: LedgerId(ledger) }
+    fn sight(count: u64, ledger: u64) -> ObservedMetadata {
+        ObservedMetadata { count, ledger: LedgerId(ledger) }
     }
 
     #[test]
     fn metadata_rollback_is_detected_by_counter_or_ledger_ids() {
-        let record = SeenRecord { count: 7, ..SeenRecord::default() };
+        let record = RollbackRecord { count: 7, ..RollbackRecord::default() };
         let behind = |next, mine| record.is_behind(LedgerId(next), None, mine);
         assert!(!behind(1, sight(7, 0)));
         assert!(!behind(11, sight(6, 10)));
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn disk_rollback_is_detected_only_against_the_same_incarnation() {
         let (store, other) = (Incarnation(1), Incarnation(2));
-        let record = SeenRecord { count: 7, waits: None, kept: Some((store, 7)) }.counted(9);
+        let record = RollbackRecord { count: 7, waits: None, kept: Some((store, 7)) }.counted(9);
         assert!(record.is_ahead(store, 6));
         assert!(!record.is_ahead(store, 7), "a crash between the count and the disk");
         assert!(!record.is_ahead(store, 9), "a crash between the disk and the word of it");
@@ -261,13 +261,16 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let record = SeenRecord { count: 300, waits: Some(sight(2, 3)), kept: None };
+        let record = RollbackRecord { count: 300, waits: Some(sight(2, 3)), kept: None };
         assert_eq!(record.encode().as_ref(), [1, 8, 0xac, 2, 16, 2, 24, 3]);
-        assert_eq!(SeenRecord::decode(&record.encode()), Ok(record));
-        let record = SeenRecord { count: 9, waits: None, kept: Some((Incarnation(4), 5)) };
+        assert_eq!(RollbackRecord::decode(&record.encode()), Ok(record));
+        let record = RollbackRecord { count: 9, waits: None, kept: Some((Incarnation(4), 5)) };
         assert_eq!(record.encode().as_ref(), [1, 8, 9, 32, 4, 40, 5]);
-        assert_eq!(SeenRecord::decode(&record.encode()), Ok(record));
-        assert_eq!(SeenRecord::decode(&SeenRecord::default().encode()), Ok(SeenRecord::default()));
+        assert_eq!(RollbackRecord::decode(&record.encode()), Ok(record));
+        assert_eq!(
+            RollbackRecord::decode(&RollbackRecord::default().encode()),
+            Ok(RollbackRecord::default())
+        );
     }
 
     #[tokio::test]
@@ -276,18 +279,18 @@ mod tests {
         let (keys, id) = (Keys::new("c"), BookieId::new("b").unwrap());
         let saw = sight(9, 25_000);
         let (record, unchanged) = read(&meta, &keys.seen(&id)).await.unwrap();
-        let waits = SeenRecord { waits: Some(saw), ..record };
+        let waits = RollbackRecord { waits: Some(saw), ..record };
         assert!(write(&meta, &keys.seen(&id), &waits, unchanged.clone()).await.unwrap());
         assert!(!write(&meta, &keys.seen(&id), &waits, unchanged).await.unwrap(), "changed meanwhile");
         let all = waiting(&meta, &keys).await.unwrap();
         assert_eq!(all, [Waiting { bookie: id.clone(), saw, known: 0 }]);
         accept(&meta, &keys, &all).await.unwrap();
         assert_eq!(waiting(&meta, &keys).await.unwrap(), []);
-        assert_eq!(accepted(&meta, &keys).await.unwrap(), Some(LedgerId(25_000 + PASSED_OVER)));
+        assert_eq!(accepted(&meta, &keys).await.unwrap(), Some(LedgerId(25_000 + SKIPPED_IDS)));
         let (record, _) = read(&meta, &keys.seen(&id)).await.unwrap();
         let next = next_unleased(&meta, &keys.ids()).await.unwrap();
         assert!(!record.is_behind(next, None, saw), "{record:?} {next}");
         let refused_below = meta.get(&keys.wm_create()).await.unwrap().unwrap().value;
-        assert_eq!(refused_below, [&[1][..], &(25_000 + PASSED_OVER).to_be_bytes()].concat());
+        assert_eq!(refused_below, [&[1][..], &(25_000 + SKIPPED_IDS).to_be_bytes()].concat());
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Copying and checksumming a megabyte on a thread that serves connections delays every publisher by a
 //! millisecond, and the operating system's scheduler cannot prevent that. In this pool, such work uses other
-//! threads and mostly the CPU time that is left over. A pool without threads ([`Lane::here`]) runs work
-//! inline, so that simulations stay single-threaded and deterministic.
+//! threads and mostly the CPU time that is left over. A pool without threads ([`LowPriorityPool::inline`])
+//! runs work inline, so that simulations stay single-threaded and deterministic.
 //!
 //! Beware of priority inversion: a low-priority thread that is descheduled while it holds a lock blocks all
 //! other users, so share only locks that are held briefly.
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The nice increment of pool threads over the creating thread. At 10, a busy pool gets about a tenth of a
 /// contended core and all idle time.
-pub const NICER: i32 = 10;
+pub const NICE_INCREMENT: i32 = 10;
 /// The highest nice value.
 const NICE_MAX: i32 = 19;
 /// How long running work may continue after the task group stops.
@@ -38,7 +38,7 @@ struct Pool {
 
 /// A low-priority thread pool. Clones share the same pool.
 #[derive(Clone, Debug, Default)]
-pub struct Lane(Option<Arc<Pool>>);
+pub struct LowPriorityPool(Option<Arc<Pool>>);
 
 /// Decrements the number of running jobs when it is dropped.
 struct Running(Arc<AtomicUsize>);
@@ -49,15 +49,15 @@ impl Drop for Running {
     }
 }
 
-impl Lane {
+impl LowPriorityPool {
     /// A pool without threads, which runs work in the calling task.
     #[must_use]
-    pub fn here() -> Self {
+    pub fn inline() -> Self {
         Self(None)
     }
 
-    /// Starts `threads` threads (at least one) whose nice value is [`NICER`] above the caller's. They stop
-    /// with `tasks`.
+    /// Starts `threads` threads (at least one) whose nice value is [`NICE_INCREMENT`] above the caller's.
+    /// They stop with `tasks`.
     ///
     /// # Errors
     /// If the runtime cannot be created.
@@ -150,11 +150,12 @@ fn serve(runtime: Runtime, until: impl Future<Output = ()>) {
 #[cfg(target_os = "linux")]
 fn pool_nice() -> i32 {
     let now = rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap_or(0);
-    (now + NICER).min(NICE_MAX)
+    (now + NICE_INCREMENT).min(NICE_MAX)
 }
 
-/// Permanently raises the calling thread's nice value by [`NICER`]. Threads that it starts inherit the value.
-pub fn step_aside() {
+/// Permanently raises the calling thread's nice value by [`NICE_INCREMENT`]. Threads that it starts inherit
+/// the value.
+pub fn lower_thread_priority() {
     set_nice(pool_nice());
 }
 
@@ -190,12 +191,12 @@ mod tests {
     #[tokio::test]
     async fn work_and_its_subtasks_run_on_low_priority_threads() {
         let (here, nice) = this();
-        let wanted = (nice + NICER).min(NICE_MAX);
+        let wanted = (nice + NICE_INCREMENT).min(NICE_MAX);
         for threads in [1, 3] {
             let tasks = TaskGroup::new();
-            let lane = Lane::new(&tasks, "lane", threads).unwrap();
+            let pool = LowPriorityPool::new(&tasks, "lane", threads).unwrap();
             let spawning = tasks.clone();
-            let seen = lane.run(async move {
+            let seen = pool.run(async move {
                 let (tell, told) = tokio::sync::oneshot::channel();
                 spawning.spawn("inner", OnFailure::Log, async move {
                     tell.send(this()).unwrap();
@@ -218,31 +219,31 @@ mod tests {
     async fn blocking_work_gets_its_own_low_priority_thread() {
         let (here, nice) = this();
         let tasks = TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
         let (go, gone) = std::sync::mpsc::sync_channel(1);
-        let (blocking, free) = (lane.clone(), lane.clone());
+        let (blocking, free) = (pool.clone(), pool.clone());
         let both = async move {
             // The pool's only worker stays free, so it can run the job that ends the wait.
             let waits = blocking.blocking(move || gone.recv().map(|()| this()));
             tokio::join!(waits, free.run(async move { go.send(()).unwrap() }))
         };
-        let (seen, _) = lane.run(both).await.unwrap();
+        let (seen, _) = pool.run(both).await.unwrap();
         let (thread, niceness) = seen.unwrap().unwrap();
         assert_ne!(thread, here);
-        assert_eq!(niceness, (nice + NICER).min(NICE_MAX));
-        assert_eq!(Lane::here().blocking(this).await, Ok((here, nice)));
+        assert_eq!(niceness, (nice + NICE_INCREMENT).min(NICE_MAX));
+        assert_eq!(LowPriorityPool::inline().blocking(this).await, Ok((here, nice)));
         tasks.stop();
         assert_eq!(tasks.join(Duration::from_secs(20)).await, Vec::<String>::new());
-        assert_eq!(lane.blocking(this).await, Err(Stopped));
+        assert_eq!(pool.blocking(this).await, Err(Stopped));
     }
 
     #[tokio::test]
     async fn busy_work_does_not_block_the_caller() {
         let tasks = TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
         let done = Arc::new(AtomicBool::new(false));
         let hog = done.clone();
-        let work = lane.run(async move {
+        let work = pool.run(async move {
             while !hog.load(Ordering::Relaxed) {
                 std::hint::spin_loop();
             }
@@ -256,15 +257,15 @@ mod tests {
     #[tokio::test]
     async fn a_pool_without_threads_runs_work_inline() {
         let here = std::thread::current().id();
-        assert_eq!(Lane::here().run(async { std::thread::current().id() }).await, Ok(here));
+        assert_eq!(LowPriorityPool::inline().run(async { std::thread::current().id() }).await, Ok(here));
     }
 
     #[tokio::test]
     async fn shutdown_finishes_running_work_and_rejects_new_work() {
         let tasks = TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
         let (go, gone) = tokio::sync::oneshot::channel::<()>();
-        let under_way = lane.run(async move { gone.await.is_ok() });
+        let under_way = pool.run(async move { gone.await.is_ok() });
         let stopping = async {
             tokio::task::yield_now().await;
             tasks.stop();
@@ -273,14 +274,14 @@ mod tests {
         let (finished, ()) = tokio::join!(biased; under_way, stopping);
         assert_eq!(finished, Ok(true));
         assert_eq!(tasks.join(Duration::from_secs(20)).await, Vec::<String>::new());
-        assert_eq!(lane.run(async {}).await, Err(Stopped));
+        assert_eq!(pool.run(async {}).await, Err(Stopped));
     }
 
     #[tokio::test]
     #[should_panic(expected = "panic in the pool")]
     async fn a_panic_propagates_to_the_caller() {
         let tasks = TaskGroup::new();
-        let lane = Lane::new(&tasks, "lane", 1).unwrap();
-        let _panics = lane.run(async { panic!("panic in the pool") }).await;
+        let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
+        let _panics = pool.run(async { panic!("panic in the pool") }).await;
     }
 }
