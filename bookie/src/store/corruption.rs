@@ -90,7 +90,7 @@ impl Store {
             lost.extend(without(&[ids], &there).into_iter().map(|ids| (ledger, ids)));
         }
         damage.lost.what =
-            format!("does not check at offset {offset}, {len} bytes: {}", describe_lost(&lost));
+            format!("has a checksum mismatch at offset {offset}, {len} bytes: {}", describe_lost(&lost));
         damage.lost.ledgers = lost.iter().map(|(ledger, _)| (*ledger, *ledger)).collect();
         damage.lost.ledgers.dedup();
         damage.gone = lost;
@@ -201,7 +201,7 @@ fn scan_segment(
             Some(FileProblem::Length(len)) => format!("has {len} bytes instead of {}", segment.row.len),
             _ => {
                 let footer = segment.row.len.saturating_sub(segment.row.footer);
-                format!("does not check at offset {footer}, where the table of its entries begins")
+                format!("has a checksum mismatch in its index at offset {footer}")
             }
         };
         let whole = counted.is_ok_and(|all| all);
@@ -234,7 +234,7 @@ fn describe_lost(lost: &Ids) -> String {
         })
         .collect();
     if lost.len() > LISTED_MAX {
-        named.push(format!("and {} runs more", lost.len() - LISTED_MAX));
+        named.push(format!("and {} more ranges", lost.len() - LISTED_MAX));
     }
     let entries = count(lost);
     format!("{entries} entries in it are lost: {}", named.join(", "))

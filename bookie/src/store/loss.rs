@@ -71,8 +71,8 @@ pub(super) fn directories(disk: &dyn Disk, shard_paths: &[ShardPaths]) -> io::Re
     let mut lost = Vec::new();
     for place in shard_paths {
         for (path, held) in [
-            (place.data_dir.join("segments"), "what was stored"),
-            (place.journal_dir.clone(), "what was acknowledged last"),
+            (place.data_dir.join("segments"), "the stored entries"),
+            (place.journal_dir.clone(), "the most recently acknowledged entries"),
         ] {
             match disk.list(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -90,23 +90,23 @@ pub(super) fn identity(disk: &dyn Disk, place: &ShardPaths) -> io::Result<Lost> 
     for dir in [&place.data_dir, &place.journal_dir] {
         let path = dir.join("IDENTITY");
         if read_file(disk, &path)?.and_then(|bytes| Identity::decode(&bytes)).is_none() {
-            let what = "is missing or damaged: nobody can say whether what lies beside it is what this store wrote last";
+            let what =
+                "is missing or corrupt, so the other files in its directory cannot be verified as current";
             return Ok(Lost::of_all(path, what));
         }
     }
-    let what =
-        "says that the store lost data at an earlier start, or is older than its fellow beside the journal";
+    let what = "records a data loss at an earlier start, or is older than the copy in the journal directory";
     Ok(Lost::of_all(place.data_dir.join("IDENTITY"), what))
 }
 
 /// The record of accepted losses is itself lost.
 pub(super) fn record(place: &ShardPaths) -> Lost {
-    let what = "is missing or damaged here and beside the journal: it says which losses were accepted";
+    let what = "is missing or corrupt, as is the copy in the journal directory: it lists the accepted losses";
     Lost::of_all(place.data_dir.join("LOSSES"), what)
 }
 
 pub(super) fn manifest(place: &ShardPaths, what: &str) -> Lost {
-    let means = "it says which segments there are and what is deleted";
+    let means = "it lists the segments and the deleted ledgers";
     Lost::of_all(place.data_dir.join("manifest.redb"), format!("{what}: {means}"))
 }
 
@@ -137,23 +137,24 @@ pub(super) fn journal(
     let missing = listed.iter().filter(|row| !scanned.has(row));
     let lost: Vec<Lost> = missing
         .map(|row| {
-            let what = "is missing or shorter than it was: it may hold what was acknowledged last";
+            let what = "is missing or truncated: it may have held recently acknowledged entries";
             Lost::of_all(journal::path(&place.journal_dir, row.made), what)
         })
         .collect();
     if lost.is_empty() && known && scanned.damaged() {
         if let Some((name, at)) = scanned.unreadable() {
-            let what = format!("cannot be read at offset {at}: it may hold what was acknowledged last");
+            let what = format!("cannot be read at offset {at}: it may hold recently acknowledged entries");
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
         if let Some((name, at, seq)) = scanned.damaged_batch() {
             let what = format!(
-                "does not check at offset {at}, where batch {seq} begins, which was durable: what \
-                 is not intact in it is lost"
+                "has a checksum mismatch at offset {at}, in batch {seq}, which was durable: the corrupt \
+                 entries of that batch are lost"
             );
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
-        let what = format!("lacks batch {}, which was durable: a file is gone or damaged", scanned.stopped());
+        let what =
+            format!("lacks batch {}, which was durable: a file is missing or corrupt", scanned.stopped());
         return vec![Lost::of_all(place.journal_dir.clone(), what)];
     }
     lost
@@ -161,6 +162,6 @@ pub(super) fn journal(
 
 /// A journal was created, but none of its files exists.
 pub(super) fn no_journal(place: &ShardPaths) -> Lost {
-    let what = "holds no journal file, and one was begun: what was acknowledged last is gone";
+    let what = "has no journal file, although one was created: recently acknowledged entries are lost";
     Lost::of_all(place.journal_dir.clone(), what)
 }

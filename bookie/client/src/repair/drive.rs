@@ -38,14 +38,14 @@ impl fmt::Display for Stuck {
         match self {
             Self::NoPlace => write!(
                 f,
-                "no other bookie can take the copies; start one more, unless one is healing or coming back"
+                "no other bookie can take the copies; add a bookie, unless one is being repaired or will return"
             ),
-            Self::Unreadable(id) => write!(f, "no holder can give entry {id} now"),
-            Self::Unnoted(to) => write!(f, "metadata does not take the note that bookie {to} gets copies"),
-            Self::Refused(to, error) => write!(f, "bookie {to} does not take the copies: {error}"),
+            Self::Unreadable(id) => write!(f, "entry {id} cannot be read from any bookie now"),
+            Self::Unnoted(to) => write!(f, "cannot record in the metadata that bookie {to} receives copies"),
+            Self::Refused(to, error) => write!(f, "bookie {to} rejected the copies: {error}"),
             Self::Unreachable(to, error) => write!(f, "bookie {to}: {error}"),
             Self::Unproven(to, id) => write!(f, "bookie {to} does not have entry {id} after copying"),
-            Self::Waiting => write!(f, "a bookie that lacks entries is away"),
+            Self::Waiting => write!(f, "a bookie that lacks entries is unreachable"),
         }
     }
 }

@@ -81,14 +81,14 @@ fn manifest(
         Ok((manifest, content)) => {
             // The identity was rolled back.
             if content.boot > identity.boot {
-                losses.push(loss::manifest(place, "is newer than the identity beside it"));
+                losses.push(loss::manifest(place, "is newer than the IDENTITY file"));
                 identity.data_loss = true;
             }
             Ok((Some(manifest), content))
         }
         Err(ManifestError::Io(error)) => Err(error.into()),
         Err(ManifestError::Corrupt) => {
-            losses.push(loss::manifest(place, "is damaged"));
+            losses.push(loss::manifest(place, "is corrupt"));
             identity.data_loss = true;
             Ok((None, lost()?))
         }

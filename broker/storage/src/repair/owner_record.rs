@@ -52,7 +52,7 @@ pub(super) enum Published {
     Done,
     /// The ledger has left its owner's record, or is not in it yet.
     Absent,
-    /// Somebody else changed the ledger meanwhile.
+    /// The ledger was changed concurrently.
     Moved,
 }
 
