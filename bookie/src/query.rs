@@ -92,7 +92,7 @@ impl Store {
                 // quorum.
                 Lookup::Corrupt if copies || add.term > Term(1) => {}
                 // A writer's add is rejected, because it cannot be compared with the unreadable entry.
-                Lookup::Corrupt => checked = Err(AddError::Unknown("segment is damaged")),
+                Lookup::Corrupt => checked = Err(AddError::Unknown("segment is corrupt")),
                 Lookup::Transient => checked = Err(AddError::Unknown("segment cannot be opened now")),
             }
         }

@@ -433,7 +433,7 @@ impl TopicName {
     /// When `index` is above 2^31 − 1, which no partition count reaches.
     #[must_use]
     pub fn partition(&self, index: u32) -> Self {
-        assert!(i32::try_from(index).is_ok(), "a partition index fits 31 bits");
+        assert!(i32::try_from(index).is_ok(), "a partition index must fit in 31 bits");
         let local = format!("{}{PARTITION_SUFFIX}{index}", self.base_local());
         Self::new(self.domain(), self.namespace().clone(), &local).expect("a suffix keeps a valid name valid")
     }

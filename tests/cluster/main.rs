@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods, clippy::print_stdout)] // real processes; prints measurements
 
 mod bare;
+mod cluster_level;
 mod disks;
 mod etcd;
 mod health;
-mod level;
 mod metadata_rollback;
 mod repair;
 mod sizes;

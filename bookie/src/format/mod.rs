@@ -5,8 +5,8 @@ pub(crate) mod cluster;
 pub(crate) mod identity;
 pub(crate) mod journal;
 pub(crate) mod losses;
+pub(crate) mod rollback_counter;
 pub(crate) mod row;
-pub(crate) mod seen;
 pub(crate) mod segment;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use super::identity::{Format, FormatError, Identity};
 use super::journal::{self, BatchHead, Owner, Record};
 use super::row::LedgerRow;
 use super::segment::{self, Block, Footer, OpenBlock, Run};
-use super::{cluster, seen};
+use super::{cluster, rollback_counter};
 use crate::manifest::{decode_segment, encode_segment};
 use crate::segments::SegmentRow;
 use bytes::Bytes;
@@ -115,7 +115,7 @@ fn golden() -> Vec<(&'static str, Vec<u8>)> {
         ("segment footer", footer().encode(9)),
         ("ledger row", row.encode()),
         ("segment row", encode_segment(&segment_row())),
-        ("SEEN", seen::encode(5, "b1")),
+        ("SEEN", rollback_counter::encode(5, "b1")),
         ("CLUSTER", cluster::encode(0x1122)),
     ]
 }
@@ -151,7 +151,7 @@ fn what_is_written_is_read_back() {
     for (name, bytes) in golden() {
         match name {
             "FORMAT" => assert_eq!(Format::decode(&bytes).unwrap().encode(), bytes),
-            "SEEN" => assert_eq!(seen::decode(&bytes), Some((5, "b1".to_owned()))),
+            "SEEN" => assert_eq!(rollback_counter::decode(&bytes), Some((5, "b1".to_owned()))),
             "CLUSTER" => assert_eq!(cluster::decode(&bytes), Some(0x1122)),
             "IDENTITY" => assert_eq!(Identity::decode(&bytes).unwrap().encode(), bytes),
             "ledger row" => assert_eq!(LedgerRow::decode(&bytes).unwrap().encode(), bytes),

@@ -3,7 +3,7 @@
 use crate::OpenError;
 use geminga_common::error::{Code, Coded};
 use geminga_common::metadata::MetaError;
-use geminga_common::metadata::level::LevelError;
+use geminga_common::metadata::cluster_level::LevelError;
 use std::net::SocketAddr;
 
 /// Why a node did not start, or stopped.
@@ -110,10 +110,10 @@ pub enum NodeError {
     #[error("metadata rollback detected: bookie {0} has seen newer metadata")]
     MetadataRollback(String),
     /// Shutdown was requested before the node was ready.
-    #[error("stopped before it was ready")]
+    #[error("the bookie was stopped before it was ready")]
     Stopped,
     /// The service ended.
-    #[error("the service ended: {0}")]
+    #[error("the bookie's gRPC service ended: {0}")]
     Service(String),
 }
 

@@ -43,7 +43,7 @@ use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Coded;
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{MetadataStore, level};
+use geminga_common::metadata::{MetadataStore, cluster_level as level};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::{OnFailure, TaskGroup};
 use membership::Membership;
@@ -180,7 +180,7 @@ pub async fn run(
     }
 }
 
-/// Promotes a store that lost data to a new incarnation, keeping its readable entries.
+/// Gives a store that lost data a new incarnation (identity), and keeps its readable entries.
 async fn renew(config: &crate::Config, parts: &NodeDeps) -> Result<(), NodeError> {
     // The previous node may hold the store's lock for a moment.
     let mut left = DRAIN_TIMEOUT.as_millis() / RENEW_PAUSE.as_millis();
@@ -362,12 +362,12 @@ impl Node {
         self.liveness.end(DRAIN_TIMEOUT).await;
         self.service_tasks.stop();
         for late in self.service_tasks.join(DRAIN_TIMEOUT).await {
-            tracing::warn!(task = %late, "still running at the deadline");
+            tracing::warn!(task = %late, "task is still running at the shutdown deadline");
         }
         self.counting.end().await;
         self.storage_tasks.stop();
         for late in self.storage_tasks.join(STOP_TIMEOUT).await {
-            tracing::warn!(task = %late, "still running at the deadline");
+            tracing::warn!(task = %late, "task is still running at the shutdown deadline");
         }
     }
 }
@@ -462,5 +462,7 @@ async fn on_thread<T: Send + 'static>(
 ) -> Result<T, OpenError> {
     let (sender, receiver) = oneshot::channel();
     tasks.thread(name, OnFailure::StopProcess, move || drop(sender.send(work())));
-    receiver.await.unwrap_or_else(|_| Err(OpenError::Disk(std::io::Error::other("the thread ended"))))
+    receiver.await.unwrap_or_else(|_| {
+        Err(OpenError::Disk(std::io::Error::other("the thread that opens the store ended unexpectedly")))
+    })
 }

@@ -20,7 +20,9 @@ use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_common::error::Code;
 use geminga_common::ids::{BookieId, Incarnation};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, level, list_all};
+use geminga_common::metadata::{
+    Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, cluster_level as level, list_all,
+};
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use std::time::Duration;

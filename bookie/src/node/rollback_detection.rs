@@ -9,7 +9,7 @@
 use super::registration::{BACKOFF, with_retries};
 use super::{NodeDeps, NodeError};
 use crate::Bookie;
-use crate::format::seen as format;
+use crate::format::rollback_counter as format;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::store::{read_file, replace_file};
 use geminga_bookie_client::ledgers::next_unleased;

@@ -7,7 +7,7 @@
 //! outcomes. A client that exceeds its credit or sends a malformed batch loses its stream. Its adds may or
 //! may not be stored, as after any broken connection.
 
-use super::hello::{HELLO_TIMEOUT, refused};
+use super::handshake::{HELLO_TIMEOUT, refused};
 use super::incoming::Incoming;
 use super::{Answered, Answers, Backend, Shared};
 use futures::Stream;

@@ -1,7 +1,7 @@
 //! Unary control calls. Errors of the store are part of the response message. A call for the wrong cluster or
 //! bookie fails with a gRPC status.
 
-use super::hello::refused;
+use super::handshake::refused;
 use super::{Answered, Backend, Shared};
 use geminga_bookie_client::grpc::convert::{
     add_refusal, control_refusal, minus_one, plus_one, range_in, ranges_out, replicate_in,

@@ -2,7 +2,7 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `hello` | the stream handshake |
+//! | `handshake` | the stream handshake |
 //! | `adds` | add streams: credits, and responses as ranges |
 //! | `incoming` | zero-copy decoding of add streams |
 //! | `reads` | read streams, bounded in bytes |
@@ -15,7 +15,7 @@
 mod adds;
 mod backend;
 mod control;
-mod hello;
+mod handshake;
 mod incoming;
 mod reads;
 

@@ -4,7 +4,7 @@
 //! number of concurrent reads, and the bytes from the start of a read until the transport takes its response.
 //! A client that does not consume responses stalls only its own stream.
 
-use super::hello::{HELLO_TIMEOUT, refused};
+use super::handshake::{HELLO_TIMEOUT, refused};
 use super::{Answered, Answers, Backend, Shared};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -87,7 +87,7 @@ impl Shard {
         match row.sealed {
             _ if row.tombstone => Err(AddError::Tombstoned),
             Some(before) if before == last => Ok(()),
-            Some(_) => Err(AddError::Unknown("sealed at another last entry")),
+            Some(_) => Err(AddError::Unknown("the ledger is already sealed with a different last entry")),
             None => {
                 self.push(Record::Seal { ledger: id, last });
                 self.apply_seal(id, last, now);

@@ -46,7 +46,7 @@ impl Store {
             Ok(()) => ballast.held = true,
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 tracing::warn!(
-                    "the file system cannot preallocate the ballast: a full disk may block deletions"
+                    "the file system cannot preallocate the ballast (reserved disk space): a full disk may block deletions"
                 );
                 ballast.unsupported = true;
             }
@@ -86,7 +86,7 @@ impl Store {
         let cut = |file: &Arc<dyn DiskFile>| file.set_len(0).and_then(|()| file.sync_data()).is_ok();
         let freed = held && ballast.file.as_ref().is_some_and(cut);
         if freed {
-            tracing::warn!(dir = %self.place.data_dir.display(), "the disk is full: releasing the ballast");
+            tracing::warn!(dir = %self.place.data_dir.display(), "the disk is full: releasing the ballast (reserved disk space)");
         }
         freed
     }
@@ -104,7 +104,7 @@ impl Store {
         if space.available >= self.config.ballast.saturating_mul(2)
             && let Err(error) = self.hold_ballast()
         {
-            tracing::warn!(%error, "cannot allocate the ballast");
+            tracing::warn!(%error, "cannot allocate the ballast (reserved disk space)");
         }
         let mut shard = self.shard.lock();
         let room = self.config.watermarks.next(shard.room, space);
@@ -115,7 +115,7 @@ impl Store {
                 ?room,
                 free = space.available,
                 total = space.total,
-                "disk usage is above a watermark"
+                "disk usage is above a configured threshold"
             );
         } else if changed {
             tracing::info!(free = space.available, "disk usage is back below the watermarks");

@@ -12,7 +12,7 @@ mod checkpoint;
 mod crashes;
 mod damage;
 #[cfg(feature = "museum")]
-mod museum;
+mod injected_bugs;
 mod rare_operations;
 mod workload;
 

@@ -68,7 +68,7 @@ pub enum TopicError {
     #[error("{0}")]
     Lost(String),
     /// The disk is full. Producers are refused for this long.
-    #[error("{}: the store's disk is full; make room, and try again in {} ms", Code::DISK_FULL, .0.as_millis())]
+    #[error("{}: the store's disk is full; free disk space and try again in {} ms", Code::DISK_FULL, .0.as_millis())]
     DiskFull(Duration),
     /// Metadata could not be read or written.
     #[error("{0}: metadata: {1}")]

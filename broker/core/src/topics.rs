@@ -181,7 +181,7 @@ impl Topics {
         }
         Err(TopicError::Metadata(
             Code::CONFLICT,
-            "the topic's namespace keeps changing; try again".to_owned(),
+            "cannot create the topic while its namespace's policies or its partition count are being changed; try again".to_owned(),
         ))
     }
 

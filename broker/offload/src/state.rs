@@ -206,7 +206,7 @@ pub enum Refused {
     #[error("the topic record does not reference this upload attempt")]
     OtherAttempt,
     /// The change omits some of the ledgers that share the attempt.
-    #[error("the change omits ledgers that share the upload attempt")]
+    #[error("the offload state change must cover all ledgers of the same upload")]
     OtherLedgers,
     /// There is no verified object, the deletion lag has not passed, or a different object was checked.
     #[error("the bookie copies are still needed")]

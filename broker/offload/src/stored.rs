@@ -18,13 +18,13 @@ pub enum StoredError {
     #[error("offload state cannot be decoded: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// Written by a newer version.
-    #[error("unknown garbage record version {0}")]
+    #[error("unknown version of an object deletion record: {0}")]
     Version(u32),
     /// A state this build does not know.
     #[error("offload state {0} is not known")]
     State(u32),
     /// The ledger's byte range exceeds its compound object.
-    #[error("ledger range exceeds its compound object")]
+    #[error("the ledger's byte range exceeds the object that it shares with other ledgers")]
     Part,
 }
 

@@ -58,7 +58,7 @@ pub async fn sweep(
                     if done { swept.removed += 1 } else { swept.failed += 1 }
                 }
                 Err(error) => {
-                    tracing::error!(key = %stored.key, %error, "cannot decode a garbage record; keeping it");
+                    tracing::error!(key = %stored.key, %error, "cannot decode the record of an object that is due for deletion; keeping it");
                     swept.failed += 1;
                 }
             }

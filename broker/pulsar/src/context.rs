@@ -63,7 +63,9 @@ pub(crate) enum End {
     NoConnect,
     #[error("no answer to PING")]
     Silent,
-    #[error("a large message arrived at less than 64 KiB/s while the limit on partial frames was exceeded")]
+    #[error(
+        "the client sent a large message at less than 64 KiB/s while incomplete messages of all clients exceeded broker.publish_budget"
+    )]
     TooSlow,
 }
 

@@ -8,7 +8,7 @@
 
 pub mod codes;
 pub mod cursor;
+mod early_rollover;
 pub mod managed_ledger;
 pub mod repair;
-mod repair_roll;
 mod topic_log;

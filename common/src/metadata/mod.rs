@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::fmt;
 
+pub mod cluster_level;
 pub mod clusters;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
@@ -17,7 +18,6 @@ mod delegate_store;
 pub mod etcd;
 pub mod keys;
 mod lease;
-pub mod level;
 pub mod memory;
 mod pages;
 pub mod redb;

@@ -236,7 +236,7 @@ fn accept(
     ))?;
     tracing::warn!(
         code = %Code::LOST_FOR_GOOD, data = %dir.display(), incarnation = %accepted.incarnation,
-        "the loss of a store was accepted"
+        "an operator has accepted the data loss of this store"
     );
     Ok(())
 }

@@ -6,8 +6,8 @@ use anyhow::Result;
 use geminga_bookie_client::registry::record::{BookieRecord, NodeState};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::metadata::MetadataStore;
+use geminga_common::metadata::cluster_level::{self as level, Level, LevelError, Raise, Survey};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::level::{self, Level, LevelError, Raise, Survey};
 use geminga_common::metadata::session::Session;
 use geminga_common::retry::{self, Backoff};
 use geminga_common::rng::Rng;
@@ -43,9 +43,12 @@ pub(crate) struct Args {
 /// The error as a line with its code.
 pub(crate) fn failed(error: impl Into<LevelError>) -> anyhow::Error {
     match error.into() {
-        LevelError::Metadata(error) => {
-            failure::coded(error.code(), format_args!("cannot access the cluster level: {error}"))
-        }
+        LevelError::Metadata(error) => failure::coded(
+            error.code(),
+            format_args!(
+                "cannot read or write the cluster level (the version of the stored formats): {error}"
+            ),
+        ),
         error => failure::coded(error.code(), error),
     }
 }
@@ -92,7 +95,10 @@ async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()
             }
             Raise::Blocked => {
                 write!(out, "{}", table(cluster, &survey))?;
-                let text = format!("the cluster level was not raised. {}", blocked(&survey));
+                let text = format!(
+                    "the cluster level, which enables new stored formats, was not raised. {}",
+                    blocked(&survey)
+                );
                 return Err(failure::coded(Code::PRECONDITION_FAILED, text));
             }
         }

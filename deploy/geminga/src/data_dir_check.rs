@@ -36,7 +36,9 @@ use geminga_bookie_client::registry::record::{BookieRecord, Labels, NodeState};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{BookieId, Incarnation, LedgerId};
 use geminga_common::metadata::keys::Keys;
-use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Revision, Txn, TxnOutcome, level};
+use geminga_common::metadata::{
+    Compare, MetaError, MetadataStore, Op, Revision, Txn, TxnOutcome, cluster_level as level,
+};
 use std::path::PathBuf;
 
 /// What the metadata says about the store.

@@ -15,7 +15,7 @@
 
 #![allow(clippy::disallowed_methods)] // a benchmark of real clocks, threads and disks
 
-mod beside;
+mod catch_up;
 mod ledgers;
 mod load;
 mod node;
@@ -109,8 +109,8 @@ fn main() -> Result<()> {
         "serve" => runtime.block_on(node::serve(&args)),
         "bookie" => runtime.block_on(single::run(args)),
         "quorum" => runtime.block_on(quorum::run(args)),
-        "beside" => runtime.block_on(beside::run(args)),
-        "drain" => runtime.block_on(beside::drain(args)),
+        "beside" => runtime.block_on(catch_up::run(args)),
+        "drain" => runtime.block_on(catch_up::drain(args)),
         "ledgers" => runtime.block_on(ledgers::run(args)),
         other => bail!("{other} is not known"),
     }

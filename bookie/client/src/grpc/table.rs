@@ -61,25 +61,25 @@ const CRC: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TableError {
     /// The table is shorter than its header or row count requires.
-    #[error("table is truncated")]
+    #[error("entry table is truncated")]
     Short,
     /// The magic number is wrong.
-    #[error("wrong table magic number")]
+    #[error("wrong magic number in entry table")]
     Magic,
     /// Written by a newer version.
-    #[error("unsupported table version {0}")]
+    #[error("unsupported entry table version {0}")]
     Version(u8),
     /// The checksum of the table or of the attributes does not match.
-    #[error("table checksum mismatch")]
+    #[error("entry table checksum mismatch")]
     Checksum,
     /// Bytes after the last row, or reserved bytes in use.
-    #[error("table has trailing bytes or nonzero reserved bytes")]
+    #[error("entry table has trailing bytes or nonzero reserved bytes")]
     Surplus,
     /// Lengths do not add up to the data.
-    #[error("table lengths do not match the data size")]
+    #[error("entry table lengths do not match the data size")]
     Data,
     /// A row has an invalid field.
-    #[error("invalid table row {0}")]
+    #[error("invalid entry table row {0}")]
     Row(usize),
 }
 

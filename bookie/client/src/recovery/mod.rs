@@ -258,7 +258,8 @@ fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxF
             inner.rpc.add(&back.to, add, done);
             answer
                 .map(move |result| {
-                    let result = result.unwrap_or(Err(AddError::Unknown("add was dropped")));
+                    let result = result
+                        .unwrap_or(Err(AddError::Unknown("the add request was dropped without an answer")));
                     Event::Added(slot, generation, ids, result)
                 })
                 .boxed()

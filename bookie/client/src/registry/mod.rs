@@ -218,7 +218,9 @@ async fn follow(
             Some(WatchEvent::Put(record)) => view.apply(keys, &record.key, Some(&record.value)),
             Some(WatchEvent::Deleted(key, _)) => view.apply(keys, &key, None),
             Some(WatchEvent::Resync) => return Ok(()),
-            None => return Err(MetaError::Unavailable("the watch on bookies ended".to_owned())),
+            None => {
+                return Err(MetaError::Unavailable("the metadata watch on bookie records ended".to_owned()));
+            }
         }
         publish(sender, view);
     }

@@ -181,9 +181,9 @@ pub(super) fn unframed<M: Message + Default>(bytes: &[u8]) -> Result<M, DecodeEr
 }
 
 impl BookieRecord {
-    /// Returns the boot count and the corruption count, if there is any corruption. A change in either needs
-    /// a new check: across a restart, one file may be restored and another corrupted without changing the
-    /// count.
+    /// Returns the boot count and the corruption count, if there is any corruption. When either changes,
+    /// repair must check the bookie's copies again: across a restart, one file may be restored and another
+    /// corrupted, which leaves the corruption count unchanged.
     #[must_use]
     pub fn damage_found(&self) -> Option<(u64, u64)> {
         (self.damage > 0).then_some((self.boot, self.damage))

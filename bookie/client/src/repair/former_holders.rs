@@ -53,7 +53,7 @@ pub(crate) async fn holders(
         let incarnation = u64::from_be_bytes(record.value.as_ref().try_into().ok()?);
         Some((record.key, BookieRef { id, incarnation: Incarnation(incarnation) }))
     };
-    let unreadable = MetaError::Invalid("cannot decode a ledger's former-holder record");
+    let unreadable = MetaError::Invalid("cannot decode the list of bookies that used to hold a ledger");
     stored.into_iter().map(holder).collect::<Option<_>>().ok_or(unreadable)
 }
 

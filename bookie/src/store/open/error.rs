@@ -72,7 +72,7 @@ pub enum OpenError {
     )]
     Lost(Losses),
     /// The store has lost nothing, so there is nothing to promote or accept.
-    #[error("the store has lost nothing: its incarnation stays")]
+    #[error("cannot give the store a new incarnation, because it has lost no data")]
     NotLost,
     /// The disk failed.
     #[error("{}", describe(.0))]

@@ -69,5 +69,5 @@ pub(super) async fn create_builtin(
 }
 
 fn builtin_tenant(name: &str) -> TenantName {
-    TenantName::parse(name).expect("the literal is a tenant name")
+    TenantName::parse(name).expect("a built-in tenant name must be valid")
 }

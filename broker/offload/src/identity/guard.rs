@@ -111,7 +111,7 @@ impl GuardedStore {
                     tracing::warn!(
                         code = %error.code(),
                         %error,
-                        "object store identity not confirmed; suspending its use"
+                        "cannot confirm that the object store belongs to this cluster; suspending its use"
                     );
                 }
                 *last_error = Some(error.clone());

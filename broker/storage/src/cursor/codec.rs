@@ -154,7 +154,7 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(DecodeError::Damaged("number beyond 64 bits"))
+        Err(DecodeError::Damaged("number does not fit in 64 bits"))
     }
 
     pub(super) fn bytes(&mut self) -> Decoded<&'a [u8]> {
@@ -200,7 +200,7 @@ impl<'a> Reader<'a> {
                 RANGES => from_ranges(self.bytes()?)?,
                 ROARING => RoaringBitmap::deserialize_from(self.bytes()?)
                     .map_err(|_| DecodeError::Damaged("bitmap"))?,
-                _ => return Err(DecodeError::Damaged("form of holes")),
+                _ => return Err(DecodeError::Damaged("invalid encoding of acknowledged ranges")),
             };
             holes.add(ledger, bitmap);
         }
@@ -232,7 +232,7 @@ fn from_ranges(bytes: &[u8]) -> Decoded<RoaringBitmap> {
         let first = end.saturating_add(reader.varint()?);
         end = first.saturating_add(reader.varint()?);
         if end <= first || end > ENTRY_LIMIT {
-            return Err(DecodeError::Damaged("range of holes"));
+            return Err(DecodeError::Damaged("invalid acknowledged range"));
         }
         bitmap.insert_range(first as u32..end as u32);
     }

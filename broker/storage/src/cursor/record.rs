@@ -164,7 +164,7 @@ impl Record {
             9 => Record::SnapshotEnd(r.varint()?),
             kind => return Err(DecodeError::Kind(kind)),
         };
-        if r.is_empty() { Ok(record) } else { Err(DecodeError::Damaged("bytes after the record")) }
+        if r.is_empty() { Ok(record) } else { Err(DecodeError::Damaged("unexpected bytes after the record")) }
     }
 }
 

@@ -9,7 +9,7 @@
 //! in-order ack updates one position and allocates nothing.
 
 use super::holes::{ENTRY_LIMIT, Holes};
-use super::slots::Log;
+use super::log_view::Log;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -88,7 +88,7 @@ pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
             Err(error @ (MetaError::Invalid(_) | MetaError::TooLarge(_) | MetaError::LeaseGone(_)))
                 if !in_doubt =>
             {
-                tracing::error!(code = %error.code(), key = %t.key, %error, "topic transaction refused");
+                tracing::error!(code = %error.code(), key = %t.key, %error, "the metadata store refused a change of the topic record");
                 return Outcome::NotWritten(error);
             }
             Err(error) => {

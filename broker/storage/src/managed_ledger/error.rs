@@ -8,7 +8,7 @@ use geminga_common::ids::{EntryId, Position};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
     /// The entries were trimmed during the read. Holds the topic's new first position.
-    #[error("trimmed: the topic starts at {0}")]
+    #[error("the entry was trimmed; the topic now starts at {0}")]
     Trimmed(Position),
     /// No bookie that holds the entry is reachable. Retry later.
     #[error("entry {0} cannot be read now")]
@@ -50,10 +50,10 @@ pub enum AppendRefused {
         limit: usize,
     },
     /// The entry at this index holds no message.
-    #[error("entry {0} of the call holds no message")]
+    #[error("entry {0} of the append holds no message")]
     NoMessages(usize),
     /// Too many bytes are unacknowledged. Wait for outputs and try again.
-    #[error("too many bytes await acknowledgement")]
+    #[error("too many bytes are waiting for acknowledgement from bookies")]
     Busy,
     /// The topic is terminated.
     #[error("topic is terminated")]

@@ -266,10 +266,12 @@ pub fn encode_counter(last: u64) -> Bytes {
 pub fn decode_counter(bytes: &[u8]) -> Result<u64, RecordError> {
     match bytes.split_first() {
         Some((1, id)) => {
-            let id = id.try_into().map_err(|_| RecordError::Inconsistent("length of the id counter"))?;
+            let id = id
+                .try_into()
+                .map_err(|_| RecordError::Inconsistent("the id counter has the wrong length"))?;
             Ok(u64::from_be_bytes(id))
         }
         Some((version, _)) => Err(RecordError::Version(u32::from(*version))),
-        None => Err(RecordError::Inconsistent("length of the id counter")),
+        None => Err(RecordError::Inconsistent("the id counter has the wrong length")),
     }
 }

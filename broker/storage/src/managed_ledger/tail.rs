@@ -4,7 +4,7 @@ use super::commit::BACKOFF;
 use super::context::Context;
 use super::event::{Event, EventKind};
 use super::state::State;
-use crate::repair_roll::RepairRoll;
+use crate::early_rollover::RepairRoll;
 use geminga_bookie_client::ledgers::{
     AppendError, ClosePlan, CreatePlan, ID_LIFETIME, ReplicationStatus, Writer,
 };

@@ -157,7 +157,7 @@ impl<'r> Round<'r> {
     /// Checks all closed ledgers in an owner's record.
     async fn owner(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
-            tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "record cannot be read");
+            tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "the record of a ledger's topic or cursor log cannot be decoded");
             self.releases.lock().clear();
             return Ok(());
         };

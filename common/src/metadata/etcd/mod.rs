@@ -119,8 +119,9 @@ impl EtcdStore {
         let (send, started) = tokio::sync::oneshot::channel();
         let stop = tasks.token();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|error| ConnectError::Config(format!("cannot create a runtime: {error}")))?;
+        let runtime = runtime.map_err(|error| {
+            ConnectError::Config(format!("cannot create the async runtime for etcd: {error}"))
+        })?;
         let (handle, until) = (runtime.handle().clone(), stop.clone());
         tasks.thread("etcd-client", OnFailure::StopProcess, move || {
             runtime.block_on(async move {

@@ -122,7 +122,7 @@ impl EtcdStore {
             }
             self.remember(&guesses);
         }
-        Err(MetaError::Unavailable("a compared key is repeatedly created and deleted".to_owned()))
+        Err(MetaError::Unavailable("the transaction cannot be decided, because a key that it compares is repeatedly created and deleted".to_owned()))
     }
 
     fn error_of(&self, failure: Failure, txn: &Txn) -> MetaError {

@@ -69,8 +69,9 @@ impl Session {
             Arc::new(Shared { store, clock, settings, state, generation, ended: CancellationToken::new() });
         shared.begin().await?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let runtime =
-            runtime.map_err(|error| MetaError::Unavailable(format!("cannot create a runtime: {error}")))?;
+        let runtime = runtime.map_err(|error| {
+            MetaError::Unavailable(format!("cannot create the async runtime for etcd: {error}"))
+        })?;
         let (keeper, stop) = (shared.clone(), tasks.token());
         tasks.thread("session", OnFailure::StopProcess, move || runtime.block_on(keeper.keep(stop)));
         Ok(Self { shared })
@@ -184,7 +185,9 @@ impl Shared {
         match self.store.lease_keep_alive(lease).await {
             Ok(()) => self.state.lock().renewed(lease, asked),
             Err(MetaError::LeaseGone(_)) => {
-                tracing::warn!("the lease is gone: other nodes may have taken over what this process owned");
+                tracing::warn!(
+                    "the metadata lease has expired; other nodes may have taken over this process's bundles or roles"
+                );
                 self.lost(lease);
             }
             Err(error) => return Err(error),

@@ -221,7 +221,7 @@ impl Offloader {
             }
             Err(error) => {
                 let pause = self.uploads.failed(first, &error, now_ms);
-                tracing::warn!(topic = %name, %first, %last, %error, pause, "not offloaded; the ledgers stay on bookies");
+                tracing::warn!(topic = %name, %first, %last, %error, pause, "offload failed; the ledgers stay on bookies");
             }
         }
     }
@@ -308,7 +308,7 @@ impl Offloader {
             let blocked = abandoned::resolve(&tier, uploads, apply).await;
             resume.run(|this, topic| {
                 if let Some((first, why)) = this.abandoned.finished(blocked, topic.wall_ms()) {
-                    tracing::warn!(topic = %topic.name, %first, why, "an incomplete upload cannot be resolved yet");
+                    tracing::warn!(topic = %topic.name, %first, why, "cannot yet complete or abort an upload that the topic's previous owner started");
                 }
                 this.reconsider();
             });
@@ -372,7 +372,8 @@ impl TopicRecord for Record {
     fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>> {
         let (reply, result) = oneshot::channel();
         self.0.run(|offloader, topic| offloader.change(topic, changes, Some(reply)));
-        let unloaded = |_| Err(ChangeError::Unknown("the topic has left this broker".to_owned()));
+        let unloaded =
+            |_| Err(ChangeError::Unknown("the topic is no longer loaded on this broker".to_owned()));
         result.map(move |result| result.unwrap_or_else(unloaded)).boxed()
     }
 }

@@ -122,7 +122,9 @@ fn join(
     let (name, limits) = (spec.subscription.clone(), topic.policies.limits);
     let sub = subs.by_name.get_mut(&name).ok_or(TopicError::NotReady)?;
     if sub.is_durable() != spec.durable {
-        return Err(TopicError::NotAllowed("the subscription exists with another durability".to_owned()));
+        return Err(TopicError::NotAllowed(
+            "the subscription already exists, and only one of it and this request is durable".to_owned(),
+        ));
     }
     if topic.closing || sub.fenced {
         return Err(TopicError::NotReady);

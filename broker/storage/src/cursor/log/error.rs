@@ -37,7 +37,7 @@ pub enum WriteError {
         size: usize,
     },
     /// Too much is queued; try again later. Nothing was done.
-    #[error("cursor log is busy")]
+    #[error("the cursor log's write queue is full")]
     Busy,
     /// The log is poisoned.
     #[error(transparent)]

@@ -12,7 +12,7 @@ use super::queue::{Command, Reply, Shared};
 use super::store::ChainStore;
 use crate::cursor::log_state::{Cursors, ReplayError};
 use crate::cursor::record::{Cursor, Packer, Record};
-use crate::repair_roll::RepairRoll;
+use crate::early_rollover::RepairRoll;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{HEADER_LEN, Header, Kind};
 use geminga_bookie_client::ledgers::{CreatePlan, NewEntry, Progress, ReplicationStatus, Writer};
@@ -193,7 +193,7 @@ impl Worker {
                     batch.answers.push(Box::new(move |result| reply.send(result)));
                 }
                 Err(ReplayError::UnknownCursor(id)) => reply.send(Err(WriteError::NoSuchCursor(id))),
-                Err(error) => unreachable!("handles send no such record: {error}"),
+                Err(error) => unreachable!("a cursor log record from a handle must be valid: {error}"),
             },
         }
     }

@@ -1,7 +1,7 @@
 //! Scripted tests, and a comparison with a naive model that stores the acked messages as sets.
 
 use super::*;
-use crate::cursor::slots::Span;
+use crate::cursor::log_view::Span;
 use proptest::prelude::*;
 
 /// A chain of ledgers with ids 10, 20, 30 and so on, given by their entry counts.

@@ -1,0 +1,276 @@
+//! The cluster level: a stored number that says which formats nodes may write.
+//!
+//! Each node announces the highest level that it can read. An operator raises the cluster level once all live
+//! brokers and all registered bookies support the new one. It is never lowered. Code that writes a new format
+//! first checks the level with [`read`].
+//!
+//! | Level | Meaning |
+//! |---|---|
+//! | 0 | Release 9792ed5, which announces nothing. Also the level of a cluster without the key. |
+//! | 1 | Nodes announce their level and refuse to start below the cluster's. No new data format. |
+//!
+//! Levels are stored as decimal text. Two rules make raising safe:
+//!
+//! - An announcement counts only if it was written in the same transaction as the node's membership key
+//!   (`live/r/{id}` or `b/{id}`), so that both have the same revision. Every release rewrites that key when
+//!   it starts, so a rollback voids the announcement. Code that changes a bookie's record must therefore
+//!   write the announcement again, or the bookie counts as level 0 until its next start.
+//! - After it has written its membership key, a node calls [`confirm`], which writes `level/joined` and then
+//!   reads the level. [`raise`] compares `level/joined`. So either the raise sees the node, or the node sees
+//!   the raised level.
+
+#[cfg(test)]
+mod tests;
+
+use super::keys::Keys;
+use super::{Compare, MetaError, MetadataStore, Op, Record, TXN_OPS_MAX, Txn, TxnOutcome, list_all};
+use crate::error::{Code, Coded};
+use crate::ids::BookieId;
+use bytes::Bytes;
+use std::collections::HashMap;
+use std::fmt;
+
+/// A cluster level, or the highest one that a node supports.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The highest level that this build can read.
+    pub const SUPPORTED: Self = Self(1);
+
+    /// The stored form.
+    #[must_use]
+    pub fn encode(self) -> Bytes {
+        self.0.to_string().into()
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        str::from_utf8(value).ok()?.parse().ok().map(Self)
+    }
+
+    fn of_cluster(stored: Option<&Record>) -> Result<Self, LevelError> {
+        let Some(stored) = stored else { return Ok(Self(0)) };
+        Self::decode(&stored.value).ok_or_else(|| LevelError::Unreadable { key: stored.key.clone() })
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Why the level could not be read, or why this build must not run at it.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LevelError {
+    /// The cluster may hold data that this build cannot read.
+    #[error(
+        "the cluster's stored formats are at level {0}, but this build supports only level {supported}. Run a release that \
+         supports level {0}; the cluster level cannot be lowered",
+        supported = Level::SUPPORTED
+    )]
+    Unsupported(Level),
+    /// The stored level is not a number.
+    #[error("the cluster level in the metadata key {key} is not a number. Restore the key from a backup")]
+    Unreadable {
+        /// The key.
+        key: String,
+    },
+    /// The metadata store failed.
+    #[error(transparent)]
+    Metadata(#[from] MetaError),
+}
+
+impl Coded for LevelError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Unsupported(_) => Code::CLUSTER_LEVEL_UNSUPPORTED,
+            Self::Unreadable { .. } => Code::RECORD_UNREADABLE,
+            Self::Metadata(error) => error.code(),
+        }
+    }
+}
+
+/// Reads the cluster level. It only rises, so a caller may remember that a level has been reached.
+///
+/// # Errors
+/// The store fails, or the value is unreadable.
+pub async fn read(store: &dyn MetadataStore, keys: &Keys) -> Result<Level, LevelError> {
+    Level::of_cluster(store.get(&keys.cluster_level()).await?.as_ref())
+}
+
+/// Checks that this build supports the cluster level. Writes nothing.
+///
+/// # Errors
+/// [`LevelError::Unsupported`], and those of [`read`].
+pub async fn check(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelError> {
+    match read(store, keys).await? {
+        level if level > Level::SUPPORTED => Err(LevelError::Unsupported(level)),
+        _ => Ok(()),
+    }
+}
+
+/// Sets a cluster that has no keys at all to this build's level. A node calls it before its first write.
+///
+/// # Errors
+/// The store fails. The call may be repeated.
+pub async fn initialize(store: &dyn MetadataStore, keys: &Keys) -> Result<(), MetaError> {
+    if store.list(keys.root(), None, 1).await?.is_empty() {
+        // A cluster id without a level means that a bookie of level 0 has created the cluster in the
+        // meantime.
+        let compares = vec![Compare::Absent(keys.cluster_level()), Compare::Absent(keys.cluster_id())];
+        store.txn(Txn { compares, ops: vec![set_to_supported(keys)] }).await?;
+    }
+    Ok(())
+}
+
+/// The write that sets the level of a new cluster.
+#[must_use]
+pub fn set_to_supported(keys: &Keys) -> Op {
+    Op::put(keys.cluster_level(), Level::SUPPORTED.encode())
+}
+
+/// A bookie's announcement. It belongs in every transaction in which the bookie writes its record.
+#[must_use]
+pub fn announce_bookie(keys: &Keys, id: &BookieId) -> Op {
+    Op::put(keys.bookie_level(id), Level::SUPPORTED.encode())
+}
+
+/// Fails every raise that has not seen this node, then checks the level again. A node calls it after it has
+/// written its membership key and before it serves. The call may be repeated.
+///
+/// # Errors
+/// As [`check`].
+pub async fn confirm(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelError> {
+    // Only the key's revision matters.
+    store.txn(Txn { compares: Vec::new(), ops: vec![Op::put(keys.level_joined(), "1")] }).await?;
+    check(store, keys).await
+}
+
+/// A live broker or a registered bookie.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeLevel {
+    /// `broker` or `bookie`.
+    pub role: &'static str,
+    /// A broker's `host:port`, or a bookie's id.
+    pub name: String,
+    /// Whether the node holds its lease.
+    pub running: bool,
+    /// The highest level that its current or last run supports.
+    pub level: Level,
+}
+
+/// The cluster level and the level of every node.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The stored cluster level.
+    pub level: Level,
+    /// Brokers, then bookies, each in key order.
+    pub nodes: Vec<NodeLevel>,
+    /// Conditions that hold as long as the survey is up to date, most important first.
+    unchanged: Vec<Compare>,
+}
+
+impl Survey {
+    /// The nodes that do not support `target`.
+    pub fn below(&self, target: Level) -> impl Iterator<Item = &NodeLevel> {
+        self.nodes.iter().filter(move |node| node.level < target)
+    }
+}
+
+fn unchanged(key: String, stored: Option<&Record>) -> Compare {
+    match stored {
+        Some(stored) => Compare::ModRevision(key, stored.mod_revision),
+        None => Compare::Absent(key),
+    }
+}
+
+/// Lists the nodes with their levels. `is_removed` says whether a bookie's stored record marks it as removed
+/// from the cluster; such a bookie is left out.
+///
+/// # Errors
+/// As [`read`].
+pub async fn survey(
+    store: &dyn MetadataStore,
+    keys: &Keys,
+    is_removed: impl Fn(&[u8]) -> bool,
+) -> Result<Survey, LevelError> {
+    // Read before the members, so that a node that is missing from the lists changes it afterwards.
+    let joined = store.get(&keys.level_joined()).await?;
+    let level = store.get(&keys.cluster_level()).await?;
+    let mut survey = Survey {
+        level: Level::of_cluster(level.as_ref())?,
+        nodes: Vec::new(),
+        unchanged: vec![
+            unchanged(keys.level_joined(), joined.as_ref()),
+            unchanged(keys.cluster_level(), level.as_ref()),
+        ],
+    };
+    let brokers = list_all(store, &keys.live_brokers_prefix()).await?;
+    let bookies = list_all(store, &keys.bookies_prefix()).await?;
+    let live_bookies = list_all(store, &keys.live_bookies_prefix()).await?;
+    let announcements = list_all(store, &keys.levels_prefix()).await?;
+    let announcements: HashMap<&str, &Record> = announcements.iter().map(|r| (r.key.as_str(), r)).collect();
+    let mut add = |role, name, running, member: &Record, key: Option<String>| {
+        let announced = key.and_then(|key| announcements.get(key.as_str()).copied());
+        let valid = announced.filter(|announced| announced.mod_revision == member.mod_revision);
+        let level = valid.and_then(|announced| Level::decode(&announced.value)).unwrap_or_default();
+        survey.nodes.push(NodeLevel { role, name, running, level });
+        survey.unchanged.push(unchanged(member.key.clone(), Some(member)));
+    };
+    // A member whose key cannot be parsed is listed under that key, at level 0.
+    for member in &brokers {
+        let id = keys.live_broker_of_key(&member.key);
+        let key = id.as_ref().map(|id| keys.broker_level(id));
+        add("broker", id.unwrap_or_else(|| member.key.clone()), true, member, key);
+    }
+    for member in bookies.iter().filter(|member| !is_removed(&member.value)) {
+        let id = keys.bookie_of_key(&member.key);
+        let live = id.as_ref().map(|id| keys.live_bookie(id));
+        let running = live.is_some_and(|key| live_bookies.binary_search_by(|r| r.key.cmp(&key)).is_ok());
+        let key = id.as_ref().map(|id| keys.bookie_level(id));
+        add("bookie", id.map_or_else(|| member.key.clone(), |id| id.to_string()), running, member, key);
+    }
+    Ok(survey)
+}
+
+/// The outcome of [`raise`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Raise {
+    /// The cluster is now at the target level.
+    Raised,
+    /// The cluster was at the target level or above.
+    NotNeeded,
+    /// Some nodes do not support the target level; see [`Survey::below`].
+    Blocked,
+    /// The membership or the level has changed since the survey. Take a new survey and try again.
+    Outdated,
+}
+
+/// Raises the cluster level to `target` if every surveyed node supports it and the membership is unchanged.
+///
+/// The transaction detects every start of a node of level 1 or above. Nodes of level 0 do not call
+/// [`confirm`], so it detects their start only if they replace one of the first 126 surveyed nodes. Any other
+/// start of such a node has the same effect as one just after the raise, which nothing can prevent.
+///
+/// # Errors
+/// The store fails. A new survey shows whether the level was raised.
+pub async fn raise(
+    store: &dyn MetadataStore,
+    keys: &Keys,
+    survey: &Survey,
+    target: Level,
+) -> Result<Raise, MetaError> {
+    if survey.level >= target {
+        return Ok(Raise::NotNeeded);
+    }
+    if survey.below(target).next().is_some() {
+        return Ok(Raise::Blocked);
+    }
+    let compares = survey.unchanged.iter().take(TXN_OPS_MAX).cloned().collect();
+    let ops = vec![Op::put(keys.cluster_level(), target.encode())];
+    Ok(match store.txn(Txn { compares, ops }).await? {
+        TxnOutcome::Committed(_) => Raise::Raised,
+        TxnOutcome::CompareFailed => Raise::Outdated,
+    })
+}
