@@ -55,7 +55,7 @@ impl Broker {
         tasks.spawn("http listener", OnFailure::StopProcess, server.serve(http, tasks.token()));
     }
 
-    /// See [`Core::drain`].
+    /// Unloads the topics before a shutdown, for at most `limit`. See [`Core::drain`].
     pub async fn drain(&self, limit: Duration) -> bool {
         self.core.drain(limit).await
     }

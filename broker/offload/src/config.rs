@@ -155,14 +155,14 @@ impl Default for Config {
     }
 }
 
-/// Timeout of a disk cache read. A hung disk delays readers by this much once a minute; they then use the
-/// store.
+/// Timeout of a disk cache read. After a timeout, readers use the object store for a minute before they try
+/// the disk again.
 const DISK_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum ledgers in a compound object. One transaction changes all of them, and each is checked separately
-/// before its bookie copies are released.
+/// Maximum number of ledgers that share one (compound) object. Bounded because one metadata transaction
+/// changes all of them, and each is checked separately before its bookie copies are deleted.
 pub const COMPOUND_LEDGERS_MAX: usize = 1000;
 
-/// Rules for combining small ledgers into compound objects.
+/// Rules for combining several small ledgers into one object, called a compound object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CompoundPolicy {
     /// Ledgers smaller than this many bytes are combined; 0 disables it.
@@ -331,7 +331,7 @@ impl Config {
         self.removal_grace_s.max(self.settle_s) * 1000
     }
 
-    /// Returns the interval between sweeps.
+    /// Returns the interval between sweeps, which delete unreferenced objects.
     #[must_use]
     pub fn sweep_interval(&self) -> Duration {
         Duration::from_secs(self.sweep_interval_s)

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of tenants with their own counters. Further tenants are counted as [`UNKNOWN`].
 pub const TENANTS_MAX: usize = 1000;
-/// The tenant label for requests that belong to no loaded topic, such as deleted topics and the store
-/// identity.
+/// The tenant label for requests that belong to no loaded topic, such as those for deleted topics or for the
+/// store's identity object.
 pub const UNKNOWN: &str = "unknown";
 
 /// Request types that object stores bill separately.
@@ -91,7 +91,7 @@ impl Account {
     }
 }
 
-/// The accounts of all tenants.
+/// The usage counters of all tenants.
 #[derive(Debug)]
 pub(crate) struct Accounts {
     tenants: Mutex<BTreeMap<String, Arc<Account>>>,
@@ -100,7 +100,8 @@ pub(crate) struct Accounts {
 
 impl Default for Accounts {
     fn default() -> Self {
-        // Also register it by name: a real tenant may be called "unknown", and a label must be unique.
+        // Register the fallback account under its name too: a real tenant may be called "unknown", and a
+        // metric label must be unique.
         let unknown = Arc::<Account>::default();
         let tenants = BTreeMap::from([(UNKNOWN.to_owned(), unknown.clone())]);
         Self { tenants: Mutex::new(tenants), unknown }

@@ -58,12 +58,12 @@ pub enum InBucket {
     Unreadable(IdentityDecodeError),
 }
 
-/// The next step of the claim protocol.
+/// The next step in claiming a store, that is, in recording the same store id in the bucket and in metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// The store is confirmed; use it.
     Good,
-    /// Record a new pending id for this location in metadata.
+    /// Generate a store id and record it in metadata as pending (not yet confirmed) for this location.
     Intend,
     /// Write this id to the bucket, which has none.
     Write(StoreId),
@@ -97,7 +97,8 @@ pub fn decide(cluster: &str, here: &str, recorded: Option<&IdentityRecord>, buck
         (Some(recorded), InBucket::Nothing) if recorded.confirmed => {
             refuse(StoreMismatch::Empty { here: here_is, there: recorded.place.clone(), key })
         }
-        // Reuse a pending id only at its own location: a delayed write may still put it there.
+        // Reuse an unconfirmed id only for the bucket it was made for: a delayed write may still put it
+        // there.
         (Some(recorded), InBucket::Nothing) if recorded.place == here => Step::Write(recorded.id),
         (_, InBucket::Nothing) => Step::Intend,
     }

@@ -17,7 +17,7 @@ pub enum InjectedBug {
     UploadBeforePrepare,
     /// Write requests never expire, so a paused broker's request can arrive after the sweep.
     WritesNeverExpire,
-    /// The sweep runs as soon as the attempt times out, while its requests may still be in flight.
+    /// The cleanup of a timed-out upload runs at once, while its requests may still be in flight.
     SweepUnsettled,
     /// Incomplete multipart uploads are not listed, so one whose start response was lost is leaked.
     ForgetUploads,

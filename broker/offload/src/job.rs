@@ -15,15 +15,15 @@ pub enum ChangeError {
     #[error(transparent)]
     Refused(Refused),
     /// Nothing was written.
-    #[error("topic record was not written: {0}")]
+    #[error("cannot save the offload state in the topic's metadata: {0}")]
     NotWritten(String),
     /// The outcome is unknown, or this broker no longer owns the topic.
-    #[error("topic record write has an unknown outcome: {0}")]
+    #[error("the offload state may or may not have been saved in the topic's metadata: {0}")]
     Unknown(String),
 }
 
-/// The offloader's access to the topic record. The topic owner implements it and must write the new states
-/// and the resulting garbage records in one transaction.
+/// The offloader's access to the topic's metadata record. The topic owner implements it. It must write the
+/// new offload states, and the deletion records of objects that become unreferenced, in one transaction.
 pub trait TopicRecord: Send + Sync {
     /// Applies all changes atomically. Resolves once the result is durable.
     fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>>;
@@ -57,7 +57,7 @@ pub enum OffloadError {
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// The attempt exceeded `attempt_timeout_s`.
-    #[error("upload timed out (offload.attempt_timeout_s)")]
+    #[error("upload timed out: it took longer than offload.attempt_timeout_s")]
     TooLate,
 }
 

@@ -14,7 +14,8 @@ use std::time::Duration;
 /// Rates are averaged over `SLOTS` time slots of `SLOT_S` seconds each.
 const SLOTS: usize = 6;
 const SLOT_S: u64 = 10;
-/// Map size at which dropped meters are first pruned. Later prunes run at twice the size that remained.
+/// Number of topics in the map at which entries of dropped meters are first removed. The next cleanup runs
+/// when the map has twice the size that remained.
 const TOPICS_MIN: usize = 64;
 
 /// The number of operations and their total duration.

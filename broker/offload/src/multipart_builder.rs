@@ -120,7 +120,7 @@ impl<'a, S: Source> MultipartBuilder<'a, S> {
         Ok(())
     }
 
-    /// Ends the object. A compound object gets its directory.
+    /// Ends the object. If it holds several ledgers, appends the directory that lists them.
     fn end(&mut self) {
         self.is_ended = true;
         if self.ledgers.len() > 1 {

@@ -144,7 +144,7 @@ impl Offloader {
         let objects = match self.upload(&ledgers, &key, &attempt, deadline).await {
             Ok(objects) => objects,
             Err(error) => {
-                // This fails if the topic has a new owner, which then resolves the attempt.
+                // Abandoning fails if the topic has a new owner, which then cleans up the upload attempt.
                 if record.change(for_all(Change::Abandon(id))).await.is_ok() {
                     self.discard(&key).await;
                 }
@@ -154,8 +154,8 @@ impl Offloader {
         let at_ms = self.clock.wall_ms();
         let commit = |object: &ObjectRef| Change::Commit(id, object.shape, object.part, at_ms);
         let committed = record.change(ids.iter().copied().zip(objects.iter().map(commit)).collect()).await;
-        // Never delete here: after an error the commit may still have succeeded. If it was refused, the
-        // transaction that drops the attempt from the topic record lists the key as garbage.
+        // Never delete the object here: after an error the commit may still have succeeded. If it was
+        // refused, the transaction that drops the attempt from the topic record schedules the deletion.
         if committed.is_err() && active(InjectedBug::DeleteAfterUnknownCommit) {
             self.discard(&key).await;
         }

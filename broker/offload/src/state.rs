@@ -36,15 +36,16 @@ pub struct Attempt {
     pub id: AttemptId,
     /// When the attempt started, in ms since 1970. Part of the key.
     pub begun_ms: u64,
-    /// The *settle time*, in ms since 1970. After it, no request of this attempt can still write to the key.
+    /// The *settle time*, in ms since 1970: the attempt's timeout plus `settle_s`. After it, no request of
+    /// this attempt can still write to the key.
     pub settled_ms: u64,
     /// Epoch of the topic owner that started the attempt.
     pub owner_epoch: OwnerEpoch,
-    /// For a compound object, the first ledger, whose id is in the key. Otherwise `None`.
+    /// If several ledgers share the object, the first of them, whose id is in the key. Otherwise `None`.
     pub compound_first: Option<LedgerId>,
 }
 
-/// The location of a ledger in a compound object.
+/// The location of a ledger in a compound object, which holds several ledgers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Part {
     /// The first ledger of the object, whose id is in the key.
@@ -160,13 +161,13 @@ pub enum Change {
         gone: ObjectMissing,
         /// Now, ms since 1970.
         now_ms: u64,
-        /// How long to wait before sweeping the key, in ms. The same as for a ledger that leaves its topic.
+        /// How long to wait before deleting anything under the key, in ms. The same as for a trimmed ledger.
         grace_ms: u64,
     },
 }
 
-/// An object key that is no longer referenced. The sweep deletes the object and any multipart uploads under
-/// it.
+/// An object key that is no longer referenced. The periodic cleanup (the sweep) deletes the object and any
+/// multipart uploads under it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Garbage {
     /// The attempt that owns the key.
@@ -189,7 +190,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// Returns whether the garbage is unreferenced in the new state.
+    /// Returns `false` if this step would delete an object that the new state still references.
     #[must_use]
     pub fn is_safe(&self) -> bool {
         self.garbage.as_ref().is_none_or(|garbage| self.next.attempt() != Some(garbage.attempt))
@@ -209,7 +210,7 @@ pub enum Refused {
     #[error("the offload state change must cover all ledgers of the same upload")]
     OtherLedgers,
     /// There is no verified object, the deletion lag has not passed, or a different object was checked.
-    #[error("the bookie copies are still needed")]
+    #[error("the bookie copies are still needed: the object is unverified or too recent")]
     StillNeeded,
     /// `Return` needs a ledger that is committed to the missing object and still on bookies.
     #[error("the ledger is no longer on bookies, or does not reference the missing object")]
@@ -331,7 +332,8 @@ impl OffloadState {
     }
 }
 
-/// Requests of an abandoned attempt may still arrive, so its key is swept only after the settle time.
+/// Schedules the deletion of an abandoned attempt's key for the time when none of its requests can still
+/// arrive.
 fn attempt_garbage(attempt: &Attempt) -> Garbage {
     Garbage { attempt: attempt.id, begun_ms: attempt.begun_ms, not_before_ms: attempt.settled_ms }
 }

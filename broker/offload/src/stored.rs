@@ -8,7 +8,7 @@ use bytes::Bytes;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 use prost::Message;
 
-/// Version of a garbage record.
+/// Format version of a garbage record, which schedules the deletion of an unreferenced object.
 const VERSION: u32 = 1;
 
 /// A stored record cannot be decoded.
@@ -61,8 +61,8 @@ struct StoredOffload {
     whole: u64,
 }
 
-/// Added to the state number for a compound object, so that builds without compound objects reject the
-/// record.
+/// Added to the state number if the ledger shares its object with others, so that builds that do not support
+/// such compound objects reject the record.
 const COMPOUND_STATE_OFFSET: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]

@@ -9,10 +9,10 @@ use crate::state::Garbage;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, Op, Txn, list_all};
 
-/// Page size for listing garbage records.
+/// Page size for listing garbage records: the metadata records of objects to delete.
 const PAGE: usize = 256;
 
-/// The result of one sweep.
+/// The result of one sweep: a pass over the garbage records, which name the objects to delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SweepReport {
     /// Garbage records whose object and uploads were deleted.
@@ -23,8 +23,8 @@ pub struct SweepReport {
     pub failed: usize,
 }
 
-/// Deletes all garbage that is due. Any broker may run this: each record is self-contained, and deletion is
-/// idempotent.
+/// Deletes every object whose garbage record in metadata is due. Any broker may run this: each record is
+/// self-contained, and deletion is idempotent.
 ///
 /// # Errors
 /// The garbage records cannot be listed.
@@ -38,7 +38,7 @@ pub async fn sweep(
 ) -> Result<SweepReport, MetaError> {
     let prefix = keys.object_garbage_prefix();
     let (mut swept, mut after) = (SweepReport::default(), None::<String>);
-    // Checked at most once, and only if some garbage is due.
+    // The result of the store identity check, which runs at most once and only if a deletion is due.
     let mut usable = None;
     if active(InjectedBug::RemoveUnlisted) {
         remove_unlisted(meta, keys, blobs, cluster).await?;
@@ -101,7 +101,7 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn BlobStore, record: &str, o
     match meta.txn(gone).await {
         Ok(_) => true,
         Err(error) => {
-            tracing::debug!(%object, %error, "cannot delete a garbage record; will retry");
+            tracing::debug!(%object, %error, "deleted an object but not its deletion record; will retry");
             false
         }
     }

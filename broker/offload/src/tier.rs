@@ -55,7 +55,7 @@ impl Coded for OpenError {
     }
 }
 
-/// Maximum concurrent object checks, for releases and unfinished uploads.
+/// Maximum concurrent object checks, which precede deleting bookie copies or resolving an unfinished upload.
 const CONCURRENT_CHECKS_MAX: usize = 8;
 
 /// After this long without any response, topic stats report the store as unavailable. Sending one part can
@@ -262,7 +262,8 @@ impl Tier {
         ))
     }
 
-    /// Checks an object before its bookie copies are released. Waits for a free slot.
+    /// Checks that a ledger's object exists before its bookie copies are deleted. Waits if too many checks
+    /// run.
     ///
     /// # Errors
     /// The bookie copies must be kept; see [`release::check_present`].
@@ -271,7 +272,7 @@ impl Tier {
         release::check_present(&*self.blobs, &self.cluster, held).await
     }
 
-    /// Decides whether to commit or abandon an unfinished upload. Waits for a free slot.
+    /// Decides whether to commit or abandon a previous owner's upload. Waits if too many checks run.
     ///
     /// # Errors
     /// The attempt must stay `Prepared` for now; see [`Unfinished::resolve`].
@@ -284,7 +285,7 @@ impl Tier {
         unfinished.resolve((&self.blobs, &self.pool), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
-    /// Confirms that an object is missing. Waits for a free slot.
+    /// Confirms that an object is missing. Waits if too many checks run.
     ///
     /// # Errors
     /// See [`release::confirm_missing`].
@@ -293,7 +294,7 @@ impl Tier {
         release::confirm_missing(&*self.blobs, &self.cluster, held).await
     }
 
-    /// Deletes all garbage that is due.
+    /// Deletes the unreferenced objects whose deletion is due.
     ///
     /// # Errors
     /// The garbage records cannot be listed.

@@ -1,9 +1,10 @@
 //! Resolves an upload attempt that a previous topic owner left in the `Prepared` state.
 //!
-//! If the attempt has settled and its object is complete, the new owner verifies and commits it. If there is
-//! no object, the attempt is abandoned. An unsettled or corrupt object is abandoned only if bookies still
-//! have its ledgers. They may not: metadata restored from a backup can show an attempt as `Prepared` although
-//! its object has since become the only copy.
+//! An attempt has *settled* once none of its requests can still reach the store. If it has settled and its
+//! object is complete, the new owner verifies and commits it. If there is no object, the attempt is
+//! abandoned. An unsettled or corrupt object is abandoned only if bookies still have its ledgers. They may
+//! not: metadata restored from a backup can show an attempt as `Prepared` although its object has since
+//! become the only copy.
 
 use crate::blob::{self, BlobError, BlobStore};
 use crate::injected_bugs::{InjectedBug, active};
@@ -16,7 +17,7 @@ use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
 use std::sync::Arc;
 
-/// An attempt that the topic record references but that no broker is running.
+/// An upload attempt that the topic record references but that no broker is running.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unfinished {
     /// The topic.
@@ -33,10 +34,10 @@ pub enum UnresolvedAttempt {
     /// The object could not be checked.
     #[error(transparent)]
     Store(#[from] ObjectError),
-    /// The object may be the only copy, and the attempt has not settled.
+    /// The object may be the only copy, and requests of its upload may still reach the store.
     #[error(
         "ledger {ledger} is incomplete on bookies ({copies}) and its upload may still be in progress; the \
-         object will be checked again once the attempt has settled"
+         object will be checked again once the upload can no longer change it"
     )]
     Early {
         /// The attempt's first ledger.
@@ -126,7 +127,7 @@ impl Unfinished {
         for (ledger, closed) in &self.ledgers {
             let object = there.iter().find_map(|(there, object)| (there == ledger).then_some(object));
             let other =
-                || ObjectError::Mismatch { key: key.to_owned(), what: "a ledger of the attempt is missing" };
+                || ObjectError::Mismatch { key: key.to_owned(), what: "it lacks a ledger of the upload" };
             let object = object.ok_or_else(other)?;
             verify::whole(blobs, key, *ledger, *closed, object).await?;
             changes.push((*ledger, Change::Commit(id, object.shape, object.part, now_ms)));

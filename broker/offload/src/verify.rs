@@ -114,7 +114,7 @@ pub async fn discover(
 ) -> Result<Vec<(LedgerId, ObjectRef)>, ObjectError> {
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
-    let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("shorter than a trailer"))?;
+    let from = size.checked_sub(TRAILER_LEN as u64).ok_or_else(|| other("too short to be valid"))?;
     let last = blobs.range(key, from..size).await?;
     let (attempt, begun_ms) = (named.attempt, named.begun_ms);
     let Some(end) = CompoundTrailer::open(&last).map_err(damaged)? else {
@@ -130,7 +130,7 @@ pub async fn discover(
         return Err(other("size mismatch"));
     }
     if end.first != named.ledger {
-        return Err(other("first ledger differs from the key"));
+        return Err(other("its first ledger is not the one that its key names"));
     }
     let directory = Directory::open(&blobs.range(key, end.offset..from).await?, &end).map_err(damaged)?;
     let place = |row: &directory::Row| {
@@ -206,7 +206,7 @@ pub async fn compound(
         ParsedKey { topic: TopicId(0), ledger: *first, attempt: object.attempt, begun_ms: object.begun_ms };
     let listed = discover(blobs, key, object.whole(), &named).await?;
     if !listed.iter().copied().eq(ledgers.iter().map(|(ledger, _, object)| (*ledger, *object))) {
-        return Err(other("directory mismatch"));
+        return Err(other("its list of ledgers differs from the ledgers that were uploaded"));
     }
     let buffered = BufferedObject::new(blobs, object.whole(), RUN_BYTES);
     for (ledger, closed, object) in ledgers {
@@ -257,7 +257,7 @@ pub(crate) fn span(rows: &[Row]) -> Range<u64> {
     start..rows.last().map_or(start, |row| row.range().end)
 }
 
-/// Groups rows into runs of at most `bytes_max` bytes. Each run has at least one row.
+/// Groups the index rows of consecutive blocks into runs of at most `bytes_max` bytes, and at least one row.
 pub(crate) fn runs(rows: &[Row], bytes_max: u64) -> Vec<Range<usize>> {
     let mut found: Vec<Range<usize>> = Vec::new();
     for (nth, row) in rows.iter().enumerate() {

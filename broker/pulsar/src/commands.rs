@@ -44,7 +44,7 @@ fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
         c.end_txn_on_subscription.as_ref().map(|m| m.request_id),
     ];
     if let Some(watch) = &c.watch_topic_list {
-        // The feature flag says so too; clients fall back to polling.
+        // CONNECTED does not offer topic watchers either; clients fall back to polling.
         let request = RequestId(watch.request_id);
         let text = "topic watchers are not supported by this broker";
         return respond::error(&cx.peer, request, ServerError::NotAllowedError, text);

@@ -138,7 +138,8 @@ impl Connection {
         loop {
             let (length, now) = (frame::needed(&self.buffer), core.clock().mono());
             let (pause, is_throttled) = peer.pause_left(now);
-            // Under a publish rate, one read must not bring in minutes' worth of messages.
+            // If a publish rate limit applies, read little, or one read could hold minutes' worth of
+            // messages.
             let read_max = if is_throttled { CHUNK_MIN } else { usize::MAX };
             let backlog = peer.outbox.wait_if_above(UNREAD_MAX);
             let reading = pause.is_none() && backlog.is_none();
@@ -237,7 +238,7 @@ impl Connection {
         match kind {
             Type::Ping => self.cx.peer.outbox.frame(encode::pong),
             Type::Pong => {}
-            Type::Connect => return Err(End::Violation("second CONNECT")),
+            Type::Connect => return Err(End::Violation("the client sent a second CONNECT")),
             kind => commands::handle(&self.cx, kind, command)?,
         }
         Ok(())
@@ -249,7 +250,7 @@ impl Connection {
             Some(Ok(Type::Ping)) => self.cx.peer.outbox.frame(encode::pong),
             Some(Ok(Type::Pong)) => {}
             Some(Ok(Type::Connect)) => self.connect(decode_connect(command)?),
-            Some(Ok(_)) => return Err(End::Violation("command before CONNECT")),
+            Some(Ok(_)) => return Err(End::Violation("the client sent a command before CONNECT")),
             Some(Err(_)) => return Err(End::Violation("unknown command type")),
             None => return Err(End::Command(DecodeError::Missing("type"))),
         }

@@ -60,7 +60,8 @@ pub(crate) fn subscribe(cx: &Context, command: wire::CommandSubscribe) {
     });
 }
 
-/// Answers a SUBSCRIBE, unless the consumer was closed in the meantime, which has answered it.
+/// Stores the new consumer and answers its SUBSCRIBE. If the consumer was closed in the meantime, the request
+/// already has its answer.
 pub(crate) fn register(
     peer: &Peer,
     id: ConsumerId,
@@ -86,7 +87,7 @@ pub(crate) fn register(
 async fn create(cx: &Context, command: &wire::CommandSubscribe) -> Result<Consumer, TopicError> {
     let metadata: usize = command.metadata.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
     if metadata > METADATA_MAX {
-        let text = format!("consumer metadata has {metadata} bytes, {METADATA_MAX} are allowed");
+        let text = format!("consumer metadata has {metadata} bytes; the limit is {METADATA_MAX}");
         return Err(TopicError::NotAllowed(text));
     }
     let name = parse_topic(&command.topic)?;
@@ -137,7 +138,7 @@ pub(crate) fn spec(
     })
 }
 
-/// The partition field of message ids.
+/// Returns the topic's partition index for message ids, or -1 if the topic is not a partition.
 fn partition(topic: &TopicName) -> i32 {
     topic.partition_index().map_or(-1, |index| index as i32)
 }
@@ -151,7 +152,7 @@ fn key_shared(meta: Option<&wire::KeySharedMeta>) -> Result<(KeySharedMode, bool
     let bound = |number: i32| {
         u16::try_from(number).map_err(|_| TopicError::ConsumerAssign("key hash ranges must lie in 0..=65535"))
     };
-    let mode = match parse_enum(meta.key_shared_mode, "mode of Key_Shared")? {
+    let mode = match parse_enum(meta.key_shared_mode, "Key_Shared mode")? {
         wire::KeySharedMode::AutoSplit => KeySharedMode::AutoSplit,
         wire::KeySharedMode::Sticky => KeySharedMode::Sticky(
             meta.hash_ranges
@@ -177,7 +178,7 @@ fn target(id: &MessageIdData) -> SeekTarget {
     }
 }
 
-/// Converts an ack set, whose words are signed on the wire.
+/// Converts an ack set (one bit per message of a batch) from the signed words used on the wire.
 fn words(ack_set: &[i64]) -> Vec<u64> {
     ack_set.iter().map(|word| *word as u64).collect()
 }
@@ -189,7 +190,7 @@ fn find(cx: &Context, id: ConsumerId) -> Option<Consumer> {
     }
 }
 
-/// Answers the request with an ERROR if the consumer is unknown.
+/// Looks up a consumer. Answers the request with an ERROR if the consumer is unknown.
 fn find_or_refuse(cx: &Context, id: ConsumerId, request: RequestId) -> Option<Consumer> {
     let consumer = find(cx, id);
     if consumer.is_none() {
@@ -201,7 +202,7 @@ fn find_or_refuse(cx: &Context, id: ConsumerId, request: RequestId) -> Option<Co
 /// FLOW. It is ignored for an unknown consumer, which may just have been closed.
 pub(crate) fn flow(cx: &Context, command: &wire::CommandFlow) -> Result<(), End> {
     if command.message_permits == 0 || command.message_permits > i32::MAX as u32 {
-        return Err(End::Violation("FLOW of 0 or of 2^31 or more permits"));
+        return Err(End::Violation("FLOW must grant between 1 and 2^31 - 1 permits"));
     }
     if let Some(consumer) = find(cx, ConsumerId(command.consumer_id)) {
         consumer.flow(command.message_permits);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(crate) struct PulsarConsumerSink {
     pub(crate) peer: Arc<Peer>,
     pub(crate) id: ConsumerId,
-    /// The SUBSCRIBE command.
+    /// The request id of the SUBSCRIBE command that created this consumer.
     pub(crate) request: RequestId,
     /// The topic's partition index, or -1.
     pub(crate) partition: i32,
@@ -52,7 +52,8 @@ impl ConsumerSink for PulsarConsumerSink {
     }
 
     fn is_full(&self, granted: bool) -> bool {
-        // Entries that are not queued must be read again, so a consumer that waited for its read gets more space.
+        // Entries that do not fit must be read from storage again, so allow twice the limit for a consumer
+        // that had reserved space before its read.
         self.peer.outbox.queued() >= if granted { 2 * FULL_BYTES } else { FULL_BYTES }
     }
 

@@ -17,7 +17,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Handles a request beside the reader task, which must not wait for metadata or storage.
+    /// Handles a request in its own task, because the reader task must not wait for metadata or storage.
     pub(crate) fn spawn<F>(&self, name: impl Into<String>, handler: impl FnOnce(Self) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -59,9 +59,9 @@ pub(crate) enum End {
     /// A command that the connection's state does not allow.
     #[error("protocol violation: {0}")]
     Violation(&'static str),
-    #[error("no CONNECT in time")]
+    #[error("the client did not send CONNECT within the handshake timeout")]
     NoConnect,
-    #[error("no answer to PING")]
+    #[error("the client did not answer a keep-alive PING")]
     Silent,
     #[error(
         "the client sent a large message at less than 64 KiB/s while incomplete messages of all clients exceeded broker.publish_budget"

@@ -54,7 +54,7 @@ fn chunk(view: &MetadataView<'_>) -> Option<ChunkRef> {
     })
 }
 
-/// A collision only makes two chunked messages go to the same consumer.
+/// Hashes the uuid of a chunked message. A collision only sends two such messages to the same consumer.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes
         .iter()

@@ -13,7 +13,7 @@ pub(crate) struct Keepalive {
 pub(crate) enum Verdict {
     Alive,
     Ping,
-    /// It has not answered the PING.
+    /// The client has not answered the PING.
     Dead,
 }
 

@@ -27,7 +27,7 @@ struct Queue {
     /// The total number of bytes that the writer has taken.
     taken: u64,
     closed: bool,
-    /// Dropped, which wakes their receivers, when the writer takes the queue or the connection closes.
+    /// Dropped when the writer takes the queue or the connection closes. That wakes their receivers.
     drain_waiters: Vec<oneshot::Sender<()>>,
     scheduler: WriteScheduler<Wake>,
 }
@@ -37,7 +37,7 @@ struct Queue {
 pub(crate) struct Batch {
     pub(crate) slices: VecDeque<Bytes>,
     pub(crate) bytes: usize,
-    /// It contains entries of closed ledgers, so a consumer is behind.
+    /// Whether the frames include entries of closed ledgers, which means that a consumer is behind.
     pub(crate) catching_up: bool,
 }
 
@@ -68,7 +68,8 @@ impl WriteGrant for Grant {
         self.reservation.for_read
     }
 
-    /// The request is considered when this grant is dropped.
+    /// Queues the consumer for space that it may hold during a storage read. The queue is next served when
+    /// this grant is dropped.
     fn request_read(&self, wake: Wake) {
         self.outbox.queue.lock().scheduler.enqueue(Reservation { for_read: true, ..self.reservation }, wake);
     }
@@ -93,7 +94,8 @@ impl Outbox {
         self.push().frame(encode);
     }
 
-    /// Whether a consumer may queue more messages. If not, it waits for `bytes` of space and is woken with a grant.
+    /// Whether a consumer may queue more messages. If not, it is woken once `bytes` of space are reserved for
+    /// it.
     pub(crate) fn is_writable_or_wait(&self, bytes: usize, wake: &dyn Fn() -> Wake) -> bool {
         let mut queue = self.queue.lock();
         let is_full = !queue.closed && (queue.bytes >= WRITABLE_BYTES || queue.scheduler.has_writers());
@@ -103,8 +105,8 @@ impl Outbox {
         !is_full
     }
 
-    /// Wakes the consumers for which there is space. A callback may drop its grant at once and so re-enter; the outer
-    /// call then continues with the next consumer.
+    /// Wakes the consumers for which there is space. A callback may drop its reservation at once, which calls
+    /// this function again; the outer call then continues with the next consumer.
     fn wake_consumers(self: &Arc<Self>) {
         if !self.queue.lock().scheduler.begin_waking() {
             return;
@@ -270,7 +272,8 @@ mod tests {
         let outbox = Arc::<Outbox>::default();
         outbox.frame(|out| out.resize(WRITABLE_BYTES, 0));
         let (sender, grants) = std::sync::mpsc::sync_channel(3);
-        // Their topics have ended, so they drop their grants at once. Recursion would overflow the stack.
+        // These consumers release their reservations at once, as after their topic has closed. Waking them
+        // recursively would overflow the stack.
         for _ in 0..100_000 {
             assert!(!outbox.is_writable_or_wait(1, &|| Box::new(drop)));
         }

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 const UNCOUNTED_MAX: usize = 64 * 1024;
 const WINDOW: Duration = Duration::from_secs(10);
-/// 64 KiB per second.
+/// The bytes of a frame that must arrive per `WINDOW` while the limit is exceeded: 64 KiB per second.
 const PROGRESS_MIN: usize = 640 * 1024;
 
-/// The total size of all counted frames, and its limit.
+/// The total size of the large frames that are partly received on all connections, and its limit.
 #[derive(Debug)]
 pub(crate) struct PartialFrameBudget {
     bytes: AtomicU64,
@@ -42,7 +42,7 @@ struct Window {
     received_at_start: usize,
 }
 
-/// The connection must be closed.
+/// A large frame arrives too slowly while the memory limit is exceeded. The connection must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TooSlow;
 

@@ -1,7 +1,9 @@
 //! The state of a connection that its reader, its request handlers and its topics share.
 //!
 //! The reader routes SEND, ACK and FLOW through the slots, and a topic clears a slot when it closes a producer or
-//! consumer. Their lock is never held across an await.
+//! The reader routes SEND, ACK and FLOW through the slots, which map the client's ids to producers and
+//! consumers. A topic clears a slot when it closes one of them. The slots' lock is never held across an
+//! await.
 
 use crate::client_library::ClientLibrary;
 use crate::outbox::{Outbox, UNREAD_MAX};
@@ -25,7 +27,8 @@ const REQUESTS_MAX: usize = 2048;
 /// A producer that its topic has accepted.
 #[derive(Clone)]
 pub(crate) struct Attached {
-    /// Identifies its sink, because the client may reuse the producer id while the topic still has this producer.
+    /// Identifies the sink that receives this producer's events. The producer id cannot: the client may reuse
+    /// it while the topic still has this producer.
     pub(crate) sink_id: u64,
     pub(crate) producer: Producer,
 }
@@ -68,7 +71,7 @@ impl Slots {
         matches!(self.consumers.get(&id), Some(ConsumerSlot::Pending(pending)) if *pending == request)
     }
 
-    /// Whether a consumer is about to become ready.
+    /// Whether this consumer is being created, or its client is about to subscribe it again.
     pub(crate) fn expects_consumer(&self, id: ConsumerId) -> bool {
         let is_pending = matches!(self.consumers.get(&id), Some(ConsumerSlot::Pending(_)));
         !self.ended && (is_pending || self.resubscribing.contains(&id))
@@ -100,7 +103,8 @@ pub(crate) struct Peer {
     detached: CancellationToken,
     /// The monotonic time, in nanoseconds, until which the connection is not read; 0 if it was never paused.
     paused_until: AtomicU64,
-    /// The broker is not reading, because of a publish rate, the publish budget or the request limit.
+    /// The broker is not reading the connection because of a publish rate limit, the limit on messages that
+    /// wait for storage (`publish_budget`), or the request limit.
     held_back: AtomicBool,
     /// A frame has arrived since the flag was last cleared.
     active: AtomicBool,
@@ -223,7 +227,8 @@ impl Peer {
         self.paused_until.fetch_max(nanos, Ordering::Relaxed);
     }
 
-    /// The rest of the current pause, and whether the connection has ever been paused.
+    /// Returns how much longer reading is paused by a publish rate limit, and whether it has ever been
+    /// paused.
     pub(crate) fn pause_left(&self, now: Mono) -> (Option<Duration>, bool) {
         let nanos = self.paused_until.load(Ordering::Relaxed);
         let until = Mono::ZERO + Duration::from_nanos(nanos);
@@ -267,8 +272,8 @@ impl Peer {
         }
     }
 
-    /// Judges a client that has not answered within the timeout. `ping` is the byte range of the PING in the outgoing
-    /// stream. `None` means that the PING was written too recently.
+    /// Returns whether a client that has not answered a PING in time still counts as alive. `ping` is the
+    /// PING's byte range in the outgoing stream. `None` means that the PING was written too recently to tell.
     fn is_alive_though_silent(&self, written_before: u64, ping: Range<u64>) -> Option<bool> {
         let written = self.outbox.written();
         if self.held_back.load(Ordering::Relaxed) {
@@ -277,7 +282,8 @@ impl Peer {
         if written == written_before {
             return Some(false);
         }
-        // It is still reading the frames before the PING, or has so many to read that the broker reads nothing.
+        // The client is still reading the frames before the PING, or has so many unread that the broker has
+        // stopped reading from it.
         if written < ping.end || self.outbox.queued() > UNREAD_MAX {
             return Some(true);
         }
@@ -320,7 +326,7 @@ mod tests {
         for (queued, reads, held_back, alive) in [
             (UNREAD_MAX, 1, false, true),
             (UNREAD_MAX, 0, false, false),
-            // The PING is queued behind this.
+            // The PING is queued behind a MiB that the client has not finished reading.
             (MIB, MIB - 1, false, true),
             (MIB, 0, false, false),
             (MIB, 2 * MIB, false, false),

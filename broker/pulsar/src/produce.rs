@@ -42,7 +42,7 @@ pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
     cx.spawn(format!("producer {id} of {}", cx.peer.address), |cx| async move {
         let Err(error) = create(&cx, command).await else { return };
         let mut slots = cx.peer.slots();
-        // Otherwise the client has closed it in the meantime, and this request was answered then.
+        // If the slot is no longer pending, the client has closed the producer and already has its answer.
         if slots.is_producer_pending(id, request) {
             slots.producers.remove(&id);
             respond::refusal(&cx.peer, request, &error);

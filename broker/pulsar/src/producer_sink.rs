@@ -20,9 +20,10 @@ pub(crate) struct PulsarProducerSink {
     clock: Arc<dyn Clock>,
     sink_id: u64,
     id: ProducerId,
-    /// The PRODUCER command.
+    /// The request id of the PRODUCER command that created this producer.
     request: RequestId,
-    /// The topic epoch, if the producer was activated before [`Self::register`]. Used only under the slots' lock.
+    /// The topic epoch, if a waiting producer got exclusive access before [`Self::register`] ran. Used only
+    /// under the lock of `Peer::slots`.
     activated_early: OnceLock<Option<u64>>,
 }
 
@@ -101,7 +102,8 @@ impl ProducerSink for PulsarProducerSink {
                 (producer.is_waiting, producer.topic_epoch) = (false, topic_epoch);
                 self.answer(&mut slots, producer);
             }
-            // If the client has closed the producer instead, its removal is already on the way to the topic.
+            // Not registered yet, so keep the epoch for `register`. If the client has closed the producer
+            // instead, the topic is about to remove it.
             _ => drop(self.activated_early.set(topic_epoch)),
         }
     }

@@ -4,15 +4,15 @@
 //! reads therefore end at frame boundaries, which are predicted from the size of the last frame. Small frames are read
 //! a whole chunk at a time, because a system call costs more than copying half a frame.
 
-/// The initial chunk size, and the limit before CONNECT.
+/// The initial size of a read buffer allocation (a chunk), and the limit before CONNECT.
 pub(crate) const CHUNK_MIN: usize = 8 * 1024;
 /// Largest chunk, unless a frame needs more.
 const CHUNK_MAX: usize = 256 * 1024;
-/// Frames from this size on are worth ending a read for.
+/// For frames of at least this size, reads end at frame boundaries, so that no frame must be copied.
 const ALIGNED_MIN: usize = 4 * 1024;
 /// Frames from this size on are read one at a time: a prediction over two frames would be too inexact.
 const ALONE_MIN: usize = 32 * 1024;
-/// Frames of one producer differ by their varints.
+/// Extra bytes for a predicted frame: one producer's frames differ slightly in size because of varints.
 const SLACK: usize = 64;
 
 /// The read history of one connection.
@@ -57,8 +57,8 @@ impl ReadAhead {
         }
     }
 
-    /// `have` bytes of a frame of `needed` bytes (or of its length field alone) are there, in a chunk of `capacity` bytes.
-    /// The read brings no more than `at_once`.
+    /// Plans the next read. `have` bytes of a frame of `needed` bytes (4 while its length is unknown) are in
+    /// a buffer chunk of `capacity` bytes. The read is limited to `at_once` bytes.
     pub(crate) fn plan(&mut self, have: usize, needed: usize, capacity: usize, at_once: usize) -> Plan {
         let known = needed > 4;
         let end = if known { needed } else { self.frame.max(needed) };
@@ -75,7 +75,7 @@ impl ReadAhead {
         Plan { room, limit: self.limit }
     }
 
-    /// Where the last frame ends that fits a chunk, if they all are as large as the first.
+    /// Predicts the last frame boundary within `capacity`, given that the current frame ends at `end`.
     fn aligned(&self, end: usize, capacity: usize) -> usize {
         if end >= ALONE_MIN {
             return end;
@@ -89,7 +89,7 @@ impl ReadAhead {
 mod tests {
     use super::*;
 
-    /// What a stream cost: bytes moved, reads, bytes in all, bytes of fresh chunks.
+    /// The cost of reading a stream: bytes copied, read calls, total bytes and newly allocated bytes.
     struct Cost {
         moved: usize,
         reads: usize,

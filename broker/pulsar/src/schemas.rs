@@ -46,7 +46,7 @@ async fn find(
 ) -> Result<(SchemaVersion, wire::Schema), (ServerError, String)> {
     let refusal = |error: TopicError| (server_error(&error), error.to_string());
     let name = parse_topic(&command.topic).map_err(refusal)?.base();
-    let invalid = || (ServerError::IncompatibleSchema, "a schema version has 8 bytes".to_owned());
+    let invalid = || (ServerError::IncompatibleSchema, "a schema version must be 8 bytes long".to_owned());
     let version =
         command.schema_version.as_ref().map(|bytes| SchemaVersion::from_bytes(bytes).ok_or_else(invalid));
     match cx.session.schema(&name, version.transpose()?).await.map_err(refusal)? {

@@ -16,14 +16,15 @@ use geminga_proto::metadata_view::MetadataView;
 use geminga_proto::payload::{MessageParts, parse_payload};
 use std::time::Duration;
 
-/// The bytes of publish budget that a send takes in addition to its payload.
+/// The bytes that a send counts against `publish_budget` in addition to its payload.
 const SEND_OVERHEAD: usize = 256;
 /// The length of the magic number and the checksum, which precede the checksummed bytes.
 const CHECKSUM_BLOCK: usize = 6;
 /// How long sends of a producer that the broker has closed are dropped, before they count as a protocol violation.
 const CLOSED_GRACE: Duration = Duration::from_secs(30);
 
-/// The sends from one read of the socket, grouped by producer so that each topic gets one message.
+/// The sends from one read of the socket, grouped by producer so that each group goes to its topic in one
+/// call.
 #[derive(Default)]
 pub(crate) struct SendBuffer {
     groups: Vec<Group>,
@@ -65,7 +66,8 @@ impl SendBuffer {
         Ok(())
     }
 
-    /// The group that takes a producer's next send; `None` while its sends are dropped.
+    /// Returns the group to which a producer's next send is added. `None` means that the send is dropped,
+    /// because the broker has just closed the producer.
     fn group_of(&mut self, cx: &Context, id: ProducerId) -> Result<Option<&mut Group>, End> {
         if let Some(at) = self.groups.iter().rposition(|group| group.id == id)
             && self.groups[at].rejection.is_none()
@@ -83,7 +85,8 @@ impl SendBuffer {
         Ok(self.groups.last_mut())
     }
 
-    /// Passes the sends to their topics. Waiting for the publish budget here is the back-pressure on producers.
+    /// Passes the sends to their topics. Waits while unstored messages fill `publish_budget`, which is the
+    /// back-pressure on producers.
     pub(crate) async fn flush(&mut self, cx: &Context) {
         for group in self.groups.drain(..) {
             let permit = cx.core.publish_budget().take(group.bytes as u64).await;
@@ -108,10 +111,10 @@ fn check(send: &decode::Send, rest: &Bytes) -> Result<NewEntry, (Reason, &'stati
         return Err((Reason::NotAllowed, "transactions are not enabled on this broker"));
     }
     if send.has_message_id {
-        return Err((Reason::NotAllowed, "only a shadow topic takes messages with an id of their own"));
+        return Err((Reason::NotAllowed, "a send may not set a message id: shadow topics are not supported"));
     }
-    // Consumers count by the entry's metadata, so permits must too; the number in the command may differ. A number that
-    // the payload cannot hold would take permits from all consumers of the subscription.
+    // Take the message count from the entry's metadata, as consumers do; the count in the command may differ.
+    // Cap it at what the payload can hold, or a false count would use up the consumers' permits.
     let messages = view.num_messages_in_batch.and_then(|count| u32::try_from(count).ok()).unwrap_or(1);
     Ok(NewEntry {
         ids: SequenceIds { first: send.sequence_id, highest: send.highest_sequence_id },

@@ -13,7 +13,7 @@ pub(crate) fn server_error(error: &TopicError) -> ServerError {
         }
         TopicError::Forbidden(_) => ServerError::AuthorizationError,
         TopicError::NotFound(_) => ServerError::TopicNotFound,
-        // From PRODUCER and SUBSCRIBE; LOOKUP and partition metadata say TopicNotFound.
+        // This is the code for PRODUCER and SUBSCRIBE. LOOKUP and PARTITIONED_METADATA use TopicNotFound.
         TopicError::NamespaceNotFound(_) => ServerError::ServiceNotReady,
         TopicError::SubscriptionNotFound(_) => ServerError::SubscriptionNotFound,
         TopicError::ProducerBusy(_) | TopicError::ProducerExclusive => ServerError::ProducerBusy,

@@ -9,16 +9,16 @@ use std::collections::VecDeque;
 
 /// A connection is writable below this many queued bytes.
 pub(crate) const WRITABLE_BYTES: usize = 1024 * 1024;
-/// From this many queued bytes on, even a consumer whose read began on a writable connection must wait.
+/// From this many queued bytes on, a consumer must wait even if there was space when its storage read began.
 pub(crate) const FULL_BYTES: usize = 6 * 1024 * 1024;
-/// The smallest reservation. It limits how many exist at once.
+/// The smallest reservation of outbox space, in bytes. It bounds the number of concurrent reservations.
 const RESERVATION_MIN: usize = 4 << 10;
 
-/// Space that is reserved for one consumer.
+/// Space in a connection's outgoing queue that is reserved for one consumer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reservation {
     pub(crate) bytes: usize,
-    /// It may be held during a read from storage.
+    /// Whether the consumer may hold this reservation while it reads entries from storage.
     pub(crate) for_read: bool,
 }
 
@@ -28,7 +28,7 @@ struct Queue<T> {
     reserved: usize,
 }
 
-/// `T` is the callback that wakes a consumer.
+/// Decides which waiting consumer gets outbox space next. `T` is the callback that wakes a consumer.
 pub(crate) struct WriteScheduler<T> {
     /// Indexed by [`Reservation::for_read`].
     queues: [Queue<T>; 2],
@@ -46,7 +46,8 @@ impl<T> WriteScheduler<T> {
         self.queues.iter().all(|queue| queue.waiting.is_empty())
     }
 
-    /// Whether a consumer waits only for space. A newcomer must then queue behind it.
+    /// Whether a consumer is waiting for space, other than for a storage read. Others must then queue behind
+    /// it.
     pub(crate) fn has_writers(&self) -> bool {
         !self.queues[0].waiting.is_empty()
     }
@@ -69,7 +70,7 @@ impl<T> WriteScheduler<T> {
 
     /// The next consumer to wake, given the number of queued bytes. After the connection has closed, all are woken.
     pub(crate) fn next(&mut self, queued: usize, closed: bool) -> Option<(Reservation, T)> {
-        // Readers go first, because they have waited once already.
+        // Consumers that need a storage read go first, because they have already waited in the other queue.
         let next = [true, false].into_iter().find_map(|for_read| {
             let queue = &mut self.queues[usize::from(for_read)];
             let is_full = queued >= WRITABLE_BYTES || queued + queue.reserved >= FULL_BYTES;

@@ -25,13 +25,16 @@ const SLICES_MAX: usize = 64;
 /// The most bytes in one write. The task yields after each write.
 const WRITE_MAX: usize = 256 << 10;
 
-/// The same in the pool. A kernel that does not preempt a write makes publishers on the same core wait for it.
+/// The most bytes in one write on the low-priority pool. It is small because a kernel that does not preempt a
+/// write makes publishers on the same core wait for it.
 const POOL_WRITE_MAX: usize = 64 << 10;
 
-/// A smaller batch is not worth a thread switch, and means that the consumer is keeping up.
+/// The fewest queued bytes that are written on the low-priority pool. Fewer are not worth a thread switch,
+/// and mean that the consumer is keeping up.
 const POOL_BATCH_MIN: usize = 128 << 10;
 
-/// After this time the task writes the rest of the batch itself, because a busy machine may starve the pool.
+/// How long the low-priority pool may take for a write. The writer task then writes the rest itself, because
+/// a busy machine may starve the pool.
 const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A socket and what is to be written to it.
@@ -68,7 +71,7 @@ fn publishes(peer: &Peer) -> bool {
 }
 
 impl Writer {
-    /// Writes as much of the batch as there is time for; the rest is still in it.
+    /// Writes the queued frames for at most `longest`. Unwritten bytes stay in the batch.
     async fn write_for(mut self, longest: Duration, write_max: usize) -> std::io::Result<Self> {
         timeout(longest, self.write_all(write_max)).await.unwrap_or(Ok(()))?;
         Ok(self)
@@ -131,7 +134,7 @@ mod tests {
         (ours.into_split().1, theirs.unwrap().0)
     }
 
-    /// Bytes that the client gets without anything more being written.
+    /// Reads and counts the bytes that have already reached the client, without waiting.
     fn arrived(client: &TcpStream, into: &mut Vec<u8>) -> usize {
         let before = into.len();
         while matches!(client.try_read_buf(into), Ok(1..)) {}
@@ -141,7 +144,7 @@ mod tests {
     #[tokio::test]
     async fn megabytes_are_written_in_pieces_and_arrive_in_order() {
         let (socket, client) = connected().await;
-        // One entry is larger than a turn.
+        // One entry is larger than the limit of a single write.
         let bodies: Vec<Bytes> = [16 << 10; 100]
             .into_iter()
             .chain([1 << 20])
@@ -171,7 +174,7 @@ mod tests {
         assert_eq!(peer.outbox.written(), wanted.len() as u64);
     }
 
-    /// Whether the other side has ended the connection; what came before that is taken.
+    /// Reads what has arrived, and returns whether the broker's side has closed the connection.
     fn client_has_all(client: &TcpStream, into: &mut Vec<u8>) -> bool {
         loop {
             match client.try_read_buf(into) {
@@ -243,7 +246,7 @@ mod tests {
         let slices = batch.chunks(10_000).map(Bytes::copy_from_slice).collect();
         let batch_of = Batch { slices, bytes: batch.len(), catching_up: true };
         let writer = Writer { socket, batch: batch_of, written: Arc::default() };
-        // The client takes nothing yet.
+        // The client is not reading yet.
         let mut writer = writer.write_for(Duration::from_millis(20), POOL_WRITE_MAX).await.unwrap();
         let before = writer.written.load(Ordering::Relaxed) as usize;
         assert!((1..batch.len()).contains(&before), "{before} bytes");

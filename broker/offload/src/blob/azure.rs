@@ -126,12 +126,12 @@ impl Azure {
         Path::from(format!("{}{key}", self.prefix))
     }
 
-    /// Returns the ETag of the existing marker.
+    /// Returns the ETag of the existing marker: the empty blob that stands for an upload in progress.
     async fn marker(&self, key: &str) -> Result<String, BlobError> {
         let found = self.store.head(&self.path(key)).await.map_err(|error| blob_error(key, error))?;
         match found.e_tag {
             Some(tag) if found.size == 0 => Ok(tag),
-            _ => Err(failed(key, "the object already exists")),
+            _ => Err(failed(key, "cannot start an upload: the object already exists")),
         }
     }
 
@@ -147,8 +147,8 @@ impl Azure {
     }
 }
 
-/// Builds the uploader's upload id from the deadline and the marker's ETag. Ids from a listing have only the
-/// ETag.
+/// Builds an upload id from the upload's deadline and the ETag of its marker blob. Ids that come from a
+/// listing have only the ETag.
 fn named(until_ms: u64, tag: &str) -> UploadId {
     UploadId(format!("{until_ms}:{}", tag.trim_matches('"')))
 }
@@ -159,14 +159,15 @@ fn tag(upload: &UploadId) -> &str {
 
 fn until_ms(key: &str, upload: &UploadId) -> Result<u64, BlobError> {
     let until_ms = upload.0.split_once(':').and_then(|(until_ms, _)| until_ms.parse().ok());
-    until_ms.ok_or_else(|| failed(key, "the upload was started by another process"))
+    until_ms.ok_or_else(|| failed(key, "cannot continue an upload that another process started"))
 }
 
 fn quoted(tag: &str) -> String {
     format!("\"{tag}\"")
 }
 
-/// Block ids must be base64 strings of equal length. Eight digits qualify.
+/// Returns the block id of a part. Azure requires base64 strings of equal length; eight digits are valid
+/// base64.
 fn block(number: usize) -> String {
     format!("{number:08}")
 }
@@ -205,7 +206,7 @@ impl BlobStore for Azure {
                     tag.ok_or_else(|| failed(key, "the response to the upload marker has no ETag"))?
                         .to_owned()
                 }
-                // The response to an earlier begin was lost.
+                // The blob exists, so an earlier `begin` probably succeeded and its response was lost.
                 Err(RequestError { status: 409 | 412, .. }) => self.marker(key).await?,
                 Err(failure) => return Err(failure.into()),
             };
@@ -246,7 +247,7 @@ impl BlobStore for Azure {
         .boxed()
     }
 
-    /// An empty blob is a marker, because objects are never empty.
+    /// Reports an empty blob as not found: it only marks an upload in progress. Objects are never empty.
     fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64> {
         async move {
             match requests::size(&self.store, self.path(key), key).await? {

@@ -9,7 +9,7 @@ use super::{BlobError, Part, UploadId};
 use base64::Engine as _;
 use md5::{Digest as _, Md5};
 
-/// Validity of a request without a deadline of its own. S3 tolerates clocks that are 15 minutes apart.
+/// How long a signature is valid if its request has no deadline. S3 tolerates 15 minutes of clock skew.
 pub(super) const VALID_MS: u64 = 15 * 60 * 1000;
 
 /// Adds the checksum of the body.

@@ -138,7 +138,7 @@ async fn conforms(blobs: &dyn BlobStore, second: Second) {
 
 #[tokio::test]
 async fn the_simulated_store_conforms() {
-    // It has no clock. The fault simulations in `tests.rs` cover expiry.
+    // The simulated store has no clock, so request expiry is tested by the fault simulations in `tests.rs`.
     conforms(&SimBlobs::new(Faults::default()), Second::Upload).await;
 }
 

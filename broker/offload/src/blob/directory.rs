@@ -38,7 +38,7 @@ pub(super) struct Directory {
     /// Set once the directory is known to exist.
     files: Mutex<Option<LocalFileSystem>>,
     root: PathBuf,
-    /// The directory in which the identity object was last read.
+    /// The directory in which the identity object, which ties the store to this cluster, was last read.
     found: Mutex<Option<DirectoryId>>,
     clock: Arc<dyn Clock>,
     next: AtomicU64,
@@ -171,7 +171,7 @@ impl BlobStore for Directory {
     ) -> StoreFuture<'a, Part> {
         async move {
             let staged = self.staged(key, upload)?;
-            // Parts are given in order; the file grows by each.
+            // Parts arrive in order, so each is appended to the temporary file.
             let put = staged.lock().await.put_part(payload(bytes));
             put.await.map(|()| Part(String::new())).map_err(|error| blob_error(key, error))
         }

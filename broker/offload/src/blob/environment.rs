@@ -15,7 +15,8 @@ const ENCRYPTION: &str = "AWS_SERVER_SIDE_ENCRYPTION";
 const KMS_KEY: &str = "AWS_SSE_KMS_KEY_ID";
 const BUCKET_KEY: &str = "AWS_SSE_BUCKET_KEY_ENABLED";
 
-/// Pairs in which the first variable needs the second. The last pair does not apply if static keys are set.
+/// Pairs of environment variables in which the first needs the second. The last pair does not apply if
+/// `AWS_ACCESS_KEY_ID` is set.
 const PAIRS: [(&str, &str); 3] =
     [(KMS_KEY, ENCRYPTION), (BUCKET_KEY, ENCRYPTION), ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN")];
 
@@ -45,7 +46,7 @@ pub(super) fn settings(
     }
 }
 
-/// Returns the client's configuration key for a variable, if it has one.
+/// Returns the `object_store` configuration key for an environment variable, if it has one.
 fn key(variable: &str) -> Option<Key> {
     if variable == "AWS_EC2_METADATA_SERVICE_ENDPOINT" {
         // The name that AWS's own tools use.
@@ -58,8 +59,8 @@ fn value(settings: &AmazonS3Builder, variable: &str) -> Option<String> {
     settings.get_config_value(&key(variable)?)
 }
 
-/// Returns why a variable cannot be honoured, if so. Endpoint, bucket and `AWS_ALLOW_HTTP` variables are
-/// accepted, because the offload settings override them.
+/// Returns why an environment variable cannot be honoured, if so. Those for the endpoint and the bucket, and
+/// `AWS_ALLOW_HTTP`, are accepted, because the offload settings override them.
 fn refused(key: Key, value: &str) -> Option<&'static str> {
     let why = match key {
         Key::Encryption(_) if value == "sse-c" || key.as_ref() == "aws_sse_customer_key_base64" => {
@@ -70,7 +71,7 @@ fn refused(key: Key, value: &str) -> Option<&'static str> {
         Key::SkipSignature if on(value) => "every request is signed; unset it and give credentials",
         Key::S3Express if on(value) => "directory buckets are not supported; unset it and use another bucket",
         Key::ConditionalPut if value != "etag" => {
-            "claiming the bucket requires conditional writes (If-None-Match); unset it"
+            "marking the bucket as this cluster's requires conditional writes (If-None-Match); unset it"
         }
         Key::VirtualHostedStyleRequest if on(value) => "unset it and set offload.path_style to false",
         Key::Client(ClientConfigKey::AllowHttp) => return None,

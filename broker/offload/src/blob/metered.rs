@@ -46,7 +46,7 @@ impl Metered {
         Self { meters, bucket: bucket.to_owned(), below, pool }
     }
 
-    /// Returns a request's kind and the account to charge, or `None` if it does not go to the bucket.
+    /// Returns a request's kind and its tenant's usage counters, or `None` if it does not go to the bucket.
     fn account(&self, request: &HttpRequest) -> Option<(Kind, Arc<Account>)> {
         let uri = request.uri();
         let (path, query) = (plain(uri.path()), uri.query().unwrap_or_default());

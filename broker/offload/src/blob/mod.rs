@@ -124,8 +124,8 @@ pub type ChunkStream<'a> = BoxStream<'a, Result<Bytes, BlobError>>;
 
 /// An object store. A write is durable once it returns successfully.
 pub trait BlobStore: Send + Sync + 'static {
-    /// Checks now that this is the cluster's store. Called before an attempt is recorded and after an object
-    /// is verified. Only the identity guard overrides it; plain backends always succeed.
+    /// Checks now that this store belongs to this cluster. Called before an upload attempt is recorded and
+    /// after an object is verified. Only `GuardedStore` overrides it; plain backends always succeed.
     fn check_identity(&self) -> StoreFuture<'_, ()> {
         std::future::ready(Ok(())).boxed()
     }
@@ -134,7 +134,7 @@ pub trait BlobStore: Send + Sync + 'static {
         ThrottleStats::default()
     }
     /// Stores an object unless the key exists (`If-None-Match`). Returns whether this call created it. Used
-    /// only for the identity object.
+    /// only for the identity object, which marks the store as this cluster's.
     fn create<'a>(&'a self, key: &'a str, bytes: Bytes) -> StoreFuture<'a, bool>;
     /// Reads a whole object of at most [`SMALL_MAX`] bytes.
     fn get_small<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Bytes>;

@@ -11,7 +11,7 @@ use object_store::aws::AwsCredential;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// Keys that show that a profile is meant to provide credentials.
+/// Settings whose presence shows that an AWS profile is meant to provide credentials.
 const CREDENTIAL_KEYS: [&str; 9] = [
     "role_arn",
     "web_identity_token_file",
@@ -53,7 +53,7 @@ pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, Stri
         credentials.get(name, key).or_else(of_config).filter(|value| !value.is_empty())
     };
     let keys = get("aws_access_key_id").zip(get("aws_secret_access_key"));
-    // With `role_arn`, static keys only serve to assume the role.
+    // A profile with `role_arn` is refused: its keys only serve to assume that role, which is unsupported.
     if let Some((key_id, secret_key)) = keys.filter(|_| get("role_arn").is_none()) {
         let keys = AwsCredential { key_id, secret_key, token: get("aws_session_token") };
         return Ok(Some(Profile { keys, region: get("region") }));
@@ -64,7 +64,7 @@ pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, Stri
             format!("{variable} is '{name}', which has no aws_access_key_id and aws_secret_access_key")
         }
         (Some(key), _) if key.starts_with("aws_") => {
-            format!("profile '{name}' has only one of its two keys, {key},")
+            format!("profile '{name}' has an incomplete access key pair (only {key} is set)")
         }
         (Some(key), _) => format!("profile '{name}' uses {key}, which is not supported,"),
     };

@@ -20,9 +20,9 @@ pub enum SetUpError {
     CredentialsInUrl {
         /// The setting.
         key: &'static str,
-        /// The address without those parts.
+        /// The URL or endpoint without its user info, query and fragment.
         plain: String,
-        /// Variables that hold credentials of this kind of store.
+        /// The environment variables that hold credentials for this kind of store.
         by: &'static str,
     },
     /// The endpoint is not a valid HTTP URL, or cannot be used with virtual-hosted-style requests.

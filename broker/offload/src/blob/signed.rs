@@ -29,8 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const RETRIES: (usize, Duration) = (6, Duration::from_secs(60));
 /// Delay before the first retry. Doubles with each retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Tolerated signing delay. The validity is computed before signing but counts from the moment of signing, so
-/// a signature outlives the deadline by this delay.
+/// The longest time that signing may take, in ms. The validity period is computed before signing but starts
+/// at signing, so a signature can outlive its deadline by this much.
 const SIGNING_MS: u64 = 1_000;
 /// Maximum validity of a signature on all three providers.
 const SIGNED_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -187,7 +187,7 @@ impl Sender {
                 }
                 return Ok(Signed { url, from_ms });
             }
-            // Allow twice that delay next time, but at most half of the remaining time.
+            // Reserve twice this signing time in the next try, but at most half of the remaining time.
             let took_ms = from_ms - now_ms;
             slack_ms = (took_ms * 2).min(call.until_ms.saturating_sub(from_ms) / 2);
         }

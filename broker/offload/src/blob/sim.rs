@@ -82,7 +82,7 @@ struct Inner {
     deleted: Vec<String>,
     reads: Vec<(String, Range<u64>)>,
     has_latency: bool,
-    /// Every how many streamed reads one is slow, and the number of streamed reads so far.
+    /// `(n, count)`: one in every `n` streamed reads is slow, and `count` have been made so far.
     trickle: Option<(usize, usize)>,
     /// Bytes of range reads in flight: current and peak.
     in_flight: (u64, u64),
@@ -159,8 +159,8 @@ impl SimBlobs {
         self.inner.lock().has_latency = true;
     }
 
-    /// Streams ranges in chunks of 256 KiB, one per millisecond. One in every `requests` gets one chunk per
-    /// second.
+    /// Streams ranges in chunks of 256 KiB, one per millisecond. One read in every `requests` is slow and
+    /// gets one chunk per second.
     pub fn trickle(&self, requests: usize) {
         self.inner.lock().trickle = Some((requests, 0));
     }

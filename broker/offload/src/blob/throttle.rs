@@ -49,7 +49,7 @@ pub struct ThrottleStats {
     pub silent: Duration,
 }
 
-/// The rate of one store.
+/// The adaptive limit on the request rate to one object store.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     rate: Option<f64>,
@@ -57,15 +57,16 @@ pub(super) struct Throttle {
     next: Mono,
     /// End of the pause that `Retry-After` asked for.
     paused_until: Mono,
-    /// Time of the last throttling response. The next two fields are the last decrease and increase of the
-    /// rate.
+    /// Time of the last 429 or 503 response. The next two fields are the times at which the rate was last
+    /// decreased and increased.
     refused: Mono,
     cut: Option<Mono>,
     raised: Mono,
     /// Start of the current window. `sent` counts the requests in this window and the previous one.
     span: Mono,
     sent: (u64, u64),
-    /// Outstanding requests. `silent_since` is the last response, or the first request after an idle period.
+    /// Number of outstanding requests. `silent_since` is the time of the last response, or of the first
+    /// request after an idle period.
     waiting: u64,
     silent_since: Mono,
     stats: ThrottleStats,

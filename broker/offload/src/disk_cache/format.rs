@@ -16,7 +16,7 @@ use geminga_common::disk::{ALIGN, AlignedBuf};
 const VERSION: u16 = 1;
 /// Size of the file header, and the alignment of extents.
 pub(super) const PAGE: usize = ALIGN;
-/// Maximum block bytes in an extent, unless a single block is larger.
+/// Maximum block bytes in an extent (a group of blocks written together), unless a single block is larger.
 const EXTENT_BYTES: usize = 4 << 20;
 /// The block number under which a ledger's footer and trailer are cached.
 pub(crate) const INDEX: u32 = u32::MAX;
@@ -28,10 +28,10 @@ const ROW_LEN: usize = 8;
 /// Maximum blocks in an extent, so that its header fits in one page.
 const ROWS_MAX: usize = (PAGE - FIXED_LEN) / ROW_LEN;
 
-/// A decoded extent header.
+/// The decoded header of an extent: a group of one ledger's blocks in a cache file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Extent {
-    /// The ledger's bytes that the blocks belong to.
+    /// Identifies the offloaded ledger that the blocks belong to.
     pub(super) part: PartId,
     /// For each block: its number, its offset in the extent and its length.
     pub(super) blocks: Vec<(u32, u32, u32)>,
@@ -39,7 +39,7 @@ pub(super) struct Extent {
     pub(super) bytes: u32,
 }
 
-/// The first page of a file.
+/// Returns the header page that starts every cache file.
 pub(super) fn head() -> AlignedBuf {
     let mut page = AlignedBuf::zeroed(PAGE);
     let out = page.as_mut_slice();

@@ -10,7 +10,8 @@ use geminga_common::disk::DiskFile;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// A block of a ledger in an object, or its index.
+/// Identifies a cached block: the offloaded ledger and the block number. A reserved number stands for the
+/// ledger's index.
 pub(super) type Key = (PartId, u32);
 
 /// The location of a cached block.
@@ -28,7 +29,7 @@ struct File {
     handle: Arc<dyn DiskFile>,
     bytes: u64,
     keys: Vec<Key>,
-    /// Set on a cache hit; cleared when the file uses its second chance.
+    /// Set on a cache hit. Eviction then skips this file once and clears the flag.
     referenced: bool,
     /// An error in this file has been logged.
     error_logged: bool,
@@ -110,7 +111,7 @@ impl CacheIndex {
 
     /// Removes the next file to evict from the index and returns its number.
     pub(super) fn evict(&mut self) -> Option<u64> {
-        // Each file gets at most one second chance.
+        // Eviction skips a recently read file, but at most once.
         for _ in 0..self.order.len() {
             let file = self.files.get_mut(self.order.first()?)?;
             if !std::mem::take(&mut file.referenced) {

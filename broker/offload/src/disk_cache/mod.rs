@@ -44,7 +44,7 @@ use writer::{Output, Queue};
 const LOCK: &str = "LOCK";
 /// Name prefix of cache files.
 const PREFIX: &str = "blocks-";
-/// Target number of files. Eviction deletes one whole file, so a file is at most this fraction of the cache.
+/// Target number of cache files. Eviction deletes a whole file, so each is at most `1 / FILES` of the cache.
 const FILES: u64 = 16;
 /// How long startup waits for the scan of existing files.
 const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -314,7 +314,7 @@ fn read_block(
     length: u32,
 ) -> Result<Bytes, (CacheErrorKind, String)> {
     if location.length != length {
-        return Err((CacheErrorKind::Damaged, format!("{} bytes instead of {length}", location.length)));
+        return Err((CacheErrorKind::Damaged, format!("block length {}, not {length}", location.length)));
     }
     let mut bytes = vec![0; length as usize];
     match file.read_exact_at(&mut bytes, location.at) {
@@ -426,7 +426,7 @@ impl CacheInner {
     fn remove(&self, number: u64) {
         match self.disk.remove(&self.path(number)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.report(CacheErrorKind::Write, &error, "will retry at the next start");
+                self.report(CacheErrorKind::Write, &error, "will retry deleting the file at the next start");
             }
             _ => {}
         }

@@ -21,11 +21,11 @@ use std::sync::atomic::Ordering;
 
 /// Maximum bytes of memory that queued writes may hold: about two of the largest responses.
 pub(crate) const QUEUE_MAX: usize = 32 << 20;
-/// Blocks from one store response.
+/// The blocks of one object store response, queued for writing to the cache.
 pub(super) struct Offer {
     part: PartId,
     blocks: Vec<(u32, Bytes)>,
-    /// Memory held by this offer. The blocks pin the whole response buffer.
+    /// Bytes of memory that these blocks keep allocated: the whole response buffer.
     held: usize,
 }
 

@@ -15,7 +15,7 @@ pub const BODY_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"GMBK";
 
-/// How bodies are compressed.
+/// How the entries of a block are compressed.
 #[derive(
     Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize, schemars::JsonSchema,
 )]
@@ -50,7 +50,7 @@ impl Entry {
     }
 }
 
-/// A body that is being filled.
+/// The uncompressed entries of a block that is being built.
 #[derive(Debug, Default)]
 pub struct Body {
     bytes: BytesMut,

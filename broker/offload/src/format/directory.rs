@@ -34,7 +34,7 @@ pub struct Directory {
     pub rows: Vec<Row>,
 }
 
-/// The trailer of a compound object.
+/// The trailer of a compound object (one that holds several ledgers). It locates the directory of ledgers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompoundTrailer {
     /// Offset of the directory, which follows the last ledger.

@@ -28,7 +28,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Step limit of one check. A claim takes four steps, and competing brokers may force each to be repeated.
+/// Maximum steps in one identity check. Claiming an unused store for this cluster takes four steps, and
+/// competing brokers may force each to be repeated.
 const STEPS_MAX: usize = 16;
 
 /// The result of a successful identity check.
@@ -36,7 +37,7 @@ const STEPS_MAX: usize = 16;
 pub enum Ownership {
     /// The store belongs to this cluster.
     Confirmed,
-    /// The store is not claimed yet, and the cluster has no other. The first use claims it.
+    /// No cluster has marked this store as its own, and this cluster has no other. The first use claims it.
     Unclaimed,
 }
 
@@ -76,7 +77,7 @@ impl GuardedStore {
         Self { blobs, meta, clock, rng: Mutex::new(rng), place, confirmed, checks_done, last_error }
     }
 
-    /// Checks the identity without claiming the store.
+    /// Checks that the store is this cluster's or unused, without claiming an unused one.
     ///
     /// # Errors
     /// The store is not this cluster's, or the check could not be completed.
@@ -84,7 +85,7 @@ impl GuardedStore {
         self.resolve(false).await
     }
 
-    /// Returns once the store is confirmed, claiming it if necessary.
+    /// Returns once the store is confirmed as this cluster's. Claims an unused store by writing its identity.
     async fn ensure_confirmed(&self) -> Result<(), BlobError> {
         if self.confirmed.lock().is_some() {
             return Ok(());
@@ -102,7 +103,7 @@ impl GuardedStore {
         match result {
             Ok(_) => {
                 if last_error.take().is_some() {
-                    tracing::info!(store = self.place.here, "object store identity confirmed; resuming");
+                    tracing::info!(store = self.place.here, "object store is this cluster's; resuming use");
                 }
                 Ok(())
             }
@@ -135,7 +136,7 @@ impl GuardedStore {
         self.ensure_confirmed().await
     }
 
-    /// Rechecks the identity on "not found": the object may exist, and the store may have been swapped.
+    /// Rechecks the store's identity after a "not found", which may only mean that the store was swapped.
     async fn recheck_if_absent<T>(&self, found: Result<T, BlobError>) -> Result<T, BlobError> {
         if matches!(found, Err(BlobError::NotFound(_))) {
             self.recheck().await?;
@@ -173,7 +174,7 @@ impl GuardedStore {
                 (Step::Write(id), Some(recorded)) => {
                     let made_ms = recorded.made_ms;
                     let tag = IdentityObject { id, cluster: cluster.clone(), made_ms };
-                    // The next iteration shows whose write came first.
+                    // Another broker may write its id first; the next iteration reads the one that won.
                     self.blobs.create(&key::identity(cluster), tag.encode()).await?;
                 }
                 (Step::Confirm, Some(recorded)) => {
@@ -189,7 +190,7 @@ impl GuardedStore {
                 }
             }
         }
-        Err(self.unknown(&"other brokers are claiming it concurrently"))
+        Err(self.unknown(&"other brokers keep changing the identity while they set up the store"))
     }
 
     fn random(&self) -> u64 {
@@ -199,7 +200,7 @@ impl GuardedStore {
     /// Compare-and-swaps the record. On a conflict, the caller's next iteration reads it again.
     async fn record(&self, key: &str, was: Option<Record>, now: IdentityRecord) -> Result<(), BlobError> {
         match self.replace(key, was, now).await {
-            // The next iteration resolves an unknown outcome.
+            // If the write's outcome is unknown, the caller's next iteration finds out by reading the record.
             Ok(_) | Err(MetaError::Unknown(_)) => Ok(()),
             Err(error) => Err(self.unknown(&error)),
         }

@@ -19,7 +19,7 @@ const CHECKSUM_AT: usize = LEN - 4;
 /// Version of the metadata's record.
 const RECORD_VERSION: u32 = 1;
 
-/// The identity object in the bucket.
+/// The object in the bucket that says which cluster the store belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdentityObject {
     /// The store id.
@@ -84,7 +84,7 @@ impl IdentityObject {
     }
 }
 
-/// The identity record in metadata.
+/// The metadata record that says which object store belongs to this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdentityRecord {
     /// The store id.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Memory used by an entry in addition to its payload.
 const ENTRY_BYTES: usize = size_of::<Entry>();
 
-/// A ledger's bytes in the store, and a block number in them.
+/// Identifies a block: the offloaded ledger and the block's number in it.
 pub(super) type BlockKey = (PartId, usize);
 /// Entries of a block.
 pub(super) type Block = Arc<Vec<Entry>>;
@@ -43,7 +43,7 @@ enum Slot {
 enum Priority {
     /// Fetched but not read yet. Survives this many eviction passes.
     Unread(u8),
-    /// Read once, as in a scan, or out of chances. Evicted on the next pass.
+    /// Read once, as in a scan, or unread for too many passes. Evicted on the next pass.
     Cold,
     /// Read more than once. Survives one eviction pass.
     Hot,
@@ -177,7 +177,7 @@ impl Cache {
         self.unread_bytes += bytes;
         self.slots.insert(key, Slot::Cached { block, bytes, priority: Priority::Unread(UNREAD_PASSES) });
         self.order.push_back(key);
-        // The newest is never dropped.
+        // Evict until the cache fits its limit, but always keep at least one block.
         let mut chances = self.order.len();
         while self.bytes > self.limit && self.order.len() > 1 {
             let Some(oldest) = self.order.pop_front() else { return };

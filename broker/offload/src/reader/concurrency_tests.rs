@@ -100,7 +100,8 @@ async fn ten_topics_are_read_by_five_requests_each_with_the_default_memory() {
     let (size, reads) = read_concurrently(10, 3277, config.block_size.0 as usize, limits).await;
     let bytes: u64 = reads.iter().sum();
     assert!(bytes <= size * 10 * 102 / 100, "{bytes} bytes of {}", size * 10);
-    // Per ledger: the index, its first blocks and three more. Each request's latency costs as much as 2.4 MB.
+    // At most five requests per ledger: the index, its first blocks and three more. Few requests matter,
+    // because the latency of one takes as long as transferring 2.4 MB.
     assert!(reads.len() <= 50, "{} requests for ten ledgers: {reads:?}", reads.len());
 }
 

@@ -1,5 +1,5 @@
-//! The policy for hedged reads. A request is hedged when it takes three times the median; at most one request
-//! in eight is hedged. No I/O; the caller passes the time.
+//! The policy for hedged reads: when to send a duplicate of a slow request. A request is hedged when it takes
+//! three times the median; at most one request in eight is hedged. No I/O; the caller passes the time.
 //!
 //! Object stores serve some requests slowly at random, and one slow request stalls its reader for a whole run
 //! of blocks. The threshold uses the median because as many as one request in ten may be slow, which a high
@@ -10,11 +10,12 @@ use std::time::Duration;
 
 /// A request is slow when it takes this multiple of the median.
 const SLOW_FACTOR: u32 = 3;
-/// Lower bound of the threshold.
+/// A request never counts as slow before this time has passed.
 const THRESHOLD_MIN: Duration = Duration::from_millis(50);
 /// Minimum samples for a median, and maximum samples kept.
 const SAMPLES: (usize, usize) = (8, 64);
-/// Hedge budget that each request earns, in thousandths of a hedged request. Capped at `BUDGET_MAX`.
+/// The allowance for hedged (duplicate) requests that each request earns, in thousandths of a request. The
+/// total is capped at `BUDGET_MAX`.
 const BUDGET_PER_REQUEST: u32 = 125;
 const BUDGET_MAX: u32 = 4_000;
 /// Transfer speed is measured as the time for this many bytes.
@@ -51,7 +52,7 @@ pub(super) struct Progress {
     pub(super) left: u64,
 }
 
-/// Latency medians and the hedge budget.
+/// Recent latencies and the remaining allowance, which decide whether a slow request is sent again (hedged).
 #[derive(Debug)]
 pub(super) struct Hedge {
     first_byte: Median,
@@ -116,7 +117,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Samples of 30 ms and 80 MB/s, with one request in ten at 4 MB/s.
+    /// A policy that has seen requests with 30 ms latency at 80 MB/s, and one in ten at 4 MB/s.
     fn seen() -> Hedge {
         let mut hedge = Hedge::default();
         for nth in 0..40 {

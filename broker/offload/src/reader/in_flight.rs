@@ -21,7 +21,7 @@ const SMALL_SHARE: u32 = 8;
 /// Number of maximum-size requests that fit in the limit at once.
 const CONCURRENT_LARGE: u32 = 4;
 
-/// The in-flight limiter.
+/// Limits the bytes that are requested from the object store and not yet received.
 pub(super) struct InFlight {
     large: Pool,
     small: Pool,
@@ -39,7 +39,8 @@ impl Pool {
         Self { free: Arc::new(Semaphore::new(units as usize)), units }
     }
 
-    /// Returns the permits for a request. One that exceeds the pool takes all of it and runs alone.
+    /// Returns the semaphore permits that a request needs. A request larger than the pool takes all and runs
+    /// alone.
     fn units(&self, bytes: u64) -> u32 {
         u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(self.units)
     }

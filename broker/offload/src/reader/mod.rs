@@ -74,7 +74,7 @@ pub struct ReaderStats {
     pub bytes: u64,
     /// Failed requests. A request and its retries count as one.
     pub failed: u64,
-    /// Hedged requests, sent because the first one was slow.
+    /// Duplicate (hedged) requests, sent because the first one was slow.
     pub hedged: u64,
     /// Blocks that were already cached or being fetched when a reader needed them.
     pub hits: u64,
@@ -250,7 +250,7 @@ impl Reader {
         let at_once = bytes_max.min(READ_BYTES_MAX as usize);
         let entries = self.entries(target, &footer, (first, last), (wanted.clone(), at_once)).await?;
         let (object, behind) = (target.object.id(), entries.last().ok_or_else(gone)?.id.next());
-        // The read may have stopped short of `wanted`, so expect the reader where it actually ended.
+        // The read may have stopped short of `wanted`, so tell read-ahead where the next read will start.
         let ended = footer.block_of(behind).filter(|_| behind.0 < footer.entries).map(|nth| (object, nth));
         let goes_on = ended.or_else(|| next.first().map(|next| (next.object.id(), 0)));
         self.0.read_ahead.lock().moved((object, wanted.end), goes_on);

@@ -22,7 +22,7 @@ pub const WINDOW_MAX: u64 = 64 << 20;
 pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
 /// Growth factor of the window per sequential read.
 const GROWTH: u64 = 4;
-/// A reader that is idle this long no longer counts when the cache is divided.
+/// A reader that is idle this long no longer gets a share of the read-ahead budget.
 const IDLE: Duration = Duration::from_secs(2);
 /// Maximum tracked readers. Beyond it, the oldest are forgotten and restart with no window.
 const READERS_MAX: usize = 1024;
@@ -75,8 +75,8 @@ impl ReadAhead {
     /// Call [`Self::expect`] afterwards to record the new one.
     pub(super) fn take(&mut self, from: BlockKey, asked: u64, now: Mono) -> Window {
         let mut expected = |nth| self.remove((from.0, nth));
-        // A match on the next block may be a second reader starting at the same place: do not grow the
-        // window.
+        // If a reader is expected one block later, this may be a second reader that starts at the same place,
+        // so do not grow the window.
         let known =
             expected(from.1).map(|position| (position, GROWTH)).or_else(|| Some((expected(from.1 + 1)?, 1)));
         let reading = |position: &&Position| position.window > 0 && now.saturating_sub(position.seen) < IDLE;

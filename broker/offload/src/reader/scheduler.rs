@@ -52,8 +52,9 @@ impl Reader {
         blocks.filter(|nth| !cache.contains((object, *nth))).collect()
     }
 
-    /// Requests the missing blocks in a window that starts at `blocks.start`. The run that starts at `needed`
-    /// is always requested; other runs only if the cache and the in-flight limit have capacity.
+    /// Requests the missing blocks in the read-ahead window that starts at `blocks.start`, one request per
+    /// run of consecutive blocks. The run that starts at `needed` is always requested; other runs only if the
+    /// cache and the in-flight limit have capacity.
     fn fetch_window(
         &self,
         target: &Target,
@@ -78,7 +79,8 @@ impl Reader {
             }
             let span = verify::span(&rows[run.clone()]);
             let bytes = span.end - span.start;
-            // Small requests cost as much as large ones, so defer a run until it is full or ends the ledger.
+            // Small requests cost as much as large ones, so wait until these blocks fill a request or end the
+            // ledger.
             let next = rows[run.end..end].first();
             let more = next.is_some_and(|row| row.range().end - span.start <= run_bytes);
             if !more && self.0.cache.lock().has_room_ahead(bytes as usize) {

@@ -13,7 +13,7 @@ use crate::key::AttemptId;
 use geminga_common::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Garbage from a transaction, with the ledger id that is in its object key.
+/// An object key that a transaction schedules for deletion, with the ledger id that is in the key.
 pub type LedgerGarbage = (LedgerId, Garbage);
 
 /// The combined result of a set of changes.
@@ -21,9 +21,9 @@ pub type LedgerGarbage = (LedgerId, Garbage);
 pub struct Plan {
     /// The new state of each changed ledger.
     pub next: Vec<(LedgerId, OffloadState)>,
-    /// Candidate garbage. Filter it with [`unreferenced`], because other ledgers may still reference it.
+    /// Objects that may now be deleted. Filter them with [`unreferenced`]: other ledgers may still use them.
     pub garbage: Vec<LedgerGarbage>,
-    /// Ledgers that are to be tombstoned.
+    /// Ledgers whose bookie copies are to be deleted, by writing a tombstone.
     pub tombstones: Vec<LedgerId>,
 }
 

@@ -32,8 +32,8 @@ impl SwappableStore {
         if plan.swapped.contains(&(plan.requests - 1)) { &self.other } else { &self.right }
     }
 
-    /// Resets the request counter and routes the requests in `away` to the other store. Returns the previous
-    /// count.
+    /// Resets the request counter and routes the requests in `swapped` to the other store. Returns the
+    /// previous count.
     fn swapped(&self, swapped: Range<usize>) -> usize {
         std::mem::replace(&mut *self.plan.lock(), Plan { requests: 0, swapped }).requests
     }

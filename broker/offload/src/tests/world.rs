@@ -544,7 +544,7 @@ impl World {
         .await
     }
 
-    /// Releases the bookie copies of each ledger whose object passes the check.
+    /// Deletes the bookie copies of each ledger whose object is still in the store and matches its record.
     pub(super) async fn release(&self) {
         let handle = Handle::open(&self.meta, &self.keys).await;
         for (ledger, state) in self.states() {

@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 
-/// Bytes of PINGs.
+/// The total size of the PINGs that the flooding client sends, in bytes.
 const FLOOD: usize = 24 << 20;
 
 /// A store whose reads wait while `stalls` is set.
@@ -180,7 +180,7 @@ async fn a_flood_of_requests_that_are_slow_is_not_kept_in_memory() {
 async fn only_connect_is_decoded_before_connect() {
     let address = broker().await;
     let mut command = prost::Message::encode_to_vec(&connect());
-    // An ACK beside it, whose body is no message.
+    // Append an ACK field whose body is invalid protobuf.
     command.extend([0x52, 2, 0xff, 0xff]);
     let mut out = BytesMut::new();
     out.extend_from_slice(&(command.len() as u32 + 4).to_be_bytes());
@@ -207,7 +207,7 @@ async fn connected(address: SocketAddr) -> TcpStream {
     socket
 }
 
-/// The next commands of this kind that come.
+/// Reads the next `count` commands of this kind.
 async fn answers(socket: &mut TcpStream, kind: Type, count: usize) -> Vec<BaseCommand> {
     let (mut buffer, mut found) = (BytesMut::new(), Vec::new());
     while found.len() < count {
