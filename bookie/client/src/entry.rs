@@ -1,8 +1,8 @@
 //! A ledger entry: an id, a fixed header, an opaque payload and one checksum over all three.
 //!
-//! The checksum also covers the ledger id, so a misdirected write is detected. Term, LAC and LAFR are sent
-//! beside an entry and are not covered by its checksum, so a recovery write-back is byte-identical to the
-//! original write.
+//! The checksum also covers the ledger id, so a misdirected write is detected. The term, the LAC and the LAFR
+//! (last add fully replicated) are sent beside an entry and are not covered by its checksum, so a recovery
+//! write-back is byte-identical to the original write.
 //!
 //! # Header, 32 bytes, little endian
 //! | offset | size | field |
@@ -60,13 +60,13 @@ pub struct Header {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
     /// Written by a newer version.
-    #[error("unsupported entry header version {0}")]
+    #[error("unsupported entry header version {0}; a newer Geminga version may have written it")]
     Version(u8),
     /// The entry kind is unknown to this version.
-    #[error("unsupported entry kind {0}")]
+    #[error("unsupported entry kind {0}; a newer Geminga version may have written it")]
     Kind(u8),
     /// Flags or reserved bytes that this version does not know.
-    #[error("entry header has unknown flags")]
+    #[error("entry header has unknown flags; a newer Geminga version may have written it")]
     Flags,
 }
 

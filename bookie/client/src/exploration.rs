@@ -1,6 +1,7 @@
 //! The randomized explorer. It runs the real writer and recovery state machines against in-memory stores,
 //! over a simulated network that delays, reorders and drops messages. An observer with access to all state
-//! checks invariants I1 to I4, I10, I15 and I20. A failing seed is printed and replays identically.
+//! checks invariants I1 to I4, I10, I15 and I20 of `docs/ledger-protocol.md`. A failing seed is printed and
+//! replays identically.
 //!
 //! Adds from one sender to one bookie stay in order, as `BookieRpc` guarantees. All other messages may be
 //! reordered.
@@ -53,7 +54,7 @@ fn first_failure(seeds: std::ops::Range<u64>) -> Option<(u64, String)> {
     seeds.into_iter().find_map(|seed| schedule(seed).err().map(|error| (seed, error)))
 }
 
-/// `GEMINGA_SEEDS=first..end` explores further.
+/// Set the environment variable `GEMINGA_SEEDS=first..end` to run other seeds.
 #[test]
 fn twenty_thousand_schedules_keep_every_invariant() {
     let asked = std::env::var("GEMINGA_SEEDS").ok();
@@ -97,7 +98,7 @@ fn entry_below_its_ack_quorum_never_completes_after_the_close() {
     w.append(1);
     w.deliver_adds_to(0);
     w.start_recovery();
-    // The fence reaches only the two that lack the entry.
+    // The fence reaches only the two bookies that lack the entry.
     w.deliver_fences_to(1);
     w.deliver_fences_to(2);
     w.patience_over_all();
@@ -168,7 +169,8 @@ fn wiped_bookies_at_the_same_addresses_reject_the_old_writer() {
     assert_eq!(w.acked(), Some(EntryId(0)), "entry 1 never completes");
 }
 
-/// R5: a write-back carries the base as its LAC, never the recovery's own progress.
+/// An entry that recovery writes back carries the LAC from which the recovery started, never the recovery's
+/// own progress (step R5 in `docs/ledger-protocol.md`).
 #[test]
 fn a_crash_amid_write_backs_leaves_no_entry_below_its_quorum() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);

@@ -26,15 +26,16 @@ pub enum InjectedBug {
     LagUnbounded,
     /// 40: a resent entry is empty because the first send consumed its buffer (BookKeeper #4829).
     ResendDrained,
-    /// Ledger creation and bookies share one dead-id watermark, which is raised after the scan for open
-    /// ledgers.
+    /// The ledger id up to which bookies reject adds is raised without first blocking the creation of such
+    /// ledgers. A ledger created after the scan for open ledgers can then never be written.
     OneWatermark,
     /// The owner epoch is the metadata revision of the takeover, which decreases when metadata is restored
     /// from a backup.
     EpochOfRevision,
     /// Recovery write-backs carry the recovery's own progress as their LAC.
     ProgressAsLac,
-    /// A store that lost data is released without checking that other bookies hold its entries.
+    /// A bookie that lost data may restart with a new incarnation without checking that other bookies hold
+    /// its entries.
     ReleaseUnchecked,
     /// A slow bookie's acks above the LAC are credited to its replacement.
     SlowKeepsAcks,
@@ -43,8 +44,8 @@ pub enum InjectedBug {
     /// A data loss is forgotten if the bookie reports it while the ensemble change that removes it is being
     /// committed.
     LateLossForgotten,
-    /// The writer waits for acks from a vacant slot, so the LAFR never advances and the lag limit is
-    /// exceeded.
+    /// The writer waits for acks from a vacant slot, so no entry becomes fully replicated and the writer
+    /// buffers more than its limit.
     WindowFromLafr,
 }
 

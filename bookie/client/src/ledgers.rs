@@ -43,7 +43,8 @@ pub struct CreatePlan {
     pub fragment: Fragment,
     /// Its attributes.
     pub attributes: Arc<LedgerAttributes>,
-    /// Conditions: the record is absent, the id lies above the dead-id watermark.
+    /// Conditions: the ledger has no record yet, and its id is above the watermark up to which bookies may
+    /// reject adds.
     pub compares: Vec<Compare>,
     /// Writes: the open ledger record.
     pub ops: Vec<Op>,
@@ -64,7 +65,7 @@ pub struct ClosePlan {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CreateError {
     /// Too few writable bookies.
-    #[error("{available} writable bookies, {needed} needed")]
+    #[error("too few writable bookies to create a ledger: {available} available, {needed} needed")]
     NotEnoughBookies {
         /// Number of writable bookies.
         available: usize,
@@ -80,7 +81,7 @@ pub enum AppendError {
     #[error("ledger fenced: another owner is recovering it")]
     Fenced,
     /// Too few bookies accept writes. The outcome of pending appends is unknown.
-    #[error("ack quorum not reachable")]
+    #[error("ack quorum not reachable: too few bookies accept writes")]
     NotEnoughBookies,
     /// The entry exceeds the size limit; a retry cannot succeed.
     #[error("entry of {size} bytes exceeds the limit of {limit} bytes")]
@@ -91,10 +92,10 @@ pub enum AppendError {
         limit: usize,
     },
     /// A bookie's disk is full, and no other bookie can replace it.
-    #[error("disk is full")]
+    #[error("a bookie's disk is full, and no other bookie can replace it")]
     DiskFull,
     /// The writer was closed.
-    #[error("writer is closed")]
+    #[error("cannot append: the ledger's writer is closed")]
     Closed,
 }
 
@@ -125,7 +126,7 @@ pub enum ReadError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The ledger has no record: it was closed and merged into its owner's record, or it was deleted.
-    #[error("ledger {0} has no record")]
+    #[error("ledger {0} has no record in the metadata store: it is already closed or deleted")]
     NoRecord(LedgerId),
     /// Too few bookies answered to determine the last entry. The string lists the bookies that failed. The
     /// ledger stays in the `Recovering` state; retry with backoff.
@@ -199,7 +200,8 @@ pub struct Progress {
     /// An ensemble change is being committed. Acknowledgements wait for it. Do not plan a close now: both are
     /// conditional on the record's revision, so one of them would fail.
     pub changing: bool,
-    /// Replication status, based on the ledger record and on the suspects passed to [`Writer::probe`].
+    /// Replication status, based on the ledger record and on the possibly failed bookies passed to
+    /// [`Writer::probe`].
     pub copies: ReplicationStatus,
     /// Set once the writer has failed permanently.
     pub failed: Option<AppendError>,
@@ -229,9 +231,9 @@ pub trait Writer: Send {
     fn on_event(&mut self, event: WriterEvent) -> Progress;
     /// Returns the current progress.
     fn progress(&self) -> Progress;
-    /// Sends an empty add to each suspect in the current ensemble, and replaces those that fail, without
-    /// waiting for the next append. The results arrive as events. If any fragment contains a suspect whose
-    /// copies may be lost, [`Progress::copies`] reports that repair is due.
+    /// Sends an empty add to each suspect (a bookie that may have failed) in the current ensemble, and
+    /// replaces those that fail, without waiting for the next append. The results arrive as events. If any
+    /// fragment contains a suspect whose copies may be lost, [`Progress::copies`] reports that repair is due.
     fn probe(&mut self, suspects: &[Suspect]);
     /// Stops accepting appends and returns the plan that closes the ledger at the LAC. Call it when the
     /// writer is drained or has failed for lack of bookies. Only recovery may close a fenced ledger.
@@ -266,8 +268,8 @@ pub struct Recovered {
 
 /// The ledger operations available to an owner of ledgers.
 pub trait Ledgers: Send + Sync + 'static {
-    /// Returns an unused id greater than `above`, from this process's leased block. Use it within
-    /// [`ID_LIFETIME`].
+    /// Returns an unused id greater than `above`, from the block of ids that this process has reserved. Use
+    /// it within [`ID_LIFETIME`].
     fn allocate_id(&self, above: Option<LedgerId>) -> BoxFuture<'static, Result<LedgerId, MetaError>>;
     /// Chooses an ensemble. Nothing is written.
     ///
@@ -293,8 +295,8 @@ pub trait Ledgers: Send + Sync + 'static {
     fn has_accepted_loss(&self, _view: &LedgerView) -> bool {
         false
     }
-    /// Deletes a ledger whose tombstone is committed from all bookies in its fragments and from its former
-    /// holders. Returns true once each of them has confirmed the deletion or has been permanently removed. An
-    /// unreachable bookie does not count as confirmed.
+    /// Deletes a ledger whose tombstone is committed from all bookies in its fragments and from other bookies
+    /// that may still have copies. Returns true once each of them has confirmed the deletion or has been
+    /// permanently removed. An unreachable bookie does not count as confirmed.
     fn delete(&self, view: &LedgerView) -> BoxFuture<'static, bool>;
 }

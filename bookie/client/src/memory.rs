@@ -54,7 +54,7 @@ struct Bookie {
     held: VecDeque<Answer>,
 }
 
-/// A call that waits for delivery in stepping mode.
+/// A call that waits until the test delivers it (stepping mode).
 struct Underway {
     to: BookieId,
     what: String,
@@ -221,7 +221,7 @@ impl BookieRpc for MemoryBookies {
         world.adds += 1;
         let refuse = world.bookies.get(&to.id).and_then(|b| b.faults.refuse_adds.clone());
         drop(world);
-        let what = format!("add of {} to ledger {}", add.entries.len(), add.ledger);
+        let what = format!("add {} entries to ledger {}", add.entries.len(), add.ledger);
         let me = to.clone();
         let call: Call = Box::new(move |reached, lost| {
             let result = match (reached, refuse) {
@@ -289,12 +289,12 @@ impl BookieRpc for MemoryBookies {
         ids: IdRange,
     ) -> BoxFuture<'static, Result<Presence, ControlError>> {
         let unknown = || Err(ControlError::Unknown("unreachable"));
-        let what = format!("presence in ledger {ledger}");
+        let what = format!("list the stored entries of ledger {ledger}");
         self.ask(to, what, unknown, move |store, me| store.presence(me, ledger, ids))
     }
 }
 
-/// The store that gets copies.
+/// The destination store of a repair.
 struct Copies {
     bookies: MemoryBookies,
     me: BookieRef,
@@ -311,7 +311,7 @@ impl Sink for Copies {
 
     fn store(&self, ledger: LedgerId, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AddError>> {
         let unknown = || Err(AddError::Unknown("unreachable"));
-        let what = format!("copies of {} for ledger {ledger}", entries.len());
+        let what = format!("store {} copied entries of ledger {ledger}", entries.len());
         self.bookies.ask(&self.me, what, unknown, move |store, me| store.store_copies(me, ledger, entries))
     }
 }

@@ -43,20 +43,20 @@ pub trait Placement: Send + Sync + 'static {
         let _ = (member, keep, exclude);
         None
     }
-    /// Returns the number of slow bookie quarantines since startup.
+    /// Returns how many times since startup a bookie was found slow and avoided for a while.
     fn slow_verdicts(&self) -> u64 {
         0
     }
     /// Returns whether a bookie's disk is too full for messages. It still accepts cursor log entries.
     fn full(&self, bookie: &BookieRef) -> bool {
-        // This requires the registry.
+        // The default is false: only a placement that watches the bookie registry can know.
         let _ = bookie;
         false
     }
     /// Returns whether a bookie has been permanently removed, so that deletions need not wait for it. Being
     /// unreachable is not enough.
     fn is_removed(&self, bookie: &BookieRef) -> bool {
-        // This requires the registry.
+        // The default is false: only a placement that watches the bookie registry can know.
         let _ = bookie;
         false
     }
@@ -83,7 +83,7 @@ pub(crate) fn without_full_bookies(
 pub struct PlacementStats {
     /// How the most recent ensemble violates the placement policy, if it does.
     pub degraded: Option<Degraded>,
-    /// Number of slow bookie quarantines since startup.
+    /// How many times since startup a bookie was found slow and avoided for a while.
     pub slow_verdicts: u64,
 }
 

@@ -10,7 +10,7 @@ use geminga_common::ids::EntryId;
 /// Maximum ensemble size.
 pub const ENSEMBLE_MAX: u32 = 32;
 
-/// A set of ensemble slots.
+/// A set of slots. A slot is a position in the ensemble.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct SlotSet(u32);
 

@@ -19,8 +19,8 @@ pub use stored::DecodeError;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct OpId(pub u64);
 
-/// A ledger's record in the metadata store. It exists while the ledger is open, recovering, or closed with
-/// repair due.
+/// A ledger's record in the metadata store. It exists while the ledger is open, recovering, or closed but
+/// still in need of repair.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LedgerRecord {
     /// The ledger.
@@ -87,11 +87,11 @@ pub struct LedgerAttributes {
     pub owner: String,
     /// The topic's id; for a cursor log the id of the log.
     pub topic: TopicId,
-    /// Ordinal in the owner's chain of ledgers, from 0.
+    /// Position among the ledgers of its topic or cursor log, from 0.
     pub ordinal: u64,
-    /// The ledger before it in the chain.
+    /// The previous ledger of the same topic or cursor log.
     pub predecessor: Option<LedgerId>,
-    /// Owner epoch that created it.
+    /// The bundle's ownership epoch when the ledger was created.
     pub owner_epoch: OwnerEpoch,
     /// Index of its first message.
     pub first_index: MessageIndex,
@@ -106,7 +106,7 @@ pub struct Fragment {
     pub ensemble: Vec<Option<BookieRef>>,
 }
 
-/// A range of entries that one slot may be missing.
+/// A range of entries that one slot (position in the ensemble) may be missing, and that repair must copy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RepairRange {
     /// First id.
@@ -124,7 +124,7 @@ pub enum LedgerState {
     Open,
     /// A recovery at the record's term is closing the ledger.
     Recovering,
-    /// Final.
+    /// The ledger's last entry and length are final.
     Closed {
         /// Last entry; `None` if the ledger is empty.
         last: Option<EntryId>,
@@ -133,7 +133,7 @@ pub enum LedgerState {
     },
 }
 
-/// The summary of a closed ledger that its owner stores.
+/// The summary of a closed ledger, stored in the record of its topic or cursor log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ClosedLedger {
     /// The ledger.

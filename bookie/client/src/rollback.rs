@@ -71,8 +71,8 @@ impl BookieRpc for RollbackBookies {
                 Err(ControlError::Tombstoned) if !ends_empty => {
                     tracing::warn!(
                         code = %Code::LEDGERS_MISSING, %ledger,
-                        "ledger was deleted after the metadata backup and may be in the object store; its \
-                         topic stays unavailable"
+                        "ledger was deleted after the metadata backup and may be in the object store, so it \
+                         is not closed as empty and its topic stays unavailable; see docs/recovery.md"
                     );
                     Err(ControlError::Tombstoned)
                 }
@@ -85,7 +85,8 @@ impl BookieRpc for RollbackBookies {
                     }
                     Ok(empty_tail())
                 }
-                // This bookie missed the deletion.
+                // Another bookie reported the ledger as deleted, so ignore the entries that this one still
+                // has.
                 Ok(_) if deleted.lock().contains(&ledger) => Ok(empty_tail()),
                 answer => answer,
             }
@@ -101,7 +102,7 @@ impl BookieRpc for RollbackBookies {
         if add.ledger > self.up_to {
             return self.rpc.add(to, add, done);
         }
-        // The bookie's dead-id watermark may have passed this ledger, so it rejects write-backs permanently.
+        // A bookie rejects adds to old, closed ledgers as if they were deleted (see the `watermark` module).
         // Report that as `Unknown`, so that recovery can finish with the existing copies. If the ledger is
         // known to be deleted, keep the error: recovery then restarts and finds it empty.
         let (deleted, ledger) = (self.deleted.clone(), add.ledger);
@@ -129,7 +130,8 @@ impl BookieRpc for RollbackBookies {
                 ReadAnswer::Unknown(UnknownReason::DataLoss)
                     if matches!(rpc.stat(&to, ledger).await, Err(ControlError::Tombstoned)) =>
                 {
-                    // The tombstone comes from the bookie's index.
+                    // The bookie's index says that the ledger is deleted, which proves that the entry is
+                    // absent.
                     ReadAnswer::NotFound(AbsenceProof::from_intact_index())
                 }
                 answer => answer,

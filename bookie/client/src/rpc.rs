@@ -42,7 +42,7 @@ pub struct Add {
     pub lac: Option<EntryId>,
     /// Last add fully replicated: the last entry that is on its whole write quorum or recorded for repair.
     pub lafr: Option<EntryId>,
-    /// Sent until the bookie has acknowledged an add for this ledger.
+    /// Identifies the ledger's owner. Sent until the bookie has acknowledged an add for this ledger.
     pub attributes: Option<Arc<LedgerAttributes>>,
     /// The entries in ascending id order. May be empty, to send only a term or LAC.
     pub entries: Vec<Entry>,
@@ -52,13 +52,13 @@ pub struct Add {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum AddError {
     /// A recovery with a higher term has fenced the ledger. The writer must stop.
-    #[error("fenced by term {0}")]
+    #[error("ledger is fenced by a recovery with term {0}")]
     StaleTerm(Term),
     /// The bookie's incarnation differs from the one in the request.
-    #[error("bookie incarnation mismatch")]
+    #[error("bookie incarnation mismatch: the bookie's data was lost or replaced")]
     WrongIncarnation,
-    /// The ledger is sealed at the given last entry, and the add goes beyond it.
-    #[error("ledger is sealed at {0:?}")]
+    /// The bookie was told that the ledger is closed at the given entry (sealed), and the add goes beyond it.
+    #[error("ledger is closed and accepts no later entries (last entry: {0:?})")]
     Sealed(Option<EntryId>),
     /// The ledger has been deleted.
     #[error("ledger is deleted")]
@@ -84,7 +84,7 @@ pub enum AddError {
     #[error("disk is full")]
     DiskFull,
     /// The store has failed, for example after an fsync error, and accepts no more writes.
-    #[error("store has failed")]
+    #[error("the bookie's store has failed; see its log")]
     Failed,
     /// The bookie was unreachable, timed out or shut down. The add may or may not be stored.
     #[error("outcome unknown: {0}")]
@@ -97,11 +97,11 @@ pub type AddDone = Box<dyn FnOnce(Result<(), AddError>) + Send>;
 /// The priority class of a read. Bookies use it to keep catch-up reads from delaying tailing reads.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadClass {
-    /// Near the tail.
+    /// A read of recent entries, near the end of the topic.
     Tail,
-    /// Far behind.
+    /// A read of older entries, for a consumer that is far behind.
     CatchUp,
-    /// Repair and scrub.
+    /// A background read for repair or scrub.
     Repair,
 }
 
@@ -183,7 +183,7 @@ pub struct IdRange {
 pub struct Tail {
     /// Highest LAC that this bookie has received.
     pub lac: Option<EntryId>,
-    /// Highest LAFR that this bookie has received.
+    /// Highest LAFR (last add fully replicated) that this bookie has received.
     pub lafr: Option<EntryId>,
     /// Ranges of ids at or above `from` that the bookie has, ascending.
     pub present: Vec<IdRange>,
@@ -200,22 +200,22 @@ pub struct Tail {
     pub loss_accepted: bool,
 }
 
-/// Why a control call did not succeed.
+/// Why a control call (any call except an add or a read) did not succeed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum ControlError {
     /// A recovery with a higher term has fenced the ledger.
-    #[error("fenced by term {0}")]
+    #[error("ledger is fenced by a recovery with term {0}")]
     StaleTerm(Term),
     /// The bookie's incarnation differs from the one in the request.
-    #[error("bookie incarnation mismatch")]
+    #[error("bookie incarnation mismatch: the bookie's data was lost or replaced")]
     WrongIncarnation,
     /// The ledger has been deleted.
     #[error("ledger is deleted")]
     Tombstoned,
-    /// The store has failed.
-    #[error("store has failed")]
+    /// The bookie's storage has failed, for example after an fsync error.
+    #[error("the bookie's store has failed; see its log")]
     Failed,
-    /// Unknown outcome.
+    /// The call failed or timed out, and may or may not have taken effect.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),
 }
@@ -225,7 +225,7 @@ pub enum ControlError {
 pub struct LedgerStat {
     /// Highest term seen; 0 when the ledger is unknown here.
     pub term: Term,
-    /// `Some(last entry)` if the ledger is sealed.
+    /// `Some(last entry)` if the bookie was told that the ledger is closed.
     pub sealed: Option<Option<EntryId>>,
     /// Highest LAC received.
     pub lac: Option<EntryId>,

@@ -1,5 +1,5 @@
-//! Raises the dead-id watermark. Bookies reject adds to ledgers at or below it, so they can safely forget
-//! those ledgers' tombstones and fencing state.
+//! Raises the *dead-id watermark*: a ledger id at or below which no ledger is open or can be created. Bookies
+//! reject adds to such ledgers, so they can safely forget those ledgers' tombstones and fencing state.
 //!
 //! There are two keys, and both only increase. Every transaction that creates a ledger checks `wm_create`.
 //! Bookies enforce `wm`. The steps must run in this order:
@@ -57,7 +57,8 @@ enum Step {
     Done,
 }
 
-/// The state machine that raises both keys. Several may run concurrently.
+/// The state machine that raises both watermark keys, `wm_create` and then `wm`. Several may run
+/// concurrently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raise {
     keys: Keys,
@@ -67,8 +68,8 @@ pub struct Raise {
 }
 
 impl Raise {
-    /// Starts raising to `target`. It may pass ids that are leased but unused; their holder must then lease a
-    /// new block.
+    /// Starts raising the watermark to `target`. It may pass ids that are leased but unused; their holder
+    /// must then lease a new block.
     #[must_use]
     pub fn new(keys: Keys, target: LedgerId) -> (Self, Effect) {
         let first = Effect::Get(keys.wm_create());
@@ -150,7 +151,8 @@ fn lowest_open(keys: &Keys, records: &[Record]) -> Option<LedgerId> {
     living.filter_map(|record| keys.ledger_of_key(&record.key)).min()
 }
 
-/// Raises `wm_create` to `target`, and `wm` as far as open ledgers allow. Returns the committed `wm`.
+/// Forbids new ledgers with ids up to `target` (key `wm_create`). Then raises the id up to which bookies
+/// reject adds (key `wm`) as far as open ledgers allow, and returns that id.
 ///
 /// # Errors
 /// The metadata store returned an error. A partial raise is safe.
@@ -182,8 +184,8 @@ pub async fn run(
 pub struct LeaseHistory(VecDeque<(Mono, LedgerId)>);
 
 impl LeaseHistory {
-    /// A block may be held for [`ID_LIFETIME`], and an id from it for another `ID_LIFETIME`. The third is a
-    /// margin.
+    /// The age at which a leased id is assumed to be out of use. A process may hold a block of ids for
+    /// [`ID_LIFETIME`], and an id from it for as long again. The third lifetime is a margin.
     const LONG: Duration = ID_LIFETIME.saturating_mul(3);
 
     /// Records the current first unleased id. Returns the highest id that was leased long enough ago, if any.
@@ -197,7 +199,7 @@ impl LeaseHistory {
     }
 }
 
-/// Reads the watermark that bookies must enforce.
+/// Reads the watermark: the ledger id up to which bookies must reject adds.
 ///
 /// # Errors
 /// The metadata store returned an error.

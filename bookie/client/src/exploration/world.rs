@@ -534,7 +534,7 @@ impl World {
         self.net.push(Msg::Add(tag, back.to, add));
     }
 
-    // The observer.
+    // Invariant checks.
 
     /// Returns the copies of an entry on the bookies and incarnations that its fragment names.
     fn holders<'a>(

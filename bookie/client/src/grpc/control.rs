@@ -1,4 +1,5 @@
-//! Control calls. They are unary RPCs on a separate connection, so that adds and reads cannot delay a fence.
+//! Control calls: all bookie calls except adds and reads. They are unary RPCs on a separate connection, so
+//! that adds and reads cannot delay a fence.
 
 use super::convert::{add_error, control_error, minus_one, plus_one, ranges_in, ranges_out, replicate_out};
 use super::{Endpoint, PROTOCOL, Shared};
@@ -14,7 +15,8 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-/// Replication needs a long deadline: it copies up to its byte limit, and its reads have the lowest priority.
+/// Deadline of a repair's `replicate` call. It is long because the bookie copies many entries before it
+/// answers, and reads them at the lowest priority.
 const REPLICATE_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Control calls to one bookie.
@@ -88,7 +90,7 @@ impl Control {
             match Self::call(deadline, client.fence_tail(request)).await?.kind {
                 Some(fence_tail_answer::Kind::Tail(answer)) => tail(ledger, answer),
                 Some(fence_tail_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
-                None => Err(ControlError::Unknown("empty response")),
+                None => Err(ControlError::Unknown("the bookie sent an empty response")),
             }
         }
     }
@@ -125,7 +127,7 @@ impl Control {
             match Self::call(deadline, client.stat(request)).await?.kind {
                 Some(stat_answer::Kind::Stat(answer)) => stat(&answer),
                 Some(stat_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
-                None => Err(ControlError::Unknown("empty response")),
+                None => Err(ControlError::Unknown("the bookie sent an empty response")),
             }
         }
     }
@@ -150,7 +152,7 @@ impl Control {
                     Err(ReplicateError::Store(add_error(&refusal)))
                 }
                 Some(replicate_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal).into()),
-                None => Err(ControlError::Unknown("empty response").into()),
+                None => Err(ControlError::Unknown("the bookie sent an empty response").into()),
             }
         }
     }
@@ -172,7 +174,7 @@ impl Control {
                     doubtful: ranges_in(&answer.doubtful).ok_or(unreadable)?,
                 }),
                 Some(presence_answer::Kind::Refusal(refusal)) => Err(control_error(&refusal)),
-                None => Err(ControlError::Unknown("empty response")),
+                None => Err(ControlError::Unknown("the bookie sent an empty response")),
             }
         }
     }

@@ -114,7 +114,7 @@ pub fn doubt_in(doubt: i32) -> UnknownReason {
     }
 }
 
-/// Encodes a read class.
+/// Encodes a read's priority class.
 #[must_use]
 pub fn class_out(class: ReadClass) -> wire::ReadClass {
     match class {
@@ -124,7 +124,7 @@ pub fn class_out(class: ReadClass) -> wire::ReadClass {
     }
 }
 
-/// Decodes a read class. An unspecified class gets the lowest priority.
+/// Decodes a read's priority class. An unspecified class gets the lowest priority.
 #[must_use]
 pub fn class_in(class: wire::ReadClass) -> ReadClass {
     match class {

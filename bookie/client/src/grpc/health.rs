@@ -28,7 +28,7 @@ const RECOVERED_FACTOR: u32 = 2;
 const FLOOR: Duration = Duration::from_millis(5);
 const SUSTAINED: Duration = Duration::from_secs(5);
 const SAMPLE_TTL: Duration = Duration::from_secs(60);
-/// Duration of consecutive quarantines.
+/// How long a slow bookie is avoided (quarantined). The time doubles with each consecutive quarantine.
 const QUARANTINE: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// How long the cached median is reused.
 const MEDIAN_CACHE_TTL: Duration = Duration::from_millis(100);
@@ -40,7 +40,8 @@ struct Track {
     mean: Duration,
     last: Instant,
     above_since: Option<Instant>,
-    /// When the average dropped to twice the median, if it has not exceeded the limit since.
+    /// When this bookie's average latency dropped to twice the median of all bookies. `None` if it has been
+    /// slow again since.
     fast_since: Option<Instant>,
     /// End of the quarantine.
     until: Option<Instant>,

@@ -144,7 +144,7 @@ impl Shared {
         }
         if welcome.cluster != self.config.cluster || welcome.bookie != bookie.as_str() {
             return Err(format!(
-                "the address belongs to bookie {} of cluster {}",
+                "reached the wrong bookie: the address belongs to bookie {} of cluster {}",
                 welcome.bookie, welcome.cluster
             ));
         }

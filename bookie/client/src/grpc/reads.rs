@@ -1,4 +1,4 @@
-//! The read stream of one read class to one bookie.
+//! The stream that carries the reads of one priority class to one bookie.
 //!
 //! If the caller drops its future, an unsent read is cancelled and a late response is discarded.
 
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Most reads in one message.
+/// Maximum number of reads in one gRPC message.
 const BATCH: usize = 256;
 
 struct Waiting {
@@ -27,7 +27,7 @@ struct Waiting {
     answer: oneshot::Sender<ReadAnswer>,
 }
 
-/// Reads of one class from one bookie.
+/// Reads of one priority class from one bookie.
 pub(super) struct Reads {
     class: ReadClass,
     queue: VecDeque<wire::Read>,
@@ -39,7 +39,7 @@ pub(super) struct Reads {
 type Completion = (oneshot::Sender<ReadAnswer>, ReadAnswer);
 
 impl Reads {
-    /// At most `most` reads wait at once.
+    /// Creates a queue that allows at most `most` unanswered reads.
     pub(super) fn new(class: ReadClass, most: usize) -> Self {
         Self { class, queue: VecDeque::new(), waiting: BTreeMap::new(), next: 0, most }
     }
@@ -133,7 +133,7 @@ impl StreamProtocol for Reads {
                 }
                 _ => ReadAnswer::Unknown(UnknownReason::Damaged),
             },
-            // The bookie's index produced the proof; this only relays it.
+            // A bookie sends "not found" only after checking an intact index, so the proof holds here too.
             Some(read_answer::Kind::NotFound(_)) => ReadAnswer::NotFound(AbsenceProof::from_intact_index()),
             Some(read_answer::Kind::Unknown(doubt)) => ReadAnswer::Unknown(doubt_in(doubt)),
             None => ReadAnswer::Unknown(UnknownReason::Unreachable),

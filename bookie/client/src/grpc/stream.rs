@@ -87,7 +87,7 @@ struct Inner<T: StreamProtocol> {
     refused: Vec<T::Completion>,
 }
 
-/// State shared by the callers, the stream's task and the outgoing half.
+/// State shared by the callers, the stream's task and `Outgoing`, which sends the requests.
 pub(super) struct BookieStream<T: StreamProtocol> {
     inner: Mutex<Inner<T>>,
     /// Wakes the task to open the stream, set its timer or complete rejected requests.
@@ -282,7 +282,7 @@ impl<T: StreamProtocol> BookieStream<T> {
         let (mut outcome, mut waker) = (Ok(()), None);
         self.update(|inner, completions| {
             outcome = inner.protocol.receive(answer, Instant::now(), completions);
-            // The response may have freed flow-control credit.
+            // The response may have freed flow-control credit, so wake the sender of queued requests.
             waker = inner.waker.take_if(|_| inner.protocol.has_queued());
         });
         if let Some(waker) = waker {

@@ -61,25 +61,25 @@ const CRC: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TableError {
     /// The table is shorter than its header or row count requires.
-    #[error("entry table is truncated")]
+    #[error("the entry table of a gRPC message is truncated")]
     Short,
     /// The magic number is wrong.
-    #[error("wrong magic number in entry table")]
+    #[error("wrong magic number in the entry table of a gRPC message")]
     Magic,
     /// Written by a newer version.
-    #[error("unsupported entry table version {0}")]
+    #[error("unsupported entry table version {0} in a gRPC message")]
     Version(u8),
     /// The checksum of the table or of the attributes does not match.
-    #[error("entry table checksum mismatch")]
+    #[error("entry table checksum mismatch in a gRPC message")]
     Checksum,
     /// Bytes after the last row, or reserved bytes in use.
-    #[error("entry table has trailing bytes or nonzero reserved bytes")]
+    #[error("the entry table of a gRPC message has trailing bytes or nonzero reserved bytes")]
     Surplus,
-    /// Lengths do not add up to the data.
-    #[error("entry table lengths do not match the data size")]
+    /// The lengths in the rows do not add up to the size of the data blob.
+    #[error("the lengths in the entry table of a gRPC message do not match the size of its data")]
     Data,
     /// A row has an invalid field.
-    #[error("invalid entry table row {0}")]
+    #[error("invalid row {0} in the entry table of a gRPC message")]
     Row(usize),
 }
 
@@ -118,7 +118,7 @@ fn finish(mut table: BytesMut, data: Vec<Bytes>) -> Packed {
     Packed { table: table.freeze(), data }
 }
 
-/// Packs adds that expect one incarnation. Payloads are shared, not copied.
+/// Encodes adds that are all addressed to the same bookie incarnation. Payloads are shared, not copied.
 #[must_use]
 pub fn pack_adds(incarnation: Incarnation, adds: &[Add]) -> Packed {
     let entries: usize = adds.iter().map(|add| add.entries.len()).sum();
@@ -263,7 +263,7 @@ impl<'a> Rows<'a> {
         let row = self.row()?;
         let id = EntryId(read_u64(row, 0));
         if id.0 == u64::MAX {
-            // No ledger is that long, and ids are stored plus one.
+            // Reject `u64::MAX`: ids are stored as id + 1, which would overflow.
             return Err(TableError::Row(self.read));
         }
         let payload = self.bytes(read_u32(row, 40))?;

@@ -46,9 +46,9 @@ pub struct LedgerClientDeps {
     pub limits: Limits,
     /// Timing of recoveries.
     pub recovery: crate::recovery::Timing,
-    /// Randomness for op ids and backoff.
+    /// Randomness for backoff and for the ids that identify metadata writes.
     pub rng: Rng,
-    /// Runs ensemble changes, readmissions and seals.
+    /// Runs background work: ensemble changes, timers for retrying failed bookies, and `seal` calls.
     pub tasks: TaskGroup,
 }
 
@@ -90,8 +90,8 @@ impl Inner {
         }
     }
 
-    /// Makes one attempt to write `record` if the stored one is at revision `over`. `notes` are the updates
-    /// to the [`former_holders`] holder keys, which go into the same transaction.
+    /// Makes one attempt to write `record` if the stored one is at revision `over`. `notes` go into the same
+    /// transaction and update the [`former_holders`]: bookies outside the ensembles that may have copies.
     pub(crate) async fn replace_once(
         &self,
         record: &LedgerRecord,
@@ -107,7 +107,8 @@ impl Inner {
             Err(error @ MetaError::Unknown(_)) => Some(error),
             Err(error) => return Err(error),
         };
-        // This attempt or an earlier one may have been applied. The op id shows whether it was.
+        // This attempt or an earlier one may have been applied. If so, the stored record has this write's
+        // `op_id`.
         match (self.record(record.id).await?, unknown) {
             (Some((now, revision)), _) if now.op_id == record.op_id => Ok(ChangeOutcome::Committed(revision)),
             (Some((_, revision)), Some(error)) if revision == over => Err(error),
@@ -145,7 +146,7 @@ pub struct LedgerClient {
 }
 
 impl LedgerClient {
-    /// A client.
+    /// Creates a client.
     #[must_use]
     pub fn new(parts: LedgerClientDeps) -> Self {
         let LedgerClientDeps { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
@@ -174,8 +175,8 @@ impl Inner {
     /// removed.
     async fn delete_at(&self, bookie: &BookieRef, id: LedgerId) -> bool {
         let deleted = match self.rpc.delete(bookie, id).await {
-            // That incarnation is gone, but a released store keeps its readable data under a new incarnation.
-            // Delete the ledger there too.
+            // A bookie that lost some data keeps the rest under its new incarnation, so delete the ledger
+            // there too.
             Err(ControlError::WrongIncarnation) => {
                 match former_holders::successor(&*self.meta, &self.keys, bookie).await {
                     Ok(None) => return true,
@@ -189,7 +190,7 @@ impl Inner {
     }
 }
 
-/// Seals at every bookie, best effort.
+/// Tells each bookie that the ledger is closed at `last`. Failures are only logged.
 pub(crate) async fn seal(inner: &Inner, bookies: BTreeSet<BookieRef>, id: LedgerId, last: Option<EntryId>) {
     let sealed = join_all(bookies.iter().map(|bookie| inner.rpc.seal(bookie, id, last))).await;
     for (bookie, error) in bookies.iter().zip(sealed).filter_map(|(b, r)| r.err().map(|e| (b, e))) {
@@ -197,8 +198,8 @@ pub(crate) async fn seal(inner: &Inner, bookies: BTreeSet<BookieRef>, id: Ledger
     }
 }
 
-/// Encodes a watermark or the id counter: version byte 1, then the id in big-endian order, so that comparing
-/// the bytes compares the ids.
+/// Encodes a ledger id for a watermark key or the id counter: version byte 1, then the id in big-endian
+/// order, so that comparing the bytes compares the ids.
 pub(crate) fn watermark_value(id: LedgerId) -> bytes::Bytes {
     let mut value = Vec::with_capacity(9);
     value.push(1);
@@ -242,7 +243,7 @@ impl Ledgers for LedgerClient {
     }
 
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer> {
-        // The op id is used only when committing a record, and the owner has already committed this one.
+        // Any `OpId` will do: it only identifies a metadata write, and this record is already committed.
         let record = open_record(&plan, OpId(0));
         let state = State::new(record, revision, self.inner.limits.clone());
         Box::new(LedgerWriter::new(state, self.inner.clone(), events))

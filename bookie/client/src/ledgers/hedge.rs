@@ -9,7 +9,7 @@ use crate::rpc::ReadClass;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// After this delay, the next bookie is asked regardless of the budget.
+/// After this delay, a read asks the next bookie even if the budget for hedged reads is used up.
 pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
 /// The minimum hedge delay, and the delay used until there are enough samples.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
@@ -43,7 +43,7 @@ pub(crate) struct Hedge([Mutex<Class>; 3]);
 fn bucket(took: Duration) -> usize {
     let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(4);
     let octave = micros.ilog2();
-    // The two bits after the leading one.
+    // The two bits after the highest set bit select one of the four buckets of this power of two.
     let quarter = (micros >> (octave - 2)) & 3;
     ((octave as usize - 2) * 4 + quarter as usize).min(BUCKETS - 1)
 }

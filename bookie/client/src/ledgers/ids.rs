@@ -2,8 +2,9 @@
 //! 10 000 with one compare-and-set on a counter that only increases.
 //!
 //! A block is discarded if it has no id above the caller's previous ledger, because clients compare ledger
-//! ids as numbers. It is also discarded after [`ID_LIFETIME`], because the dead-id watermark may pass it.
-//! After a lease with an unknown outcome, the caller retries; at worst a block stays unused.
+//! ids as numbers. It is also discarded after [`ID_LIFETIME`], because bookies eventually reject adds to old
+//! ids (see the `watermark` module). After a lease with an unknown outcome, the caller retries; at worst a
+//! block stays unused.
 
 use super::client::watermark_value;
 use geminga_common::ids::LedgerId;
@@ -12,15 +13,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a leased block may be used for allocation, and how long an allocated id may be used to create a
-/// ledger. After that, the dead-id watermark may have passed the id, and the creation is rejected.
+/// ledger. After that, the creation may be rejected, because bookies eventually refuse adds to old ids (see
+/// the `watermark` module).
 pub const ID_LIFETIME: Duration = Duration::from_secs(3600);
 /// Ids leased at once.
 const BLOCK: u64 = 10_000;
 /// Ids stay below this value because clients read them as signed integers.
 const END: u64 = 1 << 63;
 
-/// The block that this process has leased. The lock is held while leasing, so concurrent callers share one
-/// new block.
+/// The block of ledger ids that this process has leased. The lock is held while leasing, so concurrent
+/// callers share one new block.
 #[derive(Default)]
 pub(super) struct IdBlocks {
     block: tokio::sync::Mutex<Block>,
@@ -67,7 +69,8 @@ async fn lease(meta: &dyn MetadataStore, key: &str, floor: u64) -> Result<Block,
     loop {
         let begun = Instant::now();
         let (counter, unchanged) = counter(meta, key).await?;
-        // A floor above the counter means that the counter was restored from an old snapshot. Skip the gap.
+        // `floor` is the lowest id that the caller accepts. If the counter is below it, the metadata was
+        // restored from an old backup and the ids in between may be in use, so skip them.
         let next = counter.max(floor);
         let end = next.saturating_add(BLOCK);
         if end > END {

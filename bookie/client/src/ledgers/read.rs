@@ -1,9 +1,9 @@
 //! The read path: tries the bookies in an entry's write set until one returns an intact copy.
 //!
-//! One intact copy is enough. A checksum mismatch counts as no answer, and only a negative quorum proves
-//! absence, so corruption on one bookie never looks like the end of a ledger. The next bookie is asked when
-//! one fails, or in parallel when one is slow (a hedged read). The first good response completes the read and
-//! cancels the others.
+//! One intact copy is enough. A checksum mismatch counts as no answer, and only Qw − Qa + 1 "not found"
+//! answers prove absence, so corruption on one bookie never looks like the end of a ledger. The next bookie
+//! is asked when one fails, or in parallel when one is slow (a hedged read). The first good response
+//! completes the read and cancels the others.
 
 use super::hedge::{HEDGE_DELAY_MAX, Hedge};
 use super::{LedgerView, ReadError};
@@ -22,7 +22,8 @@ pub struct Plan {
     untried: VecDeque<BookieRef>,
     negative: u32,
     absent: u32,
-    /// The end of an accepted loss that starts at the first requested id.
+    /// Set if the first requested entry is lost and an operator has accepted that: the last id of the lost
+    /// range.
     lost: Option<EntryId>,
 }
 
@@ -98,7 +99,8 @@ impl Plan {
         None
     }
 
-    /// Returns the error for a read that no bookie satisfied. `NoSuchEntry` requires a negative quorum.
+    /// Returns the error for a read that no bookie satisfied. `NoSuchEntry` requires Qw − Qa + 1 "not found"
+    /// answers.
     #[must_use]
     pub fn error(&self) -> ReadError {
         let first = self.request.first;

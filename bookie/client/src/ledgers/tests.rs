@@ -451,7 +451,7 @@ async fn idle_ledger_replaces_a_suspect_that_fails_its_probe() {
     assert_eq!(read_all(&w, &o.writer.view(), 1).await, ["a", "b"]);
 }
 
-/// Such a bookie is in no fragment, but it may have received entries.
+/// Deletion must reach this bookie: it is in no fragment, but it may have received entries.
 #[tokio::test]
 async fn deletion_reaches_a_bookie_replaced_before_the_first_ack() {
     let w = world(4, THREE);

@@ -83,13 +83,13 @@ impl Store {
         self.entry_bytes_max = entry_bytes_max;
     }
 
-    /// An entry as stored, for observers.
+    /// Returns an entry as stored, for the checks in tests.
     #[must_use]
     pub fn entry(&self, ledger: LedgerId, id: EntryId) -> Option<&Entry> {
         self.ledgers.get(&ledger)?.entries.get(&id)
     }
 
-    /// Highest term of a ledger, for observers.
+    /// Returns the highest term of a ledger, for the checks in tests.
     #[must_use]
     pub fn term(&self, ledger: LedgerId) -> Term {
         self.ledgers.get(&ledger).map_or(Term(0), |l| l.term)

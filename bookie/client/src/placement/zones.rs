@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// A bookie that may be chosen.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
-    /// Its store.
+    /// The bookie's id and incarnation.
     pub bookie: BookieRef,
     /// Its zone and rack.
     pub labels: Labels,
@@ -165,8 +165,8 @@ impl Placement for ZonePlacement {
         }
         let view = self.registry.view();
         let kept: Vec<Labels> = keep.iter().map(|bookie| labels_of(&view, bookie)).collect();
-        // Skip a new incarnation of a bookie whose old incarnation stays in the ensemble. The old one's data
-        // is lost, so the slow member holds copies that matter.
+        // Skip a bookie whose old incarnation stays in the ensemble. That member's copies are already lost,
+        // so the ensemble still needs the copies on the slow member.
         let stays = |c: &Candidate| keep.iter().any(|member| member.id == c.bookie.id);
         let better = |c: &Candidate| !c.avoided && !c.full && !stays(c);
         let better = self.candidates(&view, exclude).into_iter().filter(better).collect();

@@ -16,13 +16,13 @@ const VERSION: u8 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Written by a newer version, or empty.
-    #[error("unsupported record version {0:?}")]
+    #[error("unsupported ledger record version {0:?}")]
     Version(Option<u8>),
     /// The protobuf message is malformed.
-    #[error("corrupt record: {0}")]
+    #[error("corrupt ledger record: {0}")]
     Damaged(#[from] prost::DecodeError),
     /// A field is out of its range.
-    #[error("invalid record field: {0}")]
+    #[error("invalid field in a ledger record: {0}")]
     Impossible(&'static str),
 }
 

@@ -12,7 +12,7 @@ const STORE_LOST: &str = "has lost its data (incarnation mismatch)";
 
 #[derive(Default)]
 pub(super) struct Diagnostics {
-    /// Outstanding calls: slot, generation and bookie.
+    /// Outstanding calls: the slot, its generation (which changes with its bookie) and the bookie.
     unanswered: Vec<((u32, u32), BookieId)>,
     refusals: BTreeSet<(BookieId, String)>,
     /// The last entry, while it is being read or after that read has failed.
@@ -69,7 +69,7 @@ fn refusal(ledger: LedgerId, answer: &Event) -> Option<String> {
             return None;
         }
         Event::Read(_, id, _) => format!("cannot read entry {id}"),
-        Event::Added(.., Err(error)) => format!("rejected the write-back ({error})"),
+        Event::Added(.., Err(error)) => format!("did not store the recovered entries ({error})"),
         _ => return None,
     })
 }

@@ -74,7 +74,7 @@ enum Attempt {
     Superseded,
 }
 
-/// Recovers and closes a ledger (R0–R7).
+/// Recovers and closes a ledger (steps R0 to R7 in `docs/ledger-protocol.md`).
 pub(crate) async fn recover(inner: Arc<Inner>, id: LedgerId) -> Result<Recovered, RecoverError> {
     for round in 0..ROUNDS_MAX {
         if round > 0 {
@@ -144,8 +144,8 @@ async fn back_off_or_fail(inner: &Inner, error: MetaError, tries: &mut u32) -> R
     Ok(())
 }
 
-/// Writes former-holder keys if the ledger record is still at revision `over`. Returns false if the record
-/// has changed.
+/// Records bookies that may receive copies, so that a deletion reaches them. Writes only if the ledger record
+/// is still at revision `over`. Returns false if the record has changed.
 async fn record_holders(
     inner: &Inner,
     id: &LedgerId,
@@ -186,8 +186,8 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                         let members: Vec<BookieRef> = state.members().cloned().collect();
                         let staying = state.staying(slots);
                         let mut found = inner.placement.replace(slots.len() as usize, &staying, &members);
-                        // Record them as former holders first: they receive copies even if this attempt
-                        // fails.
+                        // Record the replacements in metadata before they receive copies, so that a deletion
+                        // reaches them even if this attempt fails.
                         let notes = found
                             .iter()
                             .map(|to| former_holders::record_holder(&inner.keys, state.record().id, to));
@@ -210,7 +210,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
                 }
             }
         }
-        // The deadline timer keeps the stream open until it fires, and it ends every waiting phase.
+        // This cannot wait forever: `waiting` includes the deadline timer, which ends the attempt.
         match waiting.next().await.inspect(|answer| diagnostics.on_answer(state.record().id, answer)) {
             Some(Event::Tail(slot, result)) => state.on_tail(slot, result, &mut effects),
             Some(Event::Read(slot, first, answer)) => state.on_read(slot, first, answer, &mut effects),

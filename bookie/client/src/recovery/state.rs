@@ -9,9 +9,9 @@
 //!   do.
 //! - One intact copy includes an entry in the ledger. Excluding it takes Qw−Qa+1 authoritative "not found"
 //!   answers. With neither, the attempt aborts.
-//! - Write-backs carry `lac = base` and the highest LAFR received, never this recovery's own progress.
-//!   Otherwise a crash could leave an entry on one bookie, and the next recovery would treat it as
-//!   acknowledged and not replicate it.
+//! - Write-backs carry the *base* (the last entry known to be acknowledged) as their LAC and the highest LAFR
+//!   (last add fully replicated) received, never this recovery's own progress. Otherwise a crash could leave
+//!   an entry on one bookie, and the next recovery would treat it as acknowledged and not replicate it.
 //!
 //! If the only copy lost data and an operator accepted the loss (`Tail::loss_accepted`), absence cannot be
 //! proved. The ledger then ends at the last entry that remains. Earlier gaps read as lost, and the entries
@@ -106,7 +106,7 @@ impl Member {
 struct Writing {
     ensemble: Vec<Option<BookieRef>>,
     generations: Vec<u32>,
-    /// Acks per id from `base_end` on.
+    /// For each recovered entry, starting at `base_end`, the slots that have stored it.
     acked: Vec<SlotSet>,
     /// Number of unanswered write-backs per slot.
     outstanding: Vec<u32>,
@@ -140,13 +140,13 @@ pub enum Verdict {
 pub struct WriteBack {
     /// The slot.
     pub slot: u32,
-    /// The slot's generation when the write-back was sent.
+    /// The slot's generation at sending. It identifies late answers from a bookie that was replaced since.
     pub generation: u32,
     /// Its bookie.
     pub to: BookieRef,
-    /// The LAC to send: the recovery's base.
+    /// The LAC to send: the last entry that was known to be acknowledged before this recovery.
     pub lac: Option<EntryId>,
-    /// The LAFR to send: the highest one in any fence response.
+    /// The LAFR (last add fully replicated) to send: the highest one in any fence response.
     pub lafr: Option<EntryId>,
     /// The entries in ascending id order.
     pub entries: Vec<Entry>,
@@ -155,7 +155,7 @@ pub struct WriteBack {
 /// An action for the driver. Effects must be performed in order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
-    /// Send FenceTail at the record's term.
+    /// Fence the ledger on one bookie at the record's term, then call `on_tail` with the response.
     Fence {
         /// The slot.
         slot: u32,
@@ -198,7 +198,7 @@ pub struct State {
     attributes: Option<Arc<LedgerAttributes>>,
     patience_over: bool,
     deadline_over: bool,
-    /// The range of recovered entries: `base_end` is base + 1 and `end` is last + 1.
+    /// Recovery writes back the entries `base_end..end`. All earlier ones are known to be acknowledged.
     base_end: EntryId,
     end: EntryId,
     /// Set if the ledger is closed after an accepted loss: the lost entries that are known to have been
@@ -279,7 +279,7 @@ impl State {
         self.members.iter().filter_map(|m| m.bookie.as_ref()).chain(working.iter().flatten())
     }
 
-    /// Bookies of the working ensemble that stay when `leaving` are replaced.
+    /// Returns the bookies that stay in the ensemble when the slots in `leaving` are replaced.
     #[must_use]
     pub fn staying(&self, leaving: SlotSet) -> Vec<BookieRef> {
         let working = match &self.phase {
@@ -425,7 +425,7 @@ impl State {
             Err(_) => {
                 writing.outstanding[at] = 0;
                 writing.generations[at] += 1;
-                // Placement answers synchronously, so requests never overlap. `placing` is a safeguard.
+                // The driver chooses replacements synchronously, so `placing` should never be true here.
                 if placing || writing.replacements >= REPLACEMENTS_MAX {
                     writing.given_up.insert(slot);
                 } else {
@@ -455,7 +455,8 @@ impl State {
         }
     }
 
-    /// R2 to R4: checks that enough slots are fenced, computes the base and finds the last entry.
+    /// Checks that enough slots are fenced, then searches for the last entry after the last one known to be
+    /// acknowledged (steps R2 to R4).
     fn decide(&mut self, out: &mut Vec<Effect>) {
         if self.phase != Phase::Deciding {
             return;
@@ -568,7 +569,7 @@ impl State {
         self.read_last(out);
     }
 
-    /// R5: writes each recovered entry to the slots that lack it.
+    /// Writes each recovered entry to the slots that lack it (step R5).
     fn write_back(&mut self, out: &mut Vec<Effect>) {
         let ensemble: Vec<Option<BookieRef>> = self.members.iter().map(|m| m.bookie.clone()).collect();
         let quorum = self.record.quorum;
@@ -638,7 +639,7 @@ impl State {
         flush(&mut batch, outstanding);
     }
 
-    /// R6: builds the closed record once no write-back is outstanding.
+    /// Builds the closed record once no write-back is outstanding (step R6).
     fn finish(&mut self, out: &mut Vec<Effect>) {
         let Phase::Writing(writing) = &self.phase else { return };
         if writing.outstanding.iter().any(|n| *n > 0) {
@@ -675,7 +676,7 @@ impl State {
         let quorum = self.record.quorum;
         let mut repair = self.record.repair.clone();
         for range in repair.iter_mut().filter(|range| range.last.is_none()) {
-            // If recovery filled a vacant slot, the slot's repair range ends at the base.
+            // If recovery filled a vacant slot, the new bookie lacks only the entries before the write-backs.
             if writing.ensemble[range.slot as usize].is_some() {
                 range.last = Some(self.base_end.previous().unwrap_or(EntryId(0)));
             }

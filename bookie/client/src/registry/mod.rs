@@ -36,7 +36,7 @@ pub struct BookieEntry {
 /// A snapshot of all bookies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct View {
-    /// By name.
+    /// The bookies, by id.
     pub bookies: BTreeMap<BookieId, BookieEntry>,
 }
 

@@ -24,7 +24,8 @@ pub enum NodeState {
     /// The bookie lost acknowledged data. It serves what it has, but cannot prove absence and accepts no
     /// adds.
     DataLoss,
-    /// The store was released after a data loss. The bookie may start again with a new incarnation.
+    /// The bookie lost data, and repair has confirmed that no ledger depends on it. It may start again with a
+    /// new incarnation.
     Lost,
 }
 
@@ -65,8 +66,8 @@ pub enum DiskSpace {
     Open,
     /// Nearly full. All adds are accepted, but placement should prefer other bookies for new ledgers.
     NoNewLedgers,
-    /// Only recovery write-backs and cursor log adds are accepted, within their reserves. Other adds fail
-    /// with `DiskFull`.
+    /// Only recovery write-backs and cursor log adds are accepted, in disk space reserved for them. Other
+    /// adds fail with `DiskFull`.
     RecoveryOnly,
     /// Only cursor log adds are accepted.
     Nothing,
@@ -125,8 +126,8 @@ pub enum DecodeError {
     /// The protobuf message is malformed.
     #[error("corrupt bookie record: {0}")]
     Damaged(#[from] prost::DecodeError),
-    /// A state of a newer version.
-    #[error("unsupported bookie state {0}")]
+    /// The state is unknown to this version.
+    #[error("unsupported bookie state {0}; a newer Geminga version may have written it")]
     State(u32),
 }
 

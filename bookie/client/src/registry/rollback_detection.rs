@@ -28,7 +28,8 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Tx
 use prost::Message;
 use std::time::Duration;
 
-/// Interval at which a bookie checks its record and, while it is writing, advances the counter.
+/// Interval at which a bookie checks for a metadata rollback and, while it is writing, advances the counter
+/// that detects one.
 pub const COUNTER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Number of ledger ids skipped when a rollback is accepted. It far exceeds the ids that can have been leased
@@ -53,7 +54,8 @@ pub struct RollbackRecord {
     /// Set if the bookie has detected a rollback: the state that it had observed before. It serves nothing
     /// until an operator resolves the rollback.
     pub waits: Option<ObservedMetadata>,
-    /// An incarnation, and a counter value that is known to be on its disk.
+    /// An incarnation, and a counter value that is known to be on its disk. A disk with a lower value was
+    /// restored from an older copy.
     pub kept: Option<(Incarnation, u64)>,
 }
 
@@ -183,9 +185,9 @@ async fn is_given_up(meta: &dyn MetadataStore, keys: &Keys, bookie: &BookieId) -
     Ok(record.is_some_and(|record| matches!(record.state, NodeState::Gone | NodeState::Lost)))
 }
 
-/// Accepts a metadata rollback, so that the waiting bookies resume. It first raises the id counter and the
-/// watermarks, so that no new ledger reuses an id. This also covers bookies that have not started yet and
-/// brokers that hold a leased block.
+/// Accepts a metadata rollback, so that the waiting bookies resume. It first raises the ledger id counter and
+/// the lowest id allowed for a new ledger, so that no new ledger reuses an id. This also covers bookies that
+/// have not started yet and brokers that hold a leased block.
 ///
 /// # Errors
 /// The metadata store returned an error. Some bookies may still be waiting; it is safe to call this again.

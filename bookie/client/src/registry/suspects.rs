@@ -30,7 +30,7 @@ pub enum Suspicion {
 pub struct Suspect {
     /// Its name.
     pub id: BookieId,
-    /// The incarnation that is exempt from the suspicion; `None` if all are suspect.
+    /// The bookie's new incarnation, if only its earlier ones are suspect; `None` if all are.
     pub exempt_incarnation: Option<Incarnation>,
     /// The reason for the suspicion.
     pub why: Suspicion,

@@ -11,7 +11,7 @@ use std::fmt;
 
 /// Bytes copied by one call.
 const CALL_BYTES: u64 = 16 << 20;
-/// A job is abandoned for now after this many consecutive calls without progress.
+/// A copy job is left to the next repair attempt after this many consecutive calls without progress.
 const IDLE_CALLS_MAX: u32 = 3;
 
 /// Why a ledger is still under-replicated. The repair status endpoint returns the `Display` text.
@@ -43,9 +43,9 @@ impl fmt::Display for Stuck {
             Self::Unreadable(id) => write!(f, "entry {id} cannot be read from any bookie now"),
             Self::Unnoted(to) => write!(f, "cannot record in the metadata that bookie {to} receives copies"),
             Self::Refused(to, error) => write!(f, "bookie {to} rejected the copies: {error}"),
-            Self::Unreachable(to, error) => write!(f, "bookie {to}: {error}"),
+            Self::Unreachable(to, error) => write!(f, "cannot copy entries to bookie {to}: {error}"),
             Self::Unproven(to, id) => write!(f, "bookie {to} does not have entry {id} after copying"),
-            Self::Waiting => write!(f, "a bookie that lacks entries is unreachable"),
+            Self::Waiting => write!(f, "waiting for an unreachable bookie that lacks entries of this ledger"),
         }
     }
 }
@@ -159,7 +159,7 @@ async fn run(deps: &RepairDeps<'_>, ledger: &ClosedLedger, job: &Job) -> Result<
     copy(deps, ledger, job, &to).await?;
     verify(deps, ledger, job, &to).await?;
     if let Err(error) = deps.rpc.seal(&to, ledger.id, ledger.last).await {
-        // Sealing is only a hint to the store. Safety does not depend on it.
+        // Sealing only tells the bookie where the ledger ends. The copies are valid without it.
         tracing::debug!(ledger = %ledger.id, bookie = %to, %error, "cannot seal the repaired copy");
     }
     Ok(to)

@@ -19,7 +19,7 @@ pub fn members(fragments: &[Fragment]) -> BTreeSet<BookieRef> {
     fragments.iter().flat_map(|f| f.ensemble.iter().flatten()).cloned().collect()
 }
 
-/// Returns the operation that records a former holder.
+/// Returns the operation that records that a bookie outside the ensembles may have copies of a ledger.
 #[must_use]
 pub fn record_holder(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
     Op::put(keys.former_holder(ledger, &holder.id), holder.incarnation.0.to_be_bytes().to_vec())
@@ -40,8 +40,8 @@ pub fn holder_updates(keys: &Keys, ledger: LedgerId, old: &[Fragment], new: &[Fr
     notes.into_values().collect()
 }
 
-/// Lists a ledger's former holders with their keys. An undecodable key or value is an error, because that
-/// bookie may still have copies.
+/// Lists the bookies outside a ledger's ensembles that may have copies, with their keys. An undecodable key
+/// or value is an error, because that bookie may still have copies.
 pub(crate) async fn holders(
     meta: &dyn MetadataStore,
     keys: &Keys,

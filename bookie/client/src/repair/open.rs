@@ -2,8 +2,8 @@
 //! writer stopped before all members had the last entries. This module repairs nothing. Such a ledger counts
 //! as under-replicated until its owner closes it and repair checks it.
 //!
-//! A bookie's corruption count stays for as long as it keeps the file and does not identify a ledger, so this
-//! module asks the bookie.
+//! The corruption count in a bookie's record does not say which ledgers are affected, and it stays until the
+//! corrupt file is deleted. This module therefore asks the bookie which entries it has.
 
 use super::plan::{self, Job};
 use crate::record::LedgerRecord;
@@ -21,7 +21,7 @@ const NO_END: EntryId = EntryId(u64::MAX - 1);
 /// ledger.
 ///
 /// # Errors
-/// A presence call to a member failed.
+/// A member could not be asked which entries it has.
 pub async fn lagging_member(
     rpc: &dyn BookieRpc,
     record: &LedgerRecord,
@@ -79,8 +79,8 @@ impl<'i> OpenLedgerScan<'i> {
         if self.ask(member, record.id, job.ids).await.is_some_and(|has| has.doubtful.is_empty()) {
             return false;
         }
-        // A doubtful range may cover ids that were never written. Find the last entry first and then ask the
-        // member again, because the ledger is still growing.
+        // A range that is in doubt because of corruption may cover ids that were never written. Find the last
+        // entry first and then ask the member again, because the ledger is still growing.
         if job.ids.last == NO_END {
             let (mut last, mut sure) = (None, 0);
             for any in &record.fragments[job.fragment].ensemble {
@@ -92,7 +92,8 @@ impl<'i> OpenLedgerScan<'i> {
                 last = last.max(has.present.last().map(|run| run.last));
                 sure += u32::from(has.doubtful.is_empty());
             }
-            // No member has an entry. The ledger is empty unless at least Qa members are uncertain.
+            // No member has an entry. The ledger is empty, unless the members that cannot rule one out could
+            // form an ack quorum.
             let Some(last) = last else { return record.quorum.ensemble() - sure >= record.quorum.ack() };
             job.ids.last = last;
         }

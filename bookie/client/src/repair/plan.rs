@@ -133,7 +133,7 @@ pub fn apply(ledger: &ClosedLedger, job: &Job, member: &BookieRef) -> ClosedLedg
     if let Some(fragment) = next.fragments.get_mut(job.fragment) {
         fragment.ensemble[job.slot as usize] = Some(member.clone());
     }
-    // Repair ranges of an empty ledger are dropped, and the others are evaluated up to its last entry.
+    // Cut each repair range off at the ledger's last entry. An empty ledger keeps none.
     let end = ledger.last;
     next.repair = Vec::with_capacity(ledger.repair.len());
     for range in &ledger.repair {

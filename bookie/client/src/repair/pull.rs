@@ -19,7 +19,7 @@ use geminga_common::ids::{EntryId, LedgerId};
 /// Bytes per read. This bounds the memory that a repair uses.
 const READ_BYTES: usize = 1 << 20;
 
-/// The store that gets the copies.
+/// The local store, to which a repair writes the copied entries.
 pub trait Sink: Send + Sync {
     /// Name and incarnation.
     fn me(&self) -> BookieRef;

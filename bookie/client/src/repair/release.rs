@@ -1,4 +1,4 @@
-//! Releases stores that lost data, and removes bookies permanently.
+//! Returns bookies that lost data to service (*releases* their stores), and removes bookies permanently.
 //!
 //! A store in the `DataLoss` state serves reads but accepts no adds. Without a spare bookie to take its
 //! copies, it would stay in that state forever. Once no ledger depends on it, repair sets its state to
@@ -75,7 +75,8 @@ impl Releases {
         }
     }
 
-    /// Releases the stores that no ledger depends on. Call it only after a complete scan.
+    /// Lets each bookie that lost data restart with a new incarnation, if no ledger depends on it. Call it
+    /// only after a complete scan.
     ///
     /// # Errors
     /// The metadata store returned an error. The next scan retries the remaining stores.
@@ -84,7 +85,7 @@ impl Releases {
             if let Some(ledger) = needed {
                 tracing::warn!(
                     %bookie, %ledger,
-                    "cannot release a bookie that lost data: a ledger still depends on it"
+                    "a bookie that lost data cannot return to service yet: a ledger still depends on it"
                 );
                 continue;
             }
@@ -95,8 +96,8 @@ impl Releases {
             let outcome = store.txn(txn).await?;
             tracing::warn!(
                 %bookie, ?outcome,
-                "releasing a bookie that lost data: no ledger depends on it, so it can restart with a new \
-                 incarnation"
+                "a bookie that lost data can return to service: no ledger depends on it, so it can restart \
+                 with a new incarnation"
             );
         }
         Ok(())
@@ -173,8 +174,9 @@ async fn other_away(
     Ok(None)
 }
 
-/// Returns the transaction that releases a store, conditional on `stored`. Returns `None` unless `stored` is
-/// the record of this incarnation in the `DataLoss` state.
+/// Returns the transaction that sets a bookie's state to `Lost`, so that it can restart with a new
+/// incarnation. It is conditional on `stored`. Returns `None` unless `stored` is the record of this
+/// incarnation in the `DataLoss` state.
 #[must_use]
 pub fn release_txn(bookie: &BookieRef, stored: &Record) -> Option<Txn> {
     let record = BookieRecord::decode(&stored.value).ok()?;

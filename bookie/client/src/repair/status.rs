@@ -14,7 +14,7 @@ use std::time::Duration;
 /// A bookie's id, its incarnation, whether its data counts as lost, and [`BookieRecord::damage_found`].
 pub type Store = (BookieId, Option<Incarnation>, bool, Option<(u64, u64)>);
 
-/// The status of all bookies for one repair round.
+/// The status of all bookies, as one pass of repair over the ledgers sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BookieStatuses {
     view: Arc<View>,

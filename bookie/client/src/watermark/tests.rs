@@ -107,7 +107,7 @@ async fn open_ledgers_hold_back_the_watermark_and_closed_ones_do_not() {
 
 #[tokio::test]
 async fn two_controllers_end_at_the_higher_mark() {
-    // Every interleaving of their first eight steps.
+    // Try every interleaving of the first eight steps of the two raises.
     for order in 0..256_u32 {
         let meta = store();
         let mut both = [Raise::new(keys(), LedgerId(4)), Raise::new(keys(), LedgerId(9))].map(Some);

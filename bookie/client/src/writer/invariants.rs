@@ -4,13 +4,13 @@
 use super::state::{Change, State, Status};
 use geminga_common::ids::EntryId;
 
-/// LAFR ≤ LAC ≤ last sent.
+/// LAFR (last add fully replicated) ≤ LAC ≤ last entry sent.
 #[must_use]
 pub fn bounds_are_ordered(s: &State) -> bool {
     s.full_end <= s.acked_end && s.acked_end <= s.next
 }
 
-/// The pending queue holds exactly the ids above the LAFR, in order and without gaps.
+/// The pending queue holds exactly the ids after the last fully replicated entry, in order and without gaps.
 #[must_use]
 pub fn pending_is_dense(s: &State) -> bool {
     s.pending.len() as u64 == s.next.0 - s.full_end.0

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay before failed bookies become eligible again and the writer tries to fill vacant slots. It doubles
-/// each time, because a bookie that is readmitted and then fails costs two metadata writes.
+/// each time, because a bookie that rejoins the ensemble and fails again costs two metadata writes.
 const READMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 /// Target size of one add, in bytes. Larger batches are split, because a bookie closes the stream on an
 /// oversized message, and because its journal can write the first part while the rest is in transit.
@@ -60,7 +60,7 @@ pub struct LedgerWriter {
     why: Option<AddError>,
     /// The value of [`crate::placement::Placement::slow_generation`] at the last check for slow members.
     slow_generation: u64,
-    /// The most severe suspicion reported for a bookie in any fragment. It is not stored, because repair also
+    /// The most severe suspected failure of a bookie in any fragment. It is not stored, because repair also
     /// learns it from the registry.
     suspicion: Option<Suspicion>,
 }
@@ -169,7 +169,10 @@ impl LedgerWriter {
         };
         let done = Box::new(move |result: Result<(), AddError>| {
             if let Err(AddError::Conflict(entry)) = &result {
-                tracing::error!(%ledger, %entry, slot, "bookie has this entry with different content");
+                tracing::error!(
+                    %ledger, %entry, slot,
+                    "bookie already has this entry with different content; the writer stops"
+                );
             }
             events(WriterEvent { ledger, kind: EventKind::Added { slot, generation, first, last, result } });
         });

@@ -82,7 +82,7 @@ pub(super) enum Event {
 pub(super) struct Bookie {
     live: Interned<Store>,
     pub(super) durable: Interned<Store>,
-    /// Sorted by caller, and in sending order for each caller.
+    /// Requests in flight, sorted by caller and in sending order for each caller.
     pub(super) requests: Vec<(CallerId, Interned<Request>)>,
     /// Responses that wait for a sync.
     held: Vec<(CallerId, Interned<Answer>)>,

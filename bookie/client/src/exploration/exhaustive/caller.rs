@@ -1,7 +1,8 @@
 //! The writer or a recovery in the exhaustive model: the real state machine and its metadata transaction in
 //! flight.
 //!
-//! There is no spare bookie. A failed bookie leaves its slot vacant until it is readmitted.
+//! There is no spare bookie. A failed bookie leaves its slot vacant until the writer tries that bookie again
+//! (a readmission).
 
 use super::bookie::{Answer, LEDGER, Relevant, Request, a_bookie};
 use super::intern::{Interned, intern};

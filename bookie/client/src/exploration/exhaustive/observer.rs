@@ -8,7 +8,7 @@ use crate::quorum::SlotSet;
 use crate::record::{LedgerRecord, LedgerState, RepairRange};
 use geminga_common::ids::EntryId;
 
-/// The error names the violated invariant.
+/// The result of an invariant check. The error names the violated invariant.
 pub(super) type CheckResult = Result<(), String>;
 
 fn up_to(last: Option<EntryId>) -> impl Iterator<Item = EntryId> {

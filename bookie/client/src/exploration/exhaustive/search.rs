@@ -12,7 +12,7 @@ use super::world::{State, Step, World};
 use geminga_common::rng::Rng;
 use std::fmt;
 
-/// Number of states that one dive finishes.
+/// Number of states that the search finishes before it restarts from the initial state.
 const DIVE: u64 = 5_000;
 /// Number of states between progress reports.
 const PROGRESS: u64 = 4_000 * DIVE;

@@ -18,7 +18,7 @@ pub(super) const SLOTS: u32 = 3;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bounds {
     pub(super) entries: u8,
-    /// Two at most.
+    /// Number of recoveries that may start; two at most.
     pub(super) recoverers: u8,
     pub(super) crashes: u8,
     /// Number of timeouts. A call that times out may still take effect.
@@ -310,9 +310,9 @@ impl World {
         if hearing[WRITER] == Relevant::Nothing {
             (state.left.entries, state.left.readmissions) = (0, 0);
         }
-        // An accepted write is effectively durable unless a crash undoes it. The number of unsynced bookies
-        // therefore need not exceed the remaining crashes. If this bookie is the one that crashes, the path
-        // on which the others synced first covers it.
+        // An unsynced write differs from a synced one only if its bookie crashes. So sync a bookie at once if
+        // more bookies are unsynced than crashes remain. A crash of that bookie is still explored, on the
+        // path where the others sync first.
         let too_many =
             state.bookies.iter().filter(|bookie| bookie.is_unsynced()).count() > state.left.crashes.into();
         for (bookie, was) in state.bookies.iter_mut().zip(before.bookies) {

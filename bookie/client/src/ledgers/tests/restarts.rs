@@ -4,7 +4,7 @@ use super::*;
 use crate::writer::EventKind;
 
 impl Open {
-    /// Processes events until the readmission timer fires.
+    /// Processes events until the timer fires that makes failed bookies eligible again.
     pub(super) async fn readmission(&mut self) {
         loop {
             let event = tokio::time::timeout(Duration::from_secs(10), self.events.recv()).await;

@@ -44,7 +44,7 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
     RepairRange { first: EntryId(first), last: Some(EntryId(last)), slot }
 }
 
-/// Returns dependencies in which all bookies are healthy and former-holder writes succeed.
+/// Returns dependencies in which all bookies are healthy and recording a destination always succeeds.
 fn deps<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> RepairDeps<'m> {
     RepairDeps {
         rpc,
@@ -92,7 +92,7 @@ async fn a_vacant_slot_and_a_lost_store_get_new_members() {
     let refs = bookies.refs();
     give(&bookies, &refs[0], 0..=LAST);
     give(&bookies, &refs[1], 0..=LAST);
-    // Vacant.
+    // The third slot has no bookie.
     let members = vec![Some(refs[0].clone()), Some(refs[1].clone()), None];
     let outcome = go(&bookies, &ledger(members, vec![range(0, LAST, 2)]), &[]).await;
     assert_eq!(outcome.stuck, None);

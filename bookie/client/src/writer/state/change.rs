@@ -65,7 +65,8 @@ impl State {
                 self.record.fragments = record.fragments;
                 self.record.repair = record.repair;
                 self.revision = revision;
-                // A member that was only slow stays for now. The next check for slow members retries it.
+                // Plan again only for failed and vacant slots. A slow member stays until the next check for
+                // slow members.
                 let again = self.failed.or(replaced.and(self.vacant()));
                 if self.status == Status::Open && !again.is_empty() {
                     self.place(again, out);
@@ -186,9 +187,9 @@ impl State {
         ranges
     }
 
-    /// Returns the ranges lost by `leaving` bookies that reported the loss while their removal was being
-    /// committed, so that `recorded` omits them. The record and the LAC are unchanged since the change was
-    /// planned, so ranges that it did record compare equal.
+    /// Returns the ranges that the `leaving` bookies lost and that `recorded` lacks, because the loss was
+    /// reported while their removal was being committed. Comparing ranges for equality is enough: the record
+    /// and the LAC have not changed since the change was planned.
     fn lost_during_commit(&self, leaving: SlotSet, recorded: &[RepairRange]) -> Vec<RepairRange> {
         let lost = self.lost.and(leaving);
         let ranges = lost.iter().flat_map(|slot| self.lost_ranges(slot));
@@ -215,8 +216,8 @@ impl State {
         revision: Revision,
         out: &mut Vec<Effect>,
     ) {
-        // The committed record includes the previous unrecorded losses. Save those reported during the commit
-        // before the slots are overwritten.
+        // The committed record covers the data losses known when it was planned. Remember the losses that
+        // leaving bookies reported since then, before their slots are overwritten.
         self.unrecorded_losses = self.lost_during_commit(replaced, &repair);
         if active(InjectedBug::LateLossForgotten) {
             self.unrecorded_losses.clear();

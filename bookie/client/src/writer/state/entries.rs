@@ -113,7 +113,7 @@ impl State {
                     self.change_ensemble(out);
                 }
             }
-            // The bookie is alive or is no longer in the ensemble.
+            // Nothing to do: the bookie is alive or has left the ensemble, or the writer has stopped.
             Ok(()) | Err(_) => {}
         }
         invariants::check(self);
@@ -150,7 +150,8 @@ impl State {
         }
     }
 
-    /// Advances the LAC and LAFR as far as the acks allow, then replaces slots that exceed the lag limit.
+    /// Advances the LAC and the LAFR (last add fully replicated) as far as the acks allow, then replaces
+    /// bookies that lag by more than `lag_bytes_max`.
     pub(super) fn complete(&mut self, out: &mut Vec<Effect>) {
         if self.change.is_none() {
             while let Some(head) = self.pending.get((self.acked_end.0 - self.full_end.0) as usize) {

@@ -3,8 +3,9 @@
 //!
 //! Entry ids have no gaps. An entry is *complete* once Qa distinct slots have acked it, and complete entries
 //! are *acknowledged* in id order, which advances the LAC. An entry stays pending until all its slots have
-//! acked it (the LAFR), because a replacement bookie may need it resent. The LAC does not advance while an
-//! ensemble change is being committed, because the new fragment starts at LAC + 1.
+//! acked it (which advances the LAFR, the last add fully replicated), because a replacement bookie may need
+//! it resent. The LAC does not advance while an ensemble change is being committed, because the new fragment
+//! starts at LAC + 1.
 //!
 //! Internal bounds are exclusive (`acked_end` = LAC + 1), so an empty ledger needs no special case. A slot's
 //! *generation* increases whenever its bookie changes, which identifies late acks from an earlier occupant.
@@ -114,7 +115,7 @@ pub enum Change {
 pub struct SlotAdd {
     /// The slot.
     pub slot: u32,
-    /// The slot's generation when the add was sent.
+    /// The slot's generation at sending. It identifies late acks from a bookie that was replaced since.
     pub generation: u32,
     /// First id that the response covers.
     pub first: EntryId,
@@ -169,8 +170,8 @@ pub struct State {
     /// Losses that bookies reported while the change that removed them was being committed. The next change
     /// or the close records them. They are kept as ranges because these bookies no longer occupy a slot.
     pub(super) unrecorded_losses: Vec<RepairRange>,
-    /// Bookies replaced since the last readmission. Without this list, two broken bookies would replace each
-    /// other forever.
+    /// Recently replaced bookies, which may not rejoin until `on_readmit` clears the list. Without this list,
+    /// two broken bookies would replace each other forever.
     pub(super) excluded: Vec<BookieRef>,
     pub(super) disk_full: bool,
     pub(super) change: Option<Change>,
@@ -294,7 +295,7 @@ impl State {
         (0..self.quorum.ensemble()).filter(|s| self.slots[*s as usize].bookie.is_none()).collect()
     }
 
-    /// Returns whether [`State::on_readmit`] has work to do. The driver then starts the readmission timer.
+    /// Returns whether [`State::on_readmit`] has work to do. The driver then starts the timer that calls it.
     #[must_use]
     pub fn awaits_readmission(&self) -> bool {
         self.status == Status::Open && !(self.excluded.is_empty() && self.vacant().is_empty())
@@ -305,7 +306,7 @@ impl State {
         self.slots.iter().filter_map(|slot| slot.bookie.as_ref()).chain(&self.excluded)
     }
 
-    /// Bookies that stay when `leaving` are replaced.
+    /// Returns the bookies that stay in the ensemble when the slots in `leaving` are replaced.
     #[must_use]
     pub fn staying(&self, leaving: SlotSet) -> Vec<BookieRef> {
         let staying = (0..self.quorum.ensemble()).filter(|slot| !leaving.contains(*slot));
