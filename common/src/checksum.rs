@@ -73,7 +73,7 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
 
 const fn powers() -> [[u32; 256]; 4] {
     let mut out = [[ONE; 256]; 4];
-    // x^8.
+    // The polynomial x^8, which shifts a checksum past one byte.
     let mut step = ONE >> 8;
     let mut i = 0;
     while i < 4 {

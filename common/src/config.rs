@@ -127,7 +127,8 @@ fn parse(file: &str) -> Result<Table, ConfigError> {
     })
 }
 
-/// Rejects a file that has a table of no known role. [`load`] checks only its own table.
+/// Rejects a file with a top-level table that belongs to no role (broker, bookie and so on). [`load`] checks
+/// only its own table.
 ///
 /// # Errors
 /// If the file is not valid TOML or has a top-level key that is not in `tables`.
@@ -148,7 +149,7 @@ pub fn check<T: DeserializeOwned + Serialize + Default>(table: &str, file: &str)
 }
 
 /// Loads a role's configuration. Each layer overrides the previous one key by key: table `table` of the file,
-/// the variables `GEMINGA_{TABLE}_{KEY}` (nested keys are joined by `_`, as in
+/// the environment variables `GEMINGA_{TABLE}_{KEY}` (nested keys are joined by `_`, as in
 /// `GEMINGA_STANDALONE_PULSAR_PORT`), and `flags`.
 ///
 /// # Errors
@@ -270,7 +271,7 @@ fn overlay<T: DeserializeOwned>(
             }
             (Some(now), value) => {
                 let invalid = |reason| ConfigError::Value { key: dotted.clone(), reason, source_of };
-                // Templates often put every value in quotes.
+                // Accept a quoted number or boolean, because deployment templates often quote every value.
                 let value = match (now, value) {
                     (Value::Integer(_) | Value::Float(_) | Value::Boolean(_), Value::String(text)) => {
                         parse_like(now, &text).map_err(invalid)?

@@ -1,8 +1,8 @@
 //! Connection limits for listeners.
 //!
-//! Every connection is an open file, and the store fails when it cannot open one. A connection over the limit
-//! is therefore closed right after it is accepted, and is logged and counted. Each port has its own limit, so
-//! that health checks and metrics still answer while the Pulsar port is full.
+//! Every connection is an open file, and the bookie's storage fails when it cannot open one. A connection
+//! over the limit is therefore closed right after it is accepted, and is logged and counted. Each port has
+//! its own limit, so that health checks and metrics still answer while the Pulsar port is full.
 
 use crate::clock::{Clock, Mono};
 use crate::error::Code;
@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// File descriptors reserved for the store and for outgoing connections, if the open-file limit allows that
-/// many.
+/// File descriptors reserved for storage files and for outgoing connections, if the open-file limit allows
+/// that many.
 const RESERVE_MIN: usize = 128;
 /// Connections that every port allows, however low the open-file limit is.
 const CONNECTIONS_MIN: usize = 4;
-/// More than REST clients and metric scrapers need.
+/// Upper bound on the HTTP port's connection limit; more than REST clients and metric scrapers need.
 const HTTP_MAX: usize = 256;
 /// Pause after a failed `accept`, so that the loop does not spin while descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -37,8 +37,8 @@ impl ConnectionLimits {
     pub const NONE: Self = Self { pulsar: usize::MAX, http: usize::MAX };
 
     /// Derives the limits from the open-file limit. A quarter of it (at least 128, at most half) is reserved
-    /// for the store. The HTTP port gets an eighth of the rest, at most 256, and the Pulsar port gets the
-    /// remainder.
+    /// for storage files and outgoing connections. The HTTP port gets an eighth of the rest, at most 256, and
+    /// the Pulsar port gets the remainder.
     #[must_use]
     pub fn of_open_files(limit: u64) -> Self {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);

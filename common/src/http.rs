@@ -62,7 +62,7 @@ async fn connection(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "an HTTP connection ended");
+        tracing::debug!(%error, "an HTTP connection ended with an error");
     }
 }
 

@@ -73,17 +73,17 @@ id!(
     "index"
 );
 id!(
-    /// A producer on one client connection, chosen by the client.
+    /// The id of a producer on one connection. The client chooses it.
     ProducerId,
     "producer"
 );
 id!(
-    /// A consumer on one client connection, chosen by the client.
+    /// The id of a consumer on one connection. The client chooses it.
     ConsumerId,
     "consumer"
 );
 id!(
-    /// A request on one client connection, chosen by the client. `RequestId::NONE` marks an unsolicited
+    /// The id of a request on one connection. The client chooses it. `RequestId::NONE` marks an unsolicited
     /// command.
     RequestId,
     "request"

@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn the_first_event_is_logged_and_then_one_every_ten_seconds() {
         let limiter = LogLimiter::default();
-        // Four a second, for 25 seconds.
+        // Four events a second, for 25 seconds.
         let at = |n: u64| Mono::ZERO + Duration::from_millis(n * 250);
         let logged: Vec<(u64, u64)> =
             (0..100).filter_map(|n| limiter.admit(at(n)).map(|suppressed| (n, suppressed))).collect();

@@ -164,11 +164,11 @@ pub fn lower_thread_priority() {
 fn set_nice(nice: i32) {
     // Linux takes a thread's id here and changes that thread alone.
     if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice) {
-        tracing::warn!(%error, "cannot lower the thread's priority");
+        tracing::warn!(%error, "cannot lower a background thread's priority; it may delay clients");
     }
 }
 
-/// Other systems have one priority for a whole process.
+/// Does nothing, because other systems have one priority for the whole process.
 #[cfg(not(target_os = "linux"))]
 fn pool_nice() -> i32 {
     0

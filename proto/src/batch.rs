@@ -53,7 +53,8 @@ impl BatchIter {
     }
 }
 
-/// The generated decoder reads a missing size as 0, which would make the payload parse as the next header.
+/// Whether the header has a `payload_size`. The generated decoder reads a missing one as 0, which would make
+/// the payload parse as the next header.
 fn has_payload_size(header: &[u8]) -> Result<bool, DecodeError> {
     let mut reader = Reader::new(header);
     let mut found = false;

@@ -31,7 +31,7 @@ impl BrokerEntry {
         let size = self.broker_timestamp.map_or(0, small_field_len) + self.index.map_or(0, small_field_len);
         out.reserve(MAX_ENCODED);
         out.put_u16(MAGIC_BROKER_ENTRY);
-        // At most 22: two fields of at most eleven bytes.
+        // The cast is safe: the size is at most 22, for two fields of at most eleven bytes.
         out.put_u32(size as u32);
         if let Some(at) = self.broker_timestamp {
             put_small_field(1, at, out);

@@ -20,31 +20,31 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end inside a field.
-    #[error("message ends inside a field")]
+    #[error("protobuf message is truncated in the middle of a field")]
     Truncated,
     /// A varint is longer than 64 bits.
-    #[error("varint does not fit 64 bits")]
+    #[error("protobuf varint is longer than 64 bits")]
     BadVarint,
     /// A key has field number 0, an undefined wire type, or is too large.
-    #[error("field key is invalid")]
+    #[error("protobuf field has an invalid field number or wire type")]
     BadKey,
     /// A group is unbalanced or nested too deeply.
-    #[error("group is unbalanced or too deep")]
+    #[error("protobuf group is unbalanced or nested too deeply")]
     BadGroup,
     /// A known field has the wrong wire type.
-    #[error("field {0} has the wrong wire type")]
+    #[error("protobuf field {0} has the wrong wire type")]
     WrongWireType(u32),
     /// A text field is not UTF-8.
-    #[error("field {0} is not UTF-8")]
+    #[error("protobuf field {0} is not UTF-8")]
     NotUtf8(u32),
     /// A required field is absent.
     #[error("required field {0} is missing")]
     Missing(&'static str),
     /// A size field is negative or exceeds the remaining bytes.
-    #[error("{0} is out of range")]
+    #[error("{0} is negative or exceeds the remaining bytes")]
     BadSize(&'static str),
     /// The command's type does not match the decoder that was called.
-    #[error("command has type {found}, not {expected}")]
+    #[error("Pulsar command has type {found}, expected {expected}")]
     WrongCommand {
         /// Type the decoder reads.
         expected: i32,
@@ -301,7 +301,8 @@ fn check_message_id(body: &[u8]) -> Result<(), DecodeError> {
 /// Malformed protobuf or no type.
 pub fn decode_command(command: Bytes) -> Result<BaseCommand, DecodeError> {
     if peek_type(&command).is_none() {
-        // The generated decoder would return the default type if the field is missing.
+        // No type was found. Decode only to report malformed input: the generated decoder would substitute
+        // the default type for a missing one.
         BaseCommand::decode(command)?;
         return Err(DecodeError::Missing("type"));
     }

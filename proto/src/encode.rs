@@ -18,7 +18,7 @@ const PING: [u8; 13] = [0, 0, 0, 9, 0, 0, 0, 5, 0x08, 18, 0x92, 0x01, 0];
 /// A whole PONG frame.
 const PONG: [u8; 13] = [0, 0, 0, 9, 0, 0, 0, 5, 0x08, 19, 0x9a, 0x01, 0];
 
-/// Converts a size to its wire type.
+/// Converts a size to the `u32` of a frame's size field.
 fn size_field(size: usize) -> u32 {
     u32::try_from(size).expect("a frame is far below 4 GiB")
 }
@@ -123,7 +123,8 @@ pub struct MessageHeader<'a> {
     pub partition: i32,
     /// Number of earlier deliveries. Not encoded if 0.
     pub redelivery_count: u32,
-    /// For a batch delivered in part: set bits are the members still to be processed. Empty means all.
+    /// For a partly acknowledged batch: set bits mark the messages that are still unacknowledged. Empty means
+    /// all.
     pub ack_set: &'a [i64],
     /// The epoch of the consumer's last subscribe or redelivery request, so that it can drop older
     /// deliveries.

@@ -37,13 +37,13 @@ pub struct MetadataView<'a> {
     pub num_messages_in_batch: Option<i32>,
     /// Application time, milliseconds since the epoch.
     pub event_time: Option<u64>,
-    /// Number of wrapped data keys; more than 0 marks an encrypted message.
+    /// Number of encryption keys in the metadata; more than 0 marks an encrypted message.
     pub encryption_keys: usize,
     /// Version of the schema the payload was written with.
     pub schema_version: Option<&'a [u8]>,
     /// Delivery is delayed until this time, in milliseconds since the epoch.
     pub deliver_at_time: Option<i64>,
-    /// Set on internal markers.
+    /// Set on markers: Pulsar's internal control messages, which no application sees.
     pub marker_type: Option<i32>,
     /// Lower half of the transaction id.
     pub txnid_least_bits: Option<u64>,

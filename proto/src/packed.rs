@@ -13,7 +13,7 @@ use prost::{DecodeError, Message};
 const TABLE: u32 = 1;
 const DATA: u32 = 2;
 
-/// A table with a fixed layout and the data that it describes.
+/// A batch of entries on the wire: a fixed-layout table that describes the entries, and their data.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Packed {
     /// The table.

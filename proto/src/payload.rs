@@ -23,12 +23,12 @@ pub const MAGIC_BROKER_ENTRY: u16 = 0x0e02;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageParts {
     bytes: Bytes,
-    /// Start and end of the broker entry's contents.
+    /// Start and end offsets of the contents of the broker entry metadata block.
     broker_entry: Option<(usize, usize)>,
     /// First byte after the broker entry block.
     message_at: usize,
     checksum: Option<u32>,
-    /// Position of the metadata size field.
+    /// Offset of the metadata size field, where the bytes that the checksum covers begin.
     covered_at: usize,
     /// End of the metadata, start of the payload.
     payload_at: usize,

@@ -82,7 +82,8 @@ fn check_command(command: &Bytes) {
     assert_eq!(again.and_then(Result::ok).map(|cmd| cmd.encode_to_vec()), Some(full.encode_to_vec()));
 }
 
-/// Runs the payload side: parts, checksum, broker entry, metadata, batch.
+/// Runs the decoders for the bytes after a command: checksum, broker entry metadata, message metadata and
+/// batch.
 fn check_payload(rest: Bytes) {
     let Ok(parts) = parse_payload(rest) else { return };
     // Either result is fine; the call only must not panic.

@@ -41,7 +41,7 @@ impl ByteSize {
     }
 }
 
-/// The bytes in a unit.
+/// The number of bytes in the unit `name`, or `None` if the unit is unknown.
 fn unit(name: &str) -> Option<u64> {
     let name = name.to_ascii_lowercase();
     if matches!(&*name, "" | "b") {

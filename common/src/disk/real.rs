@@ -157,7 +157,7 @@ impl RealFile {
             && buf.len().is_multiple_of(ALIGN)
             && buf.as_ptr().addr().is_multiple_of(ALIGN);
         if self.aligned && !good {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "unaligned direct I/O"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "direct I/O is not page-aligned"));
         }
         Ok(())
     }

@@ -174,7 +174,7 @@ impl RedbFile {
             redb::Error::Io(error) => error,
             other => io::Error::other(other),
         })?);
-        // Closing the database writes once more and ignores any error.
+        // redb writes once more when it closes and ignores any error, so rewrite and sync that data here.
         doubts.rewrite_and_sync(&*file)?;
         disk.rename(&unfinished, path)?;
         disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
@@ -183,8 +183,8 @@ impl RedbFile {
 }
 
 /// Rewrites the pages whose cached contents differ from the disk. If the previous process exited after a
-/// failed sync, its [`WriteTracker`] are lost, and this process would otherwise trust pages that exist only
-/// in the page cache.
+/// failed sync, its [`WriteTracker`] is lost, and this process would otherwise trust pages that exist only in
+/// the page cache.
 fn rewrite_cache_only_pages(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
     let (len, direct) = (file.len()?, disk.open(path, OpenMode::ReadDirect)?);
     let longest = len.min(CHUNK_BYTES) as usize;
@@ -231,7 +231,7 @@ impl StorageBackend for RedbFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // This sync does not cover writes that are made while it runs.
+        // Take the tracked ranges first: this sync does not cover writes that are made while it runs.
         let covered = std::mem::take(&mut *self.doubts.shared.lock());
         let synced = self.file.sync_data();
         let mut unsynced = self.doubts.shared.lock();

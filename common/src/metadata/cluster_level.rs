@@ -130,19 +130,20 @@ pub fn set_to_supported(keys: &Keys) -> Op {
     Op::put(keys.cluster_level(), Level::SUPPORTED.encode())
 }
 
-/// A bookie's announcement. It belongs in every transaction in which the bookie writes its record.
+/// The write that announces the highest level that a bookie supports. It belongs in every transaction in
+/// which the bookie writes its record.
 #[must_use]
 pub fn announce_bookie(keys: &Keys, id: &BookieId) -> Op {
     Op::put(keys.bookie_level(id), Level::SUPPORTED.encode())
 }
 
-/// Fails every raise that has not seen this node, then checks the level again. A node calls it after it has
-/// written its membership key and before it serves. The call may be repeated.
+/// Makes any concurrent [`raise`] that has not seen this node fail, then checks the level again. A node calls
+/// it after it has written its membership key and before it serves. The call may be repeated.
 ///
 /// # Errors
 /// As [`check`].
 pub async fn confirm(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelError> {
-    // Only the key's revision matters.
+    // The value is irrelevant: the write changes the key's revision, which `raise` compares.
     store.txn(Txn { compares: Vec::new(), ops: vec![Op::put(keys.level_joined(), "1")] }).await?;
     check(store, keys).await
 }
@@ -167,7 +168,8 @@ pub struct Survey {
     pub level: Level,
     /// Brokers, then bookies, each in key order.
     pub nodes: Vec<NodeLevel>,
-    /// Conditions that hold as long as the survey is up to date, most important first.
+    /// Transaction conditions that fail if the level or a node has changed since this survey, most important
+    /// first.
     unchanged: Vec<Compare>,
 }
 
@@ -195,7 +197,8 @@ pub async fn survey(
     keys: &Keys,
     is_removed: impl Fn(&[u8]) -> bool,
 ) -> Result<Survey, LevelError> {
-    // Read before the members, so that a node that is missing from the lists changes it afterwards.
+    // Read `level/joined` before listing the nodes. A node that joins too late to be listed then changes that
+    // key, which makes the raise fail.
     let joined = store.get(&keys.level_joined()).await?;
     let level = store.get(&keys.cluster_level()).await?;
     let mut survey = Survey {

@@ -6,7 +6,7 @@
 ///
 /// ```ignore
 /// impl MetadataStore for GatedStore {
-///     geminga_common::pass_on!(inner: get list watch leases);
+///     geminga_common::delegate_store!(inner: get list watch leases);
 ///     fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, MetaError>> { … }
 /// }
 /// ```

@@ -7,7 +7,7 @@
 //! | `id` | the cluster's random id, chosen by its first bookie: 16 hex digits |
 //! | `b/{id}` | a bookie's record, not leased |
 //! | `live/b/{id}`, `live/r/{id}` | liveness of a bookie and of a broker; leased |
-//! | `seen/{id}` | a bookie's marker for metadata rollback detection, not leased |
+//! | `seen/{id}` | a bookie's counter for detecting a restore of older metadata (a rollback), not leased |
 //! | `owner/{tenant}/{ns}/{range}` | the owner of a bundle; leased |
 //! | `bd/{tenant}/{ns}/{range}` | a bundle's epoch counter |
 //! | `tn/{tenant}`, `ns/{tenant}/{ns}` | tenant; namespace |
@@ -15,7 +15,7 @@
 //! | `tp/{tenant}/{ns}/{topic}` | policies and properties of one topic, shared by its partitions |
 //! | `cl/{tenant}/{ns}/{range}` | ledgers of a bundle's cursor log |
 //! | `t/{tenant}/{ns}/{hash}/{topic}` | a topic; ordered by hash, so that a bundle is a key range |
-//! | `ts/{topic id}/{chunk}` | overflow chunks of a topic's segment list |
+//! | `ts/{topic id}/{chunk}` | overflow chunks of a topic's ledger list |
 //! | `l/{id}` | a ledger, while open, recovering or under-replicated |
 //! | `del/{id}` | the tombstone of a ledger that is being deleted |
 //! | `was/{id}/{bookie}` | a bookie that repair replaced in a ledger: its incarnation, 8 bytes, big endian |
@@ -24,8 +24,8 @@
 //! | `store` | the identity of the cluster's object store |
 //! | `older` | the highest ledger id from before an accepted metadata rollback |
 //! | `ids`, `tids` | the next block of ledger ids and of topic ids |
-//! | `wm_create`, `wm` | dead-id watermarks, checked by ledger creators and by bookies respectively |
-//! | `level/cluster` | the cluster level ([`super::level`]) |
+//! | `wm_create`, `wm` | the ledger ids up to which ledger creation and adds, respectively, are rejected |
+//! | `level/cluster` | the cluster level ([`super::cluster_level`]) |
 //! | `level/b/{id}`, `level/r/{id}` | the level that a bookie or a broker supports; a broker's is leased |
 //! | `level/joined` | rewritten by every node that starts, so that a concurrent raise of the level fails |
 //! | `cfg/{name}` | cluster-wide settings |
@@ -148,13 +148,14 @@ impl Keys {
         BookieId::new(id)
     }
 
-    /// A bookie's marker for metadata rollback detection.
+    /// A counter that a bookie also keeps on its disk, to detect that older metadata was restored (a
+    /// rollback).
     #[must_use]
     pub fn seen(&self, id: &BookieId) -> String {
         self.at(format_args!("seen/{id}"))
     }
 
-    /// The rollback detection markers of all bookies.
+    /// The rollback detection counters of all bookies; see [`Self::seen`].
     #[must_use]
     pub fn seen_prefix(&self) -> String {
         self.at(format_args!("seen/"))
@@ -386,13 +387,13 @@ impl Keys {
         (format!("{:08x}", topic_hash(&topic)) == hash).then_some(topic)
     }
 
-    /// An overflow chunk of a topic's segment list.
+    /// A chunk of a topic's ledger list that does not fit in the topic's record.
     #[must_use]
     pub fn topic_segments(&self, topic: TopicId, chunk: u64) -> String {
         self.at(format_args!("ts/{:020}/{chunk:020}", topic.0))
     }
 
-    /// All overflow chunks of a topic's segment list, in order.
+    /// All overflow chunks of a topic's ledger list, in order.
     #[must_use]
     pub fn topic_segments_prefix(&self, topic: TopicId) -> String {
         self.at(format_args!("ts/{:020}/", topic.0))
@@ -454,7 +455,7 @@ impl Keys {
         self.at(format_args!("leader/repair"))
     }
 
-    /// The deletion record for the object of an offload attempt.
+    /// Marks the object that an offload attempt wrote for deletion from the object store.
     #[must_use]
     pub fn object_garbage(&self, attempt: u64) -> String {
         self.at(format_args!("dob/{attempt:020}"))
@@ -478,7 +479,7 @@ impl Keys {
         self.at(format_args!("was/{:020}/{bookie}", ledger.0))
     }
 
-    /// All former holders of a ledger.
+    /// All bookies that held copies of a ledger before repair replaced them.
     #[must_use]
     pub fn former_holders_prefix(&self, ledger: LedgerId) -> String {
         self.at(format_args!("was/{:020}/", ledger.0))
@@ -491,31 +492,32 @@ impl Keys {
         Some((LedgerId(number_of(ledger)?), BookieId::new(bookie)?))
     }
 
-    /// The highest ledger id from before an accepted metadata rollback.
+    /// The highest ledger id that may have been in use before an operator accepted a restore of older
+    /// metadata.
     #[must_use]
     pub fn rollback_boundary(&self) -> String {
         self.at(format_args!("older"))
     }
 
-    /// The counter that blocks of ledger ids are leased from.
+    /// The counter from which brokers reserve ledger ids, a block at a time.
     #[must_use]
     pub fn ids(&self) -> String {
         self.at(format_args!("ids"))
     }
 
-    /// The counter that blocks of topic ids are leased from.
+    /// The counter from which brokers reserve topic ids, a block at a time.
     #[must_use]
     pub fn topic_ids(&self) -> String {
         self.at(format_args!("tids"))
     }
 
-    /// The dead-id watermark that the transaction to create a ledger checks.
+    /// The dead-id watermark for creation: no ledger can be created with an id at or below this value.
     #[must_use]
     pub fn wm_create(&self) -> String {
         self.at(format_args!("wm_create"))
     }
 
-    /// The dead-id watermark that bookies enforce.
+    /// The dead-id watermark for bookies: they reject adds to ledgers with an id at or below this value.
     #[must_use]
     pub fn wm(&self) -> String {
         self.at(format_args!("wm"))
@@ -545,7 +547,7 @@ impl Keys {
         self.at(format_args!("level/joined"))
     }
 
-    /// All keys about levels.
+    /// The cluster level and the levels that the nodes support.
     #[must_use]
     pub fn levels_prefix(&self) -> String {
         self.at(format_args!("level/"))

@@ -4,7 +4,7 @@
 //! (cluster). All pass the same conformance suite. The store is not on the per-message path.
 //!
 //! If the response to a transaction is lost, its outcome is unknown ([`MetaError::Unknown`]). The caller must
-//! then read the record back and compare the `op_id` that it wrote.
+//! then read the record back and check for the unique operation id (`op_id`) that it wrote into the value.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -110,7 +110,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// A put without lease.
+    /// A put of a key that is not attached to a lease.
     #[must_use]
     pub fn put(key: impl Into<String>, value: impl Into<Bytes>) -> Self {
         Op::Put { key: key.into(), value: value.into(), lease: None }
@@ -170,7 +170,7 @@ impl Txn {
             bytes += compare.key().len() + value_bytes;
         }
         if keys.contains("") || self.compares.iter().any(|compare| compare.key().is_empty()) {
-            return Err(MetaError::Invalid("an empty key"));
+            return Err(MetaError::Invalid("the transaction has an empty key"));
         }
         if bytes > TXN_BYTES_MAX {
             return Err(MetaError::TooLarge(bytes));
@@ -239,7 +239,7 @@ pub enum MetaError {
     )]
     TooLarge(usize),
     /// The lease has expired or never existed.
-    #[error("lease {} is gone", .0.0)]
+    #[error("metadata lease {} has expired or never existed", .0.0)]
     LeaseGone(LeaseId),
 }
 

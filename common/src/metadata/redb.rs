@@ -67,7 +67,7 @@ pub enum OpenError {
     #[error("the metadata store is corrupt: {0}")]
     Database(redb::Error),
     /// A newer version wrote the file. It was left unchanged.
-    #[error("the metadata store has format {0}; this program reads up to {FORMAT_VERSION}")]
+    #[error("the metadata store has format {0}, but this build reads up to {FORMAT_VERSION}; upgrade it")]
     FormatTooNew(u64),
 }
 

@@ -39,7 +39,7 @@ pub enum BundleError {
     #[error(transparent)]
     Namespace(#[from] NameError),
     /// The range to split is not one of the bundles, or the split point is not inside it.
-    #[error("bundle {0} cannot be split at 0x{1:08x}")]
+    #[error("bundle {0} cannot be split at 0x{1:08x}: no such bundle, or the point is not inside it")]
     Split(BundleRange, u32),
 }
 
@@ -63,7 +63,7 @@ impl BundleRange {
         self.lower
     }
 
-    /// Upper bound as printed.
+    /// The upper bound, which is exclusive unless it is 0xffffffff.
     #[must_use]
     pub fn upper(self) -> u32 {
         self.upper

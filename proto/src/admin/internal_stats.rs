@@ -16,7 +16,7 @@ pub struct InternalStats {
     pub total_size: u64,
     pub current_ledger_entries: u64,
     pub current_ledger_size: u64,
-    /// ISO 8601.
+    /// A timestamp in ISO 8601 format.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_ledger_created_timestamp: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ pub struct LedgerStats {
     pub under_replicated: bool,
 }
 
-/// The compacted ledger; −1 throughout while there is none.
+/// The ledger that topic compaction wrote. Its numbers are all −1 while there is none.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs)]

@@ -39,9 +39,9 @@ pub enum Crash {
     AllBut(usize),
     /// Only the change with this index.
     Only(usize),
-    /// Everything, but of the last change only the sectors before this one.
+    /// All changes, but the last one is torn: only its sectors before this index survive.
     TornAfter(usize),
-    /// Everything, but of the last change only the sectors from this one on.
+    /// All changes, but the last one is torn: only its sectors from this index on survive.
     TornBefore(usize),
     /// A random subset of the sectors of all changes, chosen with this seed.
     Random(u64),

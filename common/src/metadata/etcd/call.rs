@@ -9,12 +9,12 @@ use etcd_client::{Client, Error};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Attempts at a call that may be repeated.
+/// Maximum number of attempts for a call that is safe to repeat.
 const ATTEMPTS: u32 = 3;
 /// Backoff between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(100));
 
-/// Makes calls on a healthy member. Cheap to clone.
+/// Sends calls to a healthy etcd member. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Calls {
     pub(super) members: Arc<Members>,
@@ -31,7 +31,7 @@ impl Calls {
             biased;
             outcome = members.member(route).call(call) => outcome,
             () = members.outdated(route) => {
-                Err(Failure::Indeterminate("no answer before etcd's member or leader changed".to_owned()))
+                Err(Failure::Indeterminate("no answer before a failover or etcd leader change".to_owned()))
             }
             () = tokio::time::sleep(members.call_timeout) => Err(members.timed_out()),
         };
@@ -57,7 +57,7 @@ impl Calls {
         self.once(&call).await
     }
 
-    /// A call that does no harm when it happens twice.
+    /// Makes a call that is safe to apply twice, so it may be retried after an unknown outcome.
     pub(super) async fn idempotent<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: impl Fn(&Client) -> F,

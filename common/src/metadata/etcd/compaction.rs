@@ -1,8 +1,8 @@
 //! Compacts etcd's history, which otherwise grows until etcd reaches its quota.
 //!
 //! etcd does not record when a revision was written, so every broker samples the newest revision
-//! periodically. The leader compacts to the newest sample that is older than the history to keep. A broker
-//! that takes over has samples of its own.
+//! periodically. The repair leader (the broker that runs repair) compacts to the newest sample that is older
+//! than the history to keep. A broker that takes over that role has samples of its own.
 //!
 //! Compaction applies to the whole keyspace, and other applications may need their history.
 
@@ -23,7 +23,7 @@ pub enum Mode {
     /// Only while etcd verifiably holds no keys outside `/geminga/`.
     #[default]
     Auto,
-    /// Whatever else etcd holds.
+    /// Always, even if etcd holds the keys of other applications.
     On,
     /// Never: the operator has set up compaction.
     Off,
@@ -33,30 +33,30 @@ pub enum Mode {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Obstacle {
     /// Another application uses this etcd.
-    #[error("it holds keys outside {ALL_CLUSTERS}")]
+    #[error("etcd holds keys outside {ALL_CLUSTERS}, whose history another application may need")]
     ForeignKeys,
-    /// The user's permissions hide whether another application uses it.
-    #[error("the etcd user may not check for keys outside {ALL_CLUSTERS}")]
+    /// The etcd user lacks the permission to check whether another application uses this etcd.
+    #[error("the etcd user lacks the permission to check for keys outside {ALL_CLUSTERS}")]
     Unverifiable,
     /// Recent versions of etcd let only the root role compact.
-    #[error("the etcd user may not compact")]
+    #[error("the etcd user lacks the permission to compact")]
     NotPermitted,
     /// A call failed; the next step tries again.
     #[error(transparent)]
     Unavailable(#[from] MetaError),
 }
 
-/// The samples of one broker.
+/// Samples etcd's revision on one broker, and compacts the history that is old enough.
 #[derive(Debug)]
 pub struct Compactor {
     mode: Mode,
     history: Duration,
-    /// Each revision was written no later than its time. Ascending.
+    /// Pairs of a time and a revision that already existed at that time, oldest first.
     samples: VecDeque<(Mono, Revision)>,
 }
 
 impl Compactor {
-    /// Keeps at least `history`.
+    /// Creates a compactor that keeps at least the last `history` of etcd's revisions.
     #[must_use]
     pub fn new(mode: Mode, history: Duration) -> Self {
         Self { mode, history, samples: VecDeque::new() }
@@ -93,8 +93,8 @@ impl Compactor {
         Ok(())
     }
 
-    /// Takes a sample and, on the leader, compacts if a sample is old enough. Returns the revision compacted
-    /// to.
+    /// Takes a sample and, if this broker is the repair leader, compacts if a sample is old enough. Returns
+    /// the revision compacted to.
     ///
     /// # Errors
     /// The reason why a compaction that was due did not happen.

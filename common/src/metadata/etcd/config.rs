@@ -49,7 +49,7 @@ impl std::fmt::Debug for Config {
 }
 
 impl Config {
-    /// Without login or TLS.
+    /// Settings for an etcd without login or TLS.
     #[must_use]
     pub fn plain(endpoints: Vec<String>) -> Self {
         Self {
@@ -65,12 +65,12 @@ impl Config {
     pub(super) fn check(&self) -> Result<(), ConnectError> {
         let refuse = |why: String| Err(ConnectError::Config(why));
         if self.endpoints.is_empty() {
-            return refuse("no endpoint is given".to_owned());
+            return refuse("no etcd URL is given; set metadata.url".to_owned());
         }
         for endpoint in &self.endpoints {
             match (endpoint.strip_prefix("http://"), endpoint.strip_prefix("https://")) {
                 (Some(_), _) if self.tls.is_some() => {
-                    return refuse(format!("{endpoint} is not https, but certificates are given"));
+                    return refuse(format!("TLS certificates are set, but {endpoint} is not an https URL"));
                 }
                 (_, Some(_)) if self.tls.is_none() => {
                     return refuse(format!("{endpoint} needs a CA certificate; set metadata.ca_file"));

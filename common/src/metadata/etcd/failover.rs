@@ -25,12 +25,13 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two probes of one member.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum time between probes after a refusal, because each login attempt costs etcd a password hash.
+/// Minimum time between probes after etcd has rejected the login or the request, because each login attempt
+/// costs etcd a password hash.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
-/// A call or probe is slow after this fraction of the call timeout: 250 ms by default.
+/// A call or probe counts as slow after the call timeout divided by this number: 250 ms by default.
 const SLOW_DIVISOR: u32 = 8;
 
-/// Where calls go.
+/// The etcd member that receives the calls, and the Raft term in which it was last probed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Route {
     /// Index into the endpoints.
@@ -42,11 +43,12 @@ pub(super) struct Route {
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct State {
     route: Route,
-    /// Set from a failure on this route until any member passes a probe.
+    /// When this route became suspect, after a slow or failed call or probe. Cleared once any member passes a
+    /// probe.
     suspect_since: Option<Instant>,
 }
 
-/// The configured members and the choice among them.
+/// The configured etcd members, and which of them receives the calls.
 pub(super) struct Members {
     members: Vec<Member>,
     /// The last failure of each member since it passed a probe.
@@ -88,7 +90,7 @@ impl Members {
             let waited = begun.elapsed();
             if let Ok((route, ..)) = timeout(REFUSAL_PAUSE, &mut found).await {
                 if reminders.has_logged() {
-                    tracing::info!(endpoint = %self.members[route.member].url, ?waited, "etcd answers");
+                    tracing::info!(endpoint = %self.members[route.member].url, ?waited, "etcd is reachable");
                 }
                 return route;
             }
@@ -106,7 +108,7 @@ impl Members {
             return ConnectError::Refused { endpoints, error, prefix: self.prefix.clone() };
         }
         let (waited, last) = (config.start_timeout.as_secs_f32(), self.describe_failures());
-        let error = format!("waited {waited} s; is it running, and is this its client URL? Last: {last}");
+        let error = format!("waited {waited} s; is it running, and is this its client URL? Details: {last}");
         ConnectError::NoAnswer { endpoints, error }
     }
 

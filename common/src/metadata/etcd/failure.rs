@@ -23,7 +23,7 @@ const UNAUTHENTICATED: i32 = 16;
 const STALE_TOKEN: [&str; 3] =
     ["invalid auth token", "revision of auth store is old", "revision in header is old"];
 
-/// What an operator reads when etcd has reached its quota.
+/// The message for the operator when etcd has reached its quota.
 pub(super) const NO_SPACE: &str = "etcd has reached its storage quota (NOSPACE) and accepts no writes. Compact and \
     defragment it, then run `etcdctl alarm disarm`; see docs/etcd.md";
 
@@ -55,19 +55,20 @@ impl std::fmt::Display for Failure {
             Self::NotSent(why) | Self::Refused(why) | Self::StaleToken(why) => why,
             Self::Denied(why) | Self::Indeterminate(why) => why,
             Self::NoSpace => NO_SPACE,
-            Self::LeaseGone => "etcd does not know the lease",
+            Self::LeaseGone => "the etcd lease has expired or never existed",
             Self::OutOfRange => "etcd's response is too large",
         })
     }
 }
 
 impl Failure {
-    /// The error of a call that changes nothing.
+    /// Converts this failure to the error of a call that changes nothing.
     pub(super) fn of_read(self) -> MetaError {
         MetaError::Unavailable(self.to_string())
     }
 
-    /// The error of a call about one lease. Without a response the lease may still be alive.
+    /// Converts this failure to the error of a call about one lease. Without a response the lease may still
+    /// be alive.
     pub(super) fn of_lease(self, lease: LeaseId) -> MetaError {
         match self {
             Failure::LeaseGone => MetaError::LeaseGone(lease),
@@ -86,7 +87,8 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let status = match error {
             Error::GRpcStatus(status) => status,
-            // The crate returns this when etcd reports a time to live of 0.
+            // etcd-client returns this when etcd reports a time to live of 0, which means that the lease has
+            // expired.
             Error::LeaseKeepAliveError(_) => return Self::LeaseGone,
             Error::InvalidArgs(why) => return Self::Refused(why),
             other => return Self::Indeterminate(other.to_string()),

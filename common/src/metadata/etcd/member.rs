@@ -5,8 +5,8 @@ use super::{Config, ConnectError};
 use etcd_client::{Client, Error, GetOptions, GetResponse};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Logins for one call. Every change to etcd's users or roles invalidates a JWT, and such changes come in
-/// bursts.
+/// Maximum number of logins during one call. Every change to etcd's users or roles invalidates a JWT, and
+/// such changes come in bursts.
 const LOGINS_MAX: usize = 3;
 
 /// One endpoint. It connects and logs in on first use.
@@ -21,7 +21,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Sends nothing. The connection will belong to the current runtime.
+    /// Creates the client without contacting etcd. The connection will belong to the current tokio runtime.
     pub(super) async fn new(url: &str, config: &Config) -> Result<Self, ConnectError> {
         let client = Client::connect([url], Some(config.options())).await;
         let client = client.map_err(|error| ConnectError::Config(format!("{url}: {error}")))?;
@@ -48,7 +48,8 @@ impl Member {
         Ok(call(&self.client).await?)
     }
 
-    /// Gets a new token, unless another call got one since the count of logins was `stale`.
+    /// Logs in to get a new token, unless another call already has. `stale` is the login count that the
+    /// caller saw before its call.
     async fn log_in(&self, stale: u64) -> Result<(), Failure> {
         let Some(user) = &self.user else { return Ok(()) };
         let _one_at_a_time = self.logging_in.lock().await;
@@ -61,7 +62,7 @@ impl Member {
                 self.logins.fetch_add(1, Ordering::Release);
                 Ok(())
             }
-            // The caller's own request was not sent.
+            // Only the login went unanswered. The caller's own request was not sent, so it is safe to retry.
             Err(Failure::Indeterminate(why)) => Err(Failure::NotSent(why)),
             Err(failure) => Err(failure),
         }

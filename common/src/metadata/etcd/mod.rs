@@ -100,7 +100,8 @@ pub struct EtcdStore {
     tasks: TaskGroup,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
-    /// Keys of `ValueBelow` conditions that were absent when last seen. Only a hint.
+    /// Keys of `ValueBelow` conditions that were absent when last seen. Only a hint for choosing the etcd
+    /// comparison; see `txn.rs`.
     absent_bounds: Mutex<HashSet<String>>,
 }
 

@@ -26,7 +26,8 @@ struct Exceeded {
 }
 
 impl Quota {
-    /// Fails a transaction with puts during the hold. A full etcd still serves reads and deletes.
+    /// Rejects a transaction with puts if etcd has just reported NOSPACE. A full etcd still serves reads and
+    /// deletes.
     pub(super) fn admit(&self, txn: &Txn) -> Result<(), MetaError> {
         let held = self.0.lock().as_ref().is_some_and(|exceeded| exceeded.last.elapsed() < HOLD);
         if held && txn.ops.iter().any(|op| matches!(op, Op::Put { .. })) {

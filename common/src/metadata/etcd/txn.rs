@@ -55,7 +55,7 @@ fn op(op: &Op) -> TxnOp {
     }
 }
 
-/// `readable` is any key that the user may read.
+/// Builds the etcd transaction. `readable` is any key that the etcd user may read.
 fn request(txn: &Txn, guesses: &Guesses, readable: &str) -> etcd::Txn {
     let read = |key: &str| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
     let mut ops: Vec<TxnOp> = txn.ops.iter().map(op).collect();
@@ -69,7 +69,8 @@ fn request(txn: &Txn, guesses: &Guesses, readable: &str) -> etcd::Txn {
     etcd::Txn::new().when(compares).and_then(ops).or_else(otherwise)
 }
 
-/// Corrects the guesses from the reads of a failed transaction. Returns whether any guess was wrong.
+/// Corrects the guesses of whether each `ValueBelow` key exists, using the reads of a failed transaction.
+/// Returns whether any guess was wrong.
 fn correct_guesses(guesses: &mut Guesses, seen: &[TxnOpResponse]) -> bool {
     let mut corrected = false;
     for (guess, answer) in guesses.values_mut().zip(seen) {

@@ -42,7 +42,8 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
         let end = tokio::select! {
             () = stop.cancelled() => return,
             () = sender.closed() => return,
-            // A frozen member keeps the stream open and sends nothing.
+            // Reopen the watch after a failover, because a frozen member keeps the stream open and sends
+            // nothing.
             () = calls.members.moved_from(route) => continue,
             end = follow(&calls.members.member(route).client, &sender, &mut last) => end,
         };
@@ -51,7 +52,7 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
             End::Broken => {
                 // The read replaces a stale token and finds a healthy member; opening a watch does neither.
                 let read = stop.run_until_cancelled(calls.revision()).await;
-                tracing::debug!(prefix = sender.prefix(), %last, ?read, "watch broke, resuming");
+                tracing::debug!(prefix = sender.prefix(), %last, ?read, "etcd watch broke; resuming");
             }
             End::Gap => match calls.revision().await {
                 Ok(now) => {

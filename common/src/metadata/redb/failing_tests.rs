@@ -452,7 +452,8 @@ async fn a_full_disk_allows_reads_and_the_error_says_what_to_do() {
     }
     assert!(world.running.store.get("leased").await.unwrap().is_some());
     assert!(matches!(world.running.store.lease_grant(DEADLINE).await, Err(MetaError::Unavailable(_))));
-    // A caller's write is never used as the trial, and no trial runs while the disk is full.
+    // The store tests the disk with a trial commit of its own, never with a caller's write, and not while the
+    // disk is full.
     let calls = world.disk.sim.calls();
     for _ in 0..100 {
         world.clock.advance(Duration::from_secs(1));

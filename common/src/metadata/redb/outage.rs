@@ -86,7 +86,7 @@ pub(super) struct Outage {
     operator_alerted: bool,
 }
 
-/// The next recovery action.
+/// The next step in recovering from a disk error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Due {
     /// Reopen the database.
@@ -174,7 +174,7 @@ impl Outage {
         self.phase = Phase::Reading;
     }
 
-    /// Records that the trial was skipped because the disk is still full.
+    /// Records that the trial commit was skipped because the disk is still full.
     pub(super) fn still_full(&mut self, now: Mono) {
         self.failures = self.failures.saturating_add(1);
         self.trial_at = now + pause(self.failures);

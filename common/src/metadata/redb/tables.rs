@@ -125,7 +125,7 @@ fn decode(stored: &[u8]) -> Result<(Revision, &[u8]), redb::Error> {
     }
 }
 
-/// The effects of a batch that is not yet committed.
+/// The in-memory effects of a batch of requests that is not yet committed.
 pub(super) struct Draft {
     /// The store's revision after the batch.
     pub(super) revision: Revision,
@@ -135,7 +135,7 @@ pub(super) struct Draft {
     pub(super) leases: Arc<Leases>,
 }
 
-/// The tables a draft is written to.
+/// The open tables of the redb write transaction that a batch of requests runs in.
 pub(super) struct Tables<'t> {
     records: redb::Table<'t, &'static str, &'static [u8]>,
     leased: redb::Table<'t, &'static str, ()>,
@@ -146,8 +146,8 @@ impl<'t> Tables<'t> {
         Ok(Self { records: txn.open_table(RECORDS)?, leased: txn.open_table(LEASED)? })
     }
 
-    /// Runs one transaction on top of the draft. The outer error is a database failure; the inner one is
-    /// returned to the caller.
+    /// Runs one metadata transaction and adds its effects to `draft`. The outer error is a database failure;
+    /// the inner one is returned to the caller.
     pub(super) fn run(
         &mut self,
         txn: Txn,

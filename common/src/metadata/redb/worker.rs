@@ -156,7 +156,8 @@ impl Worker {
         }
     }
 
-    /// Resolves the uncertain commit, given the durable `revision` of the reopened database.
+    /// Decides whether the commit that failed took effect, from the durable `revision` of the reopened
+    /// database.
     fn resolve_commit(&mut self, revision: Revision) {
         if let Some(attempt) = self.attempt.take().filter(|attempt| attempt.revision == revision) {
             self.revision = attempt.revision;
@@ -190,7 +191,8 @@ impl Worker {
         }
     }
 
-    /// Renews a lease, which needs no disk. Fails if the uncertain commit may have revoked the lease.
+    /// Renews a lease, which needs no disk. Fails if a commit with an unknown outcome may have revoked the
+    /// lease.
     fn keep_alive(&mut self, lease: LeaseId) -> Result<(), MetaError> {
         let now = self.clock.mono();
         let kept = Arc::make_mut(&mut self.leases).keep_alive(lease, now);
@@ -284,7 +286,7 @@ fn draft_on(
 ) -> Result<WriteTransaction, redb::Error> {
     let mut work = Vec::with_capacity(writes.len());
     for request in writes {
-        let pending = || MetaError::Unavailable("not run".to_owned());
+        let pending = || MetaError::Unavailable("the write was not attempted".to_owned());
         match request {
             Request::Txn(txn, answer) => {
                 work.push(Work::Txn(txn));

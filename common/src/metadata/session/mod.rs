@@ -83,7 +83,7 @@ impl Session {
         self.shared.state.lock().lease_status(self.shared.clock.mono())
     }
 
-    /// The lease and its generation, if the lease is certainly held.
+    /// The lease and its generation (the number of leases granted so far), if the lease is certainly held.
     #[must_use]
     pub fn held(&self) -> Option<(LeaseId, u64)> {
         let state = self.shared.state.lock();
@@ -93,8 +93,8 @@ impl Session {
         }
     }
 
-    /// Watches the generation. It is 0 while there is no lease, and any change means that the previous lease
-    /// is gone.
+    /// Watches the generation, a number that increases with each new lease. It is 0 while there is no lease,
+    /// and any change means that the previous lease is gone.
     #[must_use]
     pub fn generations(&self) -> watch::Receiver<u64> {
         self.shared.generation.subscribe()
@@ -170,7 +170,7 @@ impl Shared {
             let (since, reminders) = trouble.get_or_insert_with(|| (asked, Reminders::default()));
             let since = asked.saturating_sub(*since);
             if reminders.due(since) {
-                tracing::warn!(%error, ?since, "lease not renewed, trying again");
+                tracing::warn!(%error, ?since, "cannot renew or replace the metadata lease; retrying");
             }
         }
     }
@@ -179,7 +179,7 @@ impl Shared {
     async fn renew(&self, lease: Option<LeaseId>, asked: Mono) -> Result<(), MetaError> {
         let Some(lease) = lease else {
             self.begin().await?;
-            tracing::warn!("acquired a new lease after losing the previous one");
+            tracing::warn!("acquired a new metadata lease after losing the previous one");
             return Ok(());
         };
         match self.store.lease_keep_alive(lease).await {

@@ -28,7 +28,7 @@ pub struct State {
 }
 
 impl State {
-    /// Before the first lease.
+    /// The state before the first lease is granted.
     #[must_use]
     pub fn new(ttl: Duration) -> Self {
         Self { ttl, lease: None, renewed: Mono::ZERO, generation: 0 }
@@ -55,7 +55,7 @@ impl State {
         }
     }
 
-    /// The lease, even if it is doubtful.
+    /// The lease, even if its renewal is overdue.
     #[must_use]
     pub fn lease(&self) -> Option<LeaseId> {
         self.lease

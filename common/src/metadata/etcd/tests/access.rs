@@ -54,7 +54,7 @@ async fn a_missing_permission_is_reported_with_the_prefix() {
 async fn a_change_to_users_or_roles_leads_to_a_new_login() {
     for version in ["3.4", "3.6"] {
         let Some(binary) = find("a stale etcd token", Some(version)) else { continue };
-        // Only a JWT carries the revision of the auth store.
+        // Use JWT tokens: only they carry the auth store's revision, and so go stale when a role is added.
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::io::Write::write_all(&mut secret.as_file(), b"signing key").unwrap();
         let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.path().display());
