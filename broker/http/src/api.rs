@@ -50,7 +50,7 @@ pub enum ApiError {
     #[error("{0}")]
     NotSupported(String),
     /// Another broker owns the topic. Holds that broker's HTTP service URL (307).
-    #[error("served by {0}")]
+    #[error("the topic is served by {0}; send the request to that broker")]
     NotOwner(String),
     /// The data exceeds a storage limit, so retrying does not help (413).
     #[error("{0}")]
@@ -102,7 +102,8 @@ pub enum Target {
     Time(u64),
 }
 
-/// A stored entry as dispatch sends it: optional broker entry metadata, magic, checksum, metadata, payload.
+/// A stored entry as consumers receive it: optional broker entry metadata, magic, checksum, metadata,
+/// payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredEntry {
     /// The position of the entry.
@@ -164,7 +165,7 @@ pub struct BacklogAnalysis {
     pub messages: u64,
     /// Marker messages in those entries.
     pub markers: u64,
-    /// Whether the scan stopped at its entry limit.
+    /// Whether the scan stopped at its entry limit, so that the counts are incomplete.
     pub aborted: bool,
     /// First and last entry of the backlog.
     pub span: Option<(Position, Position)>,
@@ -224,7 +225,8 @@ pub trait BrokerApi: Send + Sync + 'static {
     ) -> ApiFuture<'a, ()>;
 
     // --- topics
-    /// The loaded topics of a namespace, in both domains. Non-persistent topics can be listed only this way.
+    /// The loaded topics of a namespace, persistent and non-persistent. Non-persistent topics can be listed
+    /// only this way.
     fn loaded_topics(&self, namespace: &NamespaceName) -> Vec<TopicName>;
     /// The stats of all loaded topics. Reads no entries, and omits topics that do not respond in time.
     fn snapshot(&self) -> BoxFuture<'_, Vec<(TopicName, TopicStats)>>;
@@ -232,12 +234,13 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn repair_stats(&self) -> Option<geminga_broker_storage::repair::RepairStats> {
         None
     }
-    /// The repair stats after an audit of the bookies and metadata. Costs one call per replica of each open
-    /// ledger.
+    /// The repair stats, confirmed by querying the bookies and the metadata store now. Costs one call per
+    /// replica of each open ledger.
     fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::RepairStats>> {
         Box::pin(std::future::ready(None))
     }
-    /// The time from the arrival of a group of sends at a topic to its last receipt.
+    /// Publish latency: the time from when a topic receives a group of sends until it confirms the last of
+    /// them.
     fn publish_latency(&self) -> Option<geminga_common::metrics::HistogramSnapshot> {
         None
     }

@@ -9,7 +9,7 @@ use geminga_broker_core::namespace::Policies;
 use geminga_common::names::{NamespaceName, TenantName, TopicName};
 use std::sync::Arc;
 
-/// The third argument of a handler.
+/// A value that is parsed from the request and passed to a handler as its third argument.
 pub(super) trait Extract: Sized + Send + Sync + 'static {
     fn extract(rest: &Rest, req: &Request) -> impl Future<Output = RestResult<Self>> + Send;
 }
@@ -78,7 +78,7 @@ impl Extract for KnownTopic {
     }
 }
 
-/// A known topic that can have policies, which a single partition cannot.
+/// An existing topic that can have policies: any topic except a single partition.
 pub(super) struct PolicyTopic(pub(super) TopicName);
 
 impl Extract for PolicyTopic {

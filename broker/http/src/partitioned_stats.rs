@@ -68,7 +68,8 @@ impl TopicStats {
 }
 
 /// Merges producers that have the same name. A client without partial-producer support may use a different
-/// name on each partition, so the remaining producers are merged in order, as in Pulsar.
+/// name on each partition, so producers whose names do not match are merged by their order in the list, as in
+/// Pulsar.
 fn add_publishers(whole: &mut Vec<PublisherStats>, part: &[PublisherStats]) {
     let known = whole.len();
     let has_no_match = |other: &PublisherStats| {

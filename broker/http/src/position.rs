@@ -32,7 +32,8 @@ impl JsonSchema for PositionBody {
         "Position".into()
     }
 
-    /// A [`MessageId`] with optional fields and two additional ones, or a keyword.
+    /// The schema accepts `"earliest"`, `"latest"`, or a [`MessageId`] whose fields are optional and which
+    /// may have two extra fields.
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let mut id = MessageId::json_schema(generator);
         id.remove("required");

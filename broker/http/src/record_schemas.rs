@@ -20,7 +20,7 @@ pub(super) type Grants = BTreeMap<String, BTreeSet<AuthAction>>;
 /// Backlog quotas by type.
 pub(super) type BacklogQuotas = BTreeMap<BacklogQuotaType, BacklogQuota>;
 
-/// A stored record as a body. It is serialized like `T`.
+/// A metadata record used as a request or response body. It is serialized like `T`.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(super) struct Stored<T>(pub(super) T);
@@ -46,7 +46,7 @@ impl<T: StoredSchema> JsonSchema for Stored<T> {
 pub(super) fn infer<T: Serialize + DeserializeOwned>(sample: Value) -> Schema {
     let value = serde_json::from_value::<T>(sample).ok();
     let inferred = value.and_then(|value| SchemaGenerator::default().into_root_schema_for_value(&value).ok());
-    // The OpenAPI test fails on a schema without a type.
+    // If inference fails, fall back to an empty schema. The OpenAPI test catches that.
     let mut schema = inferred.unwrap_or_default();
     schema.remove("$schema");
     schema.remove("title");

@@ -48,8 +48,8 @@ pub(crate) struct RequestBody {
     pub(crate) required: bool,
 }
 
-/// An `async fn(&Rest, &Request, &A) -> RestResult<R>`. The trait names the future, which borrows the
-/// arguments.
+/// An `async fn(&Rest, &Request, &A) -> RestResult<R>`. The trait exists to name the returned future's type,
+/// which borrows from the arguments.
 pub(crate) trait HandlerFn<'a, A: 'static, R>: Copy + Send + Sync + 'static {
     type Future: Future<Output = RestResult<R>> + Send + 'a;
 

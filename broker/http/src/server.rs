@@ -20,8 +20,8 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// `metadata_url` is only shown to clients. There is no authentication yet, so every request is
-    /// anonymous.
+    /// Creates the server. `metadata_url` is only reported by the admin API. There is no authentication, so
+    /// every request is anonymous.
     #[must_use]
     pub fn new(core: Arc<Core>, metadata_url: &str, limiters: PortLimiters) -> Self {
         let (clock, limiter) = (core.clock().clone(), limiters.http.clone());

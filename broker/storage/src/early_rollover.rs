@@ -1,21 +1,21 @@
-//! Schedules the early close of an under-replicated open ledger, because only closed ledgers are repaired.
-//! Pure.
+//! Schedules the early close of an under-replicated open ledger, because only closed ledgers are repaired. No
+//! I/O.
 //!
-//! The close comes a few seconds, plus jitter, after the last vacant ensemble slot was filled. The delay
-//! doubles with each repeat, so that a flapping bookie does not cause constant rollovers. A healthy ledger
-//! has no deadline and needs no timer.
+//! The close comes a few seconds, plus jitter, after every missing bookie of the ensemble was replaced. The
+//! delay doubles with each repeat, so that a flapping bookie does not cause constant rollovers. A healthy
+//! ledger has no deadline and needs no timer.
 
 use geminga_common::clock::Mono;
 use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use std::time::Duration;
 
-/// The delay before jitter, which adds up to the same amount again.
+/// The delay before the close. Random jitter makes it up to twice as long.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
 /// The delay resets after this long without a rollover for repair.
 const QUIET: Duration = Duration::from_secs(1200);
 
-/// The schedule of one topic or cursor log.
+/// Schedules the early close of the open ledger of one topic or cursor log.
 #[derive(Debug, Default)]
 pub(crate) struct RepairRoll {
     due: Option<Mono>,
@@ -24,8 +24,8 @@ pub(crate) struct RepairRoll {
 }
 
 impl RepairRoll {
-    /// Reports whether the open ledger is ready for repair. If it stops being ready, for example because
-    /// another slot is vacant, the wait starts over.
+    /// Records whether the open ledger lacks copies and has a full ensemble again. If that stops being true,
+    /// for example because another bookie is lost, the wait starts over.
     pub(crate) fn observe(&mut self, wanted: bool, now: Mono, rng: &mut Rng) {
         if !wanted {
             self.due = None;
@@ -76,7 +76,7 @@ mod tests {
         }
         assert!((3.0..=6.0).contains(&delays[0]) && (6.0..=12.0).contains(&delays[1]), "{delays:?}");
         assert!(delays[8] <= 600.0, "{delays:?}");
-        // A new vacancy restarts the wait.
+        // Losing another bookie restarts the wait.
         roll.observe(true, now, &mut rng);
         roll.observe(false, now, &mut rng);
         assert_eq!(roll.due(), None);

@@ -118,7 +118,7 @@ fn subscription(sub: &SubscriptionSnapshot) -> SubscriptionStats {
         blocked_subscription_on_unacked_msgs: d.blocked_on_unacked,
         msg_delayed: sub.delayed,
         delayed_message_index_size_in_bytes: sub.delay_index_bytes,
-        // Without consumers nothing is being replayed; those entries are plain backlog, as in Pulsar.
+        // Without consumers, entries that await redelivery count only as backlog, as in Pulsar.
         msg_in_replay: if sub.consumers.is_empty() { 0 } else { d.replay_entries },
         unacked_messages: d.unacked_messages,
         subscription_type: sub.mode.map_or_else(|| "None".to_owned(), |mode| mode.kind.to_string()),
@@ -251,7 +251,7 @@ fn cursor(sub: &SubscriptionSnapshot, entries_added: u64) -> CursorStats {
         individually_deleted_messages: sub.holes.clone(),
         active: !sub.consumers.is_empty(),
         total_non_contiguous_deleted_messages_range: sub.hole_ranges,
-        // Pulsar counts the read position itself.
+        // Add 1, because Pulsar's count includes the entry at the read position.
         number_of_entries_since_first_not_acked_message: sub.read_ahead + 1,
         ..CursorStats::default()
     }

@@ -11,7 +11,7 @@ use geminga_common::ids::{EntryId, Position};
 use geminga_common::names::{SubscriptionName, TopicName};
 use std::time::Duration;
 
-/// How long to wait for the snapshot of one topic.
+/// How long to wait for one topic to report its stats.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Implements [`crate::BrokerApi`] with an authorized admin session.

@@ -8,7 +8,8 @@ use geminga_broker_core::topic::snapshot::Snapshot;
 use geminga_common::names::TopicName;
 use std::time::Duration;
 
-/// Stats must be available when bookies are not. After this timeout the backlog age remains an estimate.
+/// Timeout for reading the oldest backlog entry to get its age. After it, an estimate is reported, so that
+/// stats stay available while bookies are down.
 const AGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn collect(

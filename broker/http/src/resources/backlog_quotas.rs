@@ -52,7 +52,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Answers 405, unless the quota type is invalid.
+/// Handles an unsupported HTTP method with 405. An invalid quota type is reported first.
 async fn wrong_method<A: Extract>(_: &Rest, req: &Request, _: &A) -> RestResult<Refused> {
     quota_type(req)?;
     Err(RestError::wrong_method())

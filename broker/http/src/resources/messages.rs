@@ -86,7 +86,7 @@ async fn backlog_size(rest: &Rest, req: &Request, topic: &TopicName) -> RestResu
     let from = match PositionBody::required(req)?.start() {
         Target::At { position, .. } => PartialPosition::from(position),
         Target::Earliest => PartialPosition::default(),
-        _ => return Err(RestError::bad_request("the body is not a message id")),
+        _ => return Err(RestError::bad_request("the body must be a message id or \"earliest\"")),
     };
     Ok(Json(rest.broker.backlog_bytes_from(topic, from).await?))
 }

@@ -64,7 +64,8 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let wanted = u32::try_from(wanted).unwrap_or(0);
     rest.namespaces.grow_partitioned(topic, wanted).await?;
     if topic.is_persistent() {
-        // Listed after the count is stored: any later subscriber sees the new partitions itself.
+        // List the subscriptions only after the new count is stored, so that none is missed: a later
+        // subscriber sees the new partitions and subscribes to them itself.
         let subscriptions = subscriptions(rest, topic, current).await.map_err(redirect_to_unsupported)?;
         let lacking = if wanted > current { current..wanted } else { 0..wanted };
         for partition in lacking.map(|index| topic.partition(index)) {
@@ -82,8 +83,8 @@ async fn grow(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     Ok(NoContent)
 }
 
-/// Turns a redirect into 501. The count is already stored, and the brokers would redirect to each other
-/// forever.
+/// Turns a redirect into 501. The new partition count is already stored, and brokers that own different
+/// partitions would redirect the request to each other forever.
 fn redirect_to_unsupported(error: RestError) -> RestError {
     if error.redirect_to.is_none() {
         return error;
@@ -180,7 +181,7 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
 }
 
 /// Deletes the partitions first and the metadata last, so that an interrupted deletion can be repeated. The
-/// metadata is marked beforehand; otherwise a reconnecting producer would recreate a partition.
+/// topic is marked as deleted beforehand; otherwise a reconnecting producer would recreate a partition.
 async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let deletion = match rest.namespaces.begin_deletion(topic).await {
         Ok(deletion) => deletion,
@@ -197,7 +198,7 @@ async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     };
     let force = req.flag(FORCE);
     if let Err(error) = delete_partitions(rest, topic, deletion.partitions, force).await {
-        // A redirected forced deletion continues on another broker, so the mark must stay.
+        // A redirected forced deletion continues on another broker, so the topic must stay marked as deleted.
         if !force || error.redirect_to.is_none() {
             let kept = rest.namespaces.abandon_deletion(topic, deletion).await;
             if let Err(error) = kept {
@@ -230,7 +231,8 @@ async fn delete_partitions(rest: &Rest, topic: &TopicName, count: u32, force: bo
     Ok(())
 }
 
-/// Every partition below the count exists and is created on first use, so none is ever missing.
+/// Pulsar's "create missed partitions" call. It only checks that the topic exists, because partitions are
+/// created on first use.
 async fn create_missed(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult {
     match partitions_of(rest, topic) {
         Some(_) => Ok(NoContent),

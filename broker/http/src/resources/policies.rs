@@ -58,7 +58,7 @@ fn namespace_routes(row: &Row) -> Vec<Route> {
     let write = Permission::NamespacePolicy(PolicyOperation::Write(name));
     let mut set = Route::new(if row.put { PUT } else { POST }, &path, write, set_on_namespace)
         .body_schema(row.schema, true);
-    // An unenforced policy can only be turned off, so OpenAPI does not offer its setter.
+    // An unenforced policy can only be turned off, so the OpenAPI document omits the route that sets it.
     if enforced::NAMESPACE.contains(&name) {
         set = set.doc(format!("Set the {name} policy of a namespace"));
     }
@@ -127,7 +127,7 @@ fn with_field<T: Serialize + DeserializeOwned>(
     Ok(changed)
 }
 
-/// Returns the given field names if none of them is known.
+/// Returns the field names of a submitted policy if none of them is known, so that it can be refused.
 ///
 /// Pulsar ignores unknown fields so that newer tools work. But a policy with only misspelt fields would be
 /// reset to its defaults, and resetting retention deletes messages.

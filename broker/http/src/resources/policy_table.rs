@@ -206,7 +206,8 @@ pub(super) const TOPIC: &[Row] = &[
 impl StoredSchema for Policies {
     const NAME: &'static str = "Policies";
 
-    /// The default record omits unset policies, so their schemas are taken from the table.
+    /// Takes the schemas of policies from the policy table. They cannot be inferred from a default record,
+    /// which omits unset policies.
     fn schema(generator: &mut SchemaGenerator) -> Schema {
         let mut schema = infer::<Self>(json!({}));
         if let Some(Value::Object(fields)) = schema.get_mut("properties") {

@@ -221,7 +221,7 @@ fn key_value_bytes(text: &str) -> Option<Bytes> {
 fn key_value_text(mut data: Bytes) -> Option<String> {
     let mut part = || -> Option<String> {
         let size = data.try_get_u32().ok()?;
-        // −1 is the length of a part without definition.
+        // A length of −1 means that the key or value has no schema definition.
         let size = if size == u32::MAX { 0 } else { size as usize };
         if size > data.len() {
             return None;

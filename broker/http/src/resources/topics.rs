@@ -184,8 +184,8 @@ async fn terminate_plain(rest: &Rest, _: &Request, topic: &TopicName) -> RestRes
     Ok(Json(message_id(terminate(rest, topic).await?)))
 }
 
-/// Terminates a plain topic or one partition. A partition that was never used is created first, to store the
-/// flag.
+/// Terminates a plain topic or one partition. A partition that was never used is created first, so that it
+/// can be stored as terminated.
 pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<PartialPosition, ApiError> {
     match rest.broker.terminate_topic(topic).await {
         Err(ApiError::TopicNotFound(_)) if is_partition(rest, topic) => {}

@@ -72,7 +72,8 @@ fn resource(permission: Permission, req: &Request) -> Result<Resource, RestError
     })
 }
 
-/// Answers `OPTIONS` from the table alone. `None` if no method is served on the path.
+/// Answers `OPTIONS` from the route table, without running a handler. `None` if no method is served on the
+/// path.
 fn options(path: &[String]) -> Option<HttpResponse> {
     let methods = if path == ["*"] { table::METHODS.to_vec() } else { table::served_methods(path) };
     if methods.is_empty() {
@@ -83,7 +84,8 @@ fn options(path: &[String]) -> Option<HttpResponse> {
     Some(response)
 }
 
-/// The value of `Allow`. A handler may refuse its own method for one resource, so `refused` is left out.
+/// The value of the `Allow` header. A handler may refuse its own method for one resource, so `refused` is
+/// left out.
 fn allow(served: &[Method], refused: Option<&Method>) -> String {
     let mut names = Vec::new();
     for method in served.iter().filter(|method| Some(*method) != refused) {

@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::io::{self, Write as _};
 
-/// Smaller bodies fit in one packet anyway.
+/// Smaller bodies are not worth compressing, because they fit in one packet anyway.
 const BODY_BYTES_MIN: u64 = 1024;
 /// Bytes compressed between yields, so that a large `/metrics` page does not stall other tasks.
 const CHUNK_BYTES: usize = 64 << 10;

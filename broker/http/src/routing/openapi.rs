@@ -13,7 +13,8 @@ const DESCRIPTION: &str = "The admin API, HTTP lookup and metrics of a Geminga b
     answers HEAD, and every path answers OPTIONS. x-permission names the permission that an operation declares; \
     permissions are not enforced.";
 
-/// A type can be read more leniently than it is written, so each direction has its own generator.
+/// Separate schema generators for requests and responses, because a type can be parsed more leniently than it
+/// is serialized.
 struct Generators {
     requests: SchemaGenerator,
     responses: SchemaGenerator,

@@ -39,7 +39,8 @@ fn request_for(route: &Route, template: &str) -> Option<(Method, String)> {
     })
 }
 
-/// A handler that ran would replace the authorizer's reason with its own response, or change the broker.
+/// No handler may run. One that did would replace the authorizer's reason with its own response, or change
+/// the broker.
 #[tokio::test]
 async fn every_route_answers_403_without_running_its_handler_when_authorization_fails() {
     let checked = Arc::new(Mutex::new(Vec::new()));

@@ -1,5 +1,5 @@
-//! The metadata record `cl/{bundle}`, which lists the ledgers of a bundle's cursor log. Pure; this file
-//! defines its format.
+//! The metadata record `cl/{bundle}`, which lists the ledgers of a bundle's cursor log. That list is the
+//! log's *chain*. This file defines the record's format and does no I/O.
 //!
 //! A rollover has four steps. A crash after any of them loses nothing:
 //!
@@ -8,8 +8,8 @@
 //! 2. The snapshot is appended to the new ledger. Replay ignores an incomplete snapshot.
 //! 3. [`Chain::dropped`]: one transaction replaces the closed ledgers with tombstones. Replay starts at the
 //!    snapshot.
-//! 4. Bookies confirm the deletion, and the tombstones are removed. Until then any broker's sweep may finish
-//!    it.
+//! 4. Bookies confirm the deletion, and the tombstones are removed. Until then any broker's periodic
+//!    tombstone sweep may finish it.
 //!
 //! Protobuf fields: 1 version (1), 2 op id, 3 log id, 4 next ordinal, 5 closed ledgers (each encoded by
 //! [`ClosedLedger::encode`]), 6 open ledger id + 1.
@@ -31,7 +31,7 @@ pub enum ChainError {
     #[error("unsupported cursor log record version {0}")]
     Version(u32),
     /// A closed ledger in it cannot be read.
-    #[error("cursor log record: {0}")]
+    #[error("cannot decode a ledger in the cursor log record: {0}")]
     Ledger(#[from] geminga_bookie_client::record::DecodeError),
     /// Ledger ids are not in ascending order.
     #[error("cursor log record is corrupt: ledger ids are not ascending")]
@@ -57,11 +57,12 @@ struct Stored {
 /// The ledgers of a cursor log.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Chain {
-    /// Identifies the write that produced this version. Used to resolve unknown transaction outcomes.
+    /// A random id of the write that produced this version. If a transaction's response is lost, reading this
+    /// id back shows whether it committed.
     pub op_id: u64,
     /// The log's id, as stored in its ledgers' attributes. It equals the id of its first ledger.
     pub log_id: TopicId,
-    /// Ordinal of the next ledger.
+    /// The next ledger's sequence number within this log.
     pub next_ordinal: u64,
     /// Ledgers to be replayed, in order.
     pub closed: Vec<ClosedLedger>,
@@ -70,13 +71,13 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// The last ledger of the chain. A new ledger needs a higher id.
+    /// The log's newest ledger. A new ledger needs a higher id.
     #[must_use]
     pub fn last(&self) -> Option<LedgerId> {
         self.open.or(self.closed.last().map(|ledger| ledger.id))
     }
 
-    /// The chain after the open ledger was closed, by its writer or by recovery.
+    /// The ledger list after the open ledger was closed, by its writer or by recovery.
     ///
     /// # Panics
     /// If `ledger` is not the open ledger.
@@ -89,13 +90,13 @@ impl Chain {
         next
     }
 
-    /// The chain after ledger `new` was opened and `old`, if any, was closed.
+    /// The ledger list after ledger `new` was opened and `old`, if any, was closed.
     ///
     /// # Panics
     /// If another ledger would stay open, or `new` is not the highest id.
     #[must_use]
     pub fn rolled(&self, old: Option<ClosedLedger>, new: LedgerId) -> Self {
-        assert!(self.last().is_none_or(|last| last < new), "ledger ids of a chain rise");
+        assert!(self.last().is_none_or(|last| last < new), "ledger ids of a cursor log must increase");
         let mut next = old.map_or_else(|| self.clone(), |old| self.closed(old));
         assert!(next.open.is_none(), "one ledger is open at most");
         if next.next_ordinal == 0 {
@@ -106,8 +107,8 @@ impl Chain {
         next
     }
 
-    /// The chain without its first `count` closed ledgers, and those ledgers. Call it only after the snapshot
-    /// in the open ledger is durable.
+    /// Splits off the first `count` closed ledgers: returns the remaining list and those ledgers. Call it
+    /// only after the snapshot of all cursors in the open ledger is durable.
     #[must_use]
     pub fn dropped(&self, count: usize) -> (Self, Vec<ClosedLedger>) {
         let mut next = self.clone();
@@ -115,9 +116,9 @@ impl Chain {
         (next, gone)
     }
 
-    /// Copies the ensembles and repair ranges of the closed ledgers from a repaired version of this record.
-    /// If a stored ledger differs in any other way or is not in this chain, changes nothing and returns
-    /// false.
+    /// Copies the ensembles and repair ranges (entries that lack a copy) of the closed ledgers from a
+    /// repaired version of this record. If a stored ledger differs in any other way or is not in this list,
+    /// changes nothing and returns false.
     #[must_use]
     pub fn adopt(&mut self, stored: &Self) -> bool {
         let at = |moved: &ClosedLedger| self.closed.iter().position(|own| own.differs_only_by_repair(moved));

@@ -1,5 +1,5 @@
-//! Encodes and decodes the values inside cursor log records: varints, strings, positions, holes and batches.
-//! [`super::record`] has the byte tables.
+//! Encodes and decodes the values inside cursor log records: varints, strings, positions, individually acked
+//! entries (holes) and partly acked batches. [`super::record`] has the byte tables.
 //!
 //! The input comes from disk and may be corrupt. Decoding never panics, and never allocates for a length that
 //! the input does not contain.
@@ -89,7 +89,8 @@ pub(super) fn put_holes(out: &mut Vec<u8>, holes: &Holes) {
     }
 }
 
-/// The bitmap as pairs (gap, length), unless that takes `limit` bytes or more.
+/// Encodes the bitmap's ranges of set bits as pairs (gap since the last range, length), unless that takes
+/// `limit` bytes or more.
 fn as_ranges(bitmap: &RoaringBitmap, limit: usize) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     let mut end = 0;
@@ -159,7 +160,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn bytes(&mut self) -> Decoded<&'a [u8]> {
         let len = self.varint()?;
-        self.take(usize::try_from(len).map_err(|_| DecodeError::Damaged("length"))?)
+        self.take(usize::try_from(len).map_err(|_| DecodeError::Damaged("length is too large"))?)
     }
 
     pub(super) fn text(&mut self) -> Decoded<String> {
@@ -199,7 +200,7 @@ impl<'a> Reader<'a> {
             let bitmap = match self.byte()? {
                 RANGES => from_ranges(self.bytes()?)?,
                 ROARING => RoaringBitmap::deserialize_from(self.bytes()?)
-                    .map_err(|_| DecodeError::Damaged("bitmap"))?,
+                    .map_err(|_| DecodeError::Damaged("invalid bitmap of acknowledged entries"))?,
                 _ => return Err(DecodeError::Damaged("invalid encoding of acknowledged ranges")),
             };
             holes.add(ledger, bitmap);
@@ -211,10 +212,10 @@ impl<'a> Reader<'a> {
         let mut batches = Vec::new();
         for _ in 0..self.varint()? {
             let p = self.position()?;
-            let size = u32::try_from(self.varint()?).map_err(|_| DecodeError::Damaged("batch size"))?;
+            let size = u32::try_from(self.varint()?).map_err(|_| DecodeError::Damaged("batch too large"))?;
             let words = self.varint()?;
             if words > BATCH_WORDS_MAX as u64 {
-                return Err(DecodeError::Damaged("batch bitmap"));
+                return Err(DecodeError::Damaged("acknowledgement bitmap of a batch is too long"));
             }
             let bytes = self.take(words as usize * 8)?.chunks_exact(8);
             let word = |chunk: &[u8]| u64::from_le_bytes(chunk.try_into().expect("eight bytes"));

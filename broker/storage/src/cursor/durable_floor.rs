@@ -1,4 +1,4 @@
-//! [`DurableFloor`]: how far a topic may be trimmed. Pure; owned by the topic's task.
+//! [`DurableFloor`]: how far a topic may be trimmed. No I/O; owned by the topic's task.
 //!
 //! Trimming follows each cursor's *persisted* position, never the one in memory. Acks that are lost in a
 //! crash lead to redelivery, so those entries must still exist. (In Pulsar #24855 and #25087, a ledger was
@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 struct Floors {
     durable: Position,
     memory: Position,
-    /// The target of a seek that is not durable yet. Deltas queued before the seek are confirmed before it.
+    /// The target of a seek that is not durable yet. Ack writes queued before the seek become durable before
+    /// it.
     resetting: Option<Position>,
 }
 
@@ -30,34 +31,34 @@ impl DurableFloor {
         self.floors.insert(cursor, Floors { durable: floor, memory: floor, resetting: None });
     }
 
-    /// The deletion of a cursor is durable.
+    /// Forgets a cursor. Call it once the cursor's deletion is durable.
     pub fn remove(&mut self, cursor: CursorId) {
         self.floors.remove(&cursor);
     }
 
-    /// The floor moved in memory.
+    /// Records that the floor moved in memory. This does not allow more trimming yet.
     pub fn moved(&mut self, cursor: CursorId, floor: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             floors.memory = floor;
         }
     }
 
-    /// A delta with this floor is durable. A late confirmation never lowers the durable floor.
+    /// Records that the acks up to `floor` are durable. A late confirmation never lowers the durable floor.
     pub fn persisted(&mut self, cursor: CursorId, floor: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             floors.durable = floors.durable.max(floor);
         }
     }
 
-    /// A seek to `to` is about to be queued. Until it is durable, both the old and the new position are
-    /// protected from trimming. Only one seek per cursor may be in flight.
+    /// Records that a seek to `to` is about to be queued. Until it is durable, both the old and the new
+    /// position are protected from trimming. Only one seek per cursor may be in flight.
     pub fn resetting(&mut self, cursor: CursorId, to: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             *floors = Floors { memory: to, resetting: Some(to), ..*floors };
         }
     }
 
-    /// The seek to `to` is durable.
+    /// Records that the seek to `to` is durable, so the old position is no longer protected.
     pub fn reset(&mut self, cursor: CursorId, to: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             *floors = Floors { durable: to, resetting: None, ..*floors };

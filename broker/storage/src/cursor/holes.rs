@@ -14,7 +14,7 @@ use std::ops::Range;
 /// ledger rolls over at 1 GiB by default.
 pub const ENTRY_LIMIT: u64 = u32::MAX as u64;
 
-/// A set of entries.
+/// The entries that were acked individually, out of order.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Holes {
     ledgers: BTreeMap<LedgerId, RoaringBitmap>,
@@ -84,7 +84,7 @@ impl Holes {
         }
     }
 
-    /// Removes the consecutive run that starts at `p`. Returns the same as [`Self::run_end`].
+    /// Removes the consecutive entries that start at `p`. Returns the same as [`Self::run_end`].
     pub fn take_run(&mut self, p: Position) -> EntryId {
         let end = self.run_end(p);
         if end > p.entry {

@@ -1,4 +1,4 @@
-//! The in-memory cursors of a bundle, and the replay of a cursor log. Pure.
+//! The in-memory cursors of a bundle, and the replay of a cursor log. No I/O.
 //!
 //! A log is a chain of ledgers, each of which starts with a snapshot of all cursors. [`Replay`] processes the
 //! entries of all listed ledgers in order. A snapshot takes effect at its end record. After a crash during a
@@ -157,7 +157,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// The next ledger of the chain begins.
+    /// Call it before replaying the entries of each ledger.
     pub fn begin_ledger(&mut self) {
         self.snapshot = None; // discard a partial snapshot; earlier ledgers hold the same state
     }

@@ -23,10 +23,11 @@ pub trait Log {
     /// ledger, only durable entries count.
     fn span_from(&self, from: LedgerId) -> Option<Span>;
 
-    /// The slot for the next entry. It is above every existing entry.
+    /// The position that the next entry will get. It is above every existing entry.
     fn end(&self) -> Position;
 
-    /// The first slot at or after `p`. Positions at or above [`Log::end`] come back unchanged.
+    /// The first position at or after `p` that holds an entry or will hold the next one (a slot). Positions
+    /// at or above [`Log::end`] come back unchanged.
     fn settle(&self, p: Position) -> Position {
         match self.span_from(p.ledger) {
             Some(span) if span.ledger > p.ledger => start_of(span),
@@ -36,7 +37,7 @@ pub trait Log {
         }
     }
 
-    /// The slot after the entry `p`. `p` must hold an entry.
+    /// The position after the entry `p`, across ledger boundaries. `p` must hold an entry.
     fn next(&self, p: Position) -> Position {
         self.settle(Position::new(p.ledger, p.entry.next()))
     }
@@ -63,7 +64,7 @@ pub trait Log {
         entries
     }
 
-    /// The slot `entries` entries after `from`, at most [`Log::end`].
+    /// The position `entries` entries after `from`, at most [`Log::end`].
     fn skip(&self, from: Position, entries: u64) -> Position {
         let mut left = entries;
         let mut at = self.settle(from);

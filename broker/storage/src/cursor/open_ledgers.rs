@@ -1,4 +1,4 @@
-//! Lists the open ledgers of all cursor logs, for a broker that starts on rolled-back metadata.
+//! Lists the open ledgers of all cursor logs, for a broker that starts on metadata restored from a backup.
 
 use super::chain::Chain;
 use geminga_common::ids::LedgerId;
@@ -6,8 +6,8 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, list_all};
 use std::collections::BTreeSet;
 
-/// The cursor log ledgers that the metadata lists as open. After a rollback, such a ledger may already have
-/// been deleted from all bookies.
+/// The cursor log ledgers that the metadata lists as open. After metadata is restored from a backup, such a
+/// ledger may already have been deleted from all bookies.
 ///
 /// # Errors
 /// The metadata store failed. Records that cannot be decoded are skipped.

@@ -48,7 +48,8 @@ pub const ENTRY_MAX: usize = 1 << 20;
 const CUT_AT: usize = 256 << 10;
 /// Maximum size of a cursor's properties, in bytes.
 pub const PROPERTIES_MAX: usize = 256 << 10;
-/// Entry ids per piece of a split bitmap. The bitmap of one piece takes at most 256 KiB.
+/// Entry ids per piece when a large ack bitmap is split over several records. The bitmap of one piece takes
+/// at most 256 KiB.
 const PIECE_IDS: u64 = 1 << 21;
 const VERSION: u8 = 1;
 
@@ -95,7 +96,7 @@ pub struct Cursor {
 pub enum Record {
     /// A new cursor.
     Create(Box<Cursor>),
-    /// Acks.
+    /// Acknowledgements added since the cursor's previous record.
     Delta(CursorId, Delta),
     /// A seek: replaces what is acked.
     Reset(CursorId, Acked),
@@ -182,7 +183,7 @@ fn put_cursor(out: &mut Vec<u8>, cursor: &Cursor) {
 fn cursor(r: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
     let (id, topic) = (CursorId(r.varint()?), TopicId(r.varint()?));
     let subscription =
-        SubscriptionName::parse(&r.text()?).map_err(|_| DecodeError::Damaged("subscription name"))?;
+        SubscriptionName::parse(&r.text()?).map_err(|_| DecodeError::Damaged("invalid subscription name"))?;
     let created_ms = r.varint()?;
     let replicated = match r.varint()? {
         0 => false,
@@ -312,7 +313,7 @@ impl Packer {
         }
         self.open.push(record.kind());
         codec::put_bytes(&mut self.open, &self.body);
-        assert!(self.open.len() <= ENTRY_MAX, "records are cut and properties bounded");
+        assert!(self.open.len() <= ENTRY_MAX, "a record must fit into one entry");
     }
 
     fn seal(&mut self) {

@@ -1,4 +1,4 @@
-//! [`AckState`]: the acknowledgement state of one subscription. Pure; owned by the topic's task.
+//! [`AckState`]: the acknowledgement state of one subscription. No I/O; owned by the topic's task.
 //!
 //! Every entry below `floor` is acked; Pulsar's mark-delete position is the entry before it. `holes` holds
 //! the individually acked entries above the floor, and `batches` the partly acked ones. Invariants: holes and
@@ -151,8 +151,8 @@ impl Run {
     }
 }
 
-/// Changes since the last delta. It may hold entries that have since fallen below the floor; they are removed
-/// when the delta is taken.
+/// Changes that have not been taken for persisting yet. It may hold entries that have since fallen below the
+/// floor; they are removed when the delta is taken.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Dirty {
     floor: bool,
@@ -165,19 +165,19 @@ struct Dirty {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AckState {
     acked: Acked,
-    /// `None` for a non-durable subscription, which produces no deltas.
+    /// Changes still to be persisted. `None` for a non-durable subscription.
     dirty: Option<Dirty>,
 }
 
 impl AckState {
-    /// Wraps a stored state, or [`Acked::below`] for a new cursor. Nothing is dirty. If acked entries
-    /// directly follow the floor, the first ack moves the floor past them.
+    /// Wraps a stored state, or [`Acked::below`] for a new cursor. Nothing needs persisting yet. If acked
+    /// entries directly follow the floor, the first ack moves the floor past them.
     #[must_use]
     pub fn new(acked: Acked) -> Self {
         Self { acked, dirty: Some(Dirty::default()) }
     }
 
-    /// The state of a non-durable subscription: it never has a delta.
+    /// The state of a non-durable subscription: it tracks no changes, because nothing is persisted.
     #[must_use]
     pub fn non_durable(acked: Acked) -> Self {
         Self { acked, dirty: None }
@@ -300,7 +300,7 @@ impl AckState {
         }
     }
 
-    /// Notes the properties of a cumulative ack; they become durable with the next delta.
+    /// Notes the properties of a cumulative ack; they are persisted with the next acks.
     pub fn set_ack_properties(&mut self, properties: Vec<(String, u64)>) {
         if let Some(dirty) = &mut self.dirty {
             dirty.ack_properties = Some(properties);
@@ -456,13 +456,13 @@ impl AckState {
         out
     }
 
-    /// Whether anything changed since the last delta.
+    /// Whether there are changes to persist.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
         self.dirty.as_ref().is_some_and(|dirty| *dirty != Dirty::default())
     }
 
-    /// What changed since the last delta.
+    /// Takes the changes made since the previous call, for persisting.
     pub fn take_delta(&mut self) -> Option<Delta> {
         if !self.is_dirty() {
             return None;
@@ -489,11 +489,12 @@ impl AckState {
         }
     }
 
-    /// Normalises the floor to a slot. After a rollover it may still point past the end of the old ledger.
+    /// Moves the floor to the start of the next ledger if, after a rollover, it points past the end of the
+    /// old one.
     fn settle_floor(&mut self, log: &impl Log) -> Position {
         let settled = log.settle(self.acked.floor);
         if settled != self.acked.floor {
-            self.acked.floor = settled; // bounds the same entries, so it is not dirty
+            self.acked.floor = settled; // the same entries are acked, so there is nothing to persist
             self.acked.drop_below_floor();
         }
         settled

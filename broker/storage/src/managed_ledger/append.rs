@@ -59,7 +59,7 @@ impl Appends {
             }
             bytes += HEADER_LEN + size;
         }
-        // With nothing pending, any call is accepted. Otherwise a batch above the limit could never be sent.
+        // The limit applies only while entries are pending, or a single call above it could never succeed.
         if self.bytes > 0 && self.bytes + bytes > config.pending_bytes_max {
             return Err(AppendRefused::Busy);
         }

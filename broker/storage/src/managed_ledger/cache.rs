@@ -18,7 +18,7 @@ use std::sync::{Arc, Weak};
 
 /// Bytes charged per entry in addition to its payload.
 const ENTRY_OVERHEAD: usize = 128;
-/// Maximum number of blocks per topic. Blocks are searched linearly.
+/// Maximum number of blocks (cached results of catch-up reads) per topic. Blocks are searched linearly.
 const BLOCKS_MAX: usize = 32;
 
 /// The memory that cached entries of all topics share.

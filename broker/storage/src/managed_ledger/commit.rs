@@ -2,11 +2,11 @@
 //!
 //! When a response is lost, the *same* transaction is sent again. Its conditions let it succeed at most once,
 //! so a delayed first attempt either is the one that commits or fails its condition. When a condition fails,
-//! the record is read back, and its op id shows whose write it is.
+//! the record is read back, and its op id (a random id stored with each write) shows whose write it is.
 //!
 //! A failed condition does not always mean another owner. The repair task replaces ensemble members of closed
-//! ledgers and leaves the op id unchanged. That case is [`Outcome::Repaired`]: the caller adopts the stored
-//! record and builds its change again.
+//! ledgers and leaves the op id unchanged. That case is [`Outcome::Repaired`]: the caller copies the stored
+//! ensembles and builds its change again.
 
 use super::deps::Deps;
 use super::record;
@@ -110,7 +110,8 @@ pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
 /// Reads the record after a failed condition, to find out who wrote it.
 async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outcome, MetaError> {
     let Some(stored) = deps.meta.get(&t.key).await? else {
-        // Only its owner deletes a topic. Whichever owner it was wrote tombstones for all of its ledgers.
+        // The record is gone. If our delete may have committed, report success. Even if another owner deleted
+        // the topic, that owner wrote tombstones for all its ledgers.
         let ours = t.deletes && in_doubt;
         return Ok(if ours {
             Outcome::Committed(Committed::at(Revision::default()))
@@ -129,7 +130,8 @@ async fn read_back(deps: &Deps, t: &Transaction, in_doubt: bool) -> Result<Outco
         let ledger = ledger.unwrap_or(revision);
         return Ok(Outcome::Committed(Committed { record: revision, ledger, stored: Some(state) }));
     }
-    // If the revision is the expected one, another condition failed: the ownership guard or a ledger's.
+    // If the revision is the expected one, another condition failed: the check of bundle ownership, or the
+    // check of a ledger record.
     let moved = t.over.is_some_and(|(over, last)| op_id == last && revision != over);
     Ok(if moved { Outcome::Repaired(state, revision) } else { Outcome::Conflict })
 }

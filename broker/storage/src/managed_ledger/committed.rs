@@ -1,9 +1,10 @@
 //! The topic record as this owner last committed it, and the transaction that commits the next change.
 //!
 //! Only one other party may write the record while this broker owns the topic: the repair task. It replaces
-//! ensemble members of closed ledgers and clears their repair ranges, and it leaves everything else,
-//! including the op id, unchanged. The owner adopts such a write when one of its own transactions conflicts
-//! with it, or when a read fails on all known bookies.
+//! ensemble members of closed ledgers and clears their repair ranges (entries that lack a copy). It leaves
+//! everything else unchanged, including the op id, the random id of the owner's last write. The owner adopts
+//! such a write, that is, copies the changes into memory, when one of its own transactions conflicts with it,
+//! or when a read fails on all known bookies.
 
 use super::commit::{Committed, Transaction};
 use super::config::Config;
@@ -20,10 +21,11 @@ use geminga_common::metadata::{Compare, Op, Revision, Txn};
 use geminga_offload::state::Refused;
 use geminga_offload::state::chain::{self, LedgerGarbage, unreferenced};
 
-/// The object removal grace period on a broker without an object store, in ms.
+/// How long an offloaded object outlives its trimmed ledger if this broker has no object store configured, in
+/// ms.
 const GRACE_MS: u64 = 600_000;
 
-/// How long an object is kept after its ledger has left the chain, in ms.
+/// How long an offloaded object is kept after its ledger is removed from the topic, in ms.
 pub(super) fn removal_grace_ms(deps: &Deps) -> u64 {
     deps.tier.as_ref().map_or(GRACE_MS, |tier| tier.config.removal_grace_ms())
 }
@@ -38,7 +40,7 @@ pub(super) struct Obsolete {
 }
 
 impl Obsolete {
-    /// Adds the data of a segment that leaves the chain.
+    /// Adds the bookie copies and objects of a closed ledger that is removed from the topic.
     fn add(&mut self, segment: &Segment, now_ms: u64, grace_ms: u64) {
         let (garbage, on_bookies) = segment.offload.remove(now_ms, grace_ms);
         let key_ledger = segment.offload.key_ledger(segment.id());
@@ -73,7 +75,7 @@ pub(super) struct CommittedRecord {
     /// The committed chain, plus the progress of the open ledger.
     pub(super) state: State,
     pub(super) revision: Revision,
-    /// The op id of this owner's last write, or of the version it loaded.
+    /// The random id of this owner's last write, or of the version it loaded.
     op_id: u64,
     /// Rollover limits, scaled to the size of the record.
     pub(super) rolls: Config,
@@ -88,7 +90,8 @@ impl CommittedRecord {
         Self { state, revision, op_id, rolls, chain_version: 0 }
     }
 
-    /// Adopts a stored version that carries our op id. Returns false if it differs by more than a repair.
+    /// Copies a repair's changes from a stored version of our last write. Returns false if that version
+    /// differs in any other way.
     pub(super) fn adopt(&mut self, stored: &State, revision: Revision) -> bool {
         let ours = self.state.adopt(stored);
         if ours {
@@ -97,7 +100,8 @@ impl CommittedRecord {
         ours
     }
 
-    /// Adopts the version that a failed read has loaded, if it is a repair of our last write.
+    /// Copies the new ensembles from a record that was reloaded after a failed read, if only repair has
+    /// changed it since our last write.
     pub(super) fn on_refreshed(&mut self, stored: &RefreshedRecord) {
         if stored.revision > self.revision && stored.op_id == self.op_id {
             self.adopt(&stored.state, stored.revision);
@@ -113,8 +117,8 @@ impl CommittedRecord {
         Ok((Change { offload: plan.next, ..Change::default() }, Obsolete { ledgers, garbage: plan.garbage }))
     }
 
-    /// Builds the transaction for `update`. It also writes the tombstones and garbage records for all data
-    /// that the update makes obsolete, so that a crash cannot leak any.
+    /// Builds the transaction for `update`. It also writes the tombstones and garbage records (pending object
+    /// deletions) for all data that the update makes obsolete, so that a crash cannot leak any.
     pub(super) fn prepare(
         &self,
         cx: &Context,

@@ -45,9 +45,10 @@ impl Default for Config {
     }
 }
 
-/// The record size at which rollover limits start to grow, and the additional bytes per doubling.
+/// The topic record size at which rollover limits start to grow, and the further record bytes after which
+/// they double again.
 const GROWTH: (usize, usize) = (400_000, 60_000);
-/// Maximum number of doublings.
+/// Maximum number of times that the rollover limits double.
 const DOUBLINGS_MAX: usize = 12;
 
 impl Config {

@@ -38,7 +38,7 @@ pub struct Deps {
     /// Conditions added to every transaction, to check that this broker still owns the bundle. Empty when no
     /// other broker can own it.
     pub guard: Vec<Compare>,
-    /// Notified when a ledger deletion fails and leaves its tombstone for the sweep.
+    /// Notified when a ledger deletion fails and leaves its tombstone, so that the periodic sweep retries it.
     pub tombstones_left: Arc<tokio::sync::Notify>,
     /// Whether a change of the topic record may start now. While it returns false, the open ledger grows
     /// beyond its size limit instead of rolling over.

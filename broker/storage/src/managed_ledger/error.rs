@@ -14,7 +14,7 @@ pub enum ReadError {
     #[error("entry {0} cannot be read now")]
     Unavailable(Position),
     /// The only copy of the entry is corrupt. The text gives the location and the remedy.
-    #[error("entry {0}: {1}")]
+    #[error("cannot read entry {0}: {1}")]
     Corrupt(Position, String),
     /// Bookies cannot serve the entry, and the read from the object store failed. Retry later.
     #[error("entry {0} cannot be read from the object store now: {2}")]
@@ -52,7 +52,7 @@ pub enum AppendRefused {
     /// The entry at this index holds no message.
     #[error("entry {0} of the append holds no message")]
     NoMessages(usize),
-    /// Too many bytes are unacknowledged. Wait for outputs and try again.
+    /// Too many bytes are unacknowledged. Try again once earlier appends have completed.
     #[error("too many bytes are waiting for acknowledgement from bookies")]
     Busy,
     /// The topic is terminated.
@@ -61,7 +61,7 @@ pub enum AppendRefused {
     /// The topic is being closed, terminated or deleted.
     #[error("managed ledger is closing")]
     Closing,
-    /// The managed ledger is poisoned or closed. Open it again.
+    /// The managed ledger has failed permanently or is closed. Open it again.
     #[error("managed ledger is closed or has failed")]
     Dead,
 }
@@ -78,7 +78,7 @@ pub enum AppendFailure {
     /// The metadata store timed out. Nothing was sent, and the managed ledger stays usable.
     #[error("metadata store is unavailable")]
     MetadataUnavailable,
-    /// The managed ledger was poisoned.
+    /// The managed ledger has failed permanently.
     #[error("managed ledger has failed and must be reopened")]
     Poisoned,
     /// The topic was deleted.
@@ -98,7 +98,7 @@ pub enum ChangeError {
     /// The ledger's offload state does not allow the change.
     #[error(transparent)]
     Offload(#[from] geminga_offload::state::Refused),
-    /// The managed ledger was closed or poisoned, possibly before the outcome was known.
+    /// The managed ledger was closed or failed permanently, possibly before the outcome was known.
     #[error("managed ledger is closed or has failed")]
     Dead,
 }
@@ -107,12 +107,12 @@ pub enum ChangeError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PoisonReason {
     /// Another owner wrote the topic record.
-    #[error("the topic record was written by another owner")]
+    #[error("another owner has taken over the topic and changed its metadata")]
     RecordLost,
     /// The ledger writer failed.
-    #[error("writer failed: {0}")]
+    #[error("cannot write to the open ledger: {0}")]
     Writer(AppendError),
     /// A transaction's outcome was still unknown at the deadline.
-    #[error("outcome of a metadata transaction is unknown")]
+    #[error("the metadata store did not confirm in time whether a change of the topic was stored")]
     OutcomeUnknown,
 }

@@ -32,8 +32,8 @@ impl Goal {
         }
     }
 
-    /// The entry range of the last block that starts before the target. The target is in that block, or is
-    /// the first entry of the next one.
+    /// The entry range of the offloaded object's last block that starts before the target. The target is in
+    /// that block, or is the first entry of the next one.
     fn block(self, index: &Footer) -> (u64, u64) {
         let behind = index.rows.partition_point(|row| match self {
             Goal::Time(ms) => row.first_publish_ms < ms,
@@ -102,7 +102,8 @@ async fn first_not_lost(source: &LedgerSource, id: u64, high: u64) -> Result<Opt
     Ok(None)
 }
 
-/// Roughly the largest block size. A larger read would look sequential and trigger prefetching.
+/// Roughly the size of the largest block in an offloaded object. A larger read would look sequential and
+/// trigger prefetching.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// As [`binary_search`], within one block. Reads the whole block at once, because repeated single reads would

@@ -159,8 +159,8 @@ impl ManagedLedger {
         self.request(|token| Job::Roll(Some(token)))
     }
 
-    /// Changes the offload state of closed ledgers atomically, if their current states allow it. Records for
-    /// the resulting garbage are written in the same transaction.
+    /// Changes the offload state of closed ledgers atomically, if their current states allow it. The same
+    /// transaction records the data that this makes obsolete, for later deletion.
     pub fn change_offload(&mut self, changes: Vec<OffloadChange>) -> Token {
         self.request(|token| Job::Offload(token, changes))
     }
@@ -182,7 +182,7 @@ impl ManagedLedger {
     }
 
     /// Reports bookies that are suspected to be down. The writer probes those in the open ledger's ensemble,
-    /// and replaces any that does not respond with its expected identity.
+    /// and replaces any that does not respond with its expected id and incarnation.
     pub fn probe(&mut self, suspects: &[Suspect]) {
         if self.writes.life != Life::Dead
             && let Some(writer) = &mut self.writes.tail.writer

@@ -9,7 +9,7 @@ pub(super) type OffloadChange = (LedgerId, geminga_offload::state::Change);
 
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Closes the open ledger. An automatic rollover has no token.
+    /// Closes the open ledger. An automatic rollover has no token, because no caller waits for its result.
     Roll(Option<Token>),
     /// Uses the trim limits in force when it runs, which may differ from those at the time of the request.
     Trim,

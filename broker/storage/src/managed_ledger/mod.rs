@@ -19,7 +19,7 @@
 //! | `source`, `refresh` | Reading one ledger from bookies or from the object store |
 //! | [`cache`] | The entry cache, with one budget for all topics |
 //! | [`offload`] | Which ledgers are due for offloading, and the reader for their upload |
-//! | [`state`] | Pure logic: the chain, position arithmetic, rollover and trim decisions |
+//! | [`state`] | Logic without I/O: the ledger list, position arithmetic, rollover and trim decisions |
 //! | [`record`] | Stored formats of the topic record and of tombstones |
 //! | `tombstones` | Deletion of trimmed ledgers |
 //! | [`topic_ids`] | Allocation of topic ids |

@@ -32,7 +32,7 @@ pub enum OpenError {
     #[error("topic does not exist")]
     NotFound,
     /// A condition of the creation no longer holds. Compute the conditions again and retry.
-    #[error("the topic's namespace or partitions changed while it was being created")]
+    #[error("the topic's namespace or partitions changed while it was being created; try again")]
     CreationLost,
     /// An owner with a higher epoch wrote the record, or the record keeps changing. Look up the owner again.
     #[error("topic is owned by another broker")]
@@ -41,7 +41,7 @@ pub enum OpenError {
     #[error(transparent)]
     Recovery(RecoverError),
     /// The topic record names an open ledger that has no ledger record. This is data loss.
-    #[error("open ledger of the topic has no record")]
+    #[error("the metadata record of the topic's open ledger is missing, so that ledger cannot be recovered")]
     LedgerLost,
     /// The topic record cannot be decoded.
     #[error(transparent)]
@@ -50,7 +50,7 @@ pub enum OpenError {
     #[error(transparent)]
     Metadata(#[from] MetaError),
     /// A transaction's outcome is not known; retry.
-    #[error("outcome of a metadata transaction is unknown")]
+    #[error("the metadata store did not confirm whether a change of the topic was stored; try again")]
     OutcomeUnknown,
 }
 
@@ -67,7 +67,7 @@ impl From<RaiseError> for OpenError {
 pub(super) struct Opened {
     pub(super) state: State,
     pub(super) revision: Revision,
-    /// The op id in this version of the record.
+    /// The random id of the write that produced this version of the record.
     pub(super) op_id: u64,
 }
 

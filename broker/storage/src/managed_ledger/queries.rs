@@ -57,7 +57,7 @@ impl ManagedLedger {
         self.state().terminated
     }
 
-    /// Whether this handle is poisoned, closed or deleted.
+    /// Whether the managed ledger has failed permanently, or was closed or deleted.
     #[must_use]
     pub fn is_dead(&self) -> bool {
         self.writes.life == Life::Dead
@@ -322,7 +322,7 @@ impl ManagedLedger {
         Some((unfinished, ledgers.iter().filter_map(|ledger| self.bookie_reader(*ledger)).collect()))
     }
 
-    /// How long an object is kept after its ledger has left the chain, in ms.
+    /// How long an offloaded object is kept after its ledger is removed from the topic, in ms.
     pub fn removal_grace_ms(&self) -> u64 {
         removal_grace_ms(&self.cx.deps)
     }

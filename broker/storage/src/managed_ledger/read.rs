@@ -15,7 +15,8 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::tasks::OnFailure;
 use std::collections::HashMap;
 
-/// Maximum number of remembered windows. When it is reached, all readers restart with the smallest window.
+/// Maximum number of read-ahead window sizes that a topic remembers. When it is reached, all readers restart
+/// with the smallest window.
 const WINDOWS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -83,7 +84,8 @@ impl ReadAhead {
         }
     }
 
-    /// The window for a fetch at `from`: twice the window that ended there, or else the minimum.
+    /// The read-ahead size for a fetch at `from`: twice that of the fetch that ended there, or else the
+    /// minimum.
     fn window_at(&mut self, from: Position, config: &Config) -> usize {
         match self.windows.remove(&from) {
             Some(window) => (window * 2).min(config.read_ahead_max),

@@ -1,7 +1,7 @@
 //! The stored formats of the topic record, the tombstone and the topic id counter. The first two are protobuf
 //! messages whose field 1 is the version. `docs/broker-storage-formats.md` has the field tables.
 //!
-//! Decoding rejects an unknown version and an inconsistent chain.
+//! Decoding rejects an unknown version and an inconsistent list of ledgers.
 
 use super::state::{OpenTail, Segment, State};
 use bytes::Bytes;
@@ -52,7 +52,7 @@ struct StoredTopic {
     segments: Vec<StoredSegment>,
     #[prost(message, optional, tag = "6")]
     open: Option<StoredOpen>,
-    /// The message index after the last segment, which is also the open ledger's first index.
+    /// The message index after the last closed ledger, which is also the open ledger's first index.
     #[prost(uint64, tag = "7")]
     next_index: u64,
     #[prost(uint64, optional, tag = "8")]
@@ -175,7 +175,7 @@ pub fn decode(bytes: &[u8]) -> Result<(State, u64), RecordError> {
     for s in stored.segments {
         let ledger = ClosedLedger::decode(&s.ledger)?;
         let segment = Segment::new(ledger, MessageIndex(s.first_index), s.first_publish_ms, s.closed_ms);
-        let mut segment = segment.ok_or(RecordError::Inconsistent("a segment is empty"))?;
+        let mut segment = segment.ok_or(RecordError::Inconsistent("a closed ledger is empty"))?;
         if let Some(offload) = &s.offload {
             segment.offload = OffloadState::decode(offload)?;
         }
@@ -251,7 +251,8 @@ pub fn decode_tombstone(bytes: &[u8]) -> Result<(ClosedLedger, TopicId), RecordE
     Ok((ClosedLedger::decode(&stored.ledger)?, TopicId(stored.topic_id)))
 }
 
-/// Encodes the topic id counter: the version byte 1, then the last leased id as a big-endian `u64`.
+/// Encodes the topic id counter: the version byte 1, then the last id that a broker has reserved, as a
+/// big-endian `u64`.
 #[must_use]
 pub fn encode_counter(last: u64) -> Bytes {
     let mut value = vec![1];

@@ -2,8 +2,8 @@
 //! decisions to roll over and to trim. It has no I/O and no locks, and takes the time as an argument.
 //!
 //! Invariants: ledger ids increase along the chain, and the open ledger comes last. Message indexes continue
-//! across segments. A segment is never empty, because an empty ledger is deleted; position arithmetic relies
-//! on this.
+//! across segments (closed ledgers). A segment is never empty, because an empty ledger is deleted; position
+//! arithmetic relies on this.
 //!
 //! A [`Change`] is applied twice: to a copy of the state, to encode the record to commit, and to the live
 //! state once the commit is confirmed. The copy cannot replace the live state, because appends continue in
@@ -41,7 +41,7 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// A segment, unless the ledger is empty.
+    /// Wraps a closed ledger. Returns `None` if the ledger is empty.
     #[must_use]
     pub fn new(
         ledger: ClosedLedger,
@@ -116,7 +116,7 @@ pub struct OpenTail {
 }
 
 impl OpenTail {
-    /// An empty one.
+    /// An open ledger without entries.
     #[must_use]
     pub fn new(id: LedgerId, first_index: MessageIndex, created_ms: u64, now: Mono) -> Self {
         Self {
@@ -141,7 +141,7 @@ pub struct Change {
     pub close: Option<(ClosedLedger, u64)>,
     /// Opens this ledger.
     pub open: Option<OpenTail>,
-    /// Removes this many segments from the front.
+    /// Removes this many of the oldest closed ledgers.
     pub trim: usize,
     /// Terminates the topic.
     pub terminate: bool,
@@ -175,12 +175,12 @@ pub struct State {
     /// The position of an entry and its batch size, with 0 for an unbatched message. Only used while that
     /// entry is the last one.
     pub batch: Option<(Position, u32)>,
-    /// Ordinal of the next ledger in the chain.
+    /// The next ledger's sequence number within this topic.
     pub next_ordinal: u64,
     /// The most recently assigned timestamp, in ms since 1970.
     pub last_stamp_ms: u64,
     segments: Vec<Segment>,
-    /// For each segment, the total entries and bytes of all earlier segments.
+    /// For each closed ledger, the total entries and bytes of all earlier ones.
     sums: Vec<(u64, u64)>,
     open: Option<OpenTail>,
 }
@@ -219,8 +219,9 @@ impl State {
         rising && open_last
     }
 
-    /// Copies the ensembles and repair ranges of the closed ledgers from a repaired version of this record.
-    /// If the closed ledgers differ in any other way, changes nothing and returns false.
+    /// Copies the ensembles and repair ranges (entries that lack a copy) of the closed ledgers from a
+    /// repaired version of this record. If the closed ledgers differ in any other way, changes nothing and
+    /// returns false.
     #[must_use]
     pub fn adopt(&mut self, stored: &State) -> bool {
         let same = self.segments.len() == stored.segments.len()
@@ -277,7 +278,7 @@ impl State {
         self.segments.drain(..change.trim);
         if let Some(open) = &change.open {
             assert!(self.open.is_none(), "one open ledger at most");
-            assert!(Some(open.id) > self.highest_ledger(), "ledger ids rise along a topic");
+            assert!(Some(open.id) > self.highest_ledger(), "ledger ids of a topic must increase");
             self.open = Some(open.clone());
             self.next_ordinal += 1;
         }
@@ -551,14 +552,15 @@ impl State {
 
     // ---- trimming -----------------------------------------------------------------------------------------
 
-    /// The segments that trimming may remove. A terminated topic keeps its last ledger, as in Pulsar.
+    /// The closed ledgers that trimming may remove. A terminated topic keeps its last ledger, as in Pulsar.
     fn trimmable(&self) -> &[Segment] {
         &self.segments[..self.segments.len().saturating_sub(usize::from(self.terminated))]
     }
 
-    /// How many segments to trim from the front, at most `max`. A segment qualifies if it lies entirely below
-    /// `floor` and retention does not keep it. `floor` is the lowest position that a cursor needs according
-    /// to its *persisted* state. `None` means that there are no cursors, so everything counts as consumed.
+    /// How many of the oldest closed ledgers to trim, at most `max`. A ledger qualifies if it lies entirely
+    /// below `floor` and retention does not keep it. `floor` is the lowest position that a cursor needs
+    /// according to its *persisted* state. `None` means that there are no cursors, so everything counts as
+    /// consumed.
     #[must_use]
     pub fn trim_choice(
         &self,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-/// How long a drained ledger waits for its last entries to reach the full write quorum before it is closed.
+/// How long a closing ledger, with all entries acknowledged, waits for them to reach the full write quorum.
 const LAFR_WAIT: Duration = Duration::from_secs(1);
 /// How long the open ledger stays in use after a failed rollover, before the next attempt.
 const ROLL_RETRY: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ pub(super) struct Tail {
     next_id: NextId,
     /// When the open ledger stopped taking entries in order to close.
     sealed: Option<Mono>,
-    /// A rollover failed. Until this time the open ledger may exceed its limits.
+    /// Set when a rollover fails. Until this time the open ledger may exceed its limits.
     postponed_until: Option<Mono>,
     /// Limits the warning about failed ledger creation, because clients retry immediately and indefinitely.
     no_ledger: LogLimiter,
@@ -80,13 +80,17 @@ impl Tail {
     /// Records that a rollover was started for repair.
     pub(super) fn rolling_for_repair(&mut self, cx: &Context, state: &State, now: Mono) {
         let ledger = state.open().map(|open| open.id);
-        tracing::info!(topic = %cx.topic.as_str(), ?ledger, reason = "repair_due", "ledger is closed early");
+        tracing::info!(
+            topic = %cx.topic.as_str(), ?ledger, reason = "repair_due",
+            "closing an under-replicated ledger early so that it can be repaired"
+        );
         self.repair_roll.rolled(now);
         self.counters.rolls_for_repair += 1;
     }
 
-    /// Seals the open ledger and, once it is drained, plans its close. This stops the writer permanently.
-    /// Returns `Ok(None)` if no ledger is open. `in_flight` counts the entries not yet acknowledged.
+    /// Stops sending entries to the open ledger and, once all are acknowledged, prepares the transaction that
+    /// closes it. This stops the writer permanently. Returns `Ok(None)` if no ledger is open. `in_flight`
+    /// counts the entries not yet acknowledged.
     pub(super) fn poll_close(
         &mut self,
         cx: &Context,
@@ -168,7 +172,7 @@ impl Tail {
         if let Err(error) = &plan
             && let Some(suppressed) = self.no_ledger.admit(cx.deps.clock.mono())
         {
-            tracing::warn!(topic = %cx.topic.as_str(), %error, suppressed, "no ledger can be created");
+            tracing::warn!(topic = %cx.topic.as_str(), %error, suppressed, "cannot create a new ledger");
         }
         plan.ok()
     }
@@ -182,14 +186,14 @@ impl Tail {
         }
     }
 
-    /// The close of the open ledger is committed.
+    /// Drops the writer. Call it once the close of the open ledger is committed.
     pub(super) fn closed(&mut self) {
         self.writer = None;
         self.sealed = None;
         self.postponed_until = None;
     }
 
-    /// The creation of a ledger is committed, with its ledger record at `revision`. Starts its writer.
+    /// Starts the writer of a new ledger whose creation is committed, with its ledger record at `revision`.
     pub(super) fn opened(&mut self, cx: &Context, plan: CreatePlan, revision: Revision) {
         let events = cx.events.clone();
         let queue = Arc::new(move |event| events(Event(EventKind::Writer(event))));

@@ -1,4 +1,4 @@
-//! Deletes ledgers that have left the chain.
+//! Deletes ledgers that were removed from their topic.
 //!
 //! The transaction that removes a ledger also writes its tombstone. Only then are the bookies told to delete
 //! it, and the tombstone is removed once all of them have confirmed. A periodic sweep finishes interrupted
@@ -62,7 +62,7 @@ pub async fn sweep_tombstones(deps: &Deps, pause: Duration) -> Result<usize, Met
                 Err(error) => {
                     tracing::error!(
                         code = %Code::RECORD_UNREADABLE, key = %stored.key, %error,
-                        "tombstone cannot be read and is kept"
+                        "cannot decode a tombstone, so its ledger is not deleted; the tombstone is kept"
                     );
                     left += 1;
                 }

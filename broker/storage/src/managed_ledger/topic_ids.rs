@@ -1,7 +1,8 @@
-//! Allocates topic ids, which are 64-bit and never reused. A broker leases a block of ids with one
+//! Allocates topic ids, which are 64-bit and never reused. A broker reserves a block of ids with one
 //! compare-and-set, so that a thousand partitions created at once do not contend on the counter.
 //!
-//! The unused rest of a block is abandoned when the process ends, and so is a lease with an unknown outcome.
+//! The unused rest of a block is abandoned when the process ends, and so is a reservation with an unknown
+//! outcome.
 
 use super::record::{RecordError, decode_counter, encode_counter};
 use geminga_bookie_client::registry::rollback_detection::SKIPPED_IDS;
@@ -9,11 +10,11 @@ use geminga_common::ids::TopicId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome};
 
-/// Ids leased at once.
+/// Number of ids that a broker reserves at once.
 const BLOCK: u64 = 1_000;
 
-/// This broker's current block of ids. The lock is held while a block is leased, so that concurrent callers
-/// wait for one lease instead of each taking their own.
+/// This broker's current block of ids. The lock is held while a block is reserved, so that concurrent callers
+/// share it instead of each reserving their own.
 #[derive(Debug, Default)]
 pub struct TopicIds {
     block: tokio::sync::Mutex<std::ops::Range<u64>>,
@@ -34,7 +35,7 @@ impl TopicIds {
     }
 }
 
-/// Leases a block. Returns `None` if another broker changed the counter first.
+/// Reserves a block of ids. Returns `None` if another broker changed the counter first.
 async fn lease(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<std::ops::Range<u64>>, RaiseError> {
     let key = keys.topic_ids();
     let (last, unchanged) = counter(meta, &key).await?;
@@ -54,7 +55,7 @@ pub enum RaiseError {
     Meta(#[from] MetaError),
 }
 
-/// Ensures that all ids leased from now on are greater than `above`. No broker may be running, because it
+/// Ensures that all ids reserved from now on are greater than `above`. No broker may be running, because it
 /// could hold an older block.
 pub async fn raise(meta: &dyn MetadataStore, keys: &Keys, above: TopicId) -> Result<(), RaiseError> {
     loop {
@@ -66,14 +67,14 @@ pub async fn raise(meta: &dyn MetadataStore, keys: &Keys, above: TopicId) -> Res
     }
 }
 
-/// Skips a large range of ids after a metadata rollback, so that ids issued since the backup are not reused.
-/// No broker may be running.
+/// Skips a large range of ids after metadata is restored from a backup, so that ids issued since the backup
+/// are not reused. No broker may be running.
 pub async fn pass_over(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), RaiseError> {
     let (last, _) = counter(meta, &keys.topic_ids()).await?;
     raise(meta, keys, TopicId(last.saturating_add(SKIPPED_IDS))).await
 }
 
-/// The last id that was leased, and the condition that it is still the last.
+/// The last id that was reserved, and the condition that it is still the last.
 async fn counter(meta: &dyn MetadataStore, key: &str) -> Result<(u64, Compare), RaiseError> {
     Ok(match meta.get(key).await? {
         None => (0, Compare::Absent(key.to_owned())),

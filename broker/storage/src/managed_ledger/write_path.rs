@@ -26,8 +26,8 @@ use std::task::Poll;
 
 /// Maximum number of entries in one call to the writer.
 const BATCH_MAX: usize = 1024;
-/// Maximum number of segments that one transaction trims. Each may add a tombstone and a garbage record, and
-/// the transaction's other writes must fit too.
+/// Maximum number of ledgers that one transaction trims. Each may add a tombstone and an object deletion
+/// record, and the transaction's other writes must fit too.
 const TRIM_MAX: usize = 60;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +35,7 @@ pub(super) enum Life {
     Alive,
     /// New appends are refused. Accepted ones are still sent.
     Closing,
-    /// Closed, deleted or poisoned.
+    /// Closed, deleted or permanently failed.
     Dead,
 }
 
@@ -118,7 +118,8 @@ impl WritePath {
             Job::Terminate(_) if self.record.state.terminated => Some(ChangeError::Terminated),
             // A close is always attempted. If it cannot be committed, the next owner recovers the ledger.
             Job::Close(_) => None,
-            // Started now, the job could stop the writer and then fail to commit.
+            // The ownership lease is in doubt. Refuse the job, because it could stop the writer and then fail
+            // to commit.
             _ if !(cx.deps.may_change)() => Some(ChangeError::MetadataUnavailable),
             _ => None,
         };
@@ -351,7 +352,8 @@ impl WritePath {
         false
     }
 
-    /// As [`Tail::poll_close`]. A writer failure poisons the managed ledger and returns `Pending`.
+    /// As [`Tail::poll_close`]. If the writer has failed, fails the managed ledger permanently and returns
+    /// `Pending`.
     fn poll_close(&mut self, cx: &Context) -> Poll<Option<ClosePlan>> {
         match self.tail.poll_close(cx, self.appends.in_flight()) {
             Poll::Ready(Ok(close)) => Poll::Ready(close),
@@ -453,7 +455,8 @@ impl WritePath {
 
     // ---- failures -----------------------------------------------------------------------------------------
 
-    /// With an open ledger, appends continue there. Without one, the queued entries fail.
+    /// Handles a failure to create the next ledger. With an open ledger, appends continue there. Without one,
+    /// the queued entries fail.
     fn creation_failed(&mut self, cx: &Context, error: AppendFailure) {
         self.tail.creation_failed(cx);
         if self.tail.writer.is_none() {
@@ -482,7 +485,7 @@ impl WritePath {
             return;
         }
         // Debug level only: the topic's task logs the failure together with its consequence.
-        tracing::debug!(topic = %cx.topic.as_str(), %reason, "managed ledger poisoned");
+        tracing::debug!(topic = %cx.topic.as_str(), %reason, "managed ledger failed permanently");
         self.life = Life::Dead;
         let error = match &reason {
             PoisonReason::Writer(error) => AppendFailure::Writer(error.clone()),

@@ -1,4 +1,5 @@
-//! The replica audit: checks whether the last repair round's result still holds right now.
+//! The replica audit: checks whether the result of the last repair round (scan of the ledgers) still holds
+//! right now.
 //!
 //! Repair can afford to wait for leases and watches. An operator who is about to remove another disk cannot,
 //! so the cluster is reported as fully replicated only after these live checks:
@@ -54,7 +55,7 @@ pub struct ReplicaAudit<'r> {
 }
 
 impl ReplicaAudit<'_> {
-    /// The last round's stats, updated with the first problem that the live checks find.
+    /// The last repair scan's stats, updated with the first problem that the live checks find.
     pub async fn run(&self, status: &Status) -> RepairStats {
         let mut stats = status.stats();
         stats.unknown = self.check(status, &mut stats).await.err();
@@ -122,7 +123,8 @@ impl ReplicaAudit<'_> {
         Ok(())
     }
 
-    /// Counts and lists the open ledgers in which an ensemble member stays behind.
+    /// Counts and lists the open ledgers in which an ensemble member still lacks entries after several
+    /// checks.
     async fn check_tails(
         &self,
         mut open: Vec<(LedgerRecord, Option<EntryId>)>,

@@ -1,4 +1,5 @@
-//! The repair task: waits to become leader, then runs a repair round whenever something changes.
+//! The repair task: waits to become leader, then runs a repair round (one scan of the ledgers) whenever
+//! bookies or ledger records change.
 
 use super::deps::Deps;
 use super::leader;
@@ -14,14 +15,15 @@ use geminga_common::tasks::{OnFailure, TaskGroup};
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// Delays before stuck repairs are retried, and before under-replicated open ledgers are counted again.
+/// Delays before repairs that could not complete (stuck repairs) are retried, and before under-replicated
+/// open ledgers are counted again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(120));
 /// Pause after the metadata watch has ended.
 const REWATCH_PAUSE: Duration = Duration::from_secs(2);
 /// Delay that lets related changes arrive together. A returning bookie causes several.
 const SETTLE: Duration = Duration::from_millis(300);
-/// While a repair is stuck, the minimum time from the end of a round to a round triggered by a closing
-/// ledger. With a bookie down, every ledger closes under-replicated, and each round scans all such ledgers.
+/// While a repair cannot complete, the minimum pause before a closing ledger triggers another scan. With a
+/// bookie down, every ledger closes under-replicated, and each scan checks all such ledgers.
 const STUCK_PAUSE: Duration = Duration::from_secs(5);
 /// Interval between full scans while a ledger still depends on a bookie that lost data.
 const DATA_LOSS_RESCAN: Duration = Duration::from_secs(20);
@@ -82,7 +84,7 @@ impl Controller {
         }
     }
 
-    /// Runs a round whenever something changes or a stuck repair is due for a retry.
+    /// Scans the ledgers whenever bookies or ledger records change, or a failed repair is due for a retry.
     async fn lead(&self) {
         let d = &self.deps;
         let mut absences = Absences::default();
@@ -113,15 +115,15 @@ impl Controller {
             }
             let retry_at = next_attempt(&mut retry, !finished, now);
             let (mut vanished, mut open_at) = (false, None);
-            // After a failed round, keep watching the same ledgers.
+            // Only a successful scan replaces the set of open ledgers to watch.
             if let Ok(found) = done {
                 if found.any_needed {
                     full_scan_at = full_scan_at.min(now + DATA_LOSS_RESCAN);
                 }
                 again = found.stuck_owners;
                 open_at = next_attempt(&mut recount, found.open_due > 0, now);
-                // A watched ledger closed unobserved, between two watches or during the pause after a stuck
-                // round.
+                // A watched ledger may have closed while no watch was active, for example during the pause
+                // after a failed repair. Only a full scan finds it then.
                 vanished = !all && !watched.is_subset(&found.open_on_lost);
                 watched = found.open_on_lost;
                 d.status.change(|f| f.scanning = vanished);
@@ -145,8 +147,8 @@ impl Controller {
             };
             d.status.change(|f| f.scanning = true);
             if folded {
-                // An open ledger on a lost bookie has closed. Only a full scan finds it in its owner's
-                // record.
+                // An open ledger on a lost bookie has closed. Only a full scan finds it in the record of its
+                // topic or cursor log.
                 seen = None;
             }
             tokio::time::sleep(SETTLE).await;

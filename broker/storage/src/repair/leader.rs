@@ -14,7 +14,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Interval at which the key is checked again, in case the watch misses its deletion.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Waits until this broker is the leader. Returns the generation of the lease that holds the key.
+/// Waits until this broker is the leader. Returns the generation of the lease that holds the key; it changes
+/// when that lease is lost.
 pub(super) async fn elected(
     store: &dyn MetadataStore,
     keys: &Keys,

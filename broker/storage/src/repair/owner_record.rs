@@ -1,9 +1,10 @@
 //! Finds and updates closed ledgers in their owner's record, which is a topic record or a cursor log record.
 //!
-//! While a closed ledger has repair ranges, it also keeps its own record `l/{id}`. A repair changes the
-//! ensembles and repair ranges in both records, in one transaction that checks their revisions. The owner
-//! record's op id stays unchanged, so that the owner can tell a repair from a takeover. The transaction also
-//! records each replaced bookie: it may return with its copies, and the ledger's deletion must reach it.
+//! While a closed ledger has repair ranges (entries that lack a copy), it also keeps its own record `l/{id}`.
+//! A repair changes the ensembles and repair ranges in both records, in one transaction that checks their
+//! revisions. The owner record's op id (the random id of the owner's last write) stays unchanged, so that the
+//! owner can tell a repair from a takeover. The transaction also records each replaced bookie: it may return
+//! with its copies, and the ledger's deletion must reach it.
 
 use crate::cursor::chain::Chain;
 use crate::managed_ledger::record as topic_record;
@@ -15,10 +16,10 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
 use geminga_common::names::{Bundle, TopicName};
 
-/// Attempts to update a record that its owner keeps changing, before the ledger is left for the next round.
+/// Attempts to update a record that its owner keeps changing, before the ledger is left for the next scan.
 const ATTEMPTS: u32 = 5;
 
-/// The key of the owner's record, derived from the ledger's attributes.
+/// The key of the topic or cursor log record that lists the ledger, derived from the ledger's attributes.
 pub(super) fn key_of(keys: &Keys, record: &LedgerRecord) -> Option<String> {
     let owner = &record.attributes.owner;
     match record.attributes.kind {
@@ -27,7 +28,7 @@ pub(super) fn key_of(keys: &Keys, record: &LedgerRecord) -> Option<String> {
     }
 }
 
-/// The closed ledgers of an owner's record; `None` when it cannot be read.
+/// The closed ledgers in a topic or cursor log record; `None` when it cannot be read.
 pub(super) fn closed_ledgers(keys: &Keys, record: &Record) -> Option<Vec<ClosedLedger>> {
     if keys.bundle_of_cursor_log_key(&record.key).is_some() {
         return Chain::decode(&record.value).ok().map(|chain| chain.closed);

@@ -1,4 +1,6 @@
-//! One repair round: scans ledgers, and repairs and publishes each one before it continues with the next.
+//! One repair round: a scan of the ledgers. Each ledger is repaired, and its new ensembles are stored, before
+//! the scan continues. A ledger's *owner record* is the topic or cursor log record that lists it. A repair is
+//! *stuck* if it cannot be completed now.
 
 use super::deps::Deps;
 use super::owner_record::{self, Published};
@@ -18,15 +20,15 @@ use geminga_common::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Maximum number of owner records that are rechecked for stuck repairs. The rest wait for the next full
-/// scan.
+/// Maximum number of topic and cursor log records that are rechecked because a repair failed. The rest wait
+/// for the next full scan.
 const STUCK_OWNERS_MAX: usize = 1000;
 
-/// Open ledgers with a bookie that is lost or has lost copies of them. Once they close, only their owners'
-/// records show that they need repair.
+/// Open ledgers with a bookie that is lost or has lost copies of them. Once they close, only the records of
+/// their topics or cursor logs show that they need repair.
 pub(super) type OpenLedgers = BTreeSet<LedgerId>;
 
-/// What a round found.
+/// The result of one repair scan.
 #[derive(Debug, Default)]
 pub(super) struct RoundResult {
     /// At least one ledger needs a repair that could not be completed.
@@ -35,10 +37,11 @@ pub(super) struct RoundResult {
     pub(super) open_on_lost: OpenLedgers,
     /// A ledger still depends on a bookie that lost data, so another full scan is needed.
     pub(super) any_needed: bool,
-    /// Keys of owner records with a stuck repair. The next round must read them to find those ledgers again.
+    /// Keys of the topic and cursor log records whose ledgers could not be repaired. The next scan must read
+    /// them to find those ledgers again.
     pub(super) stuck_owners: BTreeSet<String>,
-    /// Closed ledgers that are stuck. It is a set because a ledger may be found in both its own and its
-    /// owner's record.
+    /// Closed ledgers that could not be repaired. It is a set because a ledger may be found in both its own
+    /// and its owner's record.
     due: BTreeSet<LedgerId>,
     /// Open ledgers below their write quorum. Their writers eventually close them for repair.
     pub(super) open_due: u64,
@@ -58,8 +61,8 @@ impl<'r> Round<'r> {
         Self { deps, rng, statuses, releases, inquiry: OpenLedgerScan::new(&*deps.bookies.rpc) }
     }
 
-    /// Checks all ledger records and the owner records in `again`. With `all`, checks every owner record
-    /// instead.
+    /// Checks all ledger records and the topic and cursor log records whose keys are in `again`. With `all`,
+    /// checks every topic and cursor log record instead.
     pub(super) async fn run(&self, all: bool, again: &BTreeSet<String>) -> Result<RoundResult, MetaError> {
         let mut found = RoundResult::default();
         let keys = &self.deps.keys;
@@ -109,7 +112,7 @@ impl<'r> Round<'r> {
         let Ok(record) = LedgerRecord::decode(&stored.value) else {
             tracing::error!(
                 code = %Code::RECORD_UNREADABLE, key = %stored.key,
-                "ledger record cannot be read"
+                "ledger record cannot be read, so repair skips it"
             );
             self.releases.lock().clear();
             return Ok(());
@@ -128,7 +131,7 @@ impl<'r> Round<'r> {
         else {
             tracing::error!(
                 code = %Code::RECORD_UNREADABLE, key = %stored.key, owner = %record.attributes.owner,
-                "ledger record has an invalid owner name"
+                "ledger record names no valid topic or bundle as its owner, so repair skips it"
             );
             self.releases.lock().clear();
             return Ok(());
@@ -143,8 +146,8 @@ impl<'r> Round<'r> {
     /// Whether a ledger that needs repair has been deleted.
     ///
     /// Its own record remains until every bookie confirms the deletion. A bookie that lost data never
-    /// confirms, and is released once no ledger depends on it. Races are harmless here: ids are never reused,
-    /// and the next round notices a later deletion.
+    /// confirms, and it may rejoin only once no ledger depends on it, so deleted ledgers must not count.
+    /// Races are harmless here: ids are never reused, and the next scan notices a later deletion.
     async fn deleted(&self, ledger: &ClosedLedger) -> Result<bool, MetaError> {
         let needs = plan::needs(ledger, |member| self.statuses.of(member));
         // Thousands of ledgers may be waiting for a bookie to return. Skip the metadata read for them.
@@ -154,7 +157,7 @@ impl<'r> Round<'r> {
         Ok(self.deps.metadata.get(&self.deps.keys.tombstone(ledger.id)).await?.is_some())
     }
 
-    /// Checks all closed ledgers in an owner's record.
+    /// Checks all closed ledgers in a topic or cursor log record.
     async fn owner(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "the record of a ledger's topic or cursor log cannot be decoded");
@@ -220,7 +223,7 @@ impl<'r> Round<'r> {
             }
             Err(missing) => stuck = stuck.or(Some(missing)),
         }
-        // Check the old ensembles too. They stay in force if the new ones cannot be published.
+        // Check the old ensembles too. They stay in force if the new ones cannot be stored.
         let damaged_stores = self.releases.lock().open();
         for store in damaged_stores {
             let on = |ledger: &ClosedLedger| members(ledger).any(|member| *member == store);
@@ -234,7 +237,7 @@ impl<'r> Round<'r> {
             None => d.status.free(ledger.id),
             Some(why) => self.stuck(key, ledger.id, &why, found),
         }
-        // A failed metadata write ends the round, which is then retried.
+        // A failed metadata write ends the scan, which is then retried.
         refused.into_inner().map_or(Ok(()), Err)
     }
 
@@ -273,7 +276,7 @@ impl<'r> Round<'r> {
         }
         found.due.insert(ledger);
         if self.deps.status.stuck(ledger, why) {
-            tracing::warn!(%ledger, key, why, "ledger is below its write quorum");
+            tracing::warn!(%ledger, key, why, "ledger is below its write quorum; repair will be retried");
         }
     }
 
@@ -313,7 +316,8 @@ enum RecordKind {
     Owner,
 }
 
-/// Whether an open ledger's record shows missing copies: a repair range or a vacant ensemble slot.
+/// Whether an open ledger's record shows missing copies: entries marked for repair, or an ensemble slot
+/// without a bookie.
 pub(super) fn lacks_copies(record: &LedgerRecord) -> bool {
     !record.repair.is_empty() || record.fragments.last().is_some_and(|last| last.ensemble.contains(&None))
 }

@@ -5,10 +5,10 @@ use geminga_common::ids::{BookieId, LedgerId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Maximum number of stuck ledgers whose reason is kept. Further ones are only counted.
+/// Maximum number of unrepairable ledgers whose reason is kept. Further ones are only counted.
 const REASONS_MAX: usize = 1000;
 
-/// Maximum number of stuck ledgers that are logged individually. Above it, only the count is logged.
+/// Maximum number of unrepairable ledgers that are logged individually. Above it, only the count is logged.
 const LOGGED_MAX: usize = 20;
 
 /// This broker's repair status.
@@ -27,13 +27,13 @@ pub struct Status {
 pub struct RepairStats {
     /// Whether this broker is the one that repairs.
     pub leader: bool,
-    /// Closed ledgers below their write quorum, as of the last round or the current round's progress.
+    /// Closed ledgers below their write quorum, as of the last scan or the current scan's progress.
     pub due: u64,
-    /// Open ledgers that are below their write quorum, as of the last round.
+    /// Open ledgers that are below their write quorum, as of the last scan.
     pub open_due: u64,
-    /// Unreachable bookies that are still within their grace period, as of the last round.
+    /// Bookies that were unreachable at the last scan, but not yet for long enough to be replaced.
     pub unreachable: Vec<BookieId>,
-    /// The bookies as the last round saw them.
+    /// The status of each bookie at the last scan.
     pub statuses: Option<BookieStatuses>,
     /// Why an audit could not confirm these stats.
     pub unknown: Option<String>,
@@ -45,7 +45,7 @@ pub struct RepairStats {
     pub entries: u64,
     /// Bytes copied.
     pub bytes: u64,
-    /// Ledgers checked, summed over all rounds.
+    /// Ledgers checked, summed over all scans.
     pub scanned: u64,
     /// Ledgers that cannot be repaired now, with the reason. Holds at most 1,000.
     pub stuck: BTreeMap<LedgerId, String>,
@@ -72,7 +72,7 @@ impl Status {
         change(&mut self.stats.lock());
     }
 
-    /// Records why a ledger is stuck. Returns whether to log it.
+    /// Records why a ledger cannot be repaired now. Returns whether to log it.
     pub(super) fn stuck(&self, ledger: LedgerId, why: &str) -> bool {
         let mut stats = self.stats.lock();
         let should_log = stats.stuck.get(&ledger).map(String::as_str) != Some(why);
@@ -83,8 +83,9 @@ impl Status {
         should_log && kept && stats.stuck.len() <= LOGGED_MAX
     }
 
-    /// Records the end of a round. Returns the count if it should be logged: it is large and has doubled or
-    /// halved since it was last logged, or it has become small again.
+    /// Records the end of a scan. Returns `due`, the number of under-replicated closed ledgers, if it should
+    /// be logged: it is large and has doubled or halved since it was last logged, or it has become small
+    /// again.
     pub(super) fn round(&self, due: u64, open_due: u64) -> Option<u64> {
         let mut stats = self.stats.lock();
         (stats.due, stats.open_due) = (due, open_due);

@@ -240,7 +240,7 @@ async fn only_corruption_in_an_open_ledger_itself_makes_it_under_replicated() {
         let record = LedgerRecord { state: LedgerState::Open, ..record };
         scene.put(Op::put(scene.keys.ledger(record.id), record.encode())).await;
     }
-    // A store that lost a table cannot rule out ids that were never written.
+    // A bookie that lost a table cannot tell whether it ever held an entry, even one that was never written.
     for (ledger, id) in [(5, LAST), (6, LAST + 1)] {
         scene.bookies.with_store(&scene.refs[1].id, |s| s.damage(LedgerId(ledger), EntryId(id)));
     }
@@ -381,7 +381,7 @@ async fn a_bookie_that_lost_data_is_released_when_no_ledger_depends_on_it() {
     assert!(found.stuck, "nobody else can take the copies");
     assert_eq!(scene.state_of(2).await, NodeState::Lost);
 
-    // A partial scan cannot release the bookie.
+    // A partial scan cannot show that no ledger depends on the bookie.
     scene.lost_data(2).await;
     let part = Scan { lost_data: Some(2), again: BTreeSet::from([scene.key()]), ..Scan::default() };
     scene.look(&part).await;

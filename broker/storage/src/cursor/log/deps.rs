@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Attempts at a step that the log cannot continue without.
+/// Maximum attempts at a required step, such as creating a ledger, before the log fails.
 pub(super) const ATTEMPTS: u32 = 8;
 /// Delays between those attempts.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -23,11 +23,11 @@ pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Dura
 /// Settings of cursor logs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// The ledger is rolled over once this many bytes, or twice the snapshot size if that is more, follow its
-    /// snapshot.
+    /// Each ledger starts with a snapshot of all cursors. It is rolled over once this many more bytes are
+    /// written, or twice the snapshot's size if that is more.
     pub ledger_bytes_max: u64,
-    /// Maximum queued bytes. Above it, `CursorLog::persist` returns the delta and other requests fail as
-    /// busy.
+    /// Maximum queued bytes. Above it, `CursorLog::persist` hands the acks back to the caller and other
+    /// requests fail as busy.
     pub queue_bytes_max: usize,
 }
 
@@ -53,13 +53,13 @@ pub struct Deps {
     pub clock: Arc<dyn Clock>,
     /// Runs the log's task.
     pub tasks: TaskGroup,
-    /// Source of op ids.
+    /// Generates op ids, the random ids that identify metadata writes.
     pub rng: Arc<Mutex<Rng>>,
     /// Conditions added to every transaction, to check that this broker still owns the bundle.
     pub guard: Vec<Compare>,
     /// The epoch of that ownership.
     pub owner_epoch: OwnerEpoch,
-    /// Notified when a ledger deletion fails and leaves its tombstone for the sweep.
+    /// Notified when a ledger deletion fails and leaves its tombstone, so that the periodic sweep retries it.
     pub tombstones_left: Arc<Notify>,
     /// Encodes tombstones, in the format that managed ledgers define.
     pub tombstone: EncodeTombstone,

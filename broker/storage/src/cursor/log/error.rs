@@ -3,8 +3,8 @@
 use crate::cursor::record::{CursorId, PROPERTIES_MAX};
 use geminga_bookie_client::ledgers::AppendError;
 
-/// Why a log is poisoned. A request that gets this error has an unknown outcome until the log is opened
-/// again.
+/// Why a log is poisoned, that is, permanently failed. A request that gets this error has an unknown outcome
+/// until the log is opened again.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failed {
     /// The writer failed.
@@ -37,9 +37,9 @@ pub enum WriteError {
         size: usize,
     },
     /// Too much is queued; try again later. Nothing was done.
-    #[error("the cursor log's write queue is full")]
+    #[error("the cursor log's write queue is full; try again later")]
     Busy,
-    /// The log is poisoned.
+    /// The log has failed permanently and must be opened again.
     #[error(transparent)]
     Failed(#[from] Failed),
 }

@@ -55,7 +55,7 @@ impl CursorLog {
     /// The cursors of a topic. Returns only after the returned state is durable.
     ///
     /// # Errors
-    /// The log is poisoned.
+    /// The log has failed permanently.
     pub async fn subscriptions(&self, topic: TopicId) -> Result<Subscriptions, WriteError> {
         let (reply, answer) = oneshot::channel();
         self.push(Command::Query(topic, reply), 64)?;
@@ -96,8 +96,8 @@ impl CursorLog {
         self.write(Record::DeleteTopic(topic), 64).await
     }
 
-    /// Persists a seek by replacing the cursor's ack state, which may move it backwards. Deltas queued
-    /// earlier are applied first.
+    /// Persists a seek by replacing the cursor's ack state, which may move it backwards. Acks queued earlier
+    /// are applied first.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -132,7 +132,7 @@ impl CursorLog {
         let size = delta.size();
         let mut queue = shared.queue.lock();
         if let Some(failed) = queue.failed.clone() {
-            drop(queue); // the callback may call back in
+            drop(queue); // unlock first: the callback may use this log again
             done(Err(failed.into()));
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl CursorLog {
     /// later calls fail.
     ///
     /// # Errors
-    /// The log is poisoned, or the close could not be committed; the next owner recovers.
+    /// The log has failed, or the close could not be committed. The next owner then recovers the ledger.
     pub async fn close(&self) -> Result<(), WriteError> {
         let (done, answer) = oneshot::channel();
         self.push(Command::Close(reply_to(done)), 0)?;
@@ -164,13 +164,13 @@ impl CursorLog {
     }
 
     /// Reports bookies that are suspected to be down. The writer probes those in the open ledger's ensemble,
-    /// and replaces any that does not respond with its expected identity.
+    /// and replaces any that does not respond with its expected id and incarnation.
     pub fn probe(&self, suspects: Arc<Vec<Suspect>>) {
         self.handle.0.queue.lock().suspects.push(suspects);
         self.handle.0.wake.notify_one();
     }
 
-    /// Whether the log is poisoned or closed, and must be opened again.
+    /// Whether the log has failed permanently or is closed, and must be opened again.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.handle.0.queue.lock().failed.is_some()
@@ -181,7 +181,7 @@ impl CursorLog {
         let mut queue = shared.queue.lock();
         if let Some(failed) = &queue.failed {
             let failed = failed.clone();
-            drop(queue); // before the command, whose reply may call back in
+            drop(queue); // unlock before the command is dropped: its callback may use this log
             return Err(failed.into());
         }
         if queue.bytes > 0 && queue.bytes + size > shared.bytes_max {

@@ -28,7 +28,7 @@ pub enum OpenError {
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// An entry cannot be read.
-    #[error("cursor log ledger {ledger}: {error}")]
+    #[error("cannot read cursor log ledger {ledger}: {error}")]
     Read {
         /// The ledger.
         ledger: LedgerId,
@@ -61,7 +61,7 @@ pub(super) async fn open(deps: &Deps, bundle: &Bundle) -> Result<Opened, OpenErr
     loop {
         let (chain, revision) = closed_chain(deps, &key).await?;
         let replayed = replay_all(deps, &chain).await;
-        // Repair may have moved a ledger during the replay. Retry with the current record.
+        // Repair may have moved a ledger to other bookies during the replay. Retry with the current record.
         if matches!(replayed, Err(OpenError::Read { .. }))
             && rounds.next().is_some()
             && has_moved(deps, &key, revision).await?
@@ -89,7 +89,8 @@ async fn replayed_or_salvaged(
     }
     let mut cursors = match replayed {
         Ok(replay) if !replay.is_cut() => replay.finish(),
-        // `NoSuchEntry` means that the metadata was rolled back to before the ledger's deletion.
+        // `NoSuchEntry` means that the metadata was restored from a backup that still lists a ledger that has
+        // since been deleted.
         Ok(_)
         | Err(
             OpenError::Read { error: ReadError::Lost(_) | ReadError::NoSuchEntry(_), .. }
@@ -130,7 +131,7 @@ async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>
             // The ledger may have been closed by someone else, or recovery may succeed later. Retry, and
             // return the last attempt's error.
             Err(error) if nth + 1 == ATTEMPTS => return Err(error.into()),
-            Err(error) => tracing::debug!(ledger = %open, %error, "cursor log not recovered yet"),
+            Err(error) => tracing::debug!(ledger = %open, %error, "cursor log recovery failed; retrying"),
         }
         tokio::time::sleep(BACKOFF.bound(nth)).await;
     }

@@ -14,7 +14,8 @@ use tokio::sync::{Notify, oneshot};
 /// A completion callback. Called once, on the log's task or the caller's; must not block.
 pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
-/// A delta that was rejected because the queue is full. Pass it to `AckState::restore_delta` and retry later.
+/// A delta (a set of new acks) that was rejected because the queue is full. Pass it to
+/// `AckState::restore_delta` and retry later.
 pub struct QueueFull {
     /// The rejected delta.
     pub delta: Delta,

@@ -27,8 +27,8 @@ use geminga_common::names::{Bundle, SubscriptionName};
 use std::collections::BTreeMap;
 
 /// The subscription that retains all of a topic's messages after its bundle's cursor log lost data. It stops
-/// trimming from removing messages that a forgotten subscription has not acknowledged. It is an ordinary
-/// subscription, which the operator deletes once all subscribers have reconnected.
+/// trimming from removing messages that a subscription missing from the log has not acknowledged. It is an
+/// ordinary subscription, which the operator deletes once all subscribers have reconnected.
 pub const LOST_CURSORS: &str = "lost-cursors";
 
 const PAGE: usize = 256;

@@ -1,7 +1,8 @@
 //! Transactions on a cursor log's metadata record, and deletion of the ledgers that a snapshot made obsolete.
 //!
 //! A failed condition does not always mean another owner. The repair task replaces ensemble members of closed
-//! ledgers and leaves the op id unchanged. Such a write is adopted, and the transaction is tried again.
+//! ledgers and leaves the op id (the random id of the owner's last write) unchanged. The owner then copies
+//! the new ensembles and tries its transaction again.
 
 use super::deps::{ATTEMPTS, BACKOFF, Deps};
 use super::error::Failed;
@@ -18,7 +19,7 @@ enum NotCommitted {
     Failed(Failed),
     /// The metadata store is unavailable, and the record is unchanged.
     Unavailable,
-    /// The repair task wrote first. Its write was adopted, and ours was not applied.
+    /// The repair task wrote first. Its new ensembles were copied into memory, and our write was not applied.
     Repaired,
 }
 
@@ -44,7 +45,8 @@ pub(super) struct ChainStore {
     chain: Chain,
     /// `None` until the record is first written.
     revision: Option<Revision>,
-    /// Number of closed ledgers that the latest snapshot has made obsolete and that are still in the chain.
+    /// Number of closed ledgers that the latest snapshot has made obsolete and that the log's record still
+    /// lists.
     obsolete: usize,
 }
 
@@ -101,7 +103,7 @@ impl ChainStore {
     }
 
     /// Deletes ledgers from bookies in the background. An unconfirmed deletion leaves its tombstone for the
-    /// sweep.
+    /// periodic sweep to retry.
     fn delete(&self, gone: Vec<ClosedLedger>) {
         let deps = self.deps.clone();
         self.deps.tasks.spawn(format!("cursor log deletes {}", self.bundle), OnFailure::Log, async move {
@@ -161,13 +163,14 @@ impl ChainStore {
         Ok(written)
     }
 
-    /// After a failed condition or a lost response, reads the record. Its op id shows who wrote it.
+    /// After a failed condition or a lost response, reads the record. Its op id, which is random for each
+    /// write, shows whether our transaction committed.
     async fn read_back(&mut self, next: &mut Chain, in_doubt: bool) -> Result<Written, NotCommitted> {
         for nth in 0..ATTEMPTS {
             match self.resolve(next, in_doubt).await {
                 Ok(known) => return known,
                 Err(error) => {
-                    tracing::debug!(bundle = %self.bundle, %error, "outcome not known yet");
+                    tracing::debug!(bundle = %self.bundle, %error, "cannot read back the cursor log record");
                     self.back_off(nth).await?;
                 }
             }

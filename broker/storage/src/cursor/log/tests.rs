@@ -347,7 +347,7 @@ async fn rollovers_keep_all_cursors_and_delete_old_ledgers() {
     }
     log.create(TopicId(1), name("last"), image()).await.unwrap();
     while !list_all(&*world.store, &Keys::new("test").tombstones_prefix()).await.unwrap().is_empty() {
-        tokio::task::yield_now().await; // the deleter is at work
+        tokio::task::yield_now().await; // let the deletion task run
     }
     let open = list_all(&*world.store, &Keys::new("test").ledgers_prefix()).await.unwrap();
     assert_eq!(open.len(), 1, "one ledger is left");

@@ -28,7 +28,7 @@ use std::time::Duration;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a closing ledger waits for slow replicas. Repair copies what they still lack afterwards.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
-/// Maximum snapshot bytes in flight. It is below the lag that the writer allows a replica.
+/// Maximum snapshot bytes in flight. It is less than the ledger writer lets a bookie fall behind.
 const SLICE_BYTES: usize = 2 << 20;
 
 type Answer = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
@@ -100,7 +100,7 @@ impl Worker {
                     break failed;
                 }
             }
-            // No timer is needed while a group is in flight, because its completion wakes the task.
+            // No timer is needed while a group commit is in flight, because its completion wakes the task.
             let roll_at = self.repair_roll.due().filter(|_| self.group.is_none());
             let roll_at = roll_at.map(|due| due.max(self.retry_at));
             let roll_in = roll_at.map(|at| at.saturating_sub(self.now()));
@@ -114,7 +114,7 @@ impl Worker {
         self.fail(&failed);
     }
 
-    /// Poisons the log and fails all pending requests.
+    /// Fails the log permanently, with all pending requests.
     fn fail(&mut self, failed: &Failed) {
         let commands = {
             let mut queue = self.shared.queue.lock();
@@ -165,7 +165,7 @@ impl Worker {
         }
     }
 
-    /// Applies a command to the in-memory cursors, and adds its record and callback to the batch.
+    /// Applies a command to the in-memory cursors, and adds its record and callback to the next group commit.
     fn apply(&mut self, command: Command, batch: &mut Batch) {
         match command {
             Command::Create { topic, subscription, image, reply } => {
@@ -247,7 +247,7 @@ impl Worker {
         Ok(EntryId(first.0 + count - 1))
     }
 
-    /// Passes queued events and suspects to the writer, and returns its progress.
+    /// Passes queued events and the bookies suspected to be down to the writer, and returns its progress.
     fn poll_writer(&mut self) -> Result<Option<Progress>, Failed> {
         let (events, suspects) = {
             let mut queue = self.shared.queue.lock();
@@ -305,7 +305,10 @@ impl Worker {
         // If either step cannot complete now, it sets `retry_at`.
         self.drop_obsolete().await?;
         if !self.store.has_obsolete() {
-            tracing::info!(bundle = %self.store.bundle, reason = "repair_due", "cursor log rolls early");
+            tracing::info!(
+                bundle = %self.store.bundle, reason = "repair_due",
+                "rolling the cursor log over early because its open ledger is under-replicated"
+            );
             if self.roll().await? {
                 self.repair_roll.rolled(self.now());
             }
@@ -335,7 +338,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// Plans the next ledger. If one is still open, a failure returns `None`. Otherwise it is retried.
+    /// Allocates the next ledger's id and chooses its ensemble. On failure, returns `None` if the open ledger
+    /// can stay in use, and retries if there is none.
     async fn prepare(&mut self) -> Result<Option<CreatePlan>, Failed> {
         for nth in 0..ATTEMPTS {
             match self.store.deps.ledgers.allocate_id(self.store.chain().last()).await {
@@ -384,7 +388,7 @@ impl Worker {
         }
         self.wait(Some(SETTLE_MAX), |p| p.drained() && p.lafr == p.lac).await?;
         self.wait(None, Progress::drained).await?;
-        let mut writer = self.writer.take().expect("looked at above");
+        let mut writer = self.writer.take().expect("checked above");
         let plan = writer.plan_close()?;
         txn.compares.extend(plan.compares);
         txn.ops.extend(plan.ops);

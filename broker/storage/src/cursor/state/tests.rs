@@ -299,7 +299,7 @@ fn apply(step: &Step, log: &mut Chain, state: &mut AckState, replica: &mut Acked
         Step::Persist => {
             if let Some(delta) = state.take_delta() {
                 replica.apply(&delta);
-                replica.apply(&delta); // twice is once
+                replica.apply(&delta); // applying it again changes nothing
             }
             assert_eq!(replica.holes, state.acked().holes);
             assert_eq!(replica.batches, state.acked().batches);

@@ -1,4 +1,4 @@
-//! Decides which closed ledgers to upload, and which to delete from bookies. Pure.
+//! Decides which closed ledgers to upload, and which to delete from bookies. No I/O.
 
 use crate::managed_ledger::state::Segment;
 use geminga_common::ids::LedgerId;
@@ -76,7 +76,7 @@ pub fn due(
     let mut due = Due::default();
     let mut wake = |at_ms: u64| due.wake_ms = Some(due.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     let mut behind = open_bytes + segments.iter().map(Segment::bytes).sum::<u64>();
-    // The ledgers of one attempt were prepared together and must be finished together.
+    // The ledgers of one upload attempt share an object and must be finished together.
     let mut interrupted: BTreeMap<AttemptId, Vec<LedgerId>> = BTreeMap::new();
     let (mut next, mut upload, mut again) = (UploadGroup::default(), None, None);
     for segment in segments {
@@ -152,7 +152,8 @@ impl UploadGroup {
     ) -> Option<Vec<LedgerId>> {
         let is_small = segment.bytes() < rule.below;
         let Some(is_asked) = goes else {
-            // A small ledger that is not due yet may join later. Any other ledger ends the consecutive run.
+            // A small ledger that is not due yet may join later. Any other ledger ends the group, whose
+            // ledgers must be consecutive.
             let may_go_later = is_small && segment.offload == OffloadState::Bookies;
             return if may_go_later { None } else { self.cut() };
         };
@@ -169,7 +170,7 @@ impl UploadGroup {
         is_full.then(|| std::mem::take(&mut self.ledgers))
     }
 
-    /// Ends the run and returns the collected ledgers, if any.
+    /// Ends the group of consecutive small ledgers and returns them, if any.
     fn cut(&mut self) -> Option<Vec<LedgerId>> {
         Some(std::mem::take(&mut self.ledgers)).filter(|ledgers| !ledgers.is_empty())
     }

@@ -75,7 +75,7 @@ async fn a_read_under_way_survives_the_release_of_its_ledger() {
 }
 
 impl OffloadRig {
-    /// Offloads and releases a ledger while the result of a pending fetch is held back.
+    /// Offloads a ledger and deletes it from bookies, while the result of a pending fetch is held back.
     async fn offload_quietly(&self, owner: &mut Owner, ledger: LedgerId) {
         let mut kept = Vec::new();
         let jobs = vec![owner.ml.offload_job(ledger).unwrap()];
@@ -115,7 +115,7 @@ impl OffloadRig {
         self.tombstones_cleared().await;
         assert_eq!(kept.len(), 1);
         let Event(EventKind::Fetched(fetched)) = kept.remove(0) else { panic!("only fetches are kept") };
-        // Deliver the fetch as if the bookies had responded after the release, with no such entry.
+        // Deliver the fetch as if the bookies had responded after the ledger's deletion, with no such entry.
         let from = Position::new(ledger, EntryId(0));
         let missing = Fetched { result: Err(ReadError::Missing(from)), ..fetched };
         owner.ml.on_event(Event(EventKind::Fetched(missing)), &mut out);
@@ -194,7 +194,7 @@ async fn a_release_without_a_verified_object_is_refused() {
     owner.append(0..25).await;
     let ledgers: Vec<_> = owner.ml.stats().ledgers.iter().map(|l| l.id).collect();
     assert_eq!(owner.ml.offloaded_object(ledgers[1]), None, "there is nothing to look at");
-    // The verification of one ledger's object must not release another ledger.
+    // The verification of one ledger's object must not allow deleting another ledger from bookies.
     story.offload(&mut owner, ledgers[0]).await.unwrap();
     let seen = story.seen(&owner, ledgers[0]).await;
     let refused = story.release_as(&mut owner, ledgers[1], seen).await;
