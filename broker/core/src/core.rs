@@ -108,8 +108,8 @@ impl Core {
         maintenance::follow_bookies(&self.topics, registry, timeouts, self.bookies_settled.clone());
     }
 
-    /// Unloads all topics and closes the cursor logs, then ends the lease so that other brokers can take over at once.
-    /// Returns `false` if the first part did not finish within `limit`.
+    /// Unloads all topics and closes the cursor logs, then ends the lease so that other brokers can take over
+    /// at once. Returns `false` if unloading and closing did not finish within `limit`.
     pub async fn drain(&self, limit: Duration) -> bool {
         let topics = &self.topics;
         topics.context.draining.cancel();
@@ -122,7 +122,8 @@ impl Core {
         let in_time = tokio::time::timeout(limit, unload).await.is_ok();
         topics.cursor_logs.clear();
         topics.bundles.ownership.release_all();
-        // Even if topics are late: while the lease exists, other brokers send all clients of its bundles here.
+        // End the lease even if unloading timed out: while it exists, other brokers keep redirecting the
+        // clients of this broker's bundles here.
         if tokio::time::timeout(LEASE_END_TIMEOUT, topics.storage.lease.end()).await.is_err() {
             tracing::warn!("the metadata store did not revoke the lease in time; it will expire by itself");
         }

@@ -39,7 +39,7 @@ impl CursorLogs {
         let opening = {
             let mut logs = self.logs.lock();
             match logs.get(&grant.bundle) {
-                // The bundle has been lost and acquired again since this grant.
+                // `grant` is outdated: this broker has since lost the bundle and acquired it again.
                 Some(log) if log.epoch > grant.epoch.0 => return Err(TopicError::NotReady),
                 Some(log) if log.epoch == grant.epoch.0 && log.is_usable() => log.opening.clone(),
                 _ => {
@@ -74,7 +74,8 @@ impl CursorLogs {
         let _dropped_after_unlock = std::mem::take(&mut *self.logs.lock());
     }
 
-    /// Closes all open logs, so that the next owners need no recovery and no recovery quorum.
+    /// Closes all open logs, so that the bundles' next owners can open them without ledger recovery, which
+    /// needs a quorum of bookies.
     pub(crate) async fn close_all(&self) {
         let logs = self.opened();
         for result in futures::future::join_all(logs.iter().map(CursorLog::close)).await {

@@ -53,7 +53,7 @@ pub type IsDiskFull = Arc<dyn Fn() -> bool + Send + Sync>;
 /// Returns the bookie with the lowest entry size limit and that limit in bytes, if any limit is known.
 pub type LowestEntryLimit = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Sync>;
 
-/// The implementations that the core gets from the crates above it.
+/// Trait implementations that the code which starts the core supplies: entry formats and the authorizer.
 pub struct Plugins {
     /// The entry format of each protocol.
     pub formats: EntryFormats,

@@ -38,10 +38,10 @@ pub enum TopicError {
     #[error("producer {0} is already connected to the topic")]
     ProducerBusy(String),
     /// An exclusive producer is connected or waiting.
-    #[error("topic has an exclusive producer")]
+    #[error("topic has an exclusive producer; no other producer can connect until it leaves")]
     ProducerExclusive,
     /// A newer exclusive producer took over.
-    #[error("producer is fenced: the topic epoch has moved on")]
+    #[error("producer is fenced: it lost exclusive access, or cannot get it while others use the topic")]
     ProducerFenced,
     /// The subscription has an exclusive consumer or consumers of another type, or a limit is reached.
     #[error("{0}")]
@@ -50,7 +50,7 @@ pub enum TopicError {
     #[error("{0}")]
     ConsumerAssign(&'static str),
     /// The topic accepts no more messages.
-    #[error("topic was terminated")]
+    #[error("topic was terminated and accepts no more messages")]
     Terminated,
     /// The operation is not possible on this kind of topic or subscription.
     #[error("{0}")]
@@ -94,7 +94,8 @@ impl TopicError {
         Self::Persistence(error.code(), error.to_string())
     }
 
-    /// An accepted loss is not a storage failure, and its message already has a code.
+    /// Converts a read error. Entries whose loss an operator has accepted become `Lost`, not a storage
+    /// failure; that message already has an error code.
     pub(crate) fn read(error: &ReadError) -> Self {
         match error {
             ReadError::Lost(..) => Self::Lost(error.to_string()),

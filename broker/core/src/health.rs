@@ -23,9 +23,10 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time allowed for reading metadata, and again for the round trip.
+/// The timeout of each step of the check: reading metadata, and writing a message and reading it back.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The owner that temporary ledgers name. Ledger records need a topic name; no such topic is created.
+/// The topic name in the metadata of the check's temporary ledgers, which requires one. No such topic is
+/// created.
 const OWNER: &str = "persistent://pulsar/system/healthcheck";
 /// No topic has this id.
 const NO_TOPIC: TopicId = TopicId(0);
@@ -72,7 +73,8 @@ impl HealthCheck {
                 Some(running) => running.clone(),
                 None => {
                     let running = check(self.storage.clone()).boxed().shared();
-                    // It finishes and cleans up even if the caller hangs up.
+                    // Spawned, so that the check finishes and deletes its ledger even if the caller is
+                    // cancelled.
                     self.storage.tasks.spawn("health check", OnFailure::Log, running.clone().map(drop));
                     latest.insert(running).clone()
                 }
@@ -97,7 +99,7 @@ async fn check(storage: Arc<Storage>) -> Result<(), Unhealthy> {
     };
     tokio::time::timeout(STEP_TIMEOUT, attempts)
         .await
-        .map_err(|_| timed_out(Code::PERSISTENCE, "a message was not written and read back"))?
+        .map_err(|_| timed_out(Code::PERSISTENCE, "cannot write and read back a test message"))?
 }
 
 async fn round_trip(deps: &ml::Deps) -> Result<(), Unhealthy> {
@@ -140,7 +142,7 @@ impl TemporaryLedger<'_> {
         let tombstone = encode_tombstone(&self.for_deletion(), NO_TOPIC, now_ms);
         txn.ops.push(Op::put(self.deps.keys.tombstone(plan.id), tombstone));
         let TxnOutcome::Committed(revision) = self.deps.meta.txn(txn).await? else {
-            return Err(Unhealthy::new(Code::CONFLICT, format!("ledger {} could not be created", plan.id)));
+            return Err(Unhealthy::new(Code::CONFLICT, format!("conflict creating test ledger {}", plan.id)));
         };
         let (events, inbox) = mailbox::<WriterEvent>();
         let writer = self.deps.ledgers.writer(plan, revision, Arc::new(move |event| events.put(event)));
@@ -171,7 +173,8 @@ impl TemporaryLedger<'_> {
         }
     }
 
-    /// The ledger as a tombstone holds it. Deletion looks only at the id and the bookies.
+    /// Describes the ledger for its tombstone. Deletion uses only the id and the bookies; the other fields
+    /// are placeholders.
     fn for_deletion(&self) -> ClosedLedger {
         let LedgerView { id, quorum, fragments } =
             self.writer.as_ref().map_or_else(|| self.view.clone(), |writer| writer.view());
@@ -182,7 +185,8 @@ impl TemporaryLedger<'_> {
 impl Drop for TemporaryLedger<'_> {
     fn drop(&mut self) {
         if self.writer.is_none() {
-            // The transaction may still commit after the deletion below.
+            // The transaction that creates the ledger may still commit after the deletion below, so schedule
+            // a sweep of leftover tombstones.
             self.deps.tombstones_left.notify_one();
         }
         ml::delete_ledgers(self.deps, vec![self.for_deletion()]);

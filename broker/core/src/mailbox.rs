@@ -31,7 +31,7 @@ impl<T> Clone for Mailbox<T> {
     }
 }
 
-/// A connected pair.
+/// Creates a queue and returns its sending and receiving ends.
 pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
     let shared = Arc::new(Shared {
         queue: Mutex::new(Queue { messages: Vec::new(), closed: false }),
@@ -41,7 +41,7 @@ pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
 }
 
 impl<T> Mailbox<T> {
-    /// Whether both lead to the same inbox.
+    /// Whether both mailboxes send to the same inbox.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

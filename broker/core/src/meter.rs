@@ -12,7 +12,7 @@ struct Mark<const N: usize> {
     totals: [u64; N],
 }
 
-/// `N` counters that move together.
+/// `N` counters that are updated together and share one rate window.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Meter<const N: usize> {
     totals: [u64; N],
@@ -20,7 +20,7 @@ pub(crate) struct Meter<const N: usize> {
     counted: Mono,
     /// Start of the window.
     from: Mark<N>,
-    /// Where the window's start moves next.
+    /// The time and totals that become the start of the window when it next moves.
     next: Mark<N>,
 }
 

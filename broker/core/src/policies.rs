@@ -211,7 +211,7 @@ impl Levels<'_> {
         let stored = |kind: BacklogQuotaType| {
             self.first(|t| t.backlog_quotas.get(&kind).cloned(), |n| n.backlog_quota_map.get(&kind).cloned())
         };
-        // A quota without a policy holds producers, as in Pulsar.
+        // A quota that names no action makes producers wait, as in Pulsar.
         let quota = |limit: Option<u64>, policy: Option<QuotaPolicy>| {
             limit.map(|limit| Quota { limit, policy: policy.unwrap_or(QuotaPolicy::ProducerRequestHold) })
         };
@@ -231,7 +231,9 @@ impl Levels<'_> {
         }
     }
 
-    /// Resolves field by field. A namespace's older single-value policies come last, and a negative value is off.
+    /// Resolves each offload setting from the first source that has it: the topic, the namespace's
+    /// `offload_policies`, then the namespace's separate fields such as `offload_threshold`. A negative
+    /// threshold is disabled.
     fn offload(&self, default_lag_ms: u64, compound_policy: CompoundPolicy) -> OffloadRules {
         let bytes = self.first(
             |t| t.offload.as_ref()?.managed_ledger_offload_threshold_in_bytes,

@@ -1,7 +1,8 @@
 //! The message size limit, which is lowered if a bookie accepts less than this broker.
 //!
-//! An entry that one bookie refuses and two others store would end its ledger, be recovered, and be sent again
-//! forever. Such a message must therefore reach none of them.
+//! If one bookie refused an entry as too large while two others stored it, the ledger would fail and be
+//! recovered, and the client would send the message again, forever. So the broker rejects such a message
+//! before any bookie receives it.
 
 use crate::config::{ENTRY_OVERHEAD_MAX, MAX_MESSAGE_SIZE_MIN};
 use crate::deps::LowestEntryLimit;
@@ -33,7 +34,8 @@ impl SizeLimits {
         takes.min(own)
     }
 
-    /// Why a message of this size, including metadata, cannot be stored. Its producer may know an earlier, larger limit.
+    /// Returns an error text if a message of this size, including metadata, is too large for some bookie. Its
+    /// producer may have connected before the limit was lowered.
     #[must_use]
     pub fn refusal(&self, bytes: usize) -> Option<String> {
         // Every bookie accepts this much, so most messages need no further check.

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 pub(crate) struct Storage {
     pub(crate) metadata: Arc<dyn MetadataStore>,
-    /// The same store, but it refuses writes while this broker's lease is in doubt.
+    /// Like `metadata`, but it refuses writes while this broker's lease is overdue for renewal or lost.
     pub(crate) gated: Arc<dyn MetadataStore>,
     pub(crate) keys: Arc<Keys>,
     pub(crate) lease: Session,
@@ -54,7 +54,8 @@ impl Storage {
                 roll_bytes: config.ledger_size.0,
                 roll_entries: config.ledger_entries,
                 entry_bytes_max: config.max_entry(),
-                // The publish budget limits pending bytes, and must be reached first.
+                // No limit per ledger: the broker's `publish_budget` already limits the bytes that wait to be
+                // stored.
                 pending_bytes_max: usize::MAX,
                 ..ml::Config::default()
             }),
@@ -62,7 +63,8 @@ impl Storage {
         }
     }
 
-    /// For a managed ledger whose transactions all compare `guard`.
+    /// The dependencies of a managed ledger. Each of its metadata transactions includes the ownership
+    /// conditions in `guard`.
     pub(crate) fn ledger_deps(&self, owner_epoch: OwnerEpoch, guard: Vec<Compare>) -> ml::Deps {
         let lease = self.lease.clone();
         ml::Deps {
@@ -82,7 +84,7 @@ impl Storage {
         }
     }
 
-    /// For work on ledgers that belong to no topic, which needs no ownership.
+    /// The dependencies for work on ledgers that belong to no topic. Such work needs no bundle ownership.
     pub(crate) fn unowned_deps(&self) -> ml::Deps {
         self.ledger_deps(OwnerEpoch(0), Vec::new())
     }

@@ -70,7 +70,7 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// With more than one bookie, ledgers have two copies, of which one acknowledges.
+    /// With more than one bookie, ledgers use a write quorum of 2 and an ack quorum of 1.
     #[must_use]
     pub fn new(bookies: usize) -> Self {
         Self {
@@ -156,7 +156,7 @@ impl TestCore {
     }
 }
 
-/// A call of a sink.
+/// A call that the topic made to a test producer or consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     Receipt(u64, Position),

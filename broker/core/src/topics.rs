@@ -19,13 +19,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Attempts to create a topic while its namespace or partitioned topic keeps changing.
+/// The maximum number of attempts to create a topic while its namespace or partitioned topic keeps changing.
 const CREATION_ATTEMPTS: usize = 32;
 
 type Loading = Shared<BoxFuture<'static, Result<TopicHandle, TopicError>>>;
 
 enum Slot {
-    /// With a number that identifies this load.
+    /// The topic is being loaded. The number distinguishes this load from others of the same topic.
     Loading(u64, Loading),
     Ready(TopicHandle),
 }
@@ -104,7 +104,8 @@ impl Topics {
                 }
             }
             match result {
-                // The load was started by a caller that may not create the topic.
+                // This call joined a load by a caller that may not create the topic. Retry with a load that
+                // may.
                 Err(TopicError::NotFound(_)) if create && !started_here => {}
                 result => return result,
             }
@@ -132,7 +133,8 @@ impl Topics {
         let handle = task.handle();
         {
             let mut slots = self.slots.lock();
-            // If the bundle was lost during the load, its topics were unloaded before this one was in the table.
+            // Check ownership again: if the bundle was lost during the load, the unloading of its topics
+            // missed this one.
             if !slots.get(&name).is_some_and(|slot| slot.is_load(id))
                 || !self.bundles.ownership.is_valid(&grant)
             {
@@ -146,7 +148,8 @@ impl Topics {
         Ok(handle)
     }
 
-    /// Opens a topic's managed ledger, or creates it in a transaction that compares everything that allowed it.
+    /// Opens a topic's managed ledger, or creates it. The creating transaction fails if the namespace or the
+    /// partitioned topic has changed since it was checked.
     async fn open_ledger(
         &self,
         name: &TopicName,

@@ -40,7 +40,7 @@ pub(super) enum Route {
 pub(super) struct Chunks {
     groups: HashMap<u64, Group>,
     bound: PositionMap<Bound>,
-    /// Number of bound entries, indexed by consumer slot.
+    /// Number of chunks that wait for each consumer, indexed by consumer slot.
     bound_by_slot: Vec<u64>,
 }
 

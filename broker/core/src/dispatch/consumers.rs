@@ -54,9 +54,10 @@ pub(super) struct Consumers {
     available: usize,
     unacked_max: u64,
     turn_entries: u32,
-    /// The current consumer of the round robin, and how many more entries it may receive in this turn.
+    /// The current consumer of the round robin, and how many more entries it may receive before the next
+    /// consumer is selected.
     turn: Option<(Slot, u32)>,
-    /// Index into `order` of the consumer that had the latest turn.
+    /// Index into `order` of the consumer that the round robin selected last.
     last: usize,
 }
 

@@ -14,7 +14,8 @@ use super::position_map::PositionMap;
 type Item = Reverse<(u64, Position, u32)>;
 
 pub(super) struct DelayedTracker {
-    /// May hold acknowledged entries, but never at the top and never more than half.
+    /// Entries by due time. Acknowledged ones are removed lazily, but are never at the top and never more
+    /// than half of the heap.
     heap: BinaryHeap<Item>,
     /// The entries of the heap that are not acknowledged.
     waiting: PositionMap<()>,

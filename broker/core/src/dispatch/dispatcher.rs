@@ -288,7 +288,8 @@ impl Dispatcher {
         }
     }
 
-    /// Stops or resumes dispatch for a seek or an unload. Stopping makes the read in flight stale.
+    /// Stops or resumes dispatch for a seek or an unload. After a stop, the result of the read in flight is
+    /// ignored.
     pub fn set_fenced(&mut self, fenced: bool) {
         if fenced {
             self.reader_mut().cancel();
@@ -322,7 +323,8 @@ impl Dispatcher {
         }
     }
 
-    /// Key_Shared only: the number of hashes that a consumer has drained since it joined.
+    /// Key_Shared only: how many hashes that moved away from this consumer have finished draining, which
+    /// means that it no longer holds unacknowledged entries with them.
     #[must_use]
     pub fn drained_by(&self, key: ConsumerKey) -> u64 {
         match &self.0 {

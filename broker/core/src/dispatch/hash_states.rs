@@ -16,9 +16,10 @@ pub(super) struct HashState {
     pub(super) holder: Slot,
     /// Entries delivered and not acknowledged.
     pub(super) outstanding: u32,
-    /// Entries in the replay set.
+    /// Entries with this hash that wait to be read again and sent (the replay set).
     pub(super) waiting: u32,
-    /// How often an entry had to wait because the hash was draining; reset when it is drained.
+    /// How often an entry had to wait because the hash's previous owner still had unacknowledged entries;
+    /// reset when it has none left.
     pub(super) blocked_attempts: u32,
 }
 

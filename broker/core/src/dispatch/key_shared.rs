@@ -33,7 +33,8 @@ pub(super) struct KeyShared {
     replay: PositionMap<u32>,
     /// Waiting entries that may be sent to their owner, indexed by consumer slot.
     ready: Vec<PositionMap<()>>,
-    /// Waiting entries of draining or unowned hashes. May contain entries that no longer wait.
+    /// Waiting entries whose hash has no owner, or whose previous owner still holds entries (draining). May
+    /// contain entries that no longer wait.
     parked: HashMap<u16, Vec<Position>>,
     /// Hashes for which redelivery was requested while a replay is in flight. That replay must skip them, or
     /// it could deliver later entries of a key before the redelivered ones.
@@ -146,7 +147,7 @@ impl KeyShared {
         self.policy.as_ref().is_some_and(|policy| !policy.out_of_order)
     }
 
-    /// The owner of `hash`, unless the hash is still draining from another consumer.
+    /// The owner of `hash`, unless another consumer still has unacknowledged entries with that hash.
     fn owner_if_drained(&self, hash: u16) -> Option<Slot> {
         let owner = self.owner(hash)?;
         let state = self.hashes.get(hash);
@@ -154,7 +155,7 @@ impl KeyShared {
         (!draining).then_some(owner)
     }
 
-    /// Puts an entry into the replay set.
+    /// Puts an entry into the replay set: the entries that wait to be read again and sent.
     fn add_to_replay(&mut self, position: Position, sticky_hash: u32) {
         let hash = self.hash_slot(sticky_hash);
         if self.replay.insert(position, sticky_hash).is_none() {
@@ -300,7 +301,8 @@ impl KeyShared {
         let redelivered_hashes = std::mem::take(&mut self.redelivered_hashes);
         match self.core.reader.finish(read) {
             None => {
-                // The hashes still apply to the current read, if there is one.
+                // This result is from a cancelled read. Keep the redelivered hashes for the read in flight,
+                // if any.
                 self.redelivered_hashes = redelivered_hashes;
                 return Offered::Stale;
             }

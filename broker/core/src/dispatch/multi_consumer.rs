@@ -31,7 +31,7 @@ pub(super) struct MultiConsumer {
     pub(super) config: DispatchConfig,
     pub(super) consumers: Consumers,
     pub(super) pending: PositionMap<PendingAck>,
-    /// Contains only entries with a count of at least 1.
+    /// How often redelivery of each entry was requested. Entries with a count of 0 are absent.
     pub(super) redelivery_counts: PositionMap<u32>,
     pub(super) delayed: DelayedTracker,
     pub(super) reader: Reader,
@@ -75,7 +75,8 @@ impl MultiConsumer {
         Ok(self.consumers.add(spec))
     }
 
-    /// Advances the reader to the floor, and returns a wait reason that applies whatever entries there are.
+    /// Returns why no read can start: the subscription is fenced, has no consumer, or has a read in flight.
+    /// Unless it is fenced or has no consumer, this also moves the read position up to the floor.
     pub(super) fn not_ready_reason(&mut self, log: &LogView) -> Option<WaitReason> {
         if self.fenced {
             return Some(WaitReason::Fenced);

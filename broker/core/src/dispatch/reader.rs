@@ -78,7 +78,7 @@ impl Reader {
         }
     }
 
-    /// Starts a replay.
+    /// Starts a replay: a read of specific earlier positions that must be sent again or had to wait.
     pub(super) fn replay(&mut self, positions: Vec<Position>) -> Decision {
         let read = self.start(ReadKind::Replay(positions.clone()));
         Decision::Replay { read, positions, bytes: self.bytes_max }
@@ -92,7 +92,7 @@ impl Reader {
         id
     }
 
-    /// Completes the read. Returns `None` if it is stale.
+    /// Completes the read. Returns `None` if it was cancelled or has already completed.
     pub(super) fn finish(&mut self, read: ReadId) -> Option<ReadKind> {
         let (_, kind) = self.in_flight.take_if(|(id, _)| *id == read)?;
         self.batch = self.batch.saturating_mul(2).min(self.batch_max);
@@ -106,12 +106,12 @@ impl Reader {
         }
     }
 
-    /// Makes the read in flight stale.
+    /// Cancels the read in flight, so that its result is ignored.
     pub(super) fn cancel(&mut self) {
         self.in_flight = None;
     }
 
-    /// Makes the read in flight stale if it is a replay.
+    /// Cancels the read in flight if it is a replay, which reads earlier entries again.
     pub(super) fn cancel_replay(&mut self) {
         self.in_flight.take_if(|(_, kind)| matches!(kind, ReadKind::Replay(_)));
     }

@@ -116,9 +116,9 @@ pub enum WaitReason {
     /// The subscription has reached its limit of unacknowledged messages. Ends with acknowledgements or a
     /// redelivery request.
     SubscriptionUnackedLimit,
-    /// Some consumers can receive, but every entry within the look-ahead belongs to a key or chunked message
-    /// that cannot go to them. Ends when the responsible consumers grant permits or acknowledge, or when
-    /// consumers join or leave.
+    /// Some consumers can receive, but every entry that was read ahead, up to the limit, belongs to a key or
+    /// chunked message that cannot go to them. Ends when the responsible consumers grant permits or
+    /// acknowledge, or when consumers join or leave.
     KeysBlocked,
     /// The active consumer has changed, and reading resumes at this time.
     PausedForFailover(u64),
@@ -452,7 +452,7 @@ pub struct DrainingHash {
     pub holder: ConsumerKey,
     /// Number of its unacknowledged entries with this hash.
     pub unacked_entries: u32,
-    /// How often an entry could not be sent because the hash was draining.
+    /// How often an entry with this hash had to wait for the previous owner's acknowledgements.
     pub blocked_attempts: u32,
 }
 
@@ -471,9 +471,9 @@ pub struct DispatcherStats {
     pub blocked_on_unacked: bool,
     /// The wait reason, if the last decision was to wait.
     pub wait: Option<WaitReason>,
-    /// Key_Shared: hashes being drained.
+    /// Key_Shared: hashes whose previous owner still has unacknowledged messages (draining hashes).
     pub draining: Vec<DrainingHash>,
-    /// Key_Shared: hashes drained since the start.
+    /// Key_Shared: how many hashes have finished draining since the dispatcher was created.
     pub draining_cleared_total: u64,
     /// All consumers, in serving order.
     pub consumers: Vec<ConsumerStats>,

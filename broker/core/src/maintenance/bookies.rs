@@ -9,14 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// The delay of a sweep after the broker starts or a bookie returns.
+/// The delay before a sweep, which retries unfinished ledger deletions, after the broker starts or a bookie
+/// returns.
 const SWEEP_DELAY: Duration = Duration::from_secs(2);
-/// The pause between two ledgers in a sweep.
+/// The pause between two ledgers when unfinished deletions are retried.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
 /// The delay of the next sweep if deletions remain.
 const SWEEP_RETRY: Duration = Duration::from_secs(600);
 
-/// Follows the bookie registry. It uses a timer only while some bookie has no lease.
+/// Watches the registered bookies, and makes open ledgers probe those that seem to have failed. It uses a
+/// timer only while some bookie has no lease.
 pub(super) async fn follow(
     topics: Arc<Topics>,
     mut views: watch::Receiver<Arc<View>>,

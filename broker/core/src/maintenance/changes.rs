@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Policy changes within this time wake the topics once.
+/// Policy changes within this time are combined, so that they wake the topics only once.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
-/// Ends the topics of each lost bundle. Topics that are still loading check their ownership before they serve.
+/// Stops the loaded topics of each bundle that this broker no longer owns. Topics that are still loading
+/// check their ownership before they serve.
 pub(super) async fn lost_bundles(topics: Arc<Topics>, mut lost: mpsc::Receiver<Bundle>) {
     while let Some(bundle) = lost.recv().await {
         topics.cursor_logs.remove(&bundle);

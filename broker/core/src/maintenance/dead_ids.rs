@@ -1,5 +1,6 @@
-//! Raises the dead-id watermark, below which bookies forget deleted ledgers. Without it, they would keep a tombstone
-//! for each one forever. Every broker checks about once an hour.
+//! Raises the dead-id watermark: the ledger id up to which bookies reject all new entries, and so can forget
+//! deleted ledgers. Without it, they would keep a tombstone for each deleted ledger forever. Every broker
+//! checks about once an hour.
 
 use crate::storage::Storage;
 use geminga_bookie_client::ledgers::next_unleased;
@@ -17,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 struct Raiser {
     leased: LeaseHistory,
-    /// The revision at which any broker last raised the watermark.
+    /// The metadata revision at which any broker last raised the watermark, as of the last check.
     raised: Option<Revision>,
 }
 
@@ -33,7 +34,7 @@ impl Raiser {
         let Some(dead) = dead else { return Ok(()) };
         let watermark = watermark::run(meta, keys, dead).await?;
         self.raised = raised().await?;
-        tracing::debug!(?watermark, "raised the dead-id watermark");
+        tracing::debug!(?watermark, "raised the ledger id up to which bookies may forget deleted ledgers");
         Ok(())
     }
 }
@@ -42,7 +43,7 @@ pub(super) async fn raise_periodically(storage: Arc<Storage>) {
     let (mut raiser, mut rng) = (Raiser::default(), Rng::from_system());
     loop {
         if let Err(error) = raiser.check(&*storage.metadata, &storage.keys, storage.clock.mono()).await {
-            tracing::debug!(%error, "cannot raise the dead-id watermark now");
+            tracing::debug!(%error, "cannot raise the ledger id up to which bookies may forget deleted ledgers; retrying later");
         }
         tokio::time::sleep(INTERVAL + Duration::from_secs(rng.below(INTERVAL.as_secs()))).await;
     }

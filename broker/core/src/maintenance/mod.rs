@@ -25,7 +25,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// Starts the tasks without which loaded topics would be wrong.
+/// Starts the tasks that tell loaded topics about lost bundles and changed policies.
 pub(crate) fn follow_changes(topics: &Arc<Topics>, lost: mpsc::Receiver<Bundle>) {
     let stop = topics.context.tasks.token();
     spawn(topics, "lost bundles", OnFailure::StopProcess, &stop, changes::lost_bundles(topics.clone(), lost));

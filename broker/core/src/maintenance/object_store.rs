@@ -11,16 +11,16 @@ use std::sync::Arc;
 /// Topic records read at a time.
 const PAGE: usize = 1000;
 
-/// Periodically deletes the objects of ledgers that have left their topics.
+/// Periodically deletes the objects of ledgers that no topic refers to any longer.
 pub(super) async fn sweep(storage: Arc<Storage>, tier: Arc<Tier>) {
     loop {
         tokio::time::sleep(tier.config.sweep_interval()).await;
         match tier.sweep(&*storage.gated, &storage.keys).await {
             Ok(swept) if swept.removed + swept.failed > 0 => {
-                tracing::info!(swept.removed, swept.failed, swept.waiting, "object store swept");
+                tracing::info!(swept.removed, swept.failed, swept.waiting, "swept unused offload objects");
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot list the objects that are due for deletion"),
+            Err(error) => tracing::warn!(%error, "cannot list the offloaded objects that are due for deletion; retrying later"),
         }
     }
 }
@@ -49,7 +49,7 @@ struct Offloaded {
     ledgers: usize,
     /// Ledgers without bookie copies.
     only_there: usize,
-    /// The name of the store when it was last used.
+    /// The location of the object store, as recorded in the metadata when it was last used.
     store: String,
 }
 

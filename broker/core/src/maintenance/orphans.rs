@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The time between scans. A broker's death is noticed after its lease plus at most this time.
+/// The time between scans. A broker's death is noticed at most this long after its lease expires.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Recoveries that run at the same time, over all bundles.
 const CONCURRENCY: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
 
-/// Scans once, or with `repeat` forever. A bundle whose recovery is stuck delays no other.
+/// Finds and recovers bundles in which a previous owner left ledgers open: once, or periodically with
+/// `repeat`. A bundle whose recovery is stuck delays no other.
 pub(super) async fn recover(topics: Arc<Topics>, repeat: bool) {
     let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
     let (mut sweep, permits) = (OrphanScanner::default(), Semaphore::new(CONCURRENCY));
@@ -60,7 +61,7 @@ async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semapho
     let grant = match topics.bundles.ownership.resolve(bundle).await {
         Ok(BundleOwner::Local(grant)) => grant,
         Ok(BundleOwner::Remote(_)) => return,
-        Err(error) => return tracing::warn!(%bundle, %error, "cannot acquire the bundle yet"),
+        Err(error) => return tracing::warn!(%bundle, %error, "cannot acquire the bundle to recover the ledgers that its previous owner left open"),
     };
     let permit = permits.acquire().await;
     if let Err(error) = topics.cursor_logs.get(&grant).await {
@@ -83,7 +84,7 @@ async fn recover_topic(topics: &Arc<Topics>, name: &TopicName, permits: &Semapho
         };
         drop(permit);
         let pause = retries.next_delay();
-        tracing::warn!(topic = %name, %error, ?pause, "cannot recover the topic yet");
+        tracing::warn!(topic = %name, %error, ?pause, "cannot recover the ledger that the topic's previous owner left open; retrying");
         tokio::time::sleep(pause).await;
     }
 }

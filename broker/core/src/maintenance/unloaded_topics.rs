@@ -57,7 +57,8 @@ pub(super) async fn scan_periodically(topics: Arc<Topics>) {
 struct Candidate {
     name: TopicName,
     topic: TopicId,
-    /// An upload or a release of bookie copies is due. This does not depend on the subscriptions.
+    /// A ledger is due for offloading, or an offloaded ledger's bookie copies are due for deletion. This does
+    /// not depend on the subscriptions.
     offloads: bool,
     /// Retention allows deleting the first ledger, which ends here, once all subscriptions are past it.
     trimmable: Option<Position>,

@@ -170,7 +170,7 @@ pub struct Persistence {
     /// Ack quorum.
     #[serde(rename = "bookkeeperAckQuorum", default, deserialize_with = "lenient::int")]
     pub ack_quorum: i32,
-    /// Cursor updates per second.
+    /// Maximum mark-delete updates per second.
     #[serde(rename = "managedLedgerMaxMarkDeleteRate", default)]
     pub mark_delete_rate_max: f64,
     /// Storage class, if named.

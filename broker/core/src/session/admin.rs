@@ -148,7 +148,7 @@ impl Admin {
         crate::maintenance::unloaded_topics::scan(&self.core.topics).await
     }
 
-    /// Lists a topic that never answers, for as long as the returned value lives.
+    /// For tests: adds a loaded topic that answers no request until the returned value is dropped.
     #[cfg(any(test, feature = "test-util"))]
     pub fn add_stuck_topic(&self, name: TopicName) -> impl Sized + use<> {
         let (handle, inbox) = TopicHandle::stuck(name);

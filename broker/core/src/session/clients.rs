@@ -24,7 +24,7 @@ pub struct Producer {
     pub name: Arc<str>,
     /// The version of its schema, if it has one.
     pub schema_version: Option<SchemaVersion>,
-    /// The topic epoch when it was added.
+    /// The topic epoch, which rises with each new exclusive producer, at the time this producer was added.
     pub topic_epoch: Option<u64>,
     /// It was queued for exclusive access, and must not publish before its sink is `activated`.
     pub is_waiting: bool,
@@ -36,8 +36,9 @@ impl Producer {
         Self { topic, key, name: name.into(), schema_version, topic_epoch, is_waiting: !ready }
     }
 
-    /// Appends entries in order. `permit` comes from [`crate::Core::publish_budget`], and is held until all are
-    /// answered. `rejection` stands for a send that followed the entries and that the protocol refused.
+    /// Appends entries in order. `permit` comes from [`crate::Core::publish_budget`], and is held until all
+    /// are answered. `rejection` is a later send that the protocol refused; its error is sent after the
+    /// receipts of these entries.
     pub fn publish(&self, entries: Vec<NewEntry>, rejection: Option<Rejection>, permit: Permit) {
         self.topic.publish(self.key, entries, rejection, permit);
     }

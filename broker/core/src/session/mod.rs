@@ -108,7 +108,8 @@ impl Session {
         })
     }
 
-    /// Registers a further schema for producers of an existing topic. Plain bytes need no version.
+    /// Registers an additional schema for producers of an existing topic and returns its version. Raw bytes
+    /// have no schema and get no version.
     pub async fn register_schema(
         &self,
         name: &TopicName,
@@ -133,7 +134,8 @@ impl Session {
         if spec.initial_subscription.is_some() {
             self.check_topic(TopicOperation::Subscribe, name)?;
         }
-        // Checked before the topic is loaded, because repeated loading is what the backoff prevents.
+        // Check the disk-full backoff before loading the topic, because its purpose is to prevent repeated
+        // loads.
         let context = &self.core.topics.context;
         let backoff =
             context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);
@@ -178,7 +180,9 @@ impl Session {
         self.subscribe(name, spec, &SubscribeOptions::default()).await
     }
 
-    /// Calls `attempt`, and once more if the client in the way turns out to be dead. `None` if the place stays held.
+    /// Adds a producer or consumer by calling `attempt`. If another client holds the producer name or
+    /// exclusive subscription, probes that client and retries once if it is dead. Returns `None` if it is
+    /// still held.
     async fn attach<T, F: Future<Output = Result<Attach<T>, TopicError>>>(
         &self,
         client: &dyn Client,

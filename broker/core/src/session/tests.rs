@@ -86,7 +86,8 @@ async fn a_reader_resumes_where_it_sought_unless_it_stays_away() {
     assert_eq!(subscriptions_after(Duration::from_secs(130)).await, 0, "the reader stays away");
 }
 
-/// If it were admitted, it would repeat its sends after the other producer's messages.
+/// If the returning exclusive producer were admitted, it would repeat its sends after the other producer's
+/// messages.
 #[tokio::test]
 async fn a_producer_that_returns_while_the_next_epoch_is_being_stored_is_fenced() {
     let server = TestCluster::new(1).start(Config::default()).await;
@@ -99,7 +100,7 @@ async fn a_producer_that_returns_while_the_next_epoch_is_being_stored_is_fenced(
     assert_eq!((holder.is_waiting, holder.topic_epoch), (false, Some(0)));
     let successor = add(&next, None).await;
     assert!(successor.is_waiting);
-    // Both requests reach the topic in one turn, before the next epoch is stored.
+    // The topic's task handles both requests together, before the next epoch is stored.
     holder.close(None);
     assert!(add(&returning, Some(0)).await.is_waiting);
     assert_eq!(next.next().await, Event::Activated(Some(1)));

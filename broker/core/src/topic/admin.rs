@@ -1,4 +1,5 @@
-//! Administrative requests: the task passes most of them to one part, and coordinates the rest itself.
+//! Administrative requests: the topic's task passes most of them to one of its components, such as the
+//! subscriptions or the offloader, and coordinates the rest itself.
 
 use super::message::Message;
 use super::request::AdminRequest;
@@ -54,7 +55,8 @@ impl TopicTask {
         }
     }
 
-    /// Idempotent, because the caller may not have received the first answer.
+    /// Terminates the topic. A repeated request succeeds too, because the caller may not have received the
+    /// first answer.
     fn terminate(&mut self, reply: Reply<Option<Position>>) {
         if self.topic.log.is_terminated() {
             return reply.send(Ok(self.topic.log.last_confirmed()));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio_util::sync::CancellationToken;
 
-/// The time on both clocks.
+/// The current time on the monotonic clock and on the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub(crate) mono: Mono,
@@ -31,7 +31,8 @@ pub(crate) struct TopicContext {
     pub(crate) formats: EntryFormats,
     /// The object store, if one is configured.
     pub(crate) tier: Option<Arc<Tier>>,
-    /// Kept here because it must outlive the topics that it refers to.
+    /// The producer backoff of topics that were closed for a full disk. It is kept here to outlive those
+    /// topics.
     pub(crate) disk_full: Mutex<DiskFullBackoff>,
     /// The time from the arrival of a group of sends at a topic to its last receipt.
     pub(crate) publish_latency: LatencyHistogram,

@@ -1,9 +1,10 @@
 //! Backoff for topics that were closed because the disk is full.
 //!
-//! Clients reconnect at once and repeat their sends, which would recover and close the topic many times a second.
-//! Producers are therefore refused for a growing time. Consumers are still served, because their acknowledgements
-//! free space. While the store reports that it is full, no producer is admitted at all: some clients restart their
-//! send timeout whenever they reconnect, and would never give up. The first stored message ends the backoff.
+//! Clients reconnect at once and repeat their sends, which would recover and close the topic many times a
+//! second. Producers are therefore refused for a growing time. Consumers are still served, because their
+//! acknowledgements free space. While the bookies report full disks, no producer is admitted at all: some
+//! clients restart their send timeout whenever they reconnect, and would never give up. The first stored
+//! message ends the backoff.
 
 use geminga_common::clock::Mono;
 use geminga_common::names::TopicName;
@@ -30,7 +31,7 @@ pub(crate) struct DiskFullBackoff {
     topics: HashMap<TopicName, Outage>,
 }
 
-/// The consequences of one more failure.
+/// What to do after another append has failed on a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Failure {
     pub(crate) should_log: bool,
@@ -56,7 +57,7 @@ impl DiskFullBackoff {
         Failure { should_log: outage.reminders.due(since), since, pause: outage.pause }
     }
 
-    /// How much longer producers are refused. `is_full` asks the store.
+    /// How much longer producers are refused. `is_full` reports whether the bookies' disks are still full.
     pub(crate) fn remaining(
         &self,
         topic: &TopicName,

@@ -110,7 +110,8 @@ impl TopicHandle {
     /// Waits until all earlier requests are handled and no dispatch or read is in progress.
     #[cfg(any(test, feature = "test-util"))]
     pub async fn settled(&self) {
-        // The first answer can come from the same turn as the earlier requests, before that turn dispatches.
+        // Ignore the first answer: the task may handle it together with the earlier requests, before it
+        // dispatches.
         let _first = self.ask(Message::IsSettled).await;
         while self.ask(Message::IsSettled).await == Ok(false) {
             tokio::task::yield_now().await;
@@ -122,7 +123,7 @@ impl TopicHandle {
         self.mailbox.put(message);
     }
 
-    /// Returns a handle whose requests are never answered while the second value lives.
+    /// Returns a handle whose requests are never answered until the other returned value is dropped.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn stuck(name: TopicName) -> (Self, impl Sized) {
         let (mailbox, inbox) = crate::mailbox::mailbox();

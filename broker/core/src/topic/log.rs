@@ -53,7 +53,7 @@ topic_log! {
     fn previous_position(&self, position: Position) -> Option<Position>;
     /// The nearest position that the log still holds, or its end.
     fn clamp(&self, position: Position) -> Position;
-    /// The position from which about `bytes` remain to the end.
+    /// The position that is about `bytes` before the end of the log.
     fn position_leaving(&self, bytes: u64) -> Position;
     /// Like [`Log::entries_between`], but it does not visit every ledger.
     fn entries_between(&self, from: Position, to: Position) -> u64;
@@ -84,7 +84,8 @@ topic_log! {
     fn find_by_time(&mut self, time_ms: u64) -> Token;
     fn set_batch(&mut self, at: Position, messages: u32);
 
-    /// Deletes ledgers below `floor` that retention does not keep. A trim in progress obeys the latest call.
+    /// Deletes ledgers below `floor` that retention does not keep. A trim that is already in progress uses
+    /// the arguments of the latest call.
     fn trim(&mut self, floor: Option<Position>, retention: Retention);
     fn roll_now(&mut self) -> Token;
     fn set_topic_epoch(&mut self, epoch: u64) -> Token;

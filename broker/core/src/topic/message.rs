@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(super) enum Message {
     AddProducer(Box<ProducerSpec>, Reply<Attach<Admitted>>),
     Publish(Publish),
-    /// Answered after the producer's last pending send.
+    /// Removes a producer. The reply is sent after the producer's last pending send is answered.
     RemoveProducer(ProducerKey, Option<Reply<()>>),
     Subscribe(Box<ConsumerSpec>, Reply<Attach<ConsumerKey>>),
     Consumer(ConsumerKey, ConsumerRequest),
@@ -28,14 +28,14 @@ pub(super) enum Message {
     /// Asks whether no dispatch or read for a subscription is in progress.
     #[cfg(any(test, feature = "test-util"))]
     IsSettled(Reply<bool>),
-    /// Wakes the task, which checks for new policies at the start of every turn.
+    /// Wakes the task, which checks for new policies whenever it wakes.
     PoliciesChanged,
     /// These bookies seem to have failed; an open ledger that uses one should probe it.
     SuspectBookies(Arc<Vec<Suspect>>),
     /// Another broker owns the topic now: end without writing or closing anything.
     OwnershipLost(Reply<()>),
     Log(Event),
-    /// The first step of deleting the topic has finished.
+    /// The first step of deleting the topic, the deletion of its cursors, has finished.
     CursorsDeleted(Result<(), WriteError>, Reply<()>),
     Subscriptions(Continuation<Subscriptions>),
     Retention(Continuation<Retention>),

@@ -27,7 +27,7 @@ pub struct ProducerSpec {
     pub id: u64,
     /// The producer name; generated if empty.
     pub name: String,
-    /// Raised by the client at each reconnect.
+    /// The producer epoch, which the client raises at each reconnect.
     pub epoch: u64,
     /// The access mode.
     pub mode: AccessMode,
@@ -82,7 +82,7 @@ pub(crate) enum Attach<T> {
 
 /// One entry to append.
 pub struct NewEntry {
-    /// Repeated in the receipt.
+    /// The producer's sequence ids, which the receipt repeats.
     pub ids: SequenceIds,
     /// The number of messages in the entry.
     pub messages: u32,
@@ -94,7 +94,8 @@ pub struct NewEntry {
     pub chunk: bool,
 }
 
-/// A send that the protocol rejected. Clients expect answers in send order, so the topic schedules this one too.
+/// A send that the protocol rejected. Clients expect answers in send order, so the topic sends this error
+/// only after it has answered the earlier sends.
 pub struct Rejection {
     /// Drop the producer's later sends, and close it after the answer.
     pub closes_producer: bool,
@@ -236,9 +237,9 @@ pub struct LastMessage {
 /// The last entry that an expiry by position covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExpireLimit {
-    /// Nothing that is still stored.
+    /// The start of the topic, so nothing expires.
     Earliest,
-    /// Always refused: it lies after the last entry.
+    /// The end of the topic. Always refused, because it lies after the last entry.
     Latest,
     /// Entries before this one.
     Before(Position),

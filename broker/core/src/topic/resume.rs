@@ -1,4 +1,5 @@
-//! Continuations: how asynchronous work returns to one part of a topic's task.
+//! Continuations: callbacks through which background work passes its result to a component of the topic's
+//! task, such as the offloader.
 
 use super::state::TopicState;
 use crate::error::TopicError;

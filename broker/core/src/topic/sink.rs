@@ -86,7 +86,8 @@ pub enum ConsumerClosed {
     ByBroker,
 }
 
-/// Space that a connection has reserved for one consumer. Dropping it lets the next consumer write.
+/// Space that a connection has reserved in its send buffer for one consumer. Dropping it lets the next
+/// consumer write.
 pub trait WriteGrant: Send {
     /// Whether the grant may be held during a read from storage.
     fn allows_read(&self) -> bool;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub publishing: PublishingSnapshot,
-    /// Includes subscriptions that no longer exist, as does `bytes_out`.
+    /// Messages delivered. Like `bytes_out`, it includes subscriptions that no longer exist.
     pub messages_out: u64,
     pub bytes_out: u64,
     pub oldest_backlog: Option<OldestBacklog>,
@@ -89,7 +89,7 @@ pub struct ConsumerSnapshot {
     pub first_consumed_ms: u64,
     pub drained_hashes: u64,
     pub chunk_rate: f64,
-    /// In the order of [`SubscriptionSnapshot::rates`].
+    /// Rates per second, in the order of [`SubscriptionSnapshot::rates`].
     pub rates: [f64; 5],
     pub metadata: BTreeMap<String, String>,
 }
@@ -147,7 +147,7 @@ pub struct SubscriptionSnapshot {
     pub read: ReadState,
     pub chunk_rate: f64,
     pub expired: u64,
-    /// Entries expired within the window of the rates.
+    /// Entries expired in the last 30 to 60 seconds, the window over which rates are measured.
     pub expired_recently: u64,
     pub last_expired_ms: u64,
     /// Permanently lost entries that were skipped.
@@ -200,9 +200,9 @@ pub struct OffloadSnapshot {
     pub last_ledger: Option<LedgerId>,
     pub last_success_ms: u64,
     pub last_failure_ms: u64,
-    /// Why an upload or a release of bookie copies is overdue.
+    /// Why an upload, or the deletion of an offloaded ledger's bookie copies, is overdue.
     pub wait: Option<String>,
-    /// Ledgers whose bookie copies are overdue for release.
+    /// Offloaded ledgers whose bookie copies are overdue for deletion.
     pub releases_waiting: u64,
 }
 

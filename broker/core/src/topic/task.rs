@@ -1,8 +1,9 @@
 //! The task that owns a topic.
 //!
-//! In one turn it takes all messages from the mailbox and handles them, then appends once, dispatches every
-//! subscription and writes the cursors that are due. A turn never waits: slow work runs elsewhere and returns as a
-//! message. Between turns the task sleeps until the next message or deadline, so an idle topic costs no CPU.
+//! In one *turn*, an iteration of its main loop, it takes all messages from the mailbox and handles them,
+//! then appends once, dispatches every subscription and writes the cursors that are due. A turn never waits:
+//! slow work runs elsewhere and returns as a message. Between turns the task sleeps until the next message or
+//! deadline, so an idle topic costs no CPU.
 
 use super::context::TopicContext;
 use super::handle::TopicHandle;
@@ -31,7 +32,7 @@ use tokio::sync::watch;
 
 /// How often an open ledger is checked for time-based rollover.
 const TICK: Duration = Duration::from_secs(5);
-/// The longest that clients wait for the first age check.
+/// The longest that new clients wait while a topic that was just loaded checks the age of its backlog.
 const AGE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The mailbox of a topic that is being loaded. The managed ledger needs it before the task can be built.
@@ -56,7 +57,8 @@ impl TopicMailbox {
 /// What the broker must know about a topic that has ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exit {
-    /// A transaction on the topic record failed its guard, so the bundle may have another owner.
+    /// A transaction on the topic record failed its ownership conditions, so the bundle may have another
+    /// owner.
     pub(crate) ownership_in_doubt: bool,
     /// The topic was waiting for a TTL, quota or retention deadline.
     pub(crate) had_timer: bool,
@@ -155,7 +157,7 @@ impl TopicTask {
     pub(crate) async fn run(mut self: Box<Self>, on_exit: impl FnOnce(Exit)) {
         let mut batch = Vec::new();
         let draining = self.topic.context.draining.clone();
-        // The first turn applies retention and offload policies even if no client ever comes.
+        // Wake the task once, so that it applies retention and offload policies even if no client ever comes.
         self.mailbox.put(Message::PoliciesChanged);
         while self.phase != Phase::Ended {
             let wait = self.deadline().map(|at| at.saturating_sub(self.topic.mono()));
@@ -185,7 +187,8 @@ impl TopicTask {
         self.after_exit.drain(..).for_each(|(reply, result)| reply.send(result));
     }
 
-    /// A policy applies to every request that is sent after the change was answered.
+    /// Reloads the policies if they have changed. This runs before messages are handled, so that a change
+    /// applies to every request sent after the change was confirmed.
     fn refresh_policies(&mut self) {
         if !self.policy_changes.has_changed().unwrap_or(false) {
             return;
@@ -252,7 +255,8 @@ impl TopicTask {
         Ok(())
     }
 
-    /// Does the work that a step has left to the task: trimming, and ending the topic.
+    /// Follows up on a handled message or timer: ends the topic after an error or a finished unload, and
+    /// trims if that is due.
     fn settle(&mut self, result: Result<(), TopicError>) {
         if let Err(reason) = result {
             return self.fail(&reason);
@@ -409,7 +413,7 @@ impl TopicTask {
 
     /// Ends the topic because its log or cursors can no longer be written. Clients reconnect and load it again.
     fn fail(&mut self, reason: &TopicError) {
-        tracing::warn!(topic = %self.topic.name, why = %reason, "topic is closed and will be opened again on demand");
+        tracing::warn!(topic = %self.topic.name, why = %reason, "closing the topic after an error or loss of ownership; it is loaded again when a client reconnects");
         self.end(&TopicError::NotReady);
     }
 

@@ -1,6 +1,6 @@
 //! [`GatedStore`], the metadata store that topics, cursor logs and ledgers use. It rejects transactions while
-//! the session is in doubt or lost. So no rollover, trim, ensemble change or topic creation starts while
-//! another broker may already own the bundle.
+//! the broker's lease is in doubt (its renewal is overdue) or lost. So no rollover, trim, ensemble change or
+//! topic creation starts while another broker may already own the bundle.
 //!
 //! One check here replaces a check in each caller. It only avoids wasted work and log noise. Safety comes
 //! from the transaction guards and from fencing on the bookies.
@@ -32,7 +32,7 @@ impl MetadataStore for GatedStore {
         match self.session.lease_status() {
             LeaseStatus::Held => self.inner.txn(txn),
             LeaseStatus::Doubtful | LeaseStatus::Lost => {
-                let why = "this broker's lease is in doubt; metadata writes are rejected until it is renewed";
+                let why = "metadata writes are refused until this broker renews its overdue or lost lease";
                 ready(Err(MetaError::Unavailable(why.to_owned()))).boxed()
             }
         }

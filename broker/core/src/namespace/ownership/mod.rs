@@ -75,8 +75,8 @@ pub enum BundleOwner {
 /// Why the owner of a bundle could not be determined. Always retryable.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OwnershipError {
-    /// This broker's own session is in doubt or lost.
-    #[error("this broker's metadata lease is in doubt or lost; retry later")]
+    /// This broker's metadata lease is in doubt (its renewal is overdue) or lost.
+    #[error("this broker's lease in the metadata store was not renewed in time or has ended; retry later")]
     NoSession,
     /// The metadata store failed, a record is invalid, or there were too many conflicts.
     #[error("{0}")]
@@ -182,7 +182,7 @@ impl Ownership {
         outcome
     }
 
-    /// Returns the grant if this broker owns the bundle under its current lease.
+    /// Returns this broker's ownership record (its grant) if it owns the bundle under its current lease.
     #[must_use]
     pub fn held(&self, bundle: &Bundle) -> Option<Grant> {
         let generation = *self.inner.session.generations().borrow();
@@ -196,14 +196,14 @@ impl Ownership {
         self.held(&grant.bundle).is_some_and(|held| held.acquisition_id == grant.acquisition_id)
     }
 
-    /// The bundles for which this broker has a grant.
+    /// The bundles that this broker owns, as far as it knows.
     #[must_use]
     pub fn bundles(&self) -> Vec<Bundle> {
         self.inner.held.lock().keys().cloned().collect()
     }
 
     /// Reads the owner key and releases the bundle if the key no longer matches the grant. Call this after a
-    /// transaction with the grant's guard has failed.
+    /// transaction has failed on the grant's ownership conditions (its guard).
     pub async fn verify(&self, bundle: &Bundle) {
         let Some(grant) = self.inner.held.lock().get(bundle).cloned() else { return };
         let read = self.inner.metadata.get(&self.inner.keys.owner(bundle)).await;

@@ -73,7 +73,8 @@ pub(crate) async fn assigned_bundles(
     Ok(list_all(store, &keys.all_bundles_prefix()).await?.iter().filter_map(charge).collect())
 }
 
-/// Scans for orphans, and remembers which bundles were clean at which epoch.
+/// Scans for orphans: bundles in which a previous owner left ledgers open. A bundle without such ledgers is
+/// not scanned again until its epoch changes.
 #[derive(Debug, Default)]
 pub(crate) struct OrphanScanner {
     /// Unowned bundles with no open ledger.
@@ -83,7 +84,7 @@ pub(crate) struct OrphanScanner {
 }
 
 impl OrphanScanner {
-    /// Returns the orphans that the broker `member` must recover.
+    /// Returns the bundles in which the broker `member` must recover ledgers that a previous owner left open.
     pub(crate) async fn scan(
         &mut self,
         store: &dyn MetadataStore,

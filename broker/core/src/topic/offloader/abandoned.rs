@@ -15,7 +15,7 @@ use tokio_util::sync::DropGuard;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
-/// The first ledger of an upload that cannot be resolved, and the reason.
+/// The first ledger of an upload that can be neither completed nor aborted yet, and the reason.
 type Blocked = (LedgerId, String);
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct AbandonedUploads {
 }
 
 impl AbandonedUploads {
-    /// Why an upload of ledgers before `end` cannot be resolved.
+    /// Why an incomplete upload of ledgers before `end` can be neither completed nor aborted yet.
     pub(super) fn wait(&self, end: Option<LedgerId>) -> Option<&String> {
         let (first, reason) = self.blocked.as_ref()?;
         end.is_none_or(|end| *first < end).then_some(reason)
@@ -52,7 +52,8 @@ impl AbandonedUploads {
     }
 }
 
-/// Passes the record changes that end each upload to `apply`. Returns the first upload that cannot be ended yet.
+/// Completes or aborts each upload, by passing the necessary changes of the topic record to `apply`. Returns
+/// the first upload that cannot be ended yet.
 pub(super) async fn resolve(
     tier: &Tier,
     uploads: Vec<(Unfinished, Vec<LedgerReader>)>,

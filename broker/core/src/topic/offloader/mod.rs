@@ -1,10 +1,12 @@
 //! Offloads a topic's closed ledgers to the object store.
 //!
-//! Whenever the list of ledgers changes or a deadline passes, the offloader decides what to upload, release or abort.
-//! The work runs beside the topic's task. A topic uploads one object at a time. A failure of the store or of the
-//! topic record pauses all of its uploads; a failure of one ledger pauses only that ledger.
+//! Whenever the list of ledgers changes or a deadline passes, the offloader decides which ledgers to upload,
+//! which bookie copies to delete (release) and which incomplete uploads to abort. The work runs beside the
+//! topic's task. A topic uploads one object at a time. A failure of the store or of the topic record pauses
+//! all of its uploads; a failure of one ledger pauses only that ledger.
 //!
-//! A turn costs one comparison without an object store, and two if nothing has changed.
+//! The topic's task calls the offloader whenever it wakes. The call returns at once if there is no object
+//! store or nothing has changed.
 
 mod abandoned;
 mod release;
@@ -32,7 +34,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 use uploads::Uploads;
 
-/// The wait before a failed change of the topic record is decided again.
+/// The delay before the offloader tries again after a failed change of the topic's metadata record.
 const RECORD_RETRY_MS: u64 = 5_000;
 
 type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
@@ -44,12 +46,14 @@ pub(super) struct Offloader {
     wake_ms: Option<u64>,
     /// The first and last ledger of the upload in progress.
     uploading: Option<((LedgerId, LedgerId), DropGuard)>,
-    /// Ledgers up to this one were offloaded before. One has lost its object and must be uploaded again.
+    /// The newest ledger whose object went missing from the store. Ledgers up to it are uploaded again if
+    /// they have no object.
     reupload_through: Option<LedgerId>,
     /// Ledgers for which the offloader itself, not an upload, is changing the topic record.
     changing: BTreeSet<LedgerId>,
     changes: HashMap<Token, (Vec<LedgerId>, Option<ChangeReply>)>,
-    /// The end of the latest manual offload, and the amount before it at that time.
+    /// For progress reports: the ledger before which the latest manual offload ends, and how much there was
+    /// to offload when it was requested.
     requested: Option<(LedgerId, LedgerTotals)>,
     uploads: Uploads,
     releases: Releases,
@@ -87,7 +91,7 @@ impl Offloader {
         self.wake_ms = Some(self.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     }
 
-    /// Starts the work that is due. Runs in every turn.
+    /// Starts the offload work that is due. The topic's task calls this whenever it wakes.
     pub(super) fn run(&mut self, topic: &mut TopicState) {
         if topic.context.tier.is_none() || topic.closing {
             return;
@@ -146,13 +150,13 @@ impl Offloader {
         Ok(())
     }
 
-    /// Every ledger of the manual offload has been tried.
+    /// Records the result of a manual offload, after each of its ledgers has been tried.
     fn finish_manual(&mut self, first_not_offloaded: Option<LedgerId>, now_ms: u64) {
         let end = self.uploads.manual_end.take();
         let problem = self.uploads.skipped.wait(end).or_else(|| self.abandoned.wait(end).cloned());
         self.uploads.manual_status =
             problem.map_or(OffloadStatus::Success(first_not_offloaded), OffloadStatus::Error);
-        // Automatic uploads of later ledgers have waited for this.
+        // Automatic uploads of later ledgers were paused during the manual offload and can start now.
         self.reconsider();
         self.wake_at(now_ms);
     }
@@ -170,8 +174,8 @@ impl Offloader {
     pub(super) fn snapshot(&self, topic: &mut TopicState) -> OffloadSnapshot {
         let (releases_waiting, release_wait) = self.releases.waiting();
         let failure = release_wait.or(self.uploads.store_failure.as_ref()).or(self.abandoned.wait(None));
-        // If nothing has failed, a slow object store can be the reason. The first upload can wait before the topic
-        // record mentions the store.
+        // If nothing has failed, report a slow object store as the wait reason. `uploading` is checked too,
+        // because a topic's first upload can be waiting before the topic record refers to the store.
         let slow_store = || {
             let uses_store =
                 self.uploading.is_some() || topic.log.ledgers().is_some_and(|ledger| ledger.uses_store());
@@ -192,7 +196,7 @@ impl Offloader {
         let jobs: Option<Vec<_>> = ledgers.iter().map(|id| ledger.offload_job(*id)).collect();
         let (Some(jobs), Some(&first), Some(&last)) = (jobs, ledgers.first(), ledgers.last()) else { return };
         let record = Record(self.resume.clone());
-        // The upload ends with the topic. The next owner aborts what it leaves behind.
+        // The upload is cancelled when the topic is unloaded. The next owner cleans up the incomplete upload.
         let guard = topic.spawn_guarded(format!("offload of ledger {first}"), async move {
             let result = tier.offloader.offload(jobs, &record).await;
             record.0.run(move |this, topic| this.uploaded(topic, first, last, result));
@@ -214,10 +218,10 @@ impl Offloader {
             Ok(objects) => {
                 self.uploads.succeeded(first, last, now_ms);
                 let (ledgers, bytes) = (objects.len(), objects.first().map_or(0, ObjectRef::whole));
-                tracing::info!(topic = %name, %first, %last, ledgers, bytes, "offloaded");
+                tracing::info!(topic = %name, %first, %last, ledgers, bytes, "offloaded ledgers to the object store");
             }
             Err(error) if !topic.log.has_closed(first) => {
-                tracing::info!(topic = %name, %first, %last, %error, "trimmed while it was uploaded");
+                tracing::info!(topic = %name, %first, %last, %error, "offload stopped: the ledger was trimmed during its upload");
             }
             Err(error) => {
                 let pause = self.uploads.failed(first, &error, now_ms);
@@ -226,7 +230,7 @@ impl Offloader {
         }
     }
 
-    /// Checks the objects of ledgers whose bookie copies are due for release.
+    /// Checks the objects of ledgers whose bookie copies are due for deletion.
     fn check_releases(&mut self, topic: &mut TopicState, due: &[LedgerId], now_ms: u64) {
         if !self.releases.should_check(due, now_ms) {
             if !due.is_empty() && self.releases.checking.is_none() {
@@ -258,12 +262,12 @@ impl Offloader {
                         self.change_once(topic, vec![(ledger, Change::Release { seen, now_ms, lag_ms })])
                     }
                     Err(error) => {
-                        tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "keeping bookie copies");
+                        tracing::debug!(topic = %name, %ledger, code = %error.code(), %error, "cannot verify the offloaded ledger's object; keeping bookie copies");
                     }
                 }
             }
             CheckEvent::Missing(ledger, gone) => {
-                tracing::warn!(topic = %name, %ledger, "the object is missing from the store; uploading it again from bookies");
+                tracing::warn!(topic = %name, %ledger, "an offloaded ledger's object is missing from the store; uploading it again from bookies");
                 let grace_ms = topic.log.ledgers().map_or(0, |ledger| ledger.removal_grace_ms());
                 self.reupload_through = self.reupload_through.max(Some(ledger));
                 self.change_once(topic, vec![(ledger, Change::Return { gone, now_ms, grace_ms })]);
@@ -276,7 +280,7 @@ impl Offloader {
                         "keeping bookie copies of offloaded ledgers until their objects are verified in the store"
                     ),
                     Some(None) => {
-                        tracing::info!(topic = %name, "releasing bookie copies of offloaded ledgers again")
+                        tracing::info!(topic = %name, "no object check is failing any longer; deletion of offloaded ledgers' bookie copies resumes")
                     }
                     None => {}
                 }
@@ -285,7 +289,8 @@ impl Offloader {
         }
     }
 
-    /// Resolves uploads, each given by its ledgers, that an earlier owner left incomplete.
+    /// Completes or aborts the uploads that an earlier owner left incomplete. Each is given as its list of
+    /// ledgers.
     fn resolve_abandoned(&mut self, topic: &mut TopicState, mut uploads: Vec<Vec<LedgerId>>, now_ms: u64) {
         if self.abandoned.resolving.is_some() {
             return;
@@ -354,7 +359,8 @@ impl Offloader {
             other => ChangeError::NotWritten(other.to_string()),
         });
         if let Some(reply) = reply {
-            // If the upload has been cancelled, the next decision follows the record.
+            // The send fails if the upload was cancelled. That is harmless: the next decision reads the topic
+            // record.
             return drop(reply.send(result));
         }
         self.changing.retain(|ledger| !ledgers.contains(ledger));

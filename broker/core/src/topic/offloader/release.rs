@@ -1,9 +1,9 @@
 //! Verifies an offloaded ledger's object before its bookie copies are deleted.
 //!
-//! When the deletion lag has passed, the object is checked in the store, and the result goes into the change of the
-//! topic record. If the check fails, the copies stay, stats and the log show the reason, and the check is repeated
-//! with backoff. An object that stays missing is given up once the bookies have returned the whole ledger and the
-//! store has been asked once more; the ledger is then uploaded again.
+//! When the deletion lag has passed, the object is checked in the store, and the result goes into the change
+//! of the topic record. If the check fails, the copies stay, stats and the log show the reason, and the check
+//! is repeated with backoff. An object that stays missing is declared lost once the bookies have returned the
+//! whole ledger and the store has been asked once more; the ledger is then uploaded again.
 
 use geminga_broker_storage::managed_ledger::ReadEntry;
 use geminga_broker_storage::managed_ledger::offload::LedgerReader;
@@ -19,7 +19,8 @@ use std::time::Duration;
 use tokio_util::sync::DropGuard;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
-/// Consecutive checks that must find an object missing before it is given up. They span at least 35 seconds.
+/// Consecutive checks that must find an object missing before it is declared lost and its ledger is uploaded
+/// again. They span at least 35 seconds.
 const MISSES_MAX: u32 = 4;
 
 #[derive(Default)]
@@ -28,7 +29,8 @@ pub(super) struct Releases {
     pub(super) checking: Option<DropGuard>,
     pub(super) not_before_ms: u64,
     failures: u32,
-    /// Ledgers whose copies are overdue, with the reason.
+    /// Ledgers whose bookie copies are kept past the deletion lag because the object check failed, with the
+    /// reason.
     waiting: BTreeMap<LedgerId, String>,
     /// Consecutive checks that found no object.
     misses: BTreeMap<LedgerId, u32>,
@@ -36,7 +38,7 @@ pub(super) struct Releases {
 }
 
 impl Releases {
-    /// The number of overdue ledgers, and the reason for the first.
+    /// The number of ledgers whose bookie copies are overdue for deletion, and the reason for the first.
     pub(super) fn waiting(&self) -> (u64, Option<&String>) {
         (self.waiting.len() as u64, self.waiting.values().next())
     }
@@ -59,7 +61,7 @@ impl Releases {
         }
     }
 
-    /// Whether a ledger's object is given up if the next check does not find it either.
+    /// Whether a ledger's object is declared lost if the next check does not find it either.
     pub(super) fn is_last_chance(&self, ledger: LedgerId) -> bool {
         self.misses.get(&ledger).is_some_and(|misses| misses + 1 >= MISSES_MAX)
     }
@@ -80,8 +82,8 @@ impl Releases {
 
 /// Progress of [`check_objects`].
 pub(super) enum CheckEvent {
-    /// The topic's last entry. Its batch size is stored with the release, so that the last message id of an idle topic
-    /// is known even while the object store is unreachable.
+    /// The topic's last entry. Its batch size is stored when the bookie copies are deleted, so that the last
+    /// message id of an idle topic is known even while the object store is unreachable.
     LastEntry(ReadEntry),
     Checked(LedgerId, Result<ObjectPresent, ObjectError>),
     /// The object is gone, and the bookies have the whole ledger.
@@ -89,7 +91,8 @@ pub(super) enum CheckEvent {
     Finished,
 }
 
-/// Checks objects one at a time. An object comes with a reader of its bookie copies if it may be given up.
+/// Checks objects one at a time. An object that may be declared lost in this check comes with a reader, to
+/// verify first that the bookies still have its ledger.
 pub(super) async fn check_objects(
     tier: Arc<Tier>,
     objects: Vec<(CommittedLedger, Option<LedgerReader>)>,
@@ -119,7 +122,8 @@ pub(super) async fn check_objects(
     report(CheckEvent::Finished);
 }
 
-/// Reads the whole ledger from the bookies, and then asks the store once more.
+/// Confirms that an object is lost and can be uploaded again: reads the whole ledger from the bookies, and
+/// then checks the store once more.
 async fn confirm_missing(
     tier: &Tier,
     object: &CommittedLedger,

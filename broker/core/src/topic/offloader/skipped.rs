@@ -12,7 +12,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_sec
 #[derive(Debug)]
 struct Skipped {
     retries: Retries,
-    /// `None` after a manual offload has been requested.
+    /// The ledger is skipped until this time. A manual offload sets it to `None`, to retry at once.
     until_ms: Option<u64>,
     reason: String,
 }

@@ -8,9 +8,10 @@ use geminga_offload::offloader::OffloadError;
 use geminga_offload::release::reason;
 use std::time::Duration;
 
-/// After a failure of the store or the topic record.
+/// The backoff for all uploads of a topic after the object store or a change of the topic record has failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
-/// The pause after one ledger has failed, per skipped ledger. Unreachable bookies fail every ledger in turn.
+/// After a ledger has failed, uploads pause this long for each skipped ledger. The pause grows because, with
+/// unreachable bookies, one ledger after another would fail.
 const LEDGER_PAUSE_MS: u64 = 1_000;
 const LEDGER_PAUSE_MAX_MS: u64 = 30_000;
 
@@ -49,7 +50,8 @@ impl Uploads {
             return pause_ms;
         }
         if *error == OffloadError::TooLate {
-            // The ledger's bookies may have been the slow side, so try another ledger next.
+            // The timeout may be due to this ledger's bookies rather than the store, so try another ledger
+            // next.
             self.skipped.failed(first, format!("ledger {first}: {error}"), now_ms);
         }
         let pause_ms = BACKOFF.bound(self.store_failures).as_millis() as u64;
@@ -86,7 +88,7 @@ mod tests {
             (uploads.manual_end, &uploads.manual_status),
             (Some(LedgerId(9)), &OffloadStatus::Running)
         );
-        // A timeout can be the fault of either side.
+        // A timeout can be caused by the object store or by the bookies.
         let of_store = OffloadError::from(BlobError::NotFound("k".into()));
         for (error, skipped_until) in [(of_store, None), (OffloadError::TooLate, Some(5_000))] {
             let mut uploads = manual();

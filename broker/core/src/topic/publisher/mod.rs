@@ -52,7 +52,7 @@ struct Counters {
 
 pub(super) struct Publisher {
     producers: Producers,
-    /// Entries that this turn has received and not yet passed to the log.
+    /// Entries that were received and are not yet passed to the log.
     appends: Vec<ml::Append>,
     pending: PendingSends,
     storing_epochs: HashMap<ml::Token, PendingExclusive>,
@@ -127,7 +127,9 @@ impl Publisher {
     }
 
     fn store_epoch(&mut self, topic: &mut TopicState, pending: PendingExclusive) {
-        // A producer from the queue always writes its epoch. Otherwise a run of refusals would recurse through the queue.
+        // Skip the write if this epoch is already stored, but not for a producer that was queued: each
+        // refused one would then activate the next from within this call, and recurse through the whole
+        // queue.
         if pending.waited_as.is_none() && topic.log.topic_epoch() == Some(pending.epoch) {
             return self.epoch_stored(topic, pending, Ok(()));
         }
@@ -155,8 +157,8 @@ impl Publisher {
         let PendingExclusive { waited_as, spec, epoch, reply } = pending;
         let connected = if self.producers.epoch_stored(epoch) { Ok(()) } else { Err(TopicError::NotReady) };
         let fences = spec.mode == AccessMode::ExclusiveWithFencing;
-        // While the epoch was being stored, a fencing producer may have come in, or another epoch that a returning
-        // producer does not know may have been stored.
+        // Fence this producer if another one got access while its epoch was being stored: either the topic's
+        // epoch is now newer than the one it knows, or a producer is connected that it may not close.
         let known = spec.topic_epoch.map_or(epoch, |known| known.min(epoch));
         let overtaken = self.producers.topic_epoch().is_some_and(|current| current > known)
             || (!fences && self.producers.len() > 0);
@@ -217,10 +219,10 @@ impl Publisher {
         self.producers.drain(reason).iter().for_each(|spec| spec.sink.closed(reason));
     }
 
-    /// Queues entries for this turn's append.
+    /// Queues entries, which the task appends together after it has handled its current mailbox messages.
     pub(super) fn publish(&mut self, topic: &mut TopicState, publish: Publish) {
         let Publish { producer: key, entries, rejection, permit } = publish;
-        // The broker has closed this producer. Its client repeats the sends on the next one.
+        // The broker has closed this producer. Its client repeats the sends after it reconnects.
         let Some(producer) = self.producers.get_mut(key).filter(|producer| producer.may_send()) else {
             return;
         };
@@ -271,7 +273,7 @@ impl Publisher {
         if std::mem::take(&mut self.disk_was_full)
             && let Some(after) = topic.context.disk_full.lock().succeeded(&topic.name, topic.mono())
         {
-            tracing::info!(topic = %topic.name, ?after, "the topic takes messages again");
+            tracing::info!(topic = %topic.name, ?after, "the disk is no longer full; the topic accepts messages again");
         }
         let mut left = count as usize;
         while left > 0 {
@@ -315,11 +317,13 @@ impl Publisher {
         }
     }
 
-    /// Removes runs whose sends are all answered, and answers the rejected sends that followed them.
+    /// Removes runs (consecutive sends of one producer) that are fully answered, and answers the rejected
+    /// sends that followed them.
     fn finish_answered_runs(&mut self, topic: &mut TopicState) {
         while let Some(run) = self.pending.pop_answered() {
             let Some(rejection) = run.rejection else { continue };
-            // A producer that is closed already repeats the send, and gets its answer then.
+            // If the producer is already closed, its client repeats the send after reconnecting and gets the
+            // error then.
             if self.producers.get_mut(run.producer).is_none() {
                 continue;
             }

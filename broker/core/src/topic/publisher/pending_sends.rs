@@ -90,7 +90,7 @@ impl PendingSends {
         producers
     }
 
-    /// Removes the oldest run if all its sends are answered.
+    /// Removes the oldest run (consecutive sends of one producer) if all its sends are answered.
     pub(super) fn pop_answered(&mut self) -> Option<Run> {
         self.runs.pop_front_if(|run| run.unanswered().is_empty())
     }

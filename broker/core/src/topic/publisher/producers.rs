@@ -1,8 +1,8 @@
 //! The producers of a topic: unique names, access modes and the topic epoch. This is a pure state machine.
 //!
 //! The rules are Pulsar's:
-//! - One producer holds a name. The same producer on the same connection replaces itself with a higher producer epoch.
-//!   Any other client must first find the holder dead.
+//! - One producer holds a name. The same producer on the same connection replaces itself with a higher
+//!   producer epoch. Any other client gets the name only if a probe shows that the holder is dead.
 //! - `Shared` is refused as busy while an exclusive producer is connected or waiting. `Exclusive` is fenced if any
 //!   producer is. `WaitForExclusive` queues. `ExclusiveWithFencing` closes all others, including those that wait.
 //! - Each new exclusive producer raises the topic epoch. A returning one names the last epoch that it knows: it keeps
@@ -149,7 +149,8 @@ impl Producers {
         members.chain(self.waiting.drain(..).map(|(_, spec)| *spec)).collect()
     }
 
-    /// Marks producers with pending sends as draining, and removes all others, including those that wait.
+    /// Marks producers with pending sends to be closed after their last receipt, and removes all others,
+    /// including those that wait.
     pub(super) fn drain(&mut self, reason: &TopicError) -> Vec<ProducerSpec> {
         let idle = self.members.extract_if(.., |_, producer| producer.pending == 0);
         let waiting = self.waiting.drain(..).map(|(_, spec)| *spec);
@@ -208,11 +209,13 @@ impl Producers {
 
     fn next_epoch(&self) -> u64 {
         let last = self.storing.keys().next_back().copied().max(self.topic_epoch);
-        // Clients can name any epoch, including the maximum.
+        // Saturate, because a client can send any epoch, including `u64::MAX`.
         last.map_or(0, |epoch| epoch.saturating_add(1))
     }
 
-    /// The producer is not fenced, so an epoch that it names is the latest, or that of a topic deleted since.
+    /// Chooses the topic epoch for an exclusive producer. A returning producer keeps its own unless another
+    /// is being stored. That is safe: it was not fenced, so its epoch is the latest or comes from a deleted
+    /// topic of the same name.
     fn claim(&mut self, spec: Box<ProducerSpec>) -> Verdict {
         let own = spec.topic_epoch.filter(|_| self.storing.is_empty());
         let epoch = own.unwrap_or_else(|| self.next_epoch());

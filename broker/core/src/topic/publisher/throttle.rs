@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The longest single pause. The debt may be larger, but keep-alive frames must get through.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
-/// Tokens of one kind; a second's worth may be saved up.
+/// A token bucket for messages or for bytes. It holds at most one second's worth of tokens.
 #[derive(Clone, PartialEq, Debug)]
 struct Bucket {
     per_second: f64,
@@ -22,14 +22,14 @@ impl Bucket {
         Self { per_second: per_second as f64, tokens: per_second as f64 }
     }
 
-    /// How long until nothing is owed.
+    /// How long until the token balance is no longer negative.
     fn take(&mut self, count: u64, elapsed: Duration) -> Duration {
         let saved = self.tokens + self.per_second * elapsed.as_secs_f64();
         self.tokens = saved.min(self.per_second) - count as f64;
         if self.tokens >= 0.0 {
             return Duration::ZERO;
         }
-        // A tiny rate would owe more seconds than a duration holds.
+        // With a tiny rate, the wait could overflow a `Duration`.
         Duration::try_from_secs_f64(-self.tokens / self.per_second).unwrap_or(PAUSE_MAX)
     }
 }
@@ -46,7 +46,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Only positive values limit; returns `None` if neither is positive.
+    /// Creates a limiter, or returns `None` if neither the message rate nor the byte rate is positive.
     pub(super) fn new(rate: PublishRate, now: Mono) -> Option<Self> {
         let bucket = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0).map(Bucket::new);
         let (messages, bytes) = (bucket(i64::from(rate.messages)), bucket(rate.bytes));

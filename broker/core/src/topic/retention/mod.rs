@@ -13,7 +13,7 @@ use geminga_broker_storage::managed_ledger::{self as ml, ReadEntry, ReadOutcome}
 use geminga_common::ids::Position;
 use planner::{Action, Planner, View};
 
-/// The most decisions in one turn.
+/// The maximum number of planner decisions in one call of `enforce`.
 const ROUNDS_MAX: usize = 8;
 
 pub(super) struct Retention {
@@ -49,7 +49,8 @@ impl Retention {
         self.planner.rules_changed();
     }
 
-    /// Runs in every turn. Returns a quota that has just been exceeded, for which producers must be closed.
+    /// Applies TTL, backlog quotas and retention; the topic's task calls this whenever it wakes. Returns a
+    /// quota that has just been exceeded, for which producers must be closed.
     pub(super) fn enforce(&mut self, topic: &mut TopicState, subs: &mut Subscriptions) -> Option<Exceeded> {
         if topic.closing {
             return None;
@@ -69,7 +70,7 @@ impl Retention {
                     Action::Expire { before_ms, at_least } => self.find_expired(topic, before_ms, at_least),
                     Action::Shrink(bytes) => {
                         let dropped = expire_all(subs, topic, topic.log.position_leaving(bytes));
-                        tracing::info!(topic = %topic.name, dropped, "backlog quota: dropped the oldest entries");
+                        tracing::info!(topic = %topic.name, dropped, "backlog quota exceeded: dropped the oldest unacknowledged entries");
                         decide_again = true;
                     }
                     Action::Block(exceeded) => {
@@ -134,8 +135,8 @@ impl Retention {
         topic.find_by_time(before_ms, found);
     }
 
-    /// Deletes ledgers that all durable subscriptions have durably passed and that retention does not keep. Also call
-    /// it when the floor falls or retention grows, because a trim in progress obeys the latest call.
+    /// Deletes ledgers that all durable subscriptions have durably passed and that retention does not keep.
+    /// Also call it when the floor falls or retention grows, so that a trim in progress uses the new limits.
     pub(super) fn trim(&self, topic: &mut TopicState, subs: &Subscriptions) {
         let (floor, retention) = self.trim_limits(topic, subs);
         topic.log.trim(floor, retention);

@@ -45,9 +45,9 @@ pub(super) enum Action {
     ReadTime(Position),
     /// Acknowledge older entries on every durable subscription, then call [`Planner::expired`].
     Expire {
-        /// ms since 1970.
+        /// Entries older than this time expire, in milliseconds since 1970.
         before_ms: u64,
-        /// An entry that is known to be older, even if the search fails.
+        /// An entry known to be old enough. It expires even if the search for expired entries fails.
         at_least: Option<Position>,
     },
     /// Acknowledge entries on every durable subscription until its backlog has at most this many bytes.
@@ -76,7 +76,7 @@ pub(super) struct Planner {
     fresh: bool,
     /// No read before this time, ms.
     read_not_before_ms: u64,
-    /// No search or shrinking before this time, ms.
+    /// No expiry or backlog eviction starts before this time.
     not_before_ms: u64,
     trim_not_before_ms: u64,
     exceeded: Option<Exceeded>,
@@ -128,7 +128,8 @@ impl Planner {
         self.trim_not_before_ms = 0;
     }
 
-    /// Call this after every turn, and at [`Self::wake_ms`].
+    /// Adds the actions that are due to `out`. Call this whenever the topic's task wakes, and at
+    /// [`Self::wake_ms`].
     pub(super) fn decide(&mut self, rules: &BacklogRules, view: &View, out: &mut Vec<Action>) {
         self.wake_ms = None;
         self.observe(rules, view);
@@ -180,7 +181,8 @@ impl Planner {
         };
         self.oldest = match self.oldest {
             Oldest::Unknown => Oldest::Bound { floor: now_at, ms: 0, exact: false },
-            // Entries after the earlier end were published after the time at which the backlog was empty.
+            // The backlog was empty at `at_ms`, when the topic ended at `end`, so entries from `end` on are
+            // newer than that.
             Oldest::Empty { end, at_ms } => {
                 let ms = if now_at >= end { at_ms } else { 0 };
                 Oldest::Bound { floor: now_at, ms, exact: false }
@@ -199,7 +201,7 @@ impl Planner {
         if view.now_ms < self.not_before_ms {
             return self.wake_at(self.not_before_ms);
         }
-        // A tenth below the limit, so that not every further message evicts another.
+        // Evict down to 90% of the limit, so that not every further message evicts another.
         out.push(Action::Shrink(limit - limit / 10));
         self.not_before_ms = view.now_ms + PAUSE_MS.0;
         self.wake_at(self.not_before_ms);

@@ -19,7 +19,7 @@ pub(super) fn acknowledge(subs: &mut Subscriptions, topic: &TopicState, key: Con
     if !cumulative {
         ids.iter().for_each(|id| acknowledge_one(sub, topic, id));
     } else if matches!(sub.kind, SubscriptionType::Shared | SubscriptionType::KeyShared) {
-        // It would cover messages that other consumers hold.
+        // Refuse a cumulative acknowledgement: it would cover messages that other consumers hold.
         if let Some(receipt) = receipt {
             let text = "cumulative acknowledgement is not possible on a shared subscription";
             receipt.send(Err(TopicError::NotAllowed(text.to_owned())));
@@ -88,7 +88,8 @@ pub(super) fn after_change(
     }
 }
 
-/// Acknowledges a batch whose only unacknowledged indexes lie beyond its end.
+/// Acknowledges a whole batch entry whose remaining unacknowledged indexes do not exist, because the entry
+/// has fewer messages than its acknowledgements assumed.
 pub(super) fn acknowledge_exhausted(
     sub: &mut Subscription,
     durable: &mut DurableFloor,

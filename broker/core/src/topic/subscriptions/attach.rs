@@ -32,7 +32,8 @@ pub(in crate::topic) fn subscribe(
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
     let name = &spec.subscription;
-    // A subscription that is kept only for another reader's return must not override this reader's start position.
+    // After a seek, a non-durable subscription is kept until its reader reconnects. If a different reader
+    // uses the name, drop the subscription, so that this reader gets its own start position.
     let awaits_another = |sub: &Subscription| {
         sub.is_abandoned() && !sub.fenced && !sub.closed_by_seek.contains(&ConsumerIdentity::of(&spec))
     };
@@ -48,7 +49,7 @@ pub(in crate::topic) fn subscribe(
     if let Some(marker) = subs.by_name.get(LOST_CURSORS).filter(|_| spec.durable) {
         tracing::warn!(
             code = %Code::LOST_FOR_GOOD, topic = %topic.name, subscription = %name,
-            "cursors of this topic were lost and this subscription is unknown, so it starts at the earliest message"
+            "cursors of this topic were lost and this subscription may have been among them, so it starts at the earliest message"
         );
         let start = marker.floor(topic);
         return subscribe_at(subs, topic, spec, start, reply);
@@ -123,7 +124,7 @@ fn join(
     let sub = subs.by_name.get_mut(&name).ok_or(TopicError::NotReady)?;
     if sub.is_durable() != spec.durable {
         return Err(TopicError::NotAllowed(
-            "the subscription already exists, and only one of it and this request is durable".to_owned(),
+            "the subscription exists with a different durability; use another subscription name".to_owned(),
         ));
     }
     if topic.closing || sub.fenced {
@@ -173,7 +174,7 @@ pub(in crate::topic) fn create_initial(
     reply: Reply<()>,
 ) {
     if !topic.policies.auto_create_subscriptions {
-        let text = "the initial subscription may not be created: auto-creation is off";
+        let text = "cannot create the producer's initial subscription: subscription auto-creation is off";
         return reply.send(Err(TopicError::NotAllowed(text.to_owned())));
     }
     let image = new_cursor(topic, topic.log.first_position());
@@ -213,7 +214,8 @@ fn created(
     result: Result<CursorId, WriteError>,
 ) -> Result<(), TopicError> {
     let replies = subs.creating.remove(&name).map(|creating| creating.replies).unwrap_or_default();
-    // After this error the handle of the cursor log is useless. Loading the topic again gets a new one.
+    // After this error the cursor log accepts no more writes, so close the topic. Its next load reopens the
+    // log.
     let is_fatal = matches!(result, Err(WriteError::Failed(_)));
     let result = result.map_err(|error| TopicError::storage(&error)).map(|cursor| {
         if subs.get(&name).is_none() {
@@ -276,7 +278,7 @@ pub(super) fn delete(
         resume.try_run(move |subs, topic| {
             let result = match result {
                 Ok(()) => Ok(()),
-                // The second of two concurrent deletions.
+                // A concurrent request has already deleted the cursor.
                 Err(WriteError::NoSuchCursor(_)) => Err(TopicError::SubscriptionNotFound(name.to_string())),
                 Err(error) => {
                     reply.send(Err(TopicError::storage(&error)));

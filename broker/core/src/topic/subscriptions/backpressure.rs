@@ -1,8 +1,9 @@
 //! Stops delivery to a consumer whose connection is full, and resumes it when the connection grants space.
 //!
-//! A grant is normally used and dropped within one turn. If the consumer's next entries must come from storage, the
-//! topic asks for a second grant and holds that during the read, so that entries are not read for thousands of
-//! consumers of which only a few can be served.
+//! A write grant, the space reserved on the connection, is normally used and dropped before the topic's task
+//! sleeps again. If the consumer's next entries must come from storage, the topic asks for a second grant and
+//! holds that during the read, so that entries are not read for thousands of consumers of which only a few
+//! can be served.
 
 use super::subscription::{Consumer, Subscription};
 use super::table::Subscriptions;
@@ -12,8 +13,8 @@ use crate::topic::sink::{Wake, WriteGrant};
 use crate::topic::state::TopicState;
 use std::time::Duration;
 
-/// The longest that a grant is held during a read. A read from an unreachable store can take a minute, and other
-/// consumers on the connection may need a different store.
+/// The longest that space reserved on a connection (a write grant) is held during a read. A read from an
+/// unreachable store can take a minute, and other consumers on the connection may need a different store.
 const READ_GRANT_TIMEOUT: Duration = Duration::from_millis(100);
 
 fn wake(resume: &Resume<Subscriptions>, key: ConsumerKey) -> Wake {
@@ -60,7 +61,8 @@ fn granted(subs: &mut Subscriptions, topic: &TopicState, key: ConsumerKey, grant
     subs.grants.push((key, grant));
 }
 
-/// Drops this turn's grants, except those that a read in progress needs, and drops grants that have timed out.
+/// Frees the connection space (write grants) reserved since the last call. A grant that a read in progress
+/// needs is kept until the read ends or the grant times out.
 pub(super) fn release_grants(subs: &mut Subscriptions, topic: &TopicState) {
     for (key, grant) in std::mem::take(&mut subs.grants) {
         let reading = subs.of_consumer(key).and_then(|sub| sub.reading.as_mut());

@@ -16,15 +16,16 @@ use geminga_common::ids::Position;
 use geminga_common::names::SubscriptionName;
 use std::collections::HashMap;
 
-/// The most reads for one subscription in one turn.
+/// The maximum number of reads for one subscription before the topic's task goes on to other work.
 const ROUNDS_MAX: usize = 64;
 
 /// The delivery state that all subscriptions of a topic share.
 #[derive(Default)]
 pub(in crate::topic) struct Delivery {
-    /// Reads in progress, with the name and incarnation of their subscriptions.
+    /// Reads in progress, with the name and unique id (`incarnation`) of their subscriptions.
     reads: HashMap<Token, (SubscriptionName, u64)>,
-    /// A subscription used up its rounds, so another turn must follow without waiting for a message.
+    /// A subscription stopped after `ROUNDS_MAX` reads, so the task must dispatch again without waiting for a
+    /// message.
     has_more: bool,
     messages_out: u64,
     bytes_out: u64,
@@ -73,7 +74,8 @@ impl Delivery {
         let Some(sub) = subs.by_name.get_mut(&name).filter(|sub| sub.incarnation == incarnation) else {
             return;
         };
-        // Its write grants are dropped with it, after the entries are queued.
+        // `reading` holds space reserved on the consumers' connections, so it must live until the entries are
+        // queued.
         let Some(reading) = sub.reading.take_if(|reading| reading.token == token) else { return };
         let mut dispatch =
             Dispatch { shared: self, sub, topic, durable: &mut subs.durable, resume: &subs.resume };
@@ -95,7 +97,8 @@ struct Dispatch<'a> {
 
 impl Dispatch<'_> {
     fn run(&mut self) {
-        // The first condition saves reading the clock.
+        // Wait out the backoff after a failed read. The first condition avoids reading the clock if there is
+        // none.
         if self.sub.read_backoff.retry_at().is_some() && !self.sub.read_backoff.may_read(self.topic.mono()) {
             return;
         }
@@ -120,7 +123,8 @@ impl Dispatch<'_> {
                 Decision::Replay { read, positions, bytes } => self.replay(read, &positions, bytes as usize),
             }
         }
-        // A round may cover only a short run between acknowledged entries, so more may be ready.
+        // The limit on reads is reached. Each may have covered only a few entries between acknowledged ones,
+        // so more may be ready.
         self.shared.has_more |= self.sub.reading.is_none();
     }
 
@@ -177,7 +181,7 @@ impl Dispatch<'_> {
 
     fn read_succeeded(&mut self, reading: &Reading, entries: &[ReadEntry]) {
         if let Some(after) = self.sub.read_backoff.succeeded(self.topic.mono()) {
-            tracing::info!(topic = %self.topic.name, subscription = %self.sub.name, ?after, "reads work again");
+            tracing::info!(topic = %self.topic.name, subscription = %self.sub.name, ?after, "reads from storage succeed again; delivery resumes");
         }
         let next = if reading.replay {
             after_replay(entries, reading.bound)

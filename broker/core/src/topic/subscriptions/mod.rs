@@ -66,7 +66,8 @@ pub(super) fn handle(
     }
 }
 
-/// Runs after dispatch in every turn.
+/// Frees reserved connection space and starts the cursor writes that are due. The topic's task calls this
+/// after dispatch.
 pub(super) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
     backpressure::release_grants(subs, topic);
     persist::persist_due(subs, topic);

@@ -1,7 +1,8 @@
 //! Writes acknowledgements to the cursor log.
 //!
-//! An acknowledgement with a receipt is written in the same turn, together with all other changes of its subscription.
-//! Others are written within `cursor_write_ms`. A receipt is sent when the write that covers it is durable.
+//! An acknowledgement with a receipt is written before the topic's task sleeps again, together with all other
+//! changes of its subscription. Others are written within `cursor_write_ms`. A receipt is sent when the write
+//! that covers it is durable.
 
 use super::subscription::{CursorWrite, Subscription};
 use super::table::Subscriptions;

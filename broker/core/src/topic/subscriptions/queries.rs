@@ -45,7 +45,7 @@ pub(in crate::topic) fn last_message(
             // It was trimmed. A reader would wait forever for this id, so report an empty topic, as Pulsar does.
             None => reply.send(Ok(empty)),
         },
-        // A lost entry still has the last id.
+        // The last entry is permanently lost, but its position is still the last message id.
         Err(TopicError::Lost(_)) => reply.send(Ok(last(0))),
         Err(error) => reply.send(Err(error)),
     });

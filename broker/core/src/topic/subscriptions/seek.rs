@@ -24,7 +24,8 @@ struct Seek {
     reply: Reply<()>,
 }
 
-/// `requester` is `None` for an administrator.
+/// Closes the subscription's consumers and moves it to `to`. `requester` is the consumer that asked, or
+/// `None` for an administrator.
 pub(in crate::topic) fn seek(
     subs: &mut Subscriptions,
     topic: &mut TopicState,
@@ -84,7 +85,8 @@ fn reset(subs: &mut Subscriptions, topic: &mut TopicState, seek: Seek, position:
     sub.reading = None;
     // Unwritten acknowledgements are obsolete, and writes in progress precede the reset in the cursor log.
     sub.writes.dirty_since = None;
-    // Their receipts wait for the reset: until that is durable, a crash would bring the messages back.
+    // The receipts of the unwritten acknowledgements wait for the reset: until that is durable, a crash would
+    // bring the messages back.
     let receipts = std::mem::take(&mut sub.writes.receipts);
     let Some(cursor) = sub.cursor else {
         receipts.into_iter().for_each(|receipt| receipt.send(Ok(())));
@@ -118,7 +120,8 @@ fn finish(subs: &mut Subscriptions, topic: &TopicState, seek: Seek, result: Resu
         sub.fenced = false;
         sub.dispatcher.set_fenced(false);
         if !sub.is_durable() {
-            // Keep it for its reader, which does not know the position that a seek by time has found.
+            // Keep the non-durable subscription until its reader reconnects, because the reader does not know
+            // the position that a seek by time has found.
             sub.dispatcher.reset(sub.acks.floor());
             subs.awaiting_readers.insert(seek.name, topic.mono() + READER_RETURN_TIMEOUT);
         }

@@ -57,9 +57,9 @@ pub(super) struct Consumer {
     pub(super) chunks: Meter<1>,
     /// It was notified of the end of a terminated topic.
     pub(super) reached_end: bool,
-    /// It waits for a write grant from its connection.
+    /// Its connection is full, and it waits for space there (a write grant).
     pub(super) awaits_grant: bool,
-    /// It held a grant for a read from storage, and has been sent nothing since.
+    /// It had connection space reserved for a read from storage, and has been sent nothing since.
     pub(super) granted_read: bool,
 }
 
@@ -71,7 +71,7 @@ pub(in crate::topic) struct Reading {
     pub(super) replay: bool,
     /// The first position of a forward read, or the position after the last one of a replay.
     pub(super) bound: Position,
-    /// Write grants that are held until the read ends or `grants_until` passes.
+    /// Space reserved on the consumers' connections, held until the read ends or `grants_until` passes.
     pub(super) grants: Vec<Box<dyn WriteGrant>>,
     pub(super) grants_until: Option<Mono>,
 }
@@ -120,7 +120,7 @@ impl AckSizeLimit {
 /// Acknowledgements on their way to the cursor log.
 #[derive(Default)]
 pub(super) struct CursorWrites {
-    /// The time of the oldest change that is in no write yet.
+    /// The time of the oldest change for which no write has started yet.
     pub(super) dirty_since: Option<Mono>,
     /// Receipts that are due with the next write.
     pub(super) receipts: Vec<Reply<()>>,
@@ -255,12 +255,12 @@ impl Subscription {
                 TopicError::ConsumerBusy("the subscription's consumers use another Key_Shared mode")
             }
             AddError::OutOfOrderMismatch => {
-                TopicError::ConsumerBusy("the subscription's consumers differ on out-of-order delivery")
+                TopicError::ConsumerBusy("connected consumers use another out-of-order delivery setting")
             }
             AddError::NoRanges => {
                 TopicError::ConsumerAssign("a sticky consumer must name its key hash ranges")
             }
-            AddError::BadRange { .. } => TopicError::ConsumerAssign("a key hash range is not valid"),
+            AddError::BadRange { .. } => TopicError::ConsumerAssign("reversed or overlapping hash ranges"),
             AddError::RangeTaken { .. } => {
                 TopicError::ConsumerAssign("a key hash range overlaps that of another consumer")
             }
@@ -327,7 +327,8 @@ impl Subscription {
     /// Why nothing is being delivered.
     pub(super) fn wait_reason(&self) -> Option<WaitReason> {
         self.dispatcher.wait_reason().map(|reason| match reason {
-            // At the limit, the dispatcher is given an earlier end than the topic's.
+            // When the acknowledgement state is at its size limit, the dispatcher is given an earlier end
+            // than the topic's, so it only appears to have caught up.
             WaitReason::CaughtUp if self.ack_size.reached => WaitReason::AckStateFull,
             other => other,
         })

@@ -27,9 +27,10 @@ pub(in crate::topic) struct Subscriptions {
     pub(super) creating: HashMap<SubscriptionName, Creating>,
     /// Non-durable subscriptions whose consumers a seek has closed, and until when they are kept.
     pub(super) awaiting_readers: BTreeMap<SubscriptionName, Mono>,
-    /// The floors that are durable. Trimming obeys these, never the floors in memory.
+    /// The subscriptions' floors as stored in the cursor log. Trimming uses these, never the floors in
+    /// memory.
     pub(super) durable: DurableFloor,
-    /// The write grants received in this turn.
+    /// Space that connections have reserved for consumers since the task last woke.
     pub(super) grants: Vec<(ConsumerKey, Box<dyn WriteGrant>)>,
     pub(super) cursors: CursorLog,
     pub(super) resume: Resume<Self>,

@@ -169,7 +169,8 @@ fn retention_is_due_at_its_time_and_not_polled() {
     assert_eq!(life.wake_ms(), None);
 }
 
-/// A topic of entries with rising stamps, one cursor, a clock; the engine's actions are carried out with delays.
+/// Simulates a topic with rising time stamps and one cursor, and carries out the planner's actions with
+/// delays.
 #[test]
 fn random_walks_expire_all_that_is_old_and_nothing_that_is_young() {
     for seed in 0..300 {
@@ -218,7 +219,8 @@ fn random_walks_expire_all_that_is_old_and_nothing_that_is_young() {
             assert!(!(asleep && oldest.is_some()), "seed {seed}: a backlog is forgotten");
             pending.extend(actions);
             if let Some(old) = stamps.get(floor) {
-                // Look, search, pauses and the delays of this walk.
+                // Allow time for the time stamp read, the search, the planner's pauses and the simulated
+                // delays.
                 let due = (old + ttl).max(sought);
                 assert!(now < due + 20 * SECOND, "seed {seed}: {} old, limit {ttl}", now - old);
             }
