@@ -33,8 +33,8 @@ pub struct Config {
     /// Size of the journal file created at startup, in bytes. Startup waits while it is zero-filled.
     pub journal_file_size_first: u64,
     /// Group commit threshold, in bytes. With N journal writes in flight, another starts once N times this
-    /// many bytes are queued. A batch holds at most `batch_bytes * journal_in_flight` bytes, or one larger
-    /// entry.
+    /// many bytes are queued. A batch (the records of one journal write) holds at most `batch_bytes *
+    /// journal_in_flight` bytes, or one larger entry.
     pub batch_bytes: usize,
     /// Group commit delay. With N journal writes in flight, another starts once an add has waited N times
     /// this long.
@@ -51,15 +51,16 @@ pub struct Config {
     /// Maximum number of segment files kept open between reads, at least 1.
     pub segment_files: usize,
     /// Size of the cache of segment footers (indexes), in bytes. A footer takes about 300 bytes per MiB of
-    /// long runs, plus 24 bytes per ledger in the file. Footers are loaded on demand and reread after
-    /// eviction.
+    /// long runs (consecutive entries of a ledger), plus 24 bytes per ledger in the file. Footers are loaded
+    /// on demand and reread after eviction.
     pub footer_cache: usize,
     /// Largest entry (header and payload), in bytes.
     pub entry_bytes_max: usize,
-    /// Maximum size of the requests waiting for admission, in bytes. Above it, adds fail with `Unknown`.
+    /// Maximum size of the requests that wait for a journal thread, in bytes. Above it, adds fail with
+    /// `Unknown`.
     pub inbox_bytes: usize,
-    /// Journal space reserved for fences, seals and deletes when no new journal file can be created, in
-    /// bytes.
+    /// Journal space reserved for fences, deletes and seals (which record where a closed ledger ends) when no
+    /// new journal file can be created, in bytes.
     pub control_reserve: u64,
     /// Disk usage thresholds at which writes are progressively restricted.
     pub watermarks: crate::Watermarks,
@@ -80,13 +81,14 @@ pub struct Config {
     /// Bytes truncated from a deleted segment file every 10 ms, at least 4096. Removing a large file in one
     /// step would stall journal writes on the same file system.
     pub shrink_bytes: u64,
-    /// A ledger that has fewer bytes than this in a flush goes to a separate segment of small runs, which is
-    /// merged later.
+    /// A ledger that has fewer bytes than this in a flush is written to a separate segment file for such
+    /// small runs of entries. These files are merged later.
     pub small_run: usize,
     /// Number of similarly sized segments that are merged into one, at least 2. Applies to segments of small
-    /// runs, and to segments below a quarter of `write_cache`, which a lightly loaded store produces.
+    /// runs (see `small_run`), and to segments below a quarter of `write_cache`, which a lightly loaded store
+    /// produces.
     pub merge_count: usize,
-    /// Maximum live bytes of the input segments of one merge.
+    /// Maximum bytes of live (not deleted) data that one merge of segments rewrites.
     pub merge_bytes: u64,
     /// Time in which the scrubber reads and verifies all live segment data once.
     pub scrub_period: Duration,
@@ -105,8 +107,8 @@ pub struct Config {
     /// this incarnation, in the data-loss state, so that it is still recognised. With `None` it takes a
     /// random one.
     pub known: Option<geminga_common::ids::Incarnation>,
-    /// The boot count recorded in metadata. A store that has lost all its `IDENTITY` files continues from at
-    /// least this count, so that it does not look rolled back. Default 0.
+    /// The boot count (number of starts of the store) recorded in metadata. A store that has lost all its
+    /// `IDENTITY` files continues from at least this count, so that it does not look rolled back. Default 0.
     pub known_boot: u64,
     /// Random seed for the identity of a new store. `None` uses the system's randomness.
     pub seed: Option<u64>,
@@ -174,12 +176,12 @@ impl Config {
         (self.shards, 1 + self.more_data_dirs.len() as u16, self.journal_dirs.len() as u16)
     }
 
-    /// Maximum size of a batch in bytes, unless a single record is larger.
+    /// Maximum size of a journal batch (one write) in bytes, unless a single record is larger.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         self.batch_bytes * self.journal_in_flight
     }
 
-    /// Maximum size of a batch on disk, including its header and padding.
+    /// Maximum size of a journal batch (one write) on disk, including its header and padding.
     pub(crate) fn journal_batch_max(&self) -> u64 {
         // The two extra pages cover the headers, and small records that share the last page of a large entry.
         (self.batch_bytes_max().max(self.entry_bytes_max) as u64 + 2 * 4096).next_multiple_of(4096)
@@ -192,7 +194,7 @@ impl Config {
         (self.entry_bytes_max as u64 + self.control_reserve + 5 * 4096).next_multiple_of(4096)
     }
 
-    /// Checks the ranges.
+    /// Checks that every setting is within its allowed range.
     ///
     /// # Errors
     /// Names the first setting that is out of range.
@@ -229,7 +231,7 @@ impl Config {
             (
                 self.more_data_dirs.len() < usize::from(self.shards)
                     && self.journal_dirs.len() <= usize::from(self.shards),
-                "there must not be more directories than shards",
+                "neither data nor journal directories may outnumber the shards",
             ),
             (self.scrub_rate >= 4096, "scrub_rate must be at least 4096"),
             (self.scrub_period >= Duration::from_secs(1), "scrub_period must be at least a second"),

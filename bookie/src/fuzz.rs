@@ -87,21 +87,21 @@ pub fn footer(bytes: &[u8]) {
     assert!(Footer::decode(&encoded, SEGMENT).is_none_or(|again| again == footer));
 }
 
-/// A ledger's row in the manifest.
+/// Fuzzes the decoding of a ledger's row in the manifest.
 pub fn row(bytes: &[u8]) {
     if let Some(row) = LedgerRow::decode(bytes) {
         assert_eq!(LedgerRow::decode(&row.encode()), Some(row));
     }
 }
 
-/// A segment's row in the manifest.
+/// Fuzzes the decoding of a segment's row in the manifest.
 pub fn segment_row(bytes: &[u8]) {
     if let Some(row) = decode_segment(SEGMENT, bytes) {
         assert_eq!(decode_segment(SEGMENT, &encode_segment(&row)), Some(row));
     }
 }
 
-/// `FORMAT` and `IDENTITY`.
+/// Fuzzes the decoding of the files `FORMAT` and `IDENTITY`.
 pub fn identity(bytes: &[u8]) {
     let sealed = [bytes, &crc32c(bytes).to_le_bytes()].concat();
     for bytes in [bytes, &sealed] {

@@ -6,7 +6,7 @@
 use crate::format::segment::Footer;
 use geminga_common::ids::LedgerId;
 
-/// Holes begin and end at multiples of this.
+/// Holes punched in a segment file begin and end at multiples of this many bytes.
 const PAGE: u64 = 4096;
 
 /// For each block, whether it holds only entries of deleted ledgers.
@@ -23,7 +23,7 @@ pub(crate) fn dead_blocks(footer: &Footer, gone: impl Fn(LedgerId) -> bool) -> V
             from += 1;
         }
         let within = footer.runs[from..].iter().take_while(|run| (run.ledger, run.first) < end);
-        // A block that no run covers is inconsistent: keep it.
+        // Keep a block for which the footer lists no entries: the footer is inconsistent.
         let mut some = false;
         let mut within = within;
         let all = within.all(|run| {
@@ -35,12 +35,12 @@ pub(crate) fn dead_blocks(footer: &Footer, gone: impl Fn(LedgerId) -> bool) -> V
     (0..footer.blocks.len()).map(dead).collect()
 }
 
-/// Bytes of the blocks that are not dead.
+/// Total size of the blocks that still hold entries of undeleted ledgers.
 pub(crate) fn live_bytes(footer: &Footer, dead: &[bool]) -> u64 {
     footer.blocks.iter().zip(dead).filter(|(_, dead)| !**dead).map(|(block, _)| block.len).sum()
 }
 
-/// Returns the contiguous dead ranges of at least `least` bytes, page-aligned.
+/// Returns the page-aligned file ranges of at least `least` bytes that hold only deleted entries.
 pub(crate) fn holes(footer: &Footer, dead: &[bool], least: u64) -> Vec<(u64, u64)> {
     let mut out: Vec<(u64, u64)> = Vec::new();
     let mut open: Option<(u64, u64)> = None;
@@ -65,22 +65,22 @@ pub(crate) fn holes(footer: &Footer, dead: &[bool], least: u64) -> Vec<(u64, u64
     out
 }
 
-/// A merge candidate.
+/// A segment that may be merged with others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Candidate {
     pub(crate) id: u64,
-    /// Bytes of blocks.
+    /// Size of the file without its footer, in bytes.
     pub(crate) body: u64,
     pub(crate) live: u64,
-    /// Whether it is a segment of small runs.
+    /// Whether the segment holds small runs: ledgers with only a few bytes each.
     pub(crate) small: bool,
 }
 
 /// Picks segments to merge. The result is one segment that is less than a quarter live, or `count` similarly
 /// sized segments that hold small runs or have at most `little` live bytes each.
 ///
-/// Long runs read efficiently without merging. But a lightly loaded store writes a small file of them at each
-/// flush, and every file costs memory and lookups.
+/// Long runs (many consecutive entries of a ledger) read efficiently without merging. But a lightly loaded
+/// store writes a small file of them at each flush, and every file costs memory and lookups.
 pub(crate) fn pick(candidates: &[Candidate], count: usize, (little, bytes_max): (u64, u64)) -> Vec<u64> {
     let worn = |c: &&Candidate| c.live < c.body / 4 && c.live <= bytes_max;
     if let Some(worn) = candidates.iter().find(worn) {

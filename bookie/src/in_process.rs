@@ -161,7 +161,7 @@ async fn lost(bookie: &Bookie, read: Read) -> ReadAnswer {
     match present.iter().chain(&doubtful).map(|run| run.first).min() {
         None => ReadAnswer::Lost { last: read.last },
         Some(next) if next > read.first => ReadAnswer::Lost { last: EntryId(next.0 - 1) },
-        // The entry has arrived since the read.
+        // The entry is not lost after all: it has been stored since the read.
         Some(_) => ReadAnswer::Unknown(UnknownReason::Damaged),
     }
 }

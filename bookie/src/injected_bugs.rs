@@ -12,7 +12,7 @@ pub enum InjectedBug {
     UnreadableNotFound,
     /// Terms do not survive a restart (BOOKKEEPER-500).
     FenceLost,
-    /// Replay skips a corrupt batch and continues (BK #3437).
+    /// Replay skips a corrupt journal write and continues (BK #3437).
     BadRecordSkipped,
     /// A failed sync is retried, and its success is trusted (ATC'20).
     SyncRetried,
@@ -20,11 +20,11 @@ pub enum InjectedBug {
     ChecksumTruncates,
     /// A duplicate is acknowledged before the first copy is durable.
     DuplicateAckedEarly,
-    /// The journal mark advances past ledgers that were not flushed (BK #3329).
+    /// The position at which journal replay starts advances past ledgers that were not flushed (BK #3329).
     MarkAheadOfFlush,
     /// Entries are listed as present before they are durable.
     ListedEarly,
-    /// New batches are appended to a replayed journal file.
+    /// After a restart, new writes are appended to a replayed journal file instead of a new one.
     ReplayedFileAppended,
     /// A segment with a corrupt footer is garbage-collected (BK #4607).
     UnparsedCollected,
@@ -32,9 +32,10 @@ pub enum InjectedBug {
     UnlistedRemoved,
     /// A merge drops unreadable blocks.
     MergeSkipsBad,
-    /// A tombstone is dropped before the dead-id watermark covers it (BK #4462).
+    /// A tombstone is dropped before the dead-id watermark (the ledger id up to which all writers are
+    /// rejected) reaches its ledger (BK #4462).
     TombstoneForgotten,
-    /// A flush of one shard moves the journal mark of the others (BK #3329).
+    /// A flush of one shard moves the position at which journal replay starts in the others (BK #3329).
     #[cfg_attr(
         not(any(test, feature = "test-util")),
         allow(dead_code, reason = "only a store that tests drive step by step has it")
@@ -46,7 +47,7 @@ pub enum InjectedBug {
     JournalLossUnnoticed,
     /// An accepted loss is not recorded in `LOSSES`.
     LossForgotten,
-    /// A promoted store keeps the incarnation under which it lost data (BK #4812).
+    /// A store that returns to service after a data loss keeps its old incarnation (BK #4812).
     IncarnationKept,
     /// A metadata rollback is ignored.
     OlderMetadataTrusted,

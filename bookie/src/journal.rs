@@ -1,10 +1,11 @@
 //! Creates, recycles and replays journal files.
 //!
-//! Replay collects the valid batches of all files, drops those that an earlier replay discarded, and follows
-//! the sequence numbers from the manifest's mark to the first gap. If a later batch or the manifest shows
-//! that the missing batch was durable, data is lost. Otherwise the gap is a torn tail that was never
-//! acknowledged, because acknowledgements follow the contiguous durable prefix. A corrupt batch is never
-//! skipped silently.
+//! A *batch* holds the records of one journal write and has a sequence number. The *mark* is the first batch
+//! that is not yet flushed to segments. Replay collects the valid batches of all files, drops those that an
+//! earlier replay discarded, and follows the sequence numbers from the manifest's mark to the first gap. If a
+//! later batch or the manifest shows that the missing batch was durable, data is lost. Otherwise the gap is a
+//! torn tail that was never acknowledged, because acknowledgements follow the contiguous durable prefix. A
+//! corrupt batch is never skipped silently.
 
 use crate::format::journal::{self as format, Owner, Record};
 use crate::injected_bugs::{InjectedBug, active};
@@ -34,8 +35,8 @@ pub(crate) struct Size<'a> {
     pub(crate) enough: &'a dyn Fn(u64) -> bool,
 }
 
-/// Prepares a file for batches of `generation`: zero-fills a new file, or rewrites the header of a recycled
-/// one.
+/// Prepares a journal file for writing: zero-fills a new file, or rewrites the header of a recycled one.
+/// `generation` is a new number that distinguishes the coming writes from the file's old content.
 pub(crate) fn prepare(
     disk: &dyn Disk,
     place: &ShardPaths,
@@ -60,7 +61,7 @@ pub(crate) fn owner(place: &ShardPaths, store: u64) -> Owner {
     Owner { store, shard: place.shard, shards: place.shards }
 }
 
-/// Path of the file that was created with generation `made`.
+/// Path of a journal file. Its name is `made`, the generation number that it had when it was created.
 pub(crate) fn path(dir: &Path, made: u64) -> PathBuf {
     dir.join(format!("{made:016x}.jnl"))
 }
@@ -107,21 +108,22 @@ pub(crate) struct JournalScan {
 
 /// What replay found.
 pub(crate) struct Replay {
-    /// Records in order, from the mark on.
+    /// The records to replay, in order.
     pub(crate) records: Vec<Record>,
-    /// Sequence number of the first missing batch. Writing continues with this number.
+    /// Sequence number of the first missing batch (journal write). Writing continues with this number.
     pub(crate) stopped: u64,
-    /// A sequence number above every existing batch, with a gap in between.
+    /// The sequence number at which to continue if the journal is discarded. It is above every existing
+    /// batch, with a gap in between.
     pub(crate) resume_at: u64,
     /// Acknowledged data is missing.
     pub(crate) damaged: bool,
-    /// Files and the highest batch in each.
+    /// The journal files, each with the highest sequence number written to it.
     pub(crate) files: Vec<(JournalFile, u64)>,
     /// File index and end offset of the last replayed batch. Only for [`InjectedBug::ReplayedFileAppended`].
     pub(crate) end: Option<(usize, u64)>,
 }
 
-/// Batches by sequence number, and the end of their contiguous sequence.
+/// Journal batches (writes) by sequence number, and the end of their contiguous sequence.
 pub(crate) struct Chain {
     batches: BTreeMap<u64, ScannedBatch>,
     /// The first missing sequence number.
@@ -130,7 +132,7 @@ pub(crate) struct Chain {
     pub(crate) known: u64,
 }
 
-/// Follows the sequence from `mark` on.
+/// Orders the journal batches and finds the first missing sequence number from `mark` on.
 pub(crate) fn follow(mut batches: Vec<ScannedBatch>, mark: u64, durable: u64) -> Chain {
     drop_discarded_batches(&mut batches);
     batches.sort_by_key(|b| b.found.head.generation);
@@ -143,8 +145,9 @@ pub(crate) fn follow(mut batches: Vec<ScannedBatch>, mark: u64, durable: u64) ->
     Chain { batches, stopped, known }
 }
 
-/// Reads a shard's journal without modifying it. Batches up to `durable` were durable when the manifest was
-/// written. If data is missing, the files are reread in full to salvage everything intact.
+/// Reads a shard's journal without modifying it. `durable` is the sequence number of the last journal write
+/// that the manifest knows to be durable. If data is missing, the files are reread in full to salvage
+/// everything intact.
 pub(crate) fn look(
     disk: &dyn Disk,
     place: &ShardPaths,
@@ -169,7 +172,8 @@ fn interpret(survey: Survey, mark: u64, durable: u64) -> JournalScan {
         let place = (found[*file].generation, *at);
         chain.range(..stopped).all(|(_, batch)| (Some(batch.found.head.generation), batch.end) <= place)
     });
-    // A torn tail is still readable. An unreadable page may have held a complete, acknowledged batch.
+    // An unreadable page counts as data loss. A write that a crash interrupted would still be readable, so
+    // the page may have held acknowledged entries.
     let damaged = known >= stopped || !headers_valid || unreadable.is_some();
     let resume_at = highest + 2;
     let mut replay =
@@ -204,7 +208,8 @@ impl JournalScan {
         self.replay.damaged
     }
 
-    /// Logs the torn tail that replay drops. Corruption of durable batches is reported as a loss instead.
+    /// Logs the incomplete writes at the end of the journal, which replay drops. Corruption of durable
+    /// batches is reported as a loss instead.
     pub(crate) fn log_torn_tail(&self, place: &ShardPaths) {
         if self.damaged() {
             return;
@@ -216,7 +221,7 @@ impl JournalScan {
                 offset = tail.at,
                 bytes = tail.len,
                 batch = tail.seq,
-                "dropping an invalid batch at the end of the journal. After a crash, this is a torn write \
+                "dropping an invalid write at the end of the journal. After a crash, this is a torn write \
                  that was never acknowledged; otherwise the disk has corrupted it",
             );
         }
@@ -239,7 +244,7 @@ impl JournalScan {
         self.found.iter().all(|file| file.generation.is_none())
     }
 
-    /// The first batch that is missing.
+    /// Sequence number of the first journal write that is missing.
     pub(crate) fn stopped(&self) -> u64 {
         self.replay.stopped
     }
@@ -284,8 +289,8 @@ fn take_over(disk: &dyn Disk, path: &Path, found: &SurveyedFile) -> io::Result<O
     Ok(Some(JournalFile { generation, made: made.unwrap_or(generation), capacity: found.len, file }))
 }
 
-/// Drops batches that an earlier replay discarded: those of an older generation, at or after its stop
-/// position.
+/// Drops journal batches that an earlier replay discarded: those written before that replay, with a sequence
+/// number at or after the one where it stopped.
 fn drop_discarded_batches(batches: &mut Vec<ScannedBatch>) {
     let stops: Vec<(u64, u64)> = batches
         .iter()

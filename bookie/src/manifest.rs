@@ -1,5 +1,5 @@
-//! The manifest: the list of segments, the state of each ledger, and the journal batch at which replay starts
-//! (the *mark*). It is one redb database, and every change is one transaction.
+//! The manifest: the list of segments, the state of each ledger, and the journal batch (write) at which
+//! replay starts (the *mark*). It is one redb database, and every change is one transaction.
 //!
 //! | Table | Key | Value |
 //! |---|---|---|
@@ -64,7 +64,7 @@ pub(crate) struct Manifest {
 /// The state needed to reopen a manifest after a failed transaction.
 #[derive(Clone, Default)]
 pub(crate) struct History {
-    /// Ranges that may be in the page cache but not on the disk.
+    /// Byte ranges of the file that may be in the page cache but not on the disk.
     doubts: WriteTracker,
     /// Number of committed transactions.
     commits: Cell<u64>,
@@ -83,9 +83,9 @@ pub(crate) struct SegmentNumbers {
 pub(crate) struct Content {
     pub(crate) mark: u64,
     pub(crate) durable: u64,
-    /// Generation of the journal file and offset where batch `mark` was due.
+    /// Generation of the journal file and offset where the first batch to replay was to be written.
     pub(crate) mark_at: Option<(u64, u64)>,
-    /// Bytes of the largest batch that may be in the journal.
+    /// Upper bound on the size of one write in the journal files, in bytes.
     pub(crate) reach: Option<u64>,
     pub(crate) segment_ids: SegmentNumbers,
     pub(crate) boot: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Content {
     /// Blocks whose loss was accepted.
     pub(crate) dropped: Vec<BadBlock>,
     pub(crate) ledgers: Vec<(LedgerId, LedgerRow)>,
-    /// The boot count for which `journal` is valid.
+    /// The start of the store (by boot count) for which the list in `journal` is valid.
     pub(crate) files_of: u64,
     pub(crate) journal: Vec<JournalRow>,
     /// Number of accepted losses. `LOSSES` must hold at least as many.
@@ -110,7 +110,7 @@ pub(crate) struct Content {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct JournalRow {
     pub(crate) generation: u64,
-    /// Generation at creation, which is the file's name.
+    /// The file's name: the generation number that it had at creation. Reuse changes only `generation`.
     pub(crate) made: u64,
     pub(crate) len: u64,
 }
@@ -132,7 +132,7 @@ pub(crate) struct Change {
     pub(crate) forget: Vec<u64>,
     /// Deleted segments whose `.seg` files no longer exist.
     pub(crate) removed: Vec<u64>,
-    /// Ledgers whose rows are to be removed.
+    /// Ledgers whose rows are to be removed from the manifest.
     pub(crate) ledgers: Vec<LedgerId>,
     pub(crate) bad: Vec<BadBlock>,
     /// Corrupt blocks whose loss is accepted. They move out of the `bad` table.

@@ -17,7 +17,8 @@ use std::sync::Arc;
 /// Maximum bytes of entries included in a tail response.
 const TAIL_BYTES: usize = 1 << 20;
 
-/// Exclusive upper bound of entry ids. Clients treat ids as signed, and adding a length cannot overflow.
+/// Exclusive upper bound of entry ids. Clients treat ids as signed. The bound also keeps the sum of an id and
+/// a length from overflowing.
 pub(crate) const ID_LIMIT: u64 = 1 << 63;
 
 /// The result of the first, non-blocking step of a read.
@@ -163,7 +164,8 @@ impl Store {
         Ok(self.present(id, EntryId(0))?.0)
     }
 
-    /// Returns which of these entries are present. Call it after a barrier, so that earlier adds are durable.
+    /// Returns which of these entries are present. Wait for an `Op::Barrier` first, so that earlier adds are
+    /// durable.
     pub(crate) fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
         let tail = self.present(ledger, ids.first)?.1;
         let cut = |runs: Vec<IdRange>| {
@@ -173,8 +175,8 @@ impl Store {
         Ok(Presence { present: cut(tail.present), doubtful: cut(tail.doubtful) })
     }
 
-    /// Returns a ledger's tail; call it after the fence is durable. Entries that turn out to be unreadable
-    /// move from `present` to `doubtful`.
+    /// Returns a ledger's tail (its last entries and the id ranges stored here); call it after the fence is
+    /// durable. Entries that turn out to be unreadable move from `present` to `doubtful`.
     pub(crate) fn tail(&self, ledger: LedgerId, from: EntryId) -> Result<Tail, ControlError> {
         let mut tail = self.present(ledger, from)?.1;
         let start = tail.lac.map_or(from, |lac| lac.max(from));

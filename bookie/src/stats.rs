@@ -12,11 +12,12 @@ pub struct StoreStats {
     pub room: DiskSpace,
     /// Known ledgers, including tombstones.
     pub ledgers: u64,
-    /// The highest known ledger id or the dead-id watermark, whichever is higher; 0 if there is neither.
+    /// The highest known ledger id or the dead-id watermark (the id up to which all writers are rejected),
+    /// whichever is higher; 0 if there is neither.
     pub highest_ledger: u64,
     /// Tombstones of deleted ledgers.
     pub tombstones: u64,
-    /// Synced journal writes, including idle markers.
+    /// Synced journal writes, including idle markers (writes that only confirm earlier ones as durable).
     pub journal_writes: u64,
     /// Bytes written to the journal, including padding.
     pub journal_bytes: u64,

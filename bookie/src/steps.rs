@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub struct Steps {
     stores: Vec<Store>,
     buf: AlignedBuf,
-    /// Built and not yet written, with the shard each belongs to.
+    /// Journal batches that are built but not yet written, with the shard each belongs to.
     batches: Vec<(usize, Batch)>,
 }
 
@@ -68,7 +68,7 @@ impl Steps {
         self.admit(ledger, Op::Fence { ledger, term, done });
     }
 
-    /// Admits a seal.
+    /// Admits a seal, which records the last entry of a closed ledger.
     pub fn seal(&mut self, ledger: LedgerId, last: Option<EntryId>, done: ControlDone) {
         self.admit(ledger, Op::Seal { ledger, last, done });
     }
@@ -83,7 +83,7 @@ impl Steps {
         self.admit(ledger, Op::Barrier { done });
     }
 
-    /// Admits a dead-id watermark, in every shard.
+    /// Raises the dead-id watermark in every shard: writers' adds to ledgers up to `to` are rejected.
     pub fn watermark(&mut self, to: LedgerId, done: ControlDone) {
         let all: Vec<ControlDone> = crate::engine::split(done, self.stores.len());
         for (store, done) in self.stores.iter().zip(all) {
@@ -118,7 +118,7 @@ impl Steps {
         built
     }
 
-    /// Batches built and not yet written.
+    /// Number of journal batches that are built but not yet written.
     #[must_use]
     pub fn outstanding(&self) -> usize {
         self.batches.len()
@@ -143,7 +143,7 @@ impl Steps {
         }
     }
 
-    /// Writes the idle markers.
+    /// Writes an idle marker to each journal, which records that all earlier writes are durable.
     pub fn idle(&mut self) {
         self.stores.iter().for_each(|store| store.shard.lock().mark_idle());
         self.write_all();
@@ -172,8 +172,8 @@ impl Steps {
         self.collect() && good
     }
 
-    /// Collects garbage, punches holes, removes deleted files and drops state below the watermark. Returns
-    /// false on failure.
+    /// Collects garbage, punches holes, removes deleted files and drops obsolete ledger state. Returns false
+    /// on failure.
     pub fn collect(&mut self) -> bool {
         self.maintain_all(u32::MAX)
     }
@@ -220,7 +220,7 @@ impl Steps {
         }
     }
 
-    /// Reads.
+    /// Reads entries from the write cache or the segments.
     #[must_use]
     pub fn read(&self, read: Read) -> ReadAnswer {
         self.of(read.ledger).read(read)
@@ -250,7 +250,7 @@ impl Steps {
         self.of(ledger).presence(ledger, ids)
     }
 
-    /// Starts of the store so far.
+    /// The number of times the store has started.
     #[must_use]
     pub fn boot(&self) -> u64 {
         self.stores.iter().map(Store::boot).max().unwrap_or(1)

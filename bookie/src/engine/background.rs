@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// Interval for retrying a flush on a full disk, and for rechecking a nearly full disk.
 const FULL_RETRY: Duration = Duration::from_secs(5);
-/// Interval between rounds of hole punching. Each round uses a tenth of `punch_rate`.
+/// Interval between steps that punch holes to free deleted data. Each step uses a tenth of `punch_rate`.
 const PUNCH_PAUSE: Duration = Duration::from_millis(100);
 /// Base write rate of a merge, in bytes per second.
 const MERGE_RATE: f64 = (64 << 20) as f64;
@@ -33,8 +33,8 @@ const SCRUB_BUSY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Background {
     pub(super) flush_armed: bool,
-    /// A journal thread saw that a flush is due. It may have meant the flush that was already running, so the
-    /// flusher checks again.
+    /// A journal thread saw that a flush is due. The flusher checks again before it starts one, because the
+    /// signal may refer to a flush that was already running.
     pub(super) flush_due: bool,
     /// Flush regardless of size and age.
     pub(super) flush: bool,
@@ -89,7 +89,8 @@ impl Core {
     }
 
     fn unblock(&self) {
-        // Hold both locks, for the same reason as in `after_turn`.
+        // Hold both locks, so that the shard cannot change in between and pending records do not miss their
+        // wake-up.
         let shard = self.store.shard.lock();
         let mut inbox = self.inbox.lock();
         inbox.blocked = false;
@@ -121,7 +122,7 @@ impl Core {
                 let shard = self.store.shard.lock();
                 (shard.flush_due().filter(|_| shard.intact()), shard.waits_for_space())
             });
-            // A signal sent while the lock was released did not wake this thread.
+            // Check the flags again: a signal sent while the lock was released did not wake this thread.
             if background.stop || background.flush_armed || background.flush_due {
                 continue;
             }
@@ -165,8 +166,8 @@ impl Core {
             loop {
                 let Some((bytes, taken, room)) = self.store.shard.lock().flushing() else { return };
                 let Some(wait) = pacer.wait(bytes, taken, room, clock.mono()) else { return };
-                // A blocked add does not count as cache usage, but it blocks every add behind it: stop
-                // pacing.
+                // Stop slowing the flush if an add is waiting for space. That add is not counted as cache
+                // usage, but it blocks every add behind it.
                 if self.inbox.lock().blocked {
                     return;
                 }
@@ -194,13 +195,13 @@ impl Core {
                 if status == Status::Failed {
                     self.node.fail();
                 }
-                // Otherwise nothing has changed for a blocked add, and retrying it would spin until the flush
-                // ends.
+                // Retry blocked adds only if there is a new journal file or the shard has stopped serving.
+                // Otherwise they would spin until the flush ends.
                 if made || status != Status::Serving {
                     self.unblock();
                 }
             });
-            // The flusher owns the retry timer for a full disk.
+            // Wake the flusher, because it runs the timer for retries on a full disk.
             background.flush_armed = true;
             self.flusher.notify_one();
         }
@@ -266,8 +267,8 @@ impl Core {
         }
     }
 
-    /// Hands the next blocks to a low-priority thread for verification. Returns the delay until the next
-    /// step.
+    /// Hands the next segment blocks to a low-priority thread for verification. Returns the delay until the
+    /// next step.
     fn scrub(&self) -> Option<Duration> {
         if self.scrubbing.swap(true, Ordering::Relaxed) {
             return Some(SCRUB_BUSY);
@@ -294,7 +295,7 @@ impl Core {
         pause
     }
 
-    /// Throttles a merge, which is never urgent. Deferred deletion continues in the meantime.
+    /// Throttles a merge, which is never urgent. Meanwhile, keeps truncating deleted segment files.
     fn merge_pause(&self, bytes: usize) {
         if let Err(error) = self.store.shrink_some(1) {
             tracing::warn!(%error, "cannot truncate a deleted segment file; will retry");

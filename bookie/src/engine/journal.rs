@@ -1,4 +1,5 @@
-//! Journal threads. In each turn, a thread admits requests, writes one batch and delivers the responses.
+//! Journal threads. Each thread repeatedly admits (checks and accepts) queued requests, writes their records
+//! to the journal as one batch, and delivers the responses.
 
 use super::{Core, Inbox};
 use crate::format::journal::Record;
@@ -11,7 +12,8 @@ use parking_lot::MutexGuard;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Delay between the last response and the idle marker.
+/// Delay between the last response and the idle marker: an extra journal write which records that all earlier
+/// writes are durable.
 const MARKER_DELAY: Duration = Duration::from_millis(10);
 /// A journal thread keeps a buffer of at most this many bytes between batches.
 const BUFFER_KEPT: usize = 2 << 20;
@@ -23,7 +25,7 @@ impl Core {
         let refusal = if inbox.stop {
             Some("shut down")
         } else if inbox.bytes + bytes > self.store.config.inbox_bytes && matches!(op, Op::Add { .. }) {
-            Some("admission queue is full")
+            Some("too many adds are queued")
         } else {
             None
         };
@@ -42,7 +44,8 @@ impl Core {
         }
     }
 
-    /// Rejects from another thread, because the caller may hold locks that its callback takes.
+    /// Rejects a request. Its callback runs on another thread, because the caller may hold locks that the
+    /// callback takes.
     fn refuse(&self, op: Op, why: &'static str) {
         self.respond_async(op.refuse(AddError::Unknown(why)));
     }
@@ -121,7 +124,7 @@ impl Core {
         inbox.sleeping -= 1;
     }
 
-    /// Admits, writes and acknowledges one batch.
+    /// Takes queued requests, writes them to the journal in one write, and acknowledges them.
     fn turn(&self, marker: bool, buf: &mut AlignedBuf) {
         let mut early = Vec::new();
         let batch = {
@@ -139,7 +142,8 @@ impl Core {
             let result = self.store.write(&batch, buf);
             let (took, bytes) = (self.store.clock.mono().saturating_sub(before), batch.records_len as u64);
             self.latency.sample(took, bytes);
-            // Nobody waits for an idle marker, and under light load every second write is one.
+            // Leave idle markers (writes that only confirm earlier ones as durable) out of the metrics.
+            // Nobody waits for them, and under light load they are half of all writes.
             if !matches!(batch.records[..], [Record::Idle]) {
                 self.node.histograms.journal_write.observe(took);
                 self.node.histograms.journal_batch.observe(bytes);
@@ -153,7 +157,7 @@ impl Core {
         self.after_turn();
     }
 
-    /// Admits from the inbox until a batch is full.
+    /// Passes queued requests to the shard, up to the size of one journal write.
     fn admit(&self, shard: &mut Shard, early: &mut Vec<Answer>) {
         let now = self.store.clock.mono();
         let mut taken = 0;
@@ -210,8 +214,8 @@ impl Core {
         let prepare = shard.needs_file();
         let failed = shard.status == Status::Failed;
         {
-            // Hold both locks. Otherwise another turn or a new journal file could change the shard state read
-            // above, and pending records would miss their wake-up.
+            // Hold both locks. Otherwise another journal thread or a new journal file could change the shard
+            // state read above, and pending records would miss their wake-up.
             let mut inbox = self.inbox.lock();
             inbox.marker_at = owes.then(|| now + MARKER_DELAY);
             if more {

@@ -121,7 +121,7 @@ pub(super) fn start(core: &Arc<Core>, ends: Receivers, tasks: &TaskGroup) {
 /// Body of one low-priority thread.
 fn run(core: &Core, mut queue: Receiver<(ReadClass, BackgroundJob)>, sender: &Sender<Completion>) {
     serve(core, &mut queue, sender);
-    // Drain jobs that were being queued concurrently. Dropping a job notifies its sender.
+    // Drop the jobs that are still queued or arriving, so that their senders stop waiting.
     queue.close();
     while block_on(queue.recv()).is_some() {}
 }
@@ -169,7 +169,7 @@ impl Core {
         let job: BackgroundJob = Box::new(move |_, cache| {
             let found = segments.read_lock_free(read.ledger, read.first..=read.last, read.bytes_max, cache);
             let bytes = found.iter().flatten().map(|entry| entry.size() as u64).sum();
-            // The set may hold the last reference to a file, so drop it on the completion thread.
+            // The segment set may hold the last reference to a file, so drop it on the completion thread.
             let told: Completion = Box::new(move |_| {
                 drop(segments);
                 // The caller may have gone away.
@@ -181,7 +181,7 @@ impl Core {
         told.await.ok()
     }
 
-    /// Verifies the checksums of repair copies on a low-priority thread, then queues them for admission.
+    /// Verifies the checksums of repair copies on a low-priority thread, then queues them for the journal.
     pub(super) fn store_low_priority(&self, add: Add, done: AddDone) {
         let job: BackgroundJob = Box::new(move |core, _| {
             let checked = core.store.check(&add);

@@ -1,9 +1,9 @@
 //! The running store: threads around a [`Store`].
 //!
-//! A journal thread claims the inbox, admits requests, builds a batch, writes it and responds, while other
-//! journal threads claim the following batches. An add on an idle store therefore costs one wake-up. The
-//! inbox lock is held briefly. The shard lock is held for admission, never across disk I/O. Callbacks never
-//! run under a lock.
+//! Requests wait in a queue, the inbox. A journal thread takes some of them, admits (checks and accepts)
+//! them, writes their records as one batch and responds, while other journal threads handle the following
+//! batches. An add on an idle store therefore costs one wake-up. The inbox lock is held briefly. The shard
+//! lock is held for admission, never across disk I/O. Callbacks never run under a lock.
 //!
 //! Each shard also has a flusher, a journal file preparer, a maintenance thread and reader threads.
 
@@ -172,7 +172,7 @@ impl Bookie {
         &self.shards[(ledger.0 % self.shards.len() as u64) as usize]
     }
 
-    /// Stable name.
+    /// The bookie's name, which stays the same across restarts.
     #[must_use]
     pub fn id(&self) -> &BookieId {
         &self.shards[0].store.config.id
@@ -184,14 +184,14 @@ impl Bookie {
         self.shards[0].store.incarnation
     }
 
-    /// Losses that an operator has accepted, oldest first.
+    /// Data losses that an operator has accepted, oldest first.
     #[must_use]
     pub fn accepted_losses(&self) -> &[AcceptedLoss] {
         &self.shards[0].store.accepted
     }
 
-    /// Whether an accepted loss may affect a ledger written to `incarnation`. `None` if this store never had
-    /// that incarnation.
+    /// Whether a data loss that an operator accepted may affect a ledger written to `incarnation`. `None` if
+    /// this store never had that incarnation.
     pub(crate) fn has_accepted_loss(&self, incarnation: Incarnation, ledger: LedgerId) -> Option<bool> {
         if incarnation == self.incarnation() {
             return Some(false);
@@ -213,7 +213,7 @@ impl Bookie {
 
     /// Enters the data-loss state for a loss that only the cluster can detect: a rolled-back volume, or a
     /// clone that ran concurrently. The store stops answering `NotFound`. Blocks on the disk to persist the
-    /// state, which promotion requires.
+    /// state, because only a store that records a loss can later be given a new incarnation.
     ///
     /// # Errors
     /// The state could not be persisted. It still applies until the store is closed.
@@ -256,12 +256,13 @@ impl Bookie {
         receiver.await.unwrap_or(Err(AddError::Unknown("shut down")))
     }
 
-    /// See [`geminga_bookie_client::rpc::BookieRpc::presence`].
+    /// Returns which of these entries are stored here. See
+    /// [`geminga_bookie_client::rpc::BookieRpc::presence`].
     ///
     /// # Errors
     /// A deleted ledger or a failed store.
     pub async fn presence(&self, ledger: LedgerId, ids: IdRange) -> Result<Presence, ControlError> {
-        // Visible entries may not be durable yet.
+        // Wait for the journal, because entries are readable before they are durable.
         self.control(ledger, |done| Op::Barrier { done }).await?;
         let presence = self.of(ledger).on_reader_thread(move |core| core.store.presence(ledger, ids)).await;
         presence.unwrap_or(Err(ControlError::Unknown("shut down")))
@@ -306,7 +307,8 @@ impl Bookie {
         core.on_reader_thread(job).await.unwrap_or(unreachable)
     }
 
-    /// See [`geminga_bookie_client::rpc::BookieRpc::fence_tail`].
+    /// Fences a ledger and returns its last entries. See
+    /// [`geminga_bookie_client::rpc::BookieRpc::fence_tail`].
     ///
     /// # Errors
     /// A higher term, a deleted ledger, or a failed store.
@@ -321,7 +323,7 @@ impl Bookie {
         tail.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
-    /// See [`geminga_bookie_client::rpc::BookieRpc::seal`].
+    /// Records where a closed ledger ends. See [`geminga_bookie_client::rpc::BookieRpc::seal`].
     ///
     /// # Errors
     /// The ledger is deleted or sealed at a different entry, or the store has failed.
@@ -349,12 +351,13 @@ impl Bookie {
     pub async fn stat(&self, ledger: LedgerId) -> Result<LedgerStat, ControlError> {
         let stat = self.of(ledger).on_reader_thread(move |core| core.store.stat(ledger)).await;
         let stat = stat.unwrap_or(Err(ControlError::Unknown("shut down")))?;
-        // Visible entries may not be durable yet. Repair must not count a copy that a crash could lose.
+        // Wait for the journal, because entries are readable before they are durable. Repair must not count a
+        // copy that a crash could lose.
         self.control(ledger, |done| Op::Barrier { done }).await?;
         Ok(stat)
     }
 
-    /// Flushes now, without waiting for size or age.
+    /// Starts flushing the write cache to segments now, whatever its size or age.
     pub fn flush_soon(&self) {
         self.shards.iter().for_each(|core| core.signal(true, false));
     }
@@ -408,7 +411,7 @@ impl Bookie {
         receiver.await.unwrap_or(Err(ControlError::Unknown("shut down")))
     }
 
-    /// Rejects an add from another thread.
+    /// Rejects an add. Its callback runs on a reader thread, not on the caller's.
     pub(crate) fn refuse(&self, done: AddDone, error: AddError) {
         self.shards[0].respond_async((crate::shard::Done::Add(done), Err(error)));
     }
@@ -492,8 +495,8 @@ pub(crate) fn split(done: ControlDone, parts: usize) -> Vec<ControlDone> {
     (0..parts).map(|_| part()).collect()
 }
 
-/// Gives a store that lost data a new incarnation and keeps its readable entries. The controller must first
-/// have shown that no ledger depends on the old incarnation. The store must be closed; afterwards it opens
+/// Gives a store that lost data a new incarnation and keeps its readable entries. Repair must first have
+/// shown that no ledger depends on the old incarnation. The store must be closed; afterwards it opens
 /// normally. Blocks on the disk.
 ///
 /// # Errors

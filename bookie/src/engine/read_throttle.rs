@@ -6,12 +6,12 @@ use geminga_common::clock::Mono;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bounds of the rate, in bytes per second. The maximum is effectively unlimited.
+/// Bounds of the read rate, in bytes per second. The maximum is effectively unlimited.
 const RATE_MIN: f64 = (8 << 20) as f64;
 const RATE_MAX: f64 = (4_u64 << 30) as f64;
 /// Rate limit while journal latency is mildly elevated, in bytes per second.
 const RATE_ELEVATED: f64 = (192 << 20) as f64;
-/// Latency is mildly elevated above this multiple of the best latency.
+/// Journal latency counts as mildly elevated above this multiple of the best latency.
 const ELEVATED: f64 = 1.2;
 /// The rate never drops below this multiple of the add rate, so that readers can catch up.
 const CATCH_UP_FACTOR: f64 = 2.0;

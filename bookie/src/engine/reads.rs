@@ -7,7 +7,7 @@ use geminga_bookie_client::rpc::AddError;
 use parking_lot::MutexGuard;
 use std::collections::VecDeque;
 
-/// Reads waiting for a reader thread.
+/// Maximum number of reads that may wait for a reader thread.
 const READS_WAITING: usize = 16_384;
 
 /// Work for a reader thread.

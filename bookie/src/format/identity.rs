@@ -114,7 +114,8 @@ impl Identity {
         let shard = if states == 3 { f.u16()? } else { 0 };
         let crc = f.u32()?;
         f.end()?;
-        // The boot count must fit the upper 32 bits of a journal generation.
+        // The boot count must fit in 32 bits, because it forms the upper half of a journal file's generation
+        // number.
         let valid = crc == crc32c(&bytes[..bytes.len() - 4]) && state <= states && boot < u64::from(u32::MAX);
         let (data_loss, journaled) = (state & 1 != 0, state & 2 != 0);
         valid.then_some(Self { store, incarnation, boot, data_loss, journaled, shard })

@@ -1,4 +1,6 @@
-//! The journal file format. A file is a header page followed by batches, each aligned to 4096 bytes.
+//! The journal file format. A file is a header page followed by batches, each aligned to 4096 bytes. A batch
+//! holds the records of one synced write. The generation is a number that is new each time a file is created
+//! or reused, so that stale batches in a reused file are ignored.
 //!
 //! Header: magic `GMJRNL01` (8 bytes), version u32 = 1, shard u16, number of shards u16, store id u64,
 //! generation u64, CRC32C u32 of the preceding 32 bytes. An all-zero file was never used.
@@ -38,7 +40,7 @@ const BATCH_MAGIC: &[u8; 4] = b"GMBT";
 const SEQ_MAX: u64 = 1 << 62;
 const VERSION: u32 = 1;
 pub(crate) const BATCH_HEADER: usize = 40;
-/// Bytes of an add before its payload.
+/// Size of an add record without its payload, in bytes.
 const ADD_HEAD: usize = 1 + 16 + 4 + HEADER_LEN + 4;
 /// First byte of [`Record::ReplayStopped`].
 const REPLAY_STOPPED: u8 = 7;
@@ -181,7 +183,7 @@ pub(crate) fn decode_header(page: &[u8], owner: Owner) -> Option<u64> {
     (page.get(..36)? == encode_header(owner, generation)).then_some(generation)
 }
 
-/// The header fields of a batch.
+/// The header fields of a batch: the records of one journal write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHead {
     pub(crate) generation: u64,
@@ -227,7 +229,7 @@ pub(crate) fn encode_batch(
     total
 }
 
-/// A batch whose checksum matches.
+/// A journal batch (one write) whose checksum matches.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
     pub(crate) head: BatchHead,

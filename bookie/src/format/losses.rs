@@ -18,7 +18,7 @@ const RANGES_MAX: usize = 64;
 /// Maximum description lines per loss. The last line then counts the omitted ones.
 const LINES_MAX: usize = 32;
 
-/// The range of all ledger ids.
+/// The range of all ledger ids, for a loss that may affect any ledger.
 pub(crate) const EVERY_LEDGER: (LedgerId, LedgerId) = (LedgerId(0), LedgerId(u64::MAX));
 
 /// A permanent data loss that an operator has accepted.

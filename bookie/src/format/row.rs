@@ -4,7 +4,8 @@
 //! (optional id), owner epoch u64, first index u64, owner (length u32 + UTF-8).
 //!
 //! State: version u8 = 1, flags u8 (1 tombstone, 2 sealed, 4 attributes), term u64, four optional ids (last
-//! entry of the seal, LAC, LAFR, last flushed entry), attributes.
+//! entry of the sealed (closed) ledger, LAC, LAFR (last add fully replicated), last flushed entry),
+//! attributes.
 
 use super::{Fields, id_word};
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};

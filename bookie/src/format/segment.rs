@@ -35,7 +35,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Its last id.
+    /// The last entry id of the run.
     pub(crate) fn last(&self) -> EntryId {
         EntryId(self.first + self.count - 1)
     }
@@ -75,7 +75,7 @@ impl OpenBlock {
         Self { start, count: 0, sum: Crc32c::new(), summed: out.len() }
     }
 
-    /// Bytes so far.
+    /// Size of the block so far, in bytes.
     pub(crate) fn len(&self, out: &[u8]) -> usize {
         out.len() - self.start
     }

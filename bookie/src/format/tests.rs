@@ -127,7 +127,7 @@ fn every_format_keeps_its_bytes() {
     assert_eq!(lines, known, "formats have changed:\n{}", lines.join("\n"));
 }
 
-/// Found by fuzzing: startup continued from such a sequence number and overflowed.
+/// Startup continues from the highest sequence number in the journal, so a huge one would overflow.
 #[test]
 fn an_impossible_sequence_number_is_rejected_despite_a_valid_checksum() {
     for (seq, durable, valid) in [(1 << 62, 6, true), (u64::MAX, 6, false), (8, u64::MAX - 1, false)] {

@@ -61,7 +61,7 @@ impl Report<'_> {
             )?;
         }
         if chain.known >= chain.stopped {
-            let text = format!("batch {} is missing and was durable: data is lost", chain.stopped);
+            let text = format!("synced journal batch {} is missing: data is lost", chain.stopped);
             self.findings.push(format!("{}: {text}", place.journal_dir.display()));
         }
         Ok(())
@@ -69,7 +69,7 @@ impl Report<'_> {
 
     fn batch(&mut self, batch: &ScannedBatch) -> io::Result<()> {
         let Some(records) = crate::format::journal::decode_records(&batch.records, batch.found.count) else {
-            self.findings.push(format!("batch {} contains an unknown record type", batch.found.head.seq));
+            self.findings.push(format!("journal batch {} has an invalid record", batch.found.head.seq));
             return Ok(());
         };
         let part = self.part;

@@ -27,9 +27,9 @@ use std::sync::Arc;
 pub enum Part {
     /// A line or two per file, and the findings.
     Summary,
-    /// Every journal batch with its records.
+    /// Every journal write (batch) with its records.
     Journal,
-    /// Every segment with its runs.
+    /// Every segment with its ranges of entry ids.
     Segments,
     /// Every row of the manifest.
     Manifest,
@@ -55,7 +55,8 @@ pub struct Dirs {
     pub journals: Vec<PathBuf>,
 }
 
-/// Descriptions of the problems found. A torn journal tail is not a problem.
+/// Descriptions of the problems found. An incomplete last journal write, as a crash leaves it, is not a
+/// problem.
 pub type Findings = Vec<String>;
 
 struct Report<'a> {
@@ -201,7 +202,7 @@ impl Report<'_> {
         self.segments(place, &content)
     }
 
-    /// Lists the accepted losses. They are not findings.
+    /// Lists the data losses that an operator has accepted. They do not count as problems.
     fn losses(&mut self, place: &ShardPaths, id: u64) -> io::Result<()> {
         for loss in accepted_losses(self.disk, std::slice::from_ref(place), id)? {
             let (incarnation, at) = (loss.incarnation, loss.at_ms);

@@ -70,7 +70,7 @@ fn every_flipped_bit_that_counts_is_found() {
     for byte in [5, 4096 + 60] {
         let bad = disk.fork();
         bad.flip(journal, byte, 5);
-        // The first batch is below the mark, so its corruption loses nothing.
+        // The first journal write is already flushed to segments, so its corruption loses nothing.
         let lost = look(&bad, Part::Journal).1.len();
         assert_eq!(lost > 0, byte == 5, "byte {byte}");
     }

@@ -1,6 +1,7 @@
 //! Reads journal files through a sliding window, without modifying them.
 //!
-//! Startup time and memory depend on the data to replay, not on the size of the journal:
+//! Startup time and memory depend on the data to replay, not on the size of the journal. The *mark* is the
+//! first batch (journal write) that is not yet flushed to segments.
 //! - Sequence numbers ascend within and across files. A file is skipped if a later file starts at or below
 //!   the mark, because all its records are in segments.
 //! - The file that contains the mark is read from the mark's offset. Records below the mark are not kept.
@@ -22,12 +23,12 @@ use std::sync::Arc;
 /// A corrupt batch that claims to be longer than this is not salvaged: its length field is wrong.
 const SALVAGED_MAX: usize = 256 << 20;
 
-/// A valid batch and its position.
+/// A valid batch (the records of one journal write) and its position.
 pub(crate) struct ScannedBatch {
     pub(crate) found: Found,
     /// Index of its file in the survey.
     pub(crate) file: usize,
-    /// Its records; empty for a batch below the mark.
+    /// Its records; empty if they are already flushed to segments.
     pub(crate) records: Bytes,
     pub(super) end: u64,
 }
@@ -37,8 +38,8 @@ pub(crate) struct ScannedBatch {
 pub(crate) struct Range {
     /// Sequence number of the first batch that has not been flushed to segments.
     pub(crate) mark: u64,
-    /// File generation and offset where batch `mark` was due, if known. Only lower batches precede it in that
-    /// file.
+    /// File generation and offset where batch `mark` was to be written, if known. Only lower batches precede
+    /// it in that file.
     pub(crate) mark_at: Option<(u64, u64)>,
     /// Stop reading a file if no batch starts within this many bytes after the last valid one. `None` reads
     /// to the end.
@@ -46,7 +47,7 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// Reads files to their end, without using the offset of the mark.
+    /// A range that scans files from start to end instead of seeking to batch `mark`.
     pub(crate) fn whole(mark: u64) -> Self {
         Self { mark, mark_at: None, reach: None }
     }
@@ -74,7 +75,7 @@ pub(crate) struct InvalidBatch {
     pub(crate) at: u64,
     /// The length in its header, including padding.
     pub(crate) len: u64,
-    /// Its intact entries. Empty for a batch below the mark.
+    /// Its intact entries. Empty if the batch is already flushed to segments.
     pub(super) adds: Vec<Record>,
 }
 
@@ -130,7 +131,8 @@ fn scan(
 ) -> io::Result<()> {
     let mut at = PAGE;
     if let Some(from) = begins_at(file, generation, range) {
-        // The first batch after a start records where that start's replay stopped.
+        // Read the file's first batch even when skipping ahead: after a restart, it records where replay
+        // stopped.
         if let Ok(first) = batch(file, at, store, generation)? {
             let first = take(file, at, (first, number), range.mark)?;
             out.batches.extend(Some(first).filter(|first| !first.records.is_empty()));
@@ -140,8 +142,8 @@ fn scan(
     }
     let reach = range.reach.map_or(usize::MAX, |reach| usize::try_from(reach).unwrap_or(usize::MAX));
     let mut until = at.saturating_add(reach);
-    // Acknowledgements are in sequence, so nothing was acknowledged beyond a readable page that starts no
-    // batch.
+    // Unreadable pages matter only below this offset. Writes are acknowledged in order, so none was
+    // acknowledged after a readable page on which no batch starts.
     let mut may_hold = at + PAGE;
     while at < file.len && at <= until {
         match batch(file, at, store, generation)? {
@@ -176,7 +178,7 @@ fn scan(
     Ok(())
 }
 
-/// Returns the mark's offset if it is known and in this file, after the first batch.
+/// Returns the offset at which replay starts, if it is known and in this file, after the first batch.
 fn begins_at(file: &Window, generation: u64, range: Range) -> Option<usize> {
     let (of, at) = range.mark_at?;
     let at = usize::try_from(at).ok()?;

@@ -1,5 +1,6 @@
-//! Applies the cluster's dead-id watermark to this store. At or below the watermark, writers' adds are
-//! rejected permanently, so tombstones can be dropped.
+//! Applies the cluster's dead-id watermark to this store. The watermark is a ledger id up to which no ledger
+//! is open or still to be created. Writers' adds to those ledgers are rejected permanently, so their
+//! tombstones can be dropped.
 
 use crate::Bookie;
 use geminga_bookie_client::watermark;
@@ -12,7 +13,8 @@ use std::time::Duration;
 /// Polling interval. The watermark rises about once an hour, and nothing waits for it.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Polls the watermark and applies it to `bookie` until `tasks` stop.
+/// Polls the dead-id watermark (the ledger id up to which all writers are rejected) and applies it to
+/// `bookie`, until `tasks` stop.
 pub fn follow_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
     let (bookie, stop) = (bookie.clone(), tasks.token());
     tasks.spawn("dead-id watermark", OnFailure::Log, async move {
@@ -22,10 +24,10 @@ pub fn follow_watermark(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Booki
                 match watermark::current(&*meta, &keys).await {
                     Ok(Some(to)) if applied < Some(to) => match bookie.raise_watermark(to).await {
                         Ok(()) => applied = Some(to),
-                        Err(error) => tracing::debug!(%error, "cannot apply the dead-id watermark yet"),
+                        Err(error) => tracing::debug!(%error, "cannot start tombstone cleanup; will retry"),
                     },
                     Ok(_) => {}
-                    Err(error) => tracing::debug!(%error, "the dead-id watermark cannot be read"),
+                    Err(error) => tracing::debug!(%error, "cannot read the tombstone cleanup limit"),
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

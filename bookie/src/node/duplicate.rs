@@ -4,7 +4,7 @@
 //! - If the second starts while the first holds its lease, it finds the liveness key ([`wait_for_name`]). It
 //!   waits for the lease to expire and is refused otherwise. The first is unaffected.
 //! - If the second registers anyway (the first was paused, or both started at once), both have lost data. The
-//!   first sees a foreign start in its record, sets DataLoss there and exits. The second sees that state,
+//!   first sees that start in its metadata record, sets DataLoss there and exits. The second sees that state,
 //!   restarts in it and is repaired.
 //! - If two different stores register under one name, the earlier one sees another incarnation in its record.
 //!   It restarts and is refused while the later one is alive.
@@ -79,7 +79,7 @@ async fn may_live(holder: &LiveRecord, mine: &LiveRecord) -> bool {
     !matches!(probe, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// A conflict between the record and the running store.
+/// A conflict between the bookie's record in metadata and the running store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Conflict {
     /// A clone of the store was started at this address.

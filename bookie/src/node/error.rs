@@ -15,7 +15,7 @@ pub enum NodeError {
     /// The listen address could not be bound.
     #[error("cannot listen on {address}: {error}")]
     Listen {
-        /// Address.
+        /// The listen address.
         address: SocketAddr,
         /// The cause.
         error: std::io::Error,
@@ -55,7 +55,7 @@ pub enum NodeError {
     MarkedDataLoss(String),
     /// Another store has registered under this name. The node restarts, and is refused if the other one is
     /// alive.
-    #[error("another store has registered as bookie {0}")]
+    #[error("another process has registered as bookie {0} with different data; names must be unique")]
     Replaced(String),
     /// The store belongs to another cluster with the same name.
     #[error(
@@ -101,13 +101,14 @@ pub enum NodeError {
     #[error(transparent)]
     Metadata(#[from] MetaError),
     /// A write or sync failed, and the store has stopped.
-    #[error("the store has failed; see the log, repair the volume, start again")]
+    #[error("the store stopped after a disk error; see the log, repair the volume and start again")]
     Failed,
-    /// The store lost data, and no ledger depends on its incarnation any more. It can be promoted.
-    #[error("the cluster no longer depends on the damaged store; it gets a new incarnation")]
+    /// The store lost data, and no ledger depends on its incarnation any more. It can restart under a new
+    /// incarnation.
+    #[error("no ledger depends on the data that this store lost; it restarts under a new incarnation")]
     Released,
     /// The metadata was rolled back while the node was running. The node restarts and waits.
-    #[error("metadata rollback detected: bookie {0} has seen newer metadata")]
+    #[error("metadata rollback detected: bookie {0} has seen newer metadata than etcd holds now")]
     MetadataRollback(String),
     /// Shutdown was requested before the node was ready.
     #[error("the bookie was stopped before it was ready")]
@@ -117,7 +118,7 @@ pub enum NodeError {
     Service(String),
 }
 
-/// Store failures become [`NodeError::Metadata`], so that they are retried like any other.
+/// Failures of the metadata store become [`NodeError::Metadata`], so that they are retried like any other.
 impl From<LevelError> for NodeError {
     fn from(error: LevelError) -> Self {
         match error {

@@ -39,7 +39,7 @@ const STARTING: Problem = (
 );
 const FAILED: Problem = (Code::DISK_FAILED, "the store has failed; see the bookie's log");
 
-/// What readiness depends on.
+/// The inputs of the readiness check.
 #[derive(Clone, Copy)]
 struct Condition {
     health: Health,
@@ -109,7 +109,8 @@ impl HttpServer {
         let server = Self(Arc::new(shared));
         let router = Router::new()
             .route("/metrics", get(scrape))
-            // The broker's spelling, so that one scrape configuration fits both.
+            // Brokers serve the path with a trailing slash; accept it so that one scrape configuration fits
+            // both.
             .route("/metrics/", get(scrape))
             .route("/health", get(health))
             .route("/ready", get(ready))
@@ -119,7 +120,7 @@ impl HttpServer {
         server
     }
 
-    /// Reports on `node` until that node is dropped.
+    /// Makes the endpoints report on `node` until that node is dropped.
     pub fn attach(&self, node: &Node) {
         *self.0.probe.lock() = Arc::downgrade(&node.probe);
     }

@@ -1,6 +1,7 @@
-//! The liveness key, which exists while this process runs. A dedicated thread renews its lease, so that a
-//! busy runtime cannot let it expire. After an expiry, the thread takes a new lease and writes the key again.
-//! Other nodes may consider this one dead in between. That is safe, because safety comes from fencing.
+//! The liveness key: a metadata key that tells other nodes that this bookie process is running. A dedicated
+//! thread renews its lease, so that a busy runtime cannot let it expire. After an expiry, the thread takes a
+//! new lease and writes the key again. Other nodes may consider this one dead in between. That is safe,
+//! because safety comes from fencing.
 
 use bytes::Bytes;
 use geminga_common::metadata::{LeaseId, MetaError, MetadataStore, Op, Txn};
@@ -75,7 +76,7 @@ impl Liveness {
         self.end.cancel();
         let mut ended = self.ended.clone();
         if tokio::time::timeout(deadline, ended.wait_for(|ended| *ended)).await.is_err() {
-            tracing::warn!("timed out removing the liveness key; it will expire with its lease");
+            tracing::warn!("timed out deregistering this bookie; it counts as alive until its lease expires");
         }
     }
 }
@@ -107,7 +108,7 @@ impl LeaseRenewer {
                             key = self.key,
                             %error,
                             since = ?since.elapsed(),
-                            "lease not renewed, trying again"
+                            "cannot renew the lease that marks this bookie as alive; will retry"
                         );
                     }
                     if matches!(error, MetaError::LeaseGone(_)) {

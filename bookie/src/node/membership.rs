@@ -75,7 +75,7 @@ impl<'a> Membership<'a> {
         }
         tracing::warn!(
             file = %self.data_dir.join(FILE).display(),
-            "file is unreadable; rewriting it, because the store is registered in this cluster"
+            "the cluster id file is unreadable; rewriting it, because the store is registered in this cluster"
         );
         Ok(())
     }

@@ -126,8 +126,8 @@ pub struct Node {
     probe: Arc<http::Probe>,
 }
 
-/// Runs a node until `shutdown` or a failure. The node can restart within this call, for example to promote a
-/// store that lost data. `ready` is called each time it starts serving.
+/// Runs a node until `shutdown` or a failure. The node can restart within this call, for example to give a
+/// store that lost data a new incarnation. `ready` is called each time it starts serving.
 ///
 /// # Errors
 /// It did not start, or its store failed.
@@ -249,7 +249,7 @@ impl Node {
         membership.join().await?;
         let registered =
             BookieRecord { state: register(&detector, mine.clone(), seen).await?, ..mine.record };
-        // Copies for repair come from the other bookies.
+        // Track the other bookies, because repair fetches copies of entries from them.
         let registry = Registry::start(parts.metadata.clone(), keys.clone(), &service_tasks).await?;
         let calls = grpc::Config::new(&config.store.cluster, bookie.id().as_str());
         let peers = GrpcBookies::new(calls, registry.resolve(), service_tasks.clone());
@@ -401,8 +401,8 @@ async fn declare_data_loss(bookie: &Bookie, tasks: &TaskGroup) -> Result<(), Nod
     Ok(on_thread(tasks, "bookie-loss", move || Ok(bookie.declare_data_loss()?)).await?)
 }
 
-/// Registers a store whose `SEEN` counter is `seen`. A loss that only the cluster can detect is persisted in
-/// the store.
+/// Registers a store whose rollback detection counter (from the file `SEEN`) is `seen`. A loss that only the
+/// cluster can detect is persisted in the store.
 async fn register(
     detector: &rollback_detection::RollbackDetector,
     mut mine: registration::LocalState,
@@ -422,8 +422,8 @@ async fn register(
 }
 
 /// Refuses a cluster level that this build does not support, before the store is opened. A new store in an
-/// empty cluster sets the level. A store that has joined before does not: there, empty metadata means lost or
-/// wrong metadata.
+/// empty cluster sets the level. A store that has joined a cluster before never sets it, because empty
+/// metadata then means that the metadata is lost or is the wrong one.
 async fn check_level(meta: &dyn MetadataStore, keys: &Keys, is_new: bool) -> Result<(), NodeError> {
     with_retries(async || {
         if is_new {

@@ -5,7 +5,7 @@
 //! | none | healthy | a new read-write record |
 //! | same incarnation, boot count not higher | healthy | updated; the state, such as Draining, is kept |
 //! | same incarnation, higher boot count | any | DataLoss: the volume was rolled back |
-//! | same incarnation, DataLoss | any | stays DataLoss until the controller releases the store |
+//! | same incarnation, DataLoss | any | stays DataLoss until repair releases the store (sets Lost) |
 //! | same incarnation, Lost | lost data | the store is promoted to a new incarnation |
 //! | same incarnation, Gone or Lost | otherwise | refused: the store is decommissioned |
 //! | another incarnation | healthy | replaced, with a warning; ledgers detect the change |
@@ -46,7 +46,7 @@ pub enum Start {
     Write(BookieRecord),
     /// The cluster has decommissioned this store.
     Refused,
-    /// The store lost data and no ledger depends on it any more, so it can be promoted.
+    /// The store lost data and no ledger depends on it any more, so it can get a new incarnation.
     Released,
 }
 
@@ -105,7 +105,7 @@ async fn attempt(
             code = %Code::RECORD_UNREADABLE,
             bookie = %id,
             %error,
-            "bookie record cannot be read"
+            "cannot decode this bookie's record in metadata; a newer version may have written it"
         );
         NodeError::Record(id.to_string())
     })?;
@@ -141,7 +141,8 @@ async fn attempt(
     }
 }
 
-/// The writes that store a record. The level announcement is valid only at the record's revision.
+/// The writes that store a record. They include the highest cluster level that this bookie supports, which
+/// counts only if it is written in the same transaction.
 fn put_record(keys: &Keys, id: &BookieId, record: &BookieRecord) -> Vec<Op> {
     vec![Op::put(keys.bookie(id), record.encode()), level::announce_bookie(keys, id)]
 }
@@ -208,7 +209,7 @@ pub(super) async fn with_retries<T>(
             Ok(Some(answer)) => return Ok(answer),
             Ok(None) => {}
             Err(NodeError::Metadata(error @ (MetaError::Unavailable(_) | MetaError::Unknown(_)))) => {
-                tracing::warn!(%error, "cannot register yet, trying again");
+                tracing::warn!(%error, "the bookie is waiting for the metadata store; will retry");
                 failures += 1;
             }
             Err(error) => return Err(error),

@@ -4,7 +4,7 @@
 //! own volume. The client crate's `RollbackRecord` has the rules for comparing.
 //!
 //! The counter is committed in metadata before it is written to the disk. If the disk write is lost, only the
-//! most recent period goes undetected. An idle store does not count, so its disk stays idle.
+//! most recent period goes undetected. An idle store does not increment the counter, so its disk stays idle.
 
 use super::registration::{BACKOFF, with_retries};
 use super::{NodeDeps, NodeError};
@@ -51,7 +51,7 @@ pub fn read_counter(disk: &dyn Disk, data_dir: &Path, id: &BookieId) -> io::Resu
     if seen.is_none() {
         tracing::warn!(
             file = %data_dir.join(FILE).display(),
-            "file is unreadable: cannot check for a rollback of the metadata or of this store"
+            "counter file is unreadable: cannot check for a rollback of the metadata or of this store"
         );
     }
     let own = seen.filter(|(_, name)| name == id.as_str() && !active(InjectedBug::OlderMetadataTrusted));
@@ -135,7 +135,7 @@ impl RollbackDetector {
         if volume_rolled_back {
             tracing::error!(
                 code = %Code::DATA_LOSS, file = %self.data_dir.join(FILE).display(),
-                "file is outdated, missing or corrupt: the store is treated as an older copy of itself and \
+                "the rollback counter file is outdated, missing or corrupt: the store counts as outdated and \
                  will be repaired from other bookies"
             );
         }
@@ -155,18 +155,18 @@ impl RollbackDetector {
         Ok(waiting.into_iter().map(|one| one.bookie).find(|who| who != self.bookie.id()))
     }
 
-    /// Compares `count` with the metadata. Records there whether this store is waiting, and increments the
-    /// counter if `writes` is set.
+    /// Compares `count` with the metadata. Records there whether this store is waiting for newer metadata,
+    /// and increments the counter if `writes` is set.
     async fn count(&self, count: u64, writes: bool) -> Result<Counted, MetaError> {
         let key = self.keys.seen(self.bookie.id());
-        // Read this before the next unleased id, so that a ledger created in between does not look like a
-        // rollback.
+        // Read the store's highest ledger id before the metadata's next unallocated one, so that a ledger
+        // created in between does not look like a rollback.
         let mine = ObservedMetadata { count, ledger: LedgerId(self.bookie.stats().highest_ledger) };
         let (record, unchanged) = rollback_detection::read(&*self.meta, &key).await?;
         let next = next_unleased(&*self.meta, &self.keys.ids()).await?;
         let behind =
             record.is_behind(next, rollback_detection::accepted(&*self.meta, &self.keys).await?, mine);
-        // A stored count of 0 means "not waiting".
+        // Store at least 1, because a count of 0 means that the bookie is not waiting for newer metadata.
         let waits = behind.then_some(ObservedMetadata { count: count.max(1), ..mine });
         let written = match behind {
             false if writes => record.counted(self.clock.wall_ms()),
@@ -276,7 +276,7 @@ impl RollbackDetector {
     }
 }
 
-/// State of the counting task.
+/// State of the task that increments the rollback detection counter.
 struct Progress {
     count: u64,
     /// Journal writes at the last increment.
@@ -292,7 +292,7 @@ enum Ended {
     Behind,
 }
 
-/// Handle to the counting task.
+/// Handle to the task that increments the rollback detection counter.
 pub(super) struct Counting {
     end: CancellationToken,
     ended: watch::Receiver<Ended>,

@@ -17,7 +17,7 @@ struct StatusReport {
     room: DiskSpace,
 }
 
-/// Keeps the record up to date until the group stops.
+/// Keeps corruption and disk usage up to date in the bookie's metadata record, until `tasks` stop.
 pub(super) fn spawn_reporter(meta: Arc<dyn MetadataStore>, keys: Keys, bookie: &Bookie, tasks: &TaskGroup) {
     let (mut damage, mut room) = (bookie.damage(), bookie.disk_space());
     let (bookie, stop) = (bookie.clone(), tasks.token());

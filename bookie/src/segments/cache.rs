@@ -1,5 +1,5 @@
-//! The block cache: a segmented LRU, bounded in bytes. A block enters the probation segment and is protected
-//! after its second use, so a scan evicts only blocks on probation.
+//! The block cache: a segmented LRU, bounded in bytes. A new block enters the probation list and moves to the
+//! protected list on its second use, so a scan evicts only blocks on probation.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Segment and offset of a block.
 pub(crate) type Key = (u64, u64);
 
-/// Maximum share of the protected segment, in percent.
+/// Maximum share of the cache for protected blocks (those used more than once), in percent.
 const PROTECTED: usize = 80;
 
 pub(crate) struct BlockCache {

@@ -69,7 +69,7 @@ impl<T> Pool<T> {
         }
         let value = Arc::new(value);
         slot.value.store(Some(value.clone()));
-        // A new value gets a second chance only after another use.
+        // Start as unused, so that eviction spares the value only if it is read again.
         slot.used.store(false, Ordering::Relaxed);
         ring.slots.push_back((Arc::downgrade(slot), weight));
         ring.weight += weight;

@@ -48,11 +48,11 @@ pub(crate) struct SegmentRow {
     pub(crate) len: u64,
     pub(crate) footer: u64,
     pub(crate) ledgers: RangeInclusive<LedgerId>,
-    /// Bytes of live blocks at the last count.
+    /// Bytes of the blocks that hold entries of undeleted ledgers, as last counted.
     pub(crate) live: u64,
-    /// The segment has dead ranges to punch.
+    /// The segment has deleted data that is still to be freed by punching holes.
     pub(crate) punch_due: bool,
-    /// The segment holds small runs, which should be merged.
+    /// The segment holds small runs (few bytes per ledger), so it should be merged with others.
     pub(crate) small: bool,
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.seg"))
 }
 
-/// The path of a segment file during deferred deletion.
+/// The path of a deleted segment file while it is truncated in steps.
 pub(crate) fn deleted_path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.gone"))
 }
@@ -254,7 +254,7 @@ impl Segment {
     }
 
     /// Records that a read of a block failed, and logs it once. The failure may be transient, so the block is
-    /// only a suspect.
+    /// only queued for verification, not yet marked corrupt.
     fn report_corrupt(&self, offset: u64, ledger: LedgerId, first: EntryId) {
         self.suspect(offset);
         if self.logged.lock().insert(offset) {
@@ -278,8 +278,8 @@ impl Segment {
         self.suspects.lock().clone()
     }
 
-    /// Clears verified suspects. Corrupt ones must be marked first, so that they are always in one of the two
-    /// sets.
+    /// Removes verified blocks from `suspects`. Mark the corrupt ones first, so that they are always in
+    /// `suspects` or in `bad`.
     pub(crate) fn clear_suspects(&self, offsets: &BTreeSet<u64>) {
         self.suspects.lock().retain(|offset| !offsets.contains(offset));
     }
@@ -324,7 +324,8 @@ impl Segment {
         if self.counts(block.offset) { self.verify_in(&self.file(false)?, block) } else { Err(Corrupt) }
     }
 
-    /// Like [`Self::verified`], but ignores the block's marks and takes no lock.
+    /// Like [`Self::verified`], but takes no lock, and reads the block even if it is marked corrupt or
+    /// dropped.
     pub(crate) fn verify_lock_free(&self, block: &Block) -> Result<Vec<(LedgerId, Entry)>, ReadFailure> {
         self.verify_in(&self.file(true)?, block)
     }
@@ -454,7 +455,7 @@ impl Segment {
         while at < blocks.len() {
             let mut end = blocks[at..].partition_point(|b| (b.ledger, b.first) <= (ledger, last.0)) + at;
             if !lock_free && self.has_dropped.load(Ordering::Acquire) {
-                // A dropped block ends the read like the end of a run.
+                // Stop before a block whose loss was accepted: its entries count as absent.
                 let gone = (at..end.max(at + 1)).find(|at| self.is_dropped(blocks[*at].offset));
                 end = gone.unwrap_or(end);
                 if gone == Some(at) {
@@ -533,7 +534,7 @@ impl Segment {
     }
 }
 
-/// The run that holds an id.
+/// Finds the run (range of consecutive entry ids) that contains `id`.
 fn run_in(footer: &Footer, ledger: LedgerId, id: EntryId) -> Option<Run> {
     let at = footer.runs.partition_point(|run| (run.ledger, run.first) <= (ledger, id.0));
     let run = at.checked_sub(1).map(|at| footer.runs[at]);

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-/// Lists the segments with valid footers and their ledgers. Terms, seals and tombstones cannot be recovered.
+/// Lists the segments with valid footers and their ledgers. Terms, seals (ends of closed ledgers) and
+/// tombstones cannot be recovered.
 pub(crate) fn rebuild(disk: &dyn Disk, dir: &Path) -> io::Result<Content> {
     let mut content = Content { mark: 1, ..Content::default() };
     let mut ledgers: BTreeMap<LedgerId, LedgerRow> = BTreeMap::new();

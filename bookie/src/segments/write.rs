@@ -110,8 +110,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Durably writes the entries of a flush: long runs to segment `id`, small runs to `id + 1`. Does not update
-/// the manifest.
+/// Durably writes the entries of a flush: ledgers with at least `small_run` bytes to segment `id`, the others
+/// to `id + 1`. Does not update the manifest.
 pub(crate) fn flush(
     disk: &dyn Disk,
     dir: &Path,

@@ -3,9 +3,10 @@
 //! A task receives batches and submits their adds to the store in order. The store's threads report the
 //! outcomes, which accumulate as ranges until the transport polls for the next response.
 //!
-//! The stream's credit bounds the unanswered bytes, and [`PENDING_OUTCOMES_MAX`] bounds the accumulated
-//! outcomes. A client that exceeds its credit or sends a malformed batch loses its stream. Its adds may or
-//! may not be stored, as after any broken connection.
+//! Each stream has a *credit*: the bytes of adds that may be unanswered at a time. It bounds the pending
+//! adds, and [`PENDING_OUTCOMES_MAX`] bounds the accumulated outcomes. A client that exceeds its credit or
+//! sends a malformed batch loses its stream. Its adds may or may not be stored, as after any broken
+//! connection.
 
 use super::handshake::{HELLO_TIMEOUT, refused};
 use super::incoming::Incoming;
@@ -27,7 +28,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::sync::Notify;
 use tonic::{Response, Status};
 
-/// Minimum credit of a stream. This much is reserved for every possible stream.
+/// Minimum credit (bytes of unanswered adds) of a stream. This much is reserved for every possible stream.
 pub(super) const SHARE_MIN: u64 = 256 << 10;
 /// Maximum accumulated outcomes (ranges and refusals). At the limit, the stream pauses until the client
 /// reads.
@@ -62,13 +63,14 @@ pub(super) async fn open<S: Backend>(
     Ok(Response::new(Box::pin(Responses(outcomes))))
 }
 
-/// Takes an eighth of the remaining budget as credit, so that streams opened later also get a share.
+/// Gives a new stream its credit (bytes of unanswered adds): an eighth of the remaining memory budget, so
+/// that streams opened later also get a share.
 fn share(shared: &Shared<impl Backend>) -> Result<Permit, Status> {
     let (config, adds) = (&shared.config, &shared.adds);
     let least = SHARE_MIN.min(config.add_stream_bytes);
     let left = config.add_bytes.saturating_sub(adds.used());
     let share = adds.try_take((left / 8).clamp(least, config.add_stream_bytes));
-    let none = || refused(Code::OUT_OF_MEMORY_BUDGET, "no credit is left for another stream of adds");
+    let none = || refused(Code::OUT_OF_MEMORY_BUDGET, "no memory budget is left for another add stream");
     share.or_else(|| adds.try_take(least)).ok_or_else(none)
 }
 
@@ -83,7 +85,7 @@ async fn take<S: Backend>(
         outcomes.room().await;
         let Some(request) = incoming.message().await? else { return Ok(()) };
         let Some(Kind::Batch(packed)) = request.kind else {
-            return Err(refused(Code::BAD_REQUEST, "a batch of adds was expected"));
+            return Err(refused(Code::BAD_REQUEST, "only adds may follow the hello on an add stream"));
         };
         let (incarnation, adds) =
             unpack_adds(packed).map_err(|error| refused(Code::BAD_REQUEST, &error.to_string()))?;
@@ -144,14 +146,14 @@ impl Outcomes {
         Self { pending, room: Notify::new(), credit, _share: share }
     }
 
-    /// Charges a batch against the credit, or fails. A single add may exceed the credit if no other is
-    /// pending.
+    /// Counts these adds against the stream's limit on unanswered bytes, or fails. A single add may exceed
+    /// the limit if no other is pending.
     fn charge(&self, adds: &[ReceivedAdd]) -> Result<(), Status> {
         let bytes: usize = adds.iter().flatten().map(wire_size).sum();
         let mut pending = self.pending.lock();
         let alone = pending.open == 0 && adds.len() == 1;
         if pending.open_bytes.saturating_add(bytes) > self.credit && !alone {
-            return Err(refused(Code::BAD_REQUEST, "more adds than the credit allows"));
+            return Err(refused(Code::BAD_REQUEST, "unanswered adds exceed this stream's byte limit"));
         }
         pending.open += adds.len();
         pending.open_bytes += bytes;

@@ -7,7 +7,8 @@ use geminga_bookie_client::rpc::{Add, AddDone, ControlError, LedgerStat, Read, R
 use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::future::Future;
 
-/// A store that the service can expose. [`Sink`] provides its identity, presence queries and repair writes.
+/// A store that the service can expose. [`Sink`] provides its identity, the queries for which entries it
+/// holds, and repair writes.
 pub trait Backend: Sink + 'static {
     /// See [`geminga_bookie_client::rpc::BookieRpc::add`]. `done` is called once, possibly from another
     /// thread.

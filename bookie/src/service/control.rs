@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tonic::{Response, Status};
 
-/// An admitted call and its ledger.
+/// A call that passed the identity check and the concurrency limit, with its ledger.
 struct Admitted<'s> {
     ledger: LedgerId,
     _permit: SemaphorePermit<'s>,
@@ -129,7 +129,8 @@ pub(super) async fn replicate<S: Backend>(
     Ok(Response::new(wire::ReplicateAnswer { kind: Some(kind) }))
 }
 
-/// See [`Sink::presence`](geminga_bookie_client::repair::pull::Sink::presence).
+/// Returns which entries are stored here. See
+/// [`Sink::presence`](geminga_bookie_client::repair::pull::Sink::presence).
 pub(super) async fn presence<S: Backend>(
     shared: Arc<Shared<S>>,
     request: wire::PresenceRequest,

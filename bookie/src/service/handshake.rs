@@ -13,7 +13,7 @@ use tonic::Status;
 /// Timeout for a stream's hello message.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A gRPC status whose message begins with a code.
+/// A gRPC status whose message begins with a `GM-` error code.
 pub(super) fn refused(code: Code, what: &str) -> Status {
     Status::new(tonic::Code::from_i32(code.catalogue_entry().grpc_status), format!("{code}: {what}"))
 }
@@ -34,11 +34,11 @@ impl<S: Backend> Shared<S> {
         Ok(())
     }
 
-    /// Validates a hello and returns the welcome.
+    /// Validates the client's first message (hello) and returns the bookie's reply (welcome).
     pub(super) fn welcome(&self, hello: &wire::Hello, credit_bytes: u64) -> Result<wire::Welcome, Status> {
         if !(hello.protocol_min..=hello.protocol_max).contains(&PROTOCOL) {
             let (low, high) = (hello.protocol_min, hello.protocol_max);
-            let what = format!("this bookie speaks protocol {PROTOCOL}, the caller {low} to {high}");
+            let what = format!("protocol version mismatch: bookie {PROTOCOL}, caller {low} to {high}");
             return Err(refused(Code::WRONG_PROTOCOL, &what));
         }
         self.is_me(&hello.cluster, &hello.bookie)?;
@@ -62,9 +62,9 @@ impl<S: Backend> Shared<S> {
 
     /// Validates the target of a control call. Returns false if it names another incarnation.
     pub(super) fn target(&self, target: Option<&wire::Target>) -> Result<bool, Status> {
-        let target = target.ok_or_else(|| refused(Code::BAD_REQUEST, "a control call without a target"))?;
+        let target = target.ok_or_else(|| refused(Code::BAD_REQUEST, "the request names no bookie"))?;
         if target.protocol != PROTOCOL {
-            let what = format!("this bookie speaks protocol {PROTOCOL}, the caller {}", target.protocol);
+            let what = format!("protocol version mismatch: bookie {PROTOCOL}, caller {}", target.protocol);
             return Err(refused(Code::WRONG_PROTOCOL, &what));
         }
         self.is_me(&target.cluster, &target.bookie)?;

@@ -84,7 +84,7 @@ impl<M: Message + Default> Incoming<M> {
                 Some(Err(status)) if status.code() == Code::Cancelled => return Ok(None),
                 Some(Err(status)) => return Err(status),
                 None if self.read.len == 0 => return Ok(None),
-                None => return Err(Status::internal("the stream ends within a message")),
+                None => return Err(Status::internal("the stream ended in the middle of a message")),
             }
         }
     }

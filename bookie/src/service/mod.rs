@@ -42,10 +42,10 @@ use tonic::{Request, Response, Status, Streaming};
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Budget for unanswered adds across all streams, in bytes. Default 256 MiB. Each stream gets an eighth
-    /// of the remaining budget as a fixed credit when it opens. An additional 256 KiB per possible stream is
-    /// reserved, so that every stream gets some credit.
+    /// of the remaining budget as its fixed limit (credit) when it opens. An additional 256 KiB per possible
+    /// stream is reserved, so that every stream gets some credit.
     pub add_bytes: u64,
-    /// Maximum credit of one add stream, in bytes. Default 16 MiB.
+    /// Maximum bytes of unanswered adds on one add stream. Default 16 MiB.
     pub add_stream_bytes: u64,
     /// Maximum bytes of responses in flight on one read stream. Default 16 MiB.
     pub read_stream_bytes: u64,
@@ -53,7 +53,7 @@ pub struct Config {
     pub read_bytes_max: usize,
     /// Maximum number of open add and read streams. Default 1024. Each client opens up to four.
     pub streams: usize,
-    /// Maximum number of concurrent control calls. Default 256.
+    /// Maximum number of concurrent control calls (all except adds and reads). Default 256.
     pub control_calls: usize,
     /// Maximum message size, in bytes. Default: the maximum entry size plus 1 MiB.
     pub message_bytes_max: usize,

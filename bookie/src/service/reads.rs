@@ -1,4 +1,4 @@
-//! A stream of reads of one class.
+//! A stream of reads of one class: tailing, catch-up or repair.
 //!
 //! A task receives reads, passes them to the store and sends responses in completion order. It limits the
 //! number of concurrent reads, and the bytes from the start of a read until the transport takes its response.
@@ -118,7 +118,8 @@ async fn one<S: Backend>(shared: &Shared<S>, class: ReadClass, budget: &Budget, 
         ReadAnswer::Found(entries) => Outcome::Found(pack_entries(ledger, &entries)),
         ReadAnswer::NotFound(_) => Outcome::NotFound(wire::NotFound {}),
         ReadAnswer::Unknown(doubt) => Outcome::Unknown(doubt_out(doubt).into()),
-        // `Lost` follows an accepted loss, which applies only to in-process stores.
+        // Only in-process stores answer `Lost` (after an operator accepted a data loss), so the protocol has
+        // no such answer.
         ReadAnswer::Lost { .. } => Outcome::Unknown(doubt_out(UnknownReason::DataLoss).into()),
     };
     let answer = wire::ReadAnswer { number: read.number, kind: Some(kind) };

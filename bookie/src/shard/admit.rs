@@ -12,7 +12,7 @@ use geminga_bookie_client::rpc::{Add, AddError};
 use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId, Term};
 
-/// The reserve that an add may use while the disk is too full for messages.
+/// The reserved disk space that an add may use while the disk is too full for messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reserve {
     Recovery,
@@ -150,9 +150,9 @@ impl Shard {
         self.waits_for_space() || self.room >= DiskSpace::RecoveryOnly
     }
 
-    /// Above the second watermark, admits only recovery write-backs (term above 1), repair copies and cursor
-    /// log entries, each up to its reserve. Cursor log entries are admitted above the third watermark too,
-    /// because deletion depends on them.
+    /// From the disk usage level `RecoveryOnly` on, admits only recovery write-backs (term above 1), repair
+    /// copies and cursor log entries, each up to its reserve. Cursor log entries are admitted at the highest
+    /// level too, because deletion depends on them.
     fn disk_refusal(&self, add: &Add, copies: bool, bytes: usize) -> Result<(), AddError> {
         if add.entries.is_empty() || self.room < DiskSpace::RecoveryOnly {
             return Ok(());
@@ -165,7 +165,7 @@ impl Shard {
         if bytes as u64 <= left { Ok(()) } else { Err(AddError::DiskFull) }
     }
 
-    /// Which reserve an add may use.
+    /// Which reserved disk space an add may use when the disk is nearly full.
     fn reserve(&self, add: &Add, copies: bool) -> Reserve {
         let known = self.ledgers.get(&add.ledger).and_then(|ledger| ledger.row.attributes.as_ref());
         match known.or(add.attributes.as_ref()).map(|attributes| &attributes.kind) {
@@ -176,7 +176,8 @@ impl Shard {
     }
 
     fn refusal(&self, add: &Add, copies: bool) -> Result<(), AddError> {
-        // Repair copies are exempt: the watermark stops writers, and live closed ledgers can be below it.
+        // No ledger up to `dead_below` is open, so reject writers. Repair copies are exempt, because closed
+        // ledgers in that range may still exist.
         if Some(add.ledger) <= self.dead_below && !copies {
             return Err(AddError::Tombstoned);
         }

@@ -16,7 +16,7 @@ pub(crate) struct Cache {
     side: BTreeMap<u64, Entry>,
 }
 
-/// Sorted by id; being flushed.
+/// The entries of one ledger that a running flush is writing, sorted by id.
 pub(crate) type Frozen = Arc<Vec<Entry>>;
 
 impl Cache {
@@ -80,7 +80,7 @@ pub(crate) fn range(first: u64, last: u64) -> IdRange {
     IdRange { first: EntryId(first), last: EntryId(last) }
 }
 
-/// The ids of sorted entries as runs.
+/// Appends the ids of sorted entries, from `from` on, to `out` as ranges.
 pub(crate) fn ids_of(entries: &[Entry], from: u64, out: &mut Vec<IdRange>) {
     let start = entries.partition_point(|entry| entry.id.0 < from);
     for chunk in entries[start..].chunk_by(|a, b| a.id.0 + 1 == b.id.0) {

@@ -1,5 +1,5 @@
-//! The shard's side of a flush: planning, completion and rollback. Entries stay readable as frozen runs
-//! during the flush.
+//! The shard's side of a flush: planning, completion and rollback. During the flush, its entries stay
+//! readable in an immutable (frozen) part of the write cache.
 
 use super::cache::{Frozen, ids_of};
 use super::{Answer, Shard, Status, cost};
@@ -11,12 +11,13 @@ use geminga_common::clock::Mono;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::sync::Arc;
 
-/// The entries and ledger states to flush. They cover every journal batch below `mark`.
+/// The entries and ledger states to flush. They cover every journal batch (write) with a sequence number
+/// below `mark`.
 pub(crate) struct FlushPlan {
     pub(crate) mark: u64,
     /// File generation and offset where batch `mark` will be written, unless the journal rolls first.
     pub(crate) mark_at: Option<(u64, u64)>,
-    /// The last durable batch. A journal that ends earlier has lost data.
+    /// Sequence number of the last durable journal write. A journal that ends earlier has lost data.
     pub(crate) durable: u64,
     pub(crate) dead_below: Option<LedgerId>,
     /// Sorted by ledger.
@@ -133,7 +134,7 @@ impl Shard {
         self.flushing = false;
         self.status = Status::DiskFull;
         self.frozen_bytes = 0;
-        // Stay dirty even if only the watermark changed. Without another flush, the shard would never leave
+        // Request another flush even if no ledger changed. Without it, the shard would never leave
         // `DiskFull`.
         self.dirty_since.get_or_insert(now);
         for (id, _, entries) in plan.ledgers {

@@ -1,5 +1,5 @@
 //! The state machine of a shard: ledger state, the write cache and journal progress. It has no I/O, threads
-//! or clock. Operations go in; batches and responses come out.
+//! or clock. Operations go in; batches (the records of one journal write) and responses come out.
 //!
 //! One caller drives it at a time. Invariants:
 //! - Batches hold records in admission order. A response is released when its batch and all earlier batches
@@ -133,7 +133,7 @@ pub(crate) struct Stored {
 
 /// The outcome of admission.
 pub(crate) enum Admitted {
-    /// Waits for its batch.
+    /// The response waits for the journal write.
     Queued,
     /// Answered at once.
     Answered(Answer),
@@ -168,7 +168,8 @@ impl Ledger {
         !self.changed && self.active.is_empty() && self.frozen.is_none()
     }
 
-    /// Whether an entry may be served: the ledger is not deleted, and the id is not beyond its seal.
+    /// Whether an entry may be served: the ledger is not deleted, and the id is not beyond the last entry of
+    /// the closed ledger.
     pub(crate) fn visible(&self, id: EntryId) -> bool {
         !self.row.tombstone && self.row.sealed.is_none_or(|last| Some(id) <= last)
     }
@@ -188,13 +189,14 @@ pub(crate) enum Status {
 #[derive(Clone)]
 pub(crate) struct JournalFile {
     pub(crate) generation: u64,
-    /// The generation at creation, which is the file's name. A recycled file keeps its name.
+    /// The file's name: the generation number that it had at creation. A recycled file gets a new generation
+    /// but keeps its name.
     pub(crate) made: u64,
     pub(crate) capacity: u64,
     pub(crate) file: Arc<dyn DiskFile>,
 }
 
-/// A batch to be written.
+/// The records of one journal write, and where to write them.
 pub(crate) struct Batch {
     pub(crate) head: BatchHead,
     pub(crate) records: Vec<Record>,
@@ -214,8 +216,8 @@ pub(crate) struct Shard {
     pub(crate) status: Status,
     pub(crate) segments: Arc<SegmentSet>,
     changed: Vec<LedgerId>,
-    /// Admitted records that are not in a batch yet. Each of `pending_answers` waits for the record with its
-    /// number.
+    /// Accepted records that are not part of a journal write yet. Each of `pending_answers` holds the serial
+    /// number of the record that it waits for.
     pending: VecDeque<Record>,
     pending_bytes: usize,
     pending_answers: VecDeque<(u64, Done)>,
@@ -242,13 +244,13 @@ pub(crate) struct Shard {
     starved: bool,
     /// The last attempt to create a journal file hit a full disk.
     file_refused: bool,
-    /// Ledgers whose tombstones were committed since the last collection.
+    /// Ledgers whose tombstones were committed since the last garbage collection.
     pub(crate) deleted: Vec<LedgerId>,
     /// The dead-id watermark. Writers' adds to ledgers up to this id are rejected, whatever their term.
     pub(crate) dead_below: Option<LedgerId>,
-    /// The watermark as committed in the manifest. Ledger state up to it may be dropped.
+    /// `dead_below` as committed in the manifest. Ledger state up to it may be dropped.
     pub(crate) dead_below_durable: Option<LedgerId>,
-    /// Some ledger state below the watermark may be ready to drop.
+    /// The state of some ledgers up to `dead_below_durable` may be ready to drop.
     pub(crate) covered_due: bool,
     pub(crate) room: DiskSpace,
     /// Remaining bytes of the recovery reserve.
@@ -298,7 +300,8 @@ impl Shard {
         }
     }
 
-    /// Continues after replay: the next batch is `seq`, in a file of this start's generation.
+    /// Resumes writing after replay: the next journal write has sequence number `seq` and goes to the fresh
+    /// file `current`.
     pub(crate) fn begin(
         &mut self,
         seq: u64,
@@ -331,12 +334,12 @@ impl Shard {
         self.used = at;
     }
 
-    /// A sequence number above every batch of this start.
+    /// A sequence number above that of every journal write since the store started.
     pub(crate) fn resume_at(&self) -> u64 {
         self.next_seq + 1
     }
 
-    /// The end of the contiguous durable prefix of batches.
+    /// The sequence number up to which all journal writes are durable.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn durable(&self) -> u64 {
         self.durable
@@ -370,7 +373,7 @@ impl Shard {
         Admitted::Queued
     }
 
-    /// The current dead-id watermark.
+    /// The dead-id watermark: the ledger id up to which writers' adds are rejected.
     pub(crate) fn dead_below(&self) -> Option<LedgerId> {
         self.dead_below
     }
@@ -388,13 +391,13 @@ impl Shard {
         std::mem::replace(&mut self.room, room) != room
     }
 
-    /// Whether records wait for a batch.
+    /// Whether any records wait to be written to the journal.
     pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// Queues one idle marker after the last response. Its batch header records that all earlier batches are
-    /// durable.
+    /// Queues an idle marker once all requests are answered. This extra journal write records that all
+    /// earlier ones are durable, so that replay can tell corruption from an interrupted write.
     pub(crate) fn mark_idle(&mut self) {
         if !self.idle_marked && self.pending.is_empty() && self.in_flight.is_empty() {
             self.idle_marked = true;
@@ -402,12 +405,12 @@ impl Shard {
         }
     }
 
-    /// Whether an idle marker is still owed.
+    /// Whether the last journal write still needs an idle marker after it, to record that it is durable.
     pub(crate) fn owes_marker(&self) -> bool {
         !self.idle_marked && matches!(self.status, Status::Serving | Status::DiskFull)
     }
 
-    /// The next batch to write; `None` when there is none, or no file for it.
+    /// Builds the next journal write. Returns `None` if no records are pending or no journal file has space.
     pub(crate) fn next_batch(&mut self) -> Option<Batch> {
         if self.pending.is_empty() || matches!(self.status, Status::Failed | Status::DataLoss) {
             return None;
@@ -487,7 +490,7 @@ impl Shard {
         out
     }
 
-    /// Fails the requests that are not in a batch yet, at shutdown.
+    /// Fails the requests whose journal write has not started, at shutdown.
     pub(crate) fn abandon(&mut self) -> Vec<Answer> {
         let waiting = self.pending_answers.drain(..);
         waiting.map(|(_, done)| (done, Err(AddError::Unknown("shut down")))).collect()
@@ -503,7 +506,7 @@ impl Shard {
         self.written(0, false)
     }
 
-    /// Whether another file should be prepared.
+    /// Whether another journal file should be prepared.
     pub(crate) fn needs_file(&self) -> bool {
         let in_use = self.current.as_ref().is_some_and(|current| self.used > current.capacity / 8);
         (in_use || self.starved) && self.spares.is_empty() && self.status != Status::Failed

@@ -101,7 +101,8 @@ fn a_duplicate_waits_for_the_first_copy_and_its_term() {
     assert_eq!(story.told(), [(6, Err(AddError::Conflict(EntryId(0))))]);
 }
 
-/// `Stat` responds only after a barrier, because a crash could lose entries that are visible but not durable.
+/// `Stat` waits until earlier adds are durable (a barrier), because a crash could lose entries that are
+/// visible but not durable.
 #[test]
 fn a_barrier_waits_for_what_was_admitted_before_it() {
     let mut story = Story::new();

@@ -61,7 +61,7 @@ pub struct LossFindings {
     lacking: Vec<Lost>,
 }
 
-/// A read-only view of a store's remaining data.
+/// A read-only view of what a store has lost and what remains.
 pub struct LossView {
     /// Missing files and corrupt data. A journal tail that the disk lost after syncing it is not listed,
     /// because the store cannot detect that.
@@ -87,7 +87,8 @@ impl LossView {
         self.stores.first().map(|store| store.incarnation)
     }
 
-    /// Converts the view into the input of [`accept`]. `lacking` adds losses that are known from metadata.
+    /// Converts this scan result into the input of [`accept`]. `lacking` adds losses that are known from
+    /// metadata.
     #[must_use]
     pub fn into_findings(self, lacking: Vec<Lost>) -> LossFindings {
         LossFindings { damage: self.damage, lacking }

@@ -48,7 +48,7 @@ impl Store {
         set.all.iter().map(|segment| segment.row.len).sum()
     }
 
-    /// Scans all segment files, including truncated ones. Skips dead blocks.
+    /// Scans all segment files, including truncated ones. Skips blocks of deleted ledgers.
     pub(super) fn find_damage(&self, shard: usize, read: &mut dyn FnMut(u64)) -> Vec<Corruption> {
         let set = self.shard.lock().segments.clone();
         let mut found = Vec::new();

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Truncates the ballast files of a closed store. Returns whether that freed any space.
+/// Truncates the ballast files (reserved disk space) of a closed store. Returns whether that freed any space.
 pub(super) fn cut_ballast(disk: &dyn Disk, shard_paths: &[ShardPaths]) -> bool {
     let cut = |place: &ShardPaths| -> io::Result<u64> {
         let file = disk.open(&place.data_dir.join("BALLAST"), OpenMode::ReadWrite)?;
@@ -32,7 +32,8 @@ pub(crate) struct Ballast {
 }
 
 impl Store {
-    /// Allocates the ballast if possible. It need not be durable, because each start allocates it again.
+    /// Allocates the ballast (a file that reserves disk space) if possible. It need not be durable, because
+    /// each start allocates it again.
     pub(super) fn hold_ballast(&self) -> io::Result<()> {
         let mut ballast = self.ballast.lock();
         if self.config.ballast == 0 || ballast.held || ballast.unsupported {
@@ -70,7 +71,7 @@ impl Store {
         }
     }
 
-    /// Opens the ballast file left by the previous start.
+    /// Opens the ballast file (reserved disk space) left by the previous start.
     pub(super) fn adopt_ballast(&self) {
         let mut ballast = self.ballast.lock();
         if let Ok(file) = self.disk.open(&self.place.data_dir.join("BALLAST"), OpenMode::ReadWrite) {
@@ -79,7 +80,7 @@ impl Store {
         }
     }
 
-    /// Truncates the ballast. Returns whether that freed any space.
+    /// Releases the reserved disk space by truncating the ballast file. Returns whether that freed any space.
     pub(super) fn release_ballast(&self) -> bool {
         let mut ballast = self.ballast.lock();
         let held = std::mem::take(&mut ballast.held);
@@ -97,8 +98,8 @@ impl Store {
         count(&self.counts.punched_bytes) + count(&self.counts.removed_segments)
     }
 
-    /// Updates the disk usage level and restores the ballast if there is space. Returns whether the level
-    /// changed.
+    /// Updates the disk usage level and restores the ballast (reserved disk space) if there is space. Returns
+    /// whether the level changed.
     pub(crate) fn check_disk_space(&self) -> bool {
         let Ok(space) = self.disk.space(&self.place.data_dir) else { return false };
         if space.available >= self.config.ballast.saturating_mul(2)
@@ -115,10 +116,10 @@ impl Store {
                 ?room,
                 free = space.available,
                 total = space.total,
-                "disk usage is above a configured threshold"
+                "disk is filling up: new ledgers avoid this bookie, and writes may be rejected; free space"
             );
         } else if changed {
-            tracing::info!(free = space.available, "disk usage is back below the watermarks");
+            tracing::info!(free = space.available, "disk usage is back below all thresholds");
         }
         changed
     }

@@ -1,5 +1,5 @@
-//! Garbage collection: removes dead segments, punches holes in partly dead ones, and drops obsolete ledger
-//! state.
+//! Garbage collection: removes segments whose ledgers are all deleted, punches holes in partly deleted ones,
+//! and drops obsolete ledger state.
 //!
 //! Removal always follows this order: commit the tombstone, drop the segment from the manifest, rename the
 //! file, free its space. A file is removed only if it is in the `forgotten` table or was never committed. A
@@ -134,7 +134,7 @@ impl Store {
         Ok(false)
     }
 
-    /// Punches the dead ranges of one segment. Returns whether it finished.
+    /// Frees the deleted data of one segment by punching holes. Returns whether it finished.
     fn punch(&self, segment: &Segment, left: &mut u32) -> io::Result<bool> {
         let footer = match segment.footer() {
             Ok(footer) => footer,
@@ -161,9 +161,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Drops ledger state at or below the dead-id watermark: tombstones of ledgers that no segment holds, and
-    /// state of ledgers without entries. This is safe because the committed watermark rejects writers' adds
-    /// even after a restart.
+    /// Drops ledger state at or below the dead-id watermark (the id up to which no ledger is open):
+    /// tombstones of ledgers that no segment holds, and state of ledgers without entries. This is safe
+    /// because the committed watermark rejects writers' adds even after a restart.
     pub(crate) fn forget_covered(&self) -> io::Result<()> {
         let _maintenance = self.maintenance.lock();
         let (ids, set) = {
@@ -187,9 +187,8 @@ impl Store {
         self.forget(&ledgers)
     }
 
-    /// Removes ledger rows. Repair copies can arrive at any time, even below the watermark, so each ledger is
-    /// rechecked under the manifest lock. A concurrent flush is then either seen here or rewrites the row
-    /// afterwards.
+    /// Removes ledger rows. Repair copies can arrive for any ledger at any time, so each ledger is rechecked
+    /// under the manifest lock. A concurrent flush is then either seen here or rewrites the row afterwards.
     pub(super) fn forget(&self, ledgers: &[LedgerId]) -> io::Result<()> {
         let still_free = || {
             let shard = self.shard.lock();
@@ -210,7 +209,7 @@ impl Store {
     }
 }
 
-/// Whether a ledger below the watermark can be dropped, judging by its own state: it is deleted or never had
+/// Whether the state of a ledger that can no longer be written may be dropped: it is deleted or never had
 /// entries.
 fn is_free(ledger: &Ledger) -> bool {
     let any = active(InjectedBug::TombstoneForgotten);

@@ -1,4 +1,4 @@
-//! Allocates segment ids, two at a time.
+//! Allocates segment ids, two at a time, because a flush or merge writes up to two files.
 //!
 //! Startup removes unlisted segment files from the manifest's `uncommitted` id on. That id must not exceed
 //! the id of any file that is still being written, because a merge can be killed long after flushes with

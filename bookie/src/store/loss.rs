@@ -85,7 +85,8 @@ pub(super) fn directories(disk: &dyn Disk, shard_paths: &[ShardPaths]) -> io::Re
     Ok(lost)
 }
 
-/// Explains an identity's data-loss flag: either one of its two files is unreadable, or they record the loss.
+/// Explains why a shard is flagged as having lost data: one of its two `IDENTITY` files is unreadable, or
+/// they record the loss.
 pub(super) fn identity(disk: &dyn Disk, place: &ShardPaths) -> io::Result<Lost> {
     for dir in [&place.data_dir, &place.journal_dir] {
         let path = dir.join("IDENTITY");
@@ -99,7 +100,7 @@ pub(super) fn identity(disk: &dyn Disk, place: &ShardPaths) -> io::Result<Lost> 
     Ok(Lost::of_all(place.data_dir.join("IDENTITY"), what))
 }
 
-/// The record of accepted losses is itself lost.
+/// Describes the loss of `LOSSES`, the file that lists the data losses that an operator has accepted.
 pub(super) fn record(place: &ShardPaths) -> Lost {
     let what = "is missing or corrupt, as is the copy in the journal directory: it lists the accepted losses";
     Lost::of_all(place.data_dir.join("LOSSES"), what)
@@ -126,7 +127,7 @@ pub(super) fn segments(all: &[Arc<Segment>]) -> Vec<Lost> {
 }
 
 /// Finds missing journal data. `start` is the previous boot count, for which the manifest may list files.
-/// Without a manifest (`known` is false), the first needed batch is unknown.
+/// Without a manifest (`known` is false), the position at which replay must start is unknown.
 pub(super) fn journal(
     place: &ShardPaths,
     (content, known): (&Content, bool),
@@ -148,19 +149,19 @@ pub(super) fn journal(
         }
         if let Some((name, at, seq)) = scanned.damaged_batch() {
             let what = format!(
-                "has a checksum mismatch at offset {at}, in batch {seq}, which was durable: the corrupt \
-                 entries of that batch are lost"
+                "has a checksum mismatch at offset {at}, in synced journal write {seq}: the corrupt \
+                 entries of that write are lost"
             );
             return vec![Lost::of_all(place.journal_dir.join(name), what)];
         }
         let what =
-            format!("lacks batch {}, which was durable: a file is missing or corrupt", scanned.stopped());
+            format!("has lost synced journal write {}: a file is missing or corrupt", scanned.stopped());
         return vec![Lost::of_all(place.journal_dir.clone(), what)];
     }
     lost
 }
 
-/// A journal was created, but none of its files exists.
+/// Describes the loss of a whole journal: it was created, but none of its files exists.
 pub(super) fn no_journal(place: &ShardPaths) -> Lost {
     let what = "has no journal file, although one was created: recently acknowledged entries are lost";
     Lost::of_all(place.journal_dir.clone(), what)

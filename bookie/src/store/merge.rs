@@ -1,4 +1,5 @@
-//! Merging (compaction): combines segments of short runs into longer runs, and rewrites mostly dead segments.
+//! Merging (compaction): combines segments of short runs (few consecutive entries per ledger) into longer
+//! runs, and rewrites segments whose data is mostly deleted.
 //!
 //! Inputs are read block by block, and every entry is verified. On corruption the merge is abandoned and that
 //! input is excluded from merging, so that unreadable data is never dropped.
@@ -50,7 +51,8 @@ impl Store {
                 small: s.row.small,
             })
             .collect();
-        // Flushes triggered by the timer rather than by a full cache typically write less than this.
+        // Segments up to this size are worth merging. They typically come from flushes that the timer
+        // triggered, not a full cache.
         let little = self.config.write_cache as u64 / 4;
         let waits = |c: &&Candidate| c.live <= little || (c.small && c.live <= self.config.merge_bytes / 8);
         let mergeable = candidates.iter().filter(waits).count();
@@ -73,7 +75,7 @@ impl Store {
                 tracing::warn!(
                     code = %Code::DATA_LOSS,
                     segment = inputs[at].row.id,
-                    "merge abandoned: an input segment is corrupt"
+                    "segment merge abandoned: this segment is corrupt and is excluded from merges"
                 );
                 inputs[at].unmergeable.store(true, Ordering::Relaxed);
                 let footer = inputs[at].footer();
@@ -83,7 +85,8 @@ impl Store {
             }
             Err(Stopped::Disk(error)) => {
                 self.discard_after(&error, id);
-                // A merge can wait. Do not fail the maintenance round, whose other steps free space.
+                // A merge can wait. Do not report a lack of resources, so that the other maintenance steps
+                // still run and free space.
                 return if is_full(&error) || exhausted(&error) { Ok(false) } else { Err(error) };
             }
         };
@@ -124,7 +127,8 @@ impl Store {
         inputs.len() == 1 || fits()
     }
 
-    /// Writes the live entries to one segment of long runs and one of small runs. Also returns their ledgers.
+    /// Writes the entries of undeleted ledgers to two segments: one for ledgers with much data, one for the
+    /// others. Also returns their ledgers.
     fn rewrite(
         &self,
         inputs: &[Arc<Segment>],

@@ -132,7 +132,7 @@ impl Store {
         self.shard.lock().admit(op, self.clock.mono())
     }
 
-    /// Encodes and writes a batch; durable when it returns.
+    /// Encodes a batch of records and writes it to the journal. It is durable when this returns.
     pub(crate) fn write(&self, batch: &Batch, buf: &mut AlignedBuf) -> io::Result<()> {
         let total = batch_len(batch.records_len);
         if buf.len() < total {
@@ -169,7 +169,7 @@ impl Store {
                 (false, Vec::new())
             }
             Err(error) => {
-                tracing::error!(code = %Code::DISK_FAILED, %error, "cannot create a journal file");
+                tracing::error!(code = %Code::DISK_FAILED, %error, "cannot create a journal file; stopping");
                 (false, self.shard.lock().fail())
             }
         }
@@ -262,12 +262,12 @@ impl Store {
     }
 
     /// Runs a manifest transaction. redb rejects all writes after an error, so on a full disk the manifest is
-    /// reopened, which also shows whether the transaction was committed. If not, the ballast is released and
-    /// the transaction is retried.
+    /// reopened, which also shows whether the transaction was committed. If not, the ballast (reserved disk
+    /// space) is released and the transaction is retried.
     fn transact(&self, body: impl Fn(&Manifest) -> io::Result<()>) -> io::Result<()> {
         let (mut slot, mut room) = (self.manifest.lock(), false);
         loop {
-            let manifest = slot.as_ref().ok_or_else(|| io::Error::other("no manifest"))?;
+            let manifest = slot.as_ref().ok_or_else(|| io::Error::other("the manifest is not open"))?;
             let error = match body(manifest) {
                 Err(error) if is_full(&error) => error,
                 other => return other,
@@ -305,7 +305,7 @@ impl Store {
         self.shard.lock().intact()
     }
 
-    /// Advances the mark past unflushed data. Only for the injected bug `MarkShared`.
+    /// Advances the start of journal replay past unflushed data. Only for the injected bug `MarkShared`.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn adopt_mark(&self) {
         let shard = self.shard.lock();

@@ -1,7 +1,7 @@
 //! Promotion: a store that lost data continues with its remaining entries under a new incarnation.
 //!
-//! The controller must first show that no ledger depends on the old incarnation: each of its fragments has
-//! enough copies elsewhere, or a repair that counts this copy as lost. Promotion flushes all readable data to
+//! Repair must first show that no ledger depends on the old incarnation: each of its fragments has enough
+//! copies elsewhere, or a repair that counts this copy as lost. Promotion flushes all readable data to
 //! segments and a valid manifest, removes the journals, and writes the new identity last. The store stays in
 //! the data-loss state until then, so promotion can be repeated after a crash.
 
@@ -41,7 +41,7 @@ pub(crate) fn promote(
     Ok(rename(&stores, &mut rng)?)
 }
 
-/// The last step: writes a healthy identity with a new incarnation to every shard.
+/// Ends the data-loss state: writes a healthy identity with a new incarnation to every shard.
 pub(super) fn rename(stores: &[Store], rng: &mut Rng) -> io::Result<Incarnation> {
     let old = stores.iter().map(|store| store.incarnation).max().unwrap_or(Incarnation(0));
     let mut incarnation = old;
@@ -99,8 +99,8 @@ impl Store {
     /// Flushes all readable data, commits `besides` to the manifest, and removes the journal files.
     pub(super) fn settle(&self, besides: Change) -> io::Result<()> {
         let dir = &self.place.data_dir;
-        // Do not reuse the ids of files from an interrupted promotion, or of files unknown to a rolled-back
-        // manifest.
+        // Do not reuse the ids of files from an interrupted earlier attempt, or of files unknown to a
+        // rolled-back manifest.
         let taken = self.disk.list(&self.segment_dir)?.iter().filter_map(|name| segments::id_of(name)).max();
         self.segment_ids.skip_to(taken.map_or(1, |id| id + 1));
         let rebuilt = self.manifest.lock().is_none();
@@ -123,8 +123,8 @@ impl Store {
             plan
         };
         self.flush(&plan, &|_| {})?;
-        // A healthy shard began a journal at this start. Invalidate the file list with boot count 0, which no
-        // start has.
+        // Invalidate the manifest's list of journal files, so that their removal does not look like a loss.
+        // No start has boot count 0.
         self.change(&Change { files_of: Some(0), ..besides })?;
         for name in self.disk.list(&self.place.journal_dir)? {
             if name.ends_with(".jnl") {

@@ -2,7 +2,8 @@
 //! are still intact.
 //!
 //! A corrupt block is recorded in the manifest and reads as `Unknown` from then on. Readers use other
-//! replicas, and repair copies the range back. Dead blocks are skipped, because they may have been punched.
+//! replicas, and repair copies the range back. Blocks of deleted ledgers are skipped, because their space may
+//! have been freed.
 //!
 //! Scrubbing has three steps, so that a low-priority thread can do the reading: choose blocks, verify them
 //! without locks, and verify failed blocks again. Blocks that fail in a normal read go straight to the third
@@ -37,7 +38,7 @@ impl Scrub {
     }
 }
 
-/// Bytes of one step.
+/// Bytes that the scrubber verifies in one step.
 pub(crate) const STEP: u64 = 4 << 20;
 
 /// The blocks of one scrub step, each with whether it failed. Verification takes no lock and drops no
@@ -56,7 +57,7 @@ impl ScrubStep {
             .for_each(|(segment, block, bad)| *bad = segment.verify_lock_free(block).is_err());
     }
 
-    /// Marks the failed blocks as suspects. Returns whether there were any.
+    /// Queues the failed blocks for a second verification. Returns whether there were any.
     pub(crate) fn suspect(&self) -> bool {
         let bad = self.blocks.iter().filter(|(.., bad)| *bad);
         bad.map(|(segment, block, _)| segment.suspect(block.offset)).count() > 0
@@ -64,7 +65,7 @@ impl ScrubStep {
 }
 
 impl Store {
-    /// Runs all three steps for up to `bytes_max` bytes.
+    /// Scrubs up to `bytes_max` bytes on this thread: chooses blocks, verifies them and rechecks failures.
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn scrub_some(&self, bytes_max: u64) -> io::Result<()> {
         let mut step = self.scrub_next(bytes_max);
@@ -123,7 +124,7 @@ impl Store {
         *at >= footer.blocks.len()
     }
 
-    /// Verifies the suspect blocks again and records those that are corrupt.
+    /// Verifies again the blocks that failed a read or a scrub, and records those that are corrupt.
     pub(crate) fn verify_suspects(&self) -> io::Result<()> {
         let _maintenance = self.maintenance.lock();
         let set = self.shard.lock().segments.clone();
@@ -185,7 +186,7 @@ impl Store {
         set.all.iter().map(|s| s.bad_blocks() as u64 + u64::from(s.footer_is_bad())).sum()
     }
 
-    /// Whether any of these segments has suspect blocks.
+    /// Whether any of these segments has blocks that failed a read and await verification.
     pub(crate) fn has_suspects(segments: &SegmentSet) -> bool {
         segments.all.iter().any(|segment| segment.has_suspects())
     }

@@ -68,8 +68,8 @@ fn a_manifest_is_rewritten_after_its_sync_hit_a_full_disk() {
     }
 }
 
-/// The records are not journalled yet when the flush begins, so only the ledger rows change and the mark
-/// stays.
+/// The records are not journalled yet when the flush begins, so the flush changes only the ledger rows, not
+/// the position at which replay starts.
 #[test]
 fn fences_are_not_taken_for_written_when_the_disk_was_full() {
     let disk = SimDisk::new();

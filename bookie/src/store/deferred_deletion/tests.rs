@@ -139,7 +139,7 @@ fn what_cannot_be_removed_now_is_removed_later() {
     assert!(with(&disk, "gone").is_empty());
 }
 
-/// Repair copies arrive for an empty ledger after it was selected for removal.
+/// A ledger that was selected for removal as empty must be kept if repair copies arrive in the meantime.
 #[test]
 fn a_ledger_that_was_copied_here_meanwhile_is_not_forgotten() {
     let disk = SimDisk::new();

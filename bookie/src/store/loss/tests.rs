@@ -29,7 +29,7 @@ fn killed() -> SimDisk {
     killed_at_rest(true)
 }
 
-/// With `rest`, an idle marker records how far the journal was durable.
+/// With `rest`, the store is idle before it is killed, so its journal records that all writes are durable.
 fn killed_at_rest(rest: bool) -> SimDisk {
     let disk = SimDisk::new();
     let mut steps = open(&disk, true).unwrap();
@@ -131,7 +131,7 @@ fn every_file_that_is_lost_or_cut_short_is_named_and_nothing_is_changed() {
                     assert_eq!(disk.files(), before, "{path:?} {left:?}: something was changed");
                     refused += 1;
                 }
-                // A journal file whose content is all in segments.
+                // The store may open only if the file was a journal file whose content is all in segments.
                 Ok(steps) => {
                     assert_eq!(readable(&steps), all, "{path:?} {left:?}");
                     assert!(journals.contains(path), "{path:?} {left:?}");
@@ -151,7 +151,7 @@ fn every_file_that_is_lost_or_cut_short_is_named_and_nothing_is_changed() {
     assert!(spared.len() < journals.len(), "no journal file was missed");
     let mut by_age = journals.clone();
     by_age.sort_by_key(|path| generation(&sound, path));
-    // A prepared but unused file, preceded by the file that was written last.
+    // The loss of the two newest files must be noticed: the unused spare, and the one written last.
     assert!(by_age.iter().rev().take(2).all(|path| !spared.contains(path)), "{spared:?}");
     assert!(refused >= 3 * (segments.len() + 3), "{refused}");
 }
@@ -168,7 +168,7 @@ fn data_without_a_format_file_is_never_formatted_over() {
     assert!(!names(&disk, "seg").is_empty(), "segments were removed");
 }
 
-/// A bad sector in any file except a segment; segments are only read on demand.
+/// Simulates a bad sector in each file except segments, which are not read at startup.
 #[test]
 fn an_unreadable_page_counts_as_a_loss_and_the_store_still_opens() {
     let all = LEDGERS.len() as u64 * ENTRIES;

@@ -12,7 +12,7 @@ use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Entries of one segment, in order, without those in dead blocks.
+/// Entries of one segment, in order, skipping blocks that hold only deleted ledgers.
 struct Input<'a> {
     segment: &'a Segment,
     footer: Arc<Footer>,

@@ -22,7 +22,7 @@ fn open(disk: &SimDisk) -> Steps {
     Steps::open(config, Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).unwrap()
 }
 
-/// One flush with a run of ledger 1.
+/// Adds `RUN` entries to ledger 1 and flushes them.
 fn add(steps: &mut Steps, flush: u64, size: usize) {
     let ids = flush * RUN..(flush + 1) * RUN;
     samples::add(steps, 1, ids.map(|id| samples::patterned(1, id, size)).collect());
@@ -40,7 +40,7 @@ fn files(disk: &SimDisk) -> usize {
     disk.files().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg")).count()
 }
 
-/// A low-traffic topic also has long runs, and each flush creates a file for them.
+/// Each flush of a low-traffic topic creates a small file. Merges must keep their number bounded.
 #[test]
 fn a_quiet_store_does_not_collect_small_files() {
     let disk = SimDisk::new();

@@ -55,7 +55,7 @@ pub enum OpenError {
     /// The store was created with a different number of shards or directories; nothing was changed.
     #[error(
         "the store was made with {shards} shards in {data_dirs} data and {journal_dirs} journal directories; \
-         set shards, more_data_dirs and journal_dirs to that"
+         set shards, more_data_dirs and journal_dirs to match"
     )]
     Layout {
         /// The store's number of shards.
@@ -71,7 +71,7 @@ pub enum OpenError {
          and start again"
     )]
     Lost(Losses),
-    /// The store has lost nothing, so there is nothing to promote or accept.
+    /// The store has lost nothing, so it needs no new incarnation.
     #[error("cannot give the store a new incarnation, because it has lost no data")]
     NotLost,
     /// The disk failed.

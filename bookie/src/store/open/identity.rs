@@ -35,7 +35,7 @@ impl Opening<'_> {
     pub(super) fn format(&self) -> Result<Format, OpenError> {
         let config = self.config;
         let Some(bytes) = read_file(self.disk, &config.data_dir.join("FORMAT"))? else {
-            // An interrupted formatting creates none of these files.
+            // Refuse to format over data. These files cannot be left over from an interrupted formatting.
             for place in &self.shard_paths {
                 for dir in [&place.data_dir, &place.data_dir.join("segments"), &place.journal_dir] {
                     let data = |name: &String| {
@@ -145,7 +145,7 @@ impl Opening<'_> {
                 let sound = a.incarnation == b.incarnation && torn;
                 let data_loss = a.data_loss || b.data_loss || !sound;
                 if sound && a.boot > b.boot {
-                    // Catch up now, so that the copies are never two starts apart.
+                    // Update the journal directory's copy now, so that the copies are never two starts apart.
                     replace_file(self.disk, &place.journal_dir, "IDENTITY", &a.encode())?;
                 }
                 let journaled = a.journaled || b.journaled;

@@ -79,7 +79,7 @@ fn manifest(
     }
     match Manifest::open(disk, &path) {
         Ok((manifest, content)) => {
-            // The identity was rolled back.
+            // A manifest from a later start means that the `IDENTITY` file was rolled back.
             if content.boot > identity.boot {
                 losses.push(loss::manifest(place, "is newer than the IDENTITY file"));
                 identity.data_loss = true;

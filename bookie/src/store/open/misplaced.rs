@@ -66,8 +66,8 @@ pub(super) fn check_blank(disk: &dyn Disk, config: &Config) -> Result<(), OpenEr
     Ok(())
 }
 
-/// All directories except the first, each also with the first one's name appended, because the first data
-/// directory is one level below its volume.
+/// Where a misplaced first data directory could be: each other configured directory, and its subdirectory
+/// with the first one's name. The first data directory is one level below its volume's root.
 fn further(config: &Config) -> impl Iterator<Item = PathBuf> {
     let first = config.data_dir.file_name().unwrap_or_default();
     config.directories().skip(1).flat_map(move |dir| [dir.clone(), dir.join(first)])

@@ -48,7 +48,7 @@ use std::sync::Arc;
 /// What a store is opened for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// To serve.
+    /// To serve requests.
     Serve,
     /// To view the remaining data, read-only.
     View,
@@ -155,7 +155,7 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Finds missing directories. A blank store has none to miss.
+    /// Finds missing directories. Returns none if the store is not formatted yet.
     fn lost_directories(&self) -> io::Result<Vec<Lost>> {
         match read_file(self.disk, &self.config.data_dir.join("FORMAT"))? {
             Some(_) => loss::directories(self.disk, &self.shard_paths),

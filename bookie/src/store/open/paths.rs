@@ -48,7 +48,7 @@ pub enum StoreIdentity {
     Store {
         /// Its incarnation.
         incarnation: Incarnation,
-        /// Starts so far.
+        /// The number of times the store has started.
         boot: u64,
         /// Former incarnations, whose losses were accepted.
         former: Vec<Incarnation>,

@@ -113,7 +113,8 @@ impl Store {
             let ledger = Ledger { row: row.clone(), deleted: row.tombstone, ..Ledger::default() };
             shard.ledgers.insert(*id, ledger);
             if row.tombstone && row.flushed.is_some() {
-                // A crash may have occurred between the tombstone's commit and garbage collection.
+                // Queue the ledger for garbage collection again: a crash may have occurred between the
+                // tombstone's commit and garbage collection.
                 shard.deleted.push(*id);
             }
         }
@@ -137,7 +138,8 @@ impl Store {
         let mut free: Vec<_> = spent.collect();
         let first = self.prepare(free.pop(), size)?;
         let needed = files.iter().map(|(file, _)| file).chain([&first]).map(JournalRow::from).collect();
-        // Retained files may hold larger batches from earlier settings, and are replayed again after a crash.
+        // Record the largest possible journal write. Retained files may hold larger ones from earlier
+        // settings, and are replayed again after a crash.
         let own = self.config.journal_batch_max();
         let reach = if files.is_empty() { own } else { reach.map_or(0, |before| before.max(own)) };
         self.change(&Change {

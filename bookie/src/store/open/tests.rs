@@ -18,7 +18,7 @@ fn starts_that_are_cut_short_do_not_pile_up_journal_files() {
     for start in 0..30 {
         let mut steps = open(&disk, samples::config(true)).unwrap();
         samples::add(&mut steps, 7, vec![samples::entry(7, start, vec![1; 100])]);
-        // The flusher's deadline, which is now far earlier than the flush interval.
+        // Flush only when the shard asks for it at once, as the flusher thread would.
         if steps.first().shard.lock().flush_due() == Some(Mono::ZERO) {
             assert!(steps.flush());
         }
