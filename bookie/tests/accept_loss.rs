@@ -310,7 +310,7 @@ async fn corrupt_entry_is_reported_and_is_the_only_one_lost() {
     let disk = SimDisk::new();
     let was = stored(&disk).await;
     let path = segments(&disk)[0].clone();
-    // In the payload of the sixth of ten entries.
+    // Flip a bit in the payload of the sixth of ten entries.
     disk.flip(&path, 16 + 5 * 156 + 100, 1);
     let server = Server::start(&disk).unwrap();
     assert_eq!(server.read(&was, LEDGER, 5, 5).await, ReadAnswer::Unknown(UnknownReason::Damaged));
@@ -369,8 +369,8 @@ async fn loss_can_be_accepted_after_serving_in_data_loss_state() {
     server.stop().await;
 }
 
-/// A store whose boot count is below the one in metadata is treated as restored from a backup. A store that
-/// repeatedly lost its count must not look like that.
+/// A store whose boot count (number of starts) is below the one in metadata is treated as restored from a
+/// backup. A store that repeatedly lost the file with its count must not look like that.
 #[tokio::test]
 async fn boot_count_continues_from_the_known_value() {
     let disk = SimDisk::new();

@@ -153,7 +153,8 @@ async fn idle_store_writes_one_marker_and_nothing_else() {
     bookie.add(add, Box::new(move |result| tell.send(result).unwrap()));
     told.await.unwrap().unwrap();
     let after_add = disk.calls();
-    // The idle marker is written 10 ms after the ack. Wait much longer to see any other write.
+    // 10 ms after the ack, the journal writes one marker that confirms the earlier writes. Wait much longer
+    // to see any other write.
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(disk.calls(), after_add + 1, "one marker and then nothing");
     tasks.stop();
@@ -204,7 +205,7 @@ async fn shards_share_the_work_and_remember_their_layout() {
     }
 }
 
-/// The store reads the dead-id watermark from metadata by itself.
+/// The store reads the watermark (the ledger id up to which it rejects adds) from metadata by itself.
 #[tokio::test]
 async fn ledgers_below_the_watermark_reject_adds() {
     let dir = tempfile::tempdir().unwrap();
@@ -305,7 +306,8 @@ async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
         held.present.iter().map(|run| (run.first.0, run.last.0)).collect::<Vec<_>>(),
         [(0, 4), (6, 19)]
     );
-    // A writer's add is rejected because the stored entry cannot be compared. A repair copy is accepted.
+    // A writer's add is rejected, because it cannot be compared with the corrupt stored entry. A copy from
+    // repair is accepted.
     let again = Add {
         ledger,
         term: Term(1),

@@ -100,7 +100,7 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     println!("full after 2 x {count} entries: {:?}, {:?}", *bookie.disk_space().borrow(), bookie.stats());
     assert!(seen_no_new, "placement was warned before anything was refused");
     assert!(count > 20 && *bookie.health().borrow() == Health::Serving);
-    // Recovery write-backs, which have a higher term, may still use the reserve.
+    // Entries that ledger recovery rewrites, with a higher term, may still use the reserved disk space.
     if *bookie.disk_space().borrow() == DiskSpace::RecoveryOnly {
         assert_eq!(add(&bookie, 3, 2, 0).await, Ok(()), "a write-back within the reserve");
     }
@@ -206,7 +206,7 @@ async fn a_full_real_disk() {
     let error = opened.map(drop).unwrap_err();
     assert!(matches!(error, OpenError::Disk(_)) && error.to_string().contains("read-only"), "{error}");
     mounted.remount("remount,rw");
-    // So does creating a new store on a full disk.
+    // Creating a new store on a full disk also fails with an error that names the cause.
     let rest = RealDisk.open(&mounted.at.join("rest"), geminga_common::disk::OpenMode::CreateNew).unwrap();
     let free = RealDisk.space(&mounted.at).unwrap().available;
     rest.allocate(free - (64 << 10)).unwrap();

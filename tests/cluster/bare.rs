@@ -238,7 +238,7 @@ fn await_acked(seen: &Seen, more: u64) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
-/// Each round kills and restarts one bookie, then pauses the next for longer than its lease.
+/// Repeats `rounds` times: kills and restarts one bookie, then pauses the next for longer than its lease.
 fn faults(cluster: &Cluster, seen: &Seen, rounds: u64) -> Result<()> {
     for round in 0..rounds {
         let name = format!("bookie-{}", round % 3);

@@ -34,12 +34,13 @@ fn the_level_is_raised_only_when_all_nodes_support_it_and_older_nodes_are_refuse
     let is_current = format!("is at level {current}.");
     expect(&cluster, &[], true, &[&is_current, &format!("bookie-0 running {current}"), "broker 127.0.0.1:"])?;
 
-    // A cluster from before levels has no key. A stopped bookie counts with the level of its last run.
+    // Without the level key, a cluster is at level 0. A stopped bookie keeps the level of its last run.
     write(Op::delete(keys.cluster_level()))?;
     cluster.stop("bookie-1")?;
     expect(&cluster, &[], true, &["is at level 0.", &format!("bookie-1 stopped {current}"), "--raise"])?;
 
-    // A rolled-back bookie rewrites its record and leaves the announcement as it is.
+    // Imitate a downgraded bookie: it rewrites its record but not its supported level, so it counts as level
+    // 0.
     let key = keys.bookie(&BookieId::new("bookie-1").context("a valid id")?);
     let record = runtime.block_on(store.get(&key))?.context("bookie-1 is registered")?;
     write(Op::put(key, record.value))?;

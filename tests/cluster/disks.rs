@@ -139,7 +139,7 @@ fn repair_status_is_not_fully_replicated_without_etcd() -> Result<()> {
     until_whole(&cluster)
 }
 
-/// A clean shutdown closes all ledgers. No recovery quorum is needed afterwards, so one copy is enough.
+/// A clean shutdown closes all ledgers. None needs recovery afterwards, so one surviving copy is enough.
 #[test]
 fn one_bookie_of_three_suffices_after_a_clean_shutdown() -> Result<()> {
     let Some(mut cluster) = with_messages("two disks lost at rest")? else { return Ok(()) };

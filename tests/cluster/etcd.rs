@@ -1,8 +1,8 @@
 //! Brokers and bookies on an etcd that an operator runs: with a limited user, without auto-compaction, with
 //! three members.
 //!
-//! `GEMINGA_ETCD_FREEZE_S=30` makes the test of frozen members an acceptance run, which also limits each
-//! topic creation to 3 s.
+//! `GEMINGA_ETCD_FREEZE_S=30` pauses each etcd member for 30 s, and makes that test stricter: each topic
+//! creation must then finish within 3 s.
 
 use super::{PATIENCE, again};
 use anyhow::{Context as _, Result, ensure};
@@ -131,7 +131,8 @@ fn the_leader_compacts_etcd_while_it_holds_no_foreign_keys() -> Result<()> {
     again(|| runtime.block_on(admin.is_compacted(old)).then_some(()).with_context(|| broker.log()))
 }
 
-/// The liveness keys. A node that loses its lease writes its key again, at a new revision.
+/// The etcd keys that mark nodes as live. A node that loses its lease writes its key again, at a new
+/// revision.
 async fn liveness_keys(member: &LocalEtcd) -> Result<Vec<Record>> {
     let tasks = TaskGroup::new();
     let store = EtcdStore::connect(Config::plain(vec![member.url()]), &tasks).await?;
@@ -169,7 +170,7 @@ fn frozen_etcd_member_expires_no_lease_and_blocks_no_topic() -> Result<()> {
     broker.create_topic("before")?;
     let live = runtime.block_on(liveness_keys(&etcd[0]))?;
     ensure!(live.len() == 2, "{live:?}");
-    // Each member in turn, the leader last, so that the member in use is among them.
+    // Pause every etcd member, the leader last, so that the one that the nodes use is paused at some point.
     let mut members: Vec<_> = runtime.block_on(leaders(&etcd)).into_iter().zip(0..).collect();
     members.sort_unstable();
     for (_, member) in members {

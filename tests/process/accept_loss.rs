@@ -202,7 +202,7 @@ fn loss_of_manifest_identity_or_segments_can_be_accepted() -> Result<()> {
     let largest = segments.iter().max_by_key(|path| size(path)).context("no segment was written")?;
     let lost = killed.goes_on_without(&[largest]).with_context(|| largest.display().to_string())?;
     ensure!(lost > 0, "nothing lay in {}", largest.display());
-    // Small runs of entries, such as the cursor log's, are in separate segment files.
+    // Ledgers with little data, such as the cursor log's, are in separate, small segment files.
     let smallest = segments.iter().min_by_key(|path| size(path)).context("no segment was written")?;
     killed.goes_on_without(&[smallest]).with_context(|| smallest.display().to_string())?;
     let all: Vec<&Path> = segments.iter().map(PathBuf::as_path).collect();

@@ -297,7 +297,7 @@ fn corrupt_block_header_or_footer_loses_no_entry() -> Result<()> {
     let all = stored(&killed.data())?;
     let segment = of(&all, 300)?.segment.clone();
     let len = std::fs::metadata(&segment)?.len();
-    // The first block's checksum, and the end of the footer.
+    // Corrupt the first block's checksum, then the end of the footer.
     for at in [5, len - 40] {
         killed.reset()?;
         flip(&segment, at)?;

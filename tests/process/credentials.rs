@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// Starts a standalone with an empty environment and `home` as its home directory. Returns whether it refused
 /// to start, and its output up to the first error code.
 fn start(url: &str, home: &Path, variables: &[(&str, &str)]) -> Result<(bool, String)> {
-    // The store, the metadata services and the proxy for anything else are one port of this test that refuses
-    // connections.
+    // The object store, the cloud metadata services and the HTTPS proxy all point to one local port that
+    // refuses connections, so that no request leaves this machine.
     let closed = tokio::net::TcpSocket::new_v4()?;
     closed.bind("127.0.0.1:0".parse()?)?;
     let host = closed.local_addr()?.to_string();

@@ -15,7 +15,7 @@ const GZIP: &str = "Accept-Encoding: gzip\r\n";
 #[derive(PartialEq, Debug)]
 struct Response {
     status: u16,
-    /// By lower-case name, without `Date`.
+    /// The headers by lower-case name, without `Date`.
     headers: BTreeMap<String, String>,
     body: Vec<u8>,
 }

@@ -4,11 +4,11 @@ use super::copy;
 use anyhow::{Context as _, Result};
 use std::path::PathBuf;
 
-/// Everything is flushed to segments soon.
+/// Store settings with which everything is flushed to segments soon.
 pub(crate) const FLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '1 MiB'\nflush_ms = 100\n";
-/// Nothing is flushed, so all data is in journal files.
+/// Store settings with which nothing is flushed, so all data is in journal files.
 pub(crate) const UNFLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '64 MiB'\nflush_ms = 600000\n";
-/// Nothing is flushed, and all data is in one journal file.
+/// Store settings with which nothing is flushed, and all data is in one journal file.
 pub(crate) const ONE_JOURNAL: &str =
     "journal_file_size = '8 MiB'\nwrite_cache = '64 MiB'\nflush_ms = 600000\n";
 

@@ -15,7 +15,7 @@ const MESSAGES: u64 = 500;
 const CUT: u64 = 400;
 const PAGE: usize = 4096;
 
-/// Zeroes the journal file from the batch that holds `message` to its end.
+/// Zeroes the journal file from the write that holds `message` to the end of the file.
 fn take_back(file: &Path, message: u64) -> Result<()> {
     let mut bytes = std::fs::read(file)?;
     let text = format!("{message:08} ");

@@ -81,7 +81,7 @@ fn metadata_and_a_store_that_do_not_belong_together_are_refused() -> Result<()> 
     copy(&aside(&store), &store)?;
     starts_with_its_messages(&ours)?;
 
-    // The copy's boot count is now one too low.
+    // The server has started once since the copy was made, so the copy must be refused as outdated.
     std::fs::remove_dir_all(&store)?;
     std::fs::rename(aside(&store), &store)?;
     refusal(&refused(&ours, &[])?, "GM-6008", &[text(&metadata), text(&store), "older copy"])
@@ -265,7 +265,7 @@ fn damaged_files_are_named() -> Result<()> {
         }
         std::fs::write(&metadata, &whole)?;
     }
-    // redb recovers from some of these with its second root.
+    // Not all cases fail: redb recovers from some with the second copy of its root.
     ensure!(refusals >= 1, "no damage was noticed");
     let mut emptied = whole.clone();
     emptied[4096..].fill(0);

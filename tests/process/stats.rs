@@ -133,7 +133,7 @@ fn the_age_of_the_backlog_and_the_last_publish_time_survive_an_unload() -> Resul
     server.call("PUT", "t/subscription/slow", "")?;
     let mut producer = server.producer("t")?;
     let begun = now_ms();
-    // The middle one is far from what interpolation over the ledger would give.
+    // The middle publish time is far from what interpolating between the other two would give.
     let times = [begun - 15_000, begun - 14_000, begun];
     for publish_time in times {
         producer.send_with(MessageMetadata { publish_time, ..metadata() }, b"old")?;

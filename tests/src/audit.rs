@@ -86,7 +86,7 @@ impl Auditor {
     }
 
     /// Describes one replication problem. Returns `None` if every closed ledger is fully replicated and no
-    /// ledger has a repair range.
+    /// ledger has entries recorded as needing repair.
     ///
     /// # Errors
     /// Metadata cannot be read.
@@ -118,7 +118,7 @@ impl Auditor {
         Ok(None)
     }
 
-    /// Asks each member for its slot's entries, and describes the first one missing.
+    /// Asks each ensemble member for the entries that it should hold, and describes the first one missing.
     async fn copies_lack(&self, ledger: &ClosedLedger) -> Result<Option<String>> {
         for (at, fragment) in ledger.fragments.iter().enumerate() {
             let Some(ids) = ids_of(ledger, at) else { continue };

@@ -10,7 +10,7 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-bookie-client", "common proto"),
     ("geminga-bookie", "common proto bookie-client"),
     ("geminga-offload", "common proto"),
-    // Without `proto`, these two cannot name a wire command.
+    // These two crates may not import `proto`, which keeps Pulsar wire commands out of them.
     ("geminga-broker-storage", "common bookie-client offload"),
     ("geminga-broker-core", "common bookie-client offload broker-storage"),
     ("geminga-broker-pulsar", "common proto bookie-client broker-core"),
@@ -21,9 +21,9 @@ const MAY: &[(&str, &str)] = &[
     ("geminga-admin", "common proto"),
     ("geminga-perf", "common proto"),
 ];
-/// These may import all others.
+/// These packages may import all others.
 const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
-/// Nothing may import these.
+/// No package may import these.
 const TOPS: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
 
 /// Returns the dependencies in one manifest that the table forbids.

@@ -13,7 +13,7 @@ const FILE_WARN: usize = 600;
 const FILE_MAX: usize = 800;
 const FUNCTION_MAX: usize = 70;
 
-/// Failures and warnings over all sources.
+/// Checks the lengths of all files and functions, and returns the failures and the warnings.
 pub(crate) fn check(sources: &[(String, String)], ratchet: &str) -> Result<(Vec<String>, Vec<String>)> {
     let mut listed = parse(ratchet)?;
     let (mut failures, mut warnings) = (Vec::new(), Vec::new());
@@ -43,7 +43,7 @@ fn judge(what: String, length: usize, listed: &mut BTreeMap<String, usize>, fail
     }
 }
 
-/// Parses the ratchet file, whose lines are `LENGTH WHAT REASON...`.
+/// Parses `ratchet.txt`, the list of exceptions, whose lines are `LENGTH WHAT REASON...`.
 fn parse(ratchet: &str) -> Result<BTreeMap<String, usize>> {
     let lines = ratchet.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines

@@ -1,6 +1,6 @@
 //! Banned words, and the rule that a `lib.rs` contains only module declarations and imports.
 
-/// Split with `concat!`, so that this file passes its own check.
+/// Words that are banned in all text files. Split with `concat!`, so that this file passes its own check.
 const EVERYWHERE: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/ro", "ot/"),

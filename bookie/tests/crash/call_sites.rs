@@ -35,7 +35,8 @@ const CALLS: [&str; 14] = [
 ];
 /// Marks lines that only an injected bug reaches.
 const DEFECT: &str = "InjectedBug::SyncRetried";
-/// A line that no scenario reaches: another process takes the free space just before the ballast file does.
+/// A line that no scenario reaches. It runs only if another process takes the free space just before the
+/// store reserves it in its `BALLAST` file.
 const RACE: (&str, &str) = ("store/disk_space.rs", "file.set_len(0)?;");
 /// Maximum number of stack traces per scenario for each kind of call and file.
 const LOOKS: u32 = 400;

@@ -1,5 +1,6 @@
-//! Checks of a store after a crash: acknowledged ⊆ recovered ⊆ issued, byte for byte. Fences, seals and
-//! deletions must survive, and "not found" must be true.
+//! Checks of a store after a crash: every acknowledged entry is recovered, and every recovered entry was
+//! sent, byte for byte. Fences, seals (recorded ledger ends) and deletions must survive, and "not found" must
+//! be true.
 
 use crate::call_sites::on;
 use crate::workload::{Asked, What, clock, entry};
@@ -19,10 +20,12 @@ pub(crate) struct Expected {
     fences: BTreeMap<u64, u64>,
     seals: BTreeMap<u64, (Option<u64>, bool)>,
     deletes: BTreeMap<u64, bool>,
-    /// The highest watermark asked for, and the highest that was acknowledged.
+    /// The highest requested and the highest acknowledged watermark: the ledger id up to which adds are
+    /// rejected.
     watermark: (u64, u64),
-    /// A promoted store may have lost its manifest, which records deletions. Segment footers then still list
-    /// deleted ledgers, whose blocks may have been hole-punched.
+    /// The store lost data and was promoted (restarted under a new incarnation). It may have lost its
+    /// manifest, which records deletions. Segment footers then still list deleted ledgers, whose blocks may
+    /// have been hole-punched.
     promoted: bool,
 }
 
@@ -64,7 +67,8 @@ impl Expected {
         out
     }
 
-    /// Expectations for a promoted store: any entry may be missing, but each present one was issued.
+    /// Expectations for a store that restarted under a new incarnation after data loss: any entry may be
+    /// missing, but each present one was issued.
     pub(crate) fn issued(story: &[Asked]) -> Self {
         let unanswered: Vec<Asked> =
             story.iter().map(|asked| Asked { acked: None, ..asked.clone() }).collect();
@@ -89,7 +93,7 @@ impl Expected {
         self.promoted && self.deletes.contains_key(&ledger)
     }
 
-    /// Whether the entry may be missing because of a seal or a deletion.
+    /// Whether the entry may be missing because its ledger was deleted, or was sealed (closed) before it.
     fn may_be_gone(&self, ledger: u64, id: u64) -> bool {
         let sealed = self.seals.get(&ledger).is_some_and(|(last, _)| last.is_none_or(|last| id > last));
         sealed || self.deletes.contains_key(&ledger)
@@ -112,7 +116,7 @@ fn read(steps: &Steps, ledger: u64, id: u64) -> ReadAnswer {
     steps.read(Read { ledger: LedgerId(ledger), first, last: first, bytes_max, class: ReadClass::Tail })
 }
 
-/// Checks that each entry found has the issued bytes. A new incarnation guarantees nothing more.
+/// Checks that each entry found has the bytes that were sent. After data loss, a store guarantees no more.
 pub(crate) fn contents(steps: &mut Steps, story: &[Asked]) -> Vec<String> {
     let mut bad = Vec::new();
     for asked in story {
@@ -202,7 +206,7 @@ fn states(steps: &mut Steps, expected: &Expected, excuse: Excuse, bad: &mut Vec<
         let stat = steps.stat(LedgerId(*ledger));
         let sealed = stat.as_ref().is_ok_and(|stat| stat.sealed == Some(last.map(EntryId)));
         let deleted = stat == Err(ControlError::Tombstoned) && expected.deletes.contains_key(ledger);
-        // The store may forget a ledger that has no entries and is at or below the watermark.
+        // The store may forget an empty ledger at or below the watermark, because it rejects all adds to it.
         let forgotten =
             *ledger <= expected.watermark.0 && stat.as_ref().is_ok_and(|stat| stat.present.is_empty());
         if *acked && !sealed && !deleted && !forgotten && !excused {

@@ -94,7 +94,7 @@ fn recover(disk: &SimDisk, run: &Recorded, expected: &Expected, dice: u64) -> Ve
 }
 
 /// Adds one entry, cuts power, and checks that every earlier entry is still present or still absent. This
-/// detects journal batches that recovery discarded reappearing behind the batch that replaced them.
+/// detects a journal write that one restart discarded and the next restart replays.
 fn go_on_briefly(disk: &SimDisk, run: &Recorded, expected: &Expected) -> Vec<String> {
     let mut more = Run::new(disk.clone(), run.config.clone(), 0);
     let before = expected.found(&more.steps);

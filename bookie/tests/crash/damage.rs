@@ -13,7 +13,7 @@ use geminga_common::ids::Incarnation;
 use geminga_common::rng::Rng;
 use std::path::PathBuf;
 
-/// Minimum size of a segment footer: the trailer, one run and one block.
+/// Minimum size of a segment footer: the trailer, and the index rows of one entry range and one block.
 const FOOTER: u64 = 88;
 
 /// Corrupts `count` copies of the run's final disk, one fault each, and checks them.
@@ -98,8 +98,8 @@ pub(crate) fn lose(disk: &SimDisk, what: u64) -> &'static str {
     name
 }
 
-/// Checks that scrubbing, deletion and merging do not harm a corrupt store, and that promotion
-/// makes it serve again.
+/// Checks that scrubbing, deletion and merging do not harm a corrupt store, and that it serves again after
+/// promotion (a restart under a new incarnation).
 fn keep_house(mut steps: Steps, disk: &SimDisk, run: &Recorded, expected: &Expected, n: u64) -> Vec<String> {
     let (health, incarnation) = (steps.health(), steps.incarnation());
     let mut expected = expected.clone();
@@ -122,7 +122,7 @@ fn keep_house(mut steps: Steps, disk: &SimDisk, run: &Recorded, expected: &Expec
     found.into_iter().map(|text| format!("after keeping house: {text}")).collect()
 }
 
-/// Promotes the store, and checks that it serves correct data under a new incarnation.
+/// Restarts a damaged store under a new incarnation (promotion), and checks that it serves correct data.
 pub(crate) fn promoted(disk: &SimDisk, run: &Recorded, before: Incarnation) -> Vec<String> {
     let after = match promote(run.config.clone(), on(disk), clock()) {
         Ok(after) => after,
@@ -145,8 +145,8 @@ pub(crate) fn promoted(disk: &SimDisk, run: &Recorded, before: Incarnation) -> V
     if found.is_empty() { go_on(disk, run, &Expected::issued(&run.story), 1) } else { found }
 }
 
-/// Checks that promotion keeps a segment with a corrupt footer when the manifest is lost too. A file must not
-/// be removed just because nothing lists it.
+/// Checks that a restart under a new incarnation keeps a segment with a corrupt footer when the manifest is
+/// lost too. A file must not be removed just because nothing lists it.
 pub(crate) fn unlisted_files_stay(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     for seed in 1..=10 {

@@ -6,8 +6,8 @@ use crate::enumerate;
 use geminga_bookie::injected_bugs::InjectedBug;
 use geminga_common::museum::inject;
 
-/// Asserts that the enumeration detects `mutant`, starting at workload seed `first`. A bug that few workloads
-/// expose starts at one that does. `GEMINGA_CRASH_FROM` overrides `first`.
+/// Asserts that the crash tests detect the bug `mutant`, trying workload seeds from `first`. For a bug that
+/// few workloads expose, `first` is a seed that does. `GEMINGA_CRASH_FROM` overrides it.
 fn caught(mutant: InjectedBug, first: u64) {
     let _back = inject(mutant);
     let first = std::env::var("GEMINGA_CRASH_FROM").ok().and_then(|n| n.parse().ok()).unwrap_or(first);

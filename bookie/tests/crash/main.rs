@@ -24,7 +24,7 @@ use geminga_common::disk::sim::SimDisk;
 use std::collections::BTreeMap;
 use workload::{Asked, Run, What, config, sharded};
 
-/// Each state opens a store, which spends a fifth of its time allocating with the system allocator.
+/// A faster allocator. Each crash state opens a store, and the system allocator takes a fifth of that time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

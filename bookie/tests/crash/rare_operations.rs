@@ -26,7 +26,7 @@ enum Ceremony {
     StartOnFullDisk,
     /// A flush that writes its segment in several pieces.
     LargeFlush,
-    /// Promotion after losing the files that [`lose`] selects by this number.
+    /// A restart under a new incarnation, after losing the files that [`lose`] selects by this number.
     Promotion(u64),
     /// Accepting the loss of the files that [`lose`] selects by this number.
     Acceptance(u64),
@@ -80,7 +80,7 @@ fn enumerate(ceremony: Ceremony, run: &Recorded, seed: u64, report: &mut Report)
         Ceremony::Promotion(_) => promote(run.config.clone(), on(&disk), clock()).map(drop),
         Ceremony::Acceptance(_) => accept(&disk, run).map(drop),
         Ceremony::AcceptanceOfDamage(_) => match accept(&disk, run) {
-            // The corrupt bytes belonged only to deleted ledgers.
+            // The store sees no loss to accept, because the corrupt bytes belonged only to deleted ledgers.
             Err(OpenError::NotLost) => return,
             other => other.map(drop),
         },
@@ -222,7 +222,8 @@ fn after_acceptance(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u6
     if found.is_empty() && dice.is_multiple_of(4) { go_on(disk, run, &expected, dice) } else { found }
 }
 
-/// Finds entries that a promoted store lists but reads as "not found". Repair would count them as copies.
+/// Finds entries that a store's new incarnation lists but reads as "not found". Repair would wrongly count
+/// them as copies.
 fn denied(disk: &SimDisk, run: &Recorded) -> Vec<String> {
     let steps = match open(disk, &run.config) {
         Ok(steps) => steps,

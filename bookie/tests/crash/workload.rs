@@ -192,7 +192,7 @@ impl Run {
         self.steps.flush();
     }
 
-    /// Builds three small journal batches and writes them in reverse order.
+    /// Prepares three small journal writes (batches) and performs them in reverse order.
     fn overtake(&mut self, ledger: u64) {
         self.steps.write_all();
         for _ in 0..3 {
@@ -257,7 +257,7 @@ impl Run {
             27..=28 => drop(self.steps.merge()),
             29 => drop(self.steps.scrub(2000)),
             30 if self.rng.below(3) == 0 => {
-                // Close ledger 1 and put it below the dead-id watermark.
+                // Close ledger 1, and raise the watermark so that the store rejects all further adds to it.
                 self.control(What::Seal(1, self.next.get(&1).unwrap_or(&0).checked_sub(1)));
                 self.control(What::Watermark(1));
             }
@@ -272,7 +272,7 @@ impl Run {
         }
     }
 
-    /// Writes all pending batches and then the idle marker.
+    /// Writes all pending journal records, then the idle marker, which records that they are durable.
     pub(crate) fn settle(&mut self) {
         self.steps.write_all();
         self.steps.prepare();

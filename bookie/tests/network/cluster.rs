@@ -162,7 +162,7 @@ async fn dead_bookie_is_replaced_and_recovery_finds_all_entries() {
     open.append(500);
     open.until(|p, _| p.drained() && p.lafr == p.lac).await;
 
-    // One of three bookies dies during writes. Writing continues with its slot vacant.
+    // One of three bookies dies during writes. Writing continues with its place in the ensemble vacant.
     open.append(250);
     drop(b3);
     open.append(250);
@@ -269,7 +269,8 @@ async fn slow_bookie_is_replaced_once_a_spare_exists() {
     open.append(20);
     open.until(|p, _| p.drained() && p.lafr == p.lac).await;
 
-    // One of three bookies is slow. It is quarantined but stays, because there is no spare.
+    // One of three bookies is slow. It is quarantined (avoided for new placements), but stays in the ensemble
+    // because there is no spare.
     proxy.set(Mode::Slow(Duration::from_millis(300)));
     publish_until(&mut open, |_| writing.placement.slow_verdicts() == 1).await;
     told_who_is_slow(log);

@@ -111,7 +111,7 @@ async fn protocol_violation_closes_only_the_offending_stream() {
         vec![first(hello()), first(hello())],
         vec![first(hello()), AddRequest { kind: None }],
         vec![first(hello()), batch(garbage)],
-        // Two adds that together exceed the stream's credit.
+        // Two adds that together exceed the stream's flow control credit.
         vec![first(hello()), batch(pack_adds(incarnation, &[add(2), add(3)]))],
     ];
     for messages in cases {

@@ -95,7 +95,7 @@ async fn unleased_ledger_id_reveals_a_rollback() {
         () = &mut starting => panic!("it serves"),
         all = waits(&metadata) => assert_eq!(all[0].saw.ledger, LedgerId(7000)),
     }
-    // Lease the id, as current metadata would have.
+    // Raise the ledger id counter past the stored ledger, so that the metadata no longer looks rolled back.
     raise_ids(&*metadata, &keys.ids(), LedgerId(7000)).await.unwrap();
     starting.await;
 }
@@ -106,7 +106,7 @@ async fn rollback_stops_a_running_node() {
     let (dir, metadata, keys) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER));
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7).await;
-    // Wait until the node has advanced its counter once.
+    // Wait until the node has written its rollback detection counter to metadata once.
     while rollback_detection::read(&*metadata, &keys.seen(&id("b1"))).await.unwrap().0.count == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

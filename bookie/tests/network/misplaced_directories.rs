@@ -162,7 +162,7 @@ async fn node_stops_when_another_store_takes_its_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_node_puts_both_stores_in_data_loss() {
-    // The copy's boot count is equal to the original's, or higher.
+    // The copy has been started as often as the original, or once more.
     for more_starts in [0, 1] {
         let metadata = metadata();
         let [first, copy] = twins(&metadata).await;

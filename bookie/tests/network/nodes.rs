@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Creates a metadata store in which ledger ids up to 1000 are leased.
+/// Creates a metadata store in which ledger ids up to 1000 are already allocated.
 pub(crate) fn metadata() -> Arc<MemoryStore> {
     let metadata = Arc::new(MemoryStore::new(SystemClock::shared()));
     let key = Keys::new(CLUSTER).ids();
@@ -271,7 +271,7 @@ async fn swapped_directories_are_refused_and_nothing_is_registered() {
         assert_eq!(node.state(), NodeState::ReadWrite);
         node.stop().await;
     }
-    // A store that was released under its old name may serve under another name.
+    // A store that metadata marks as lost under its old bookie name may serve under another name.
     swap();
     change(&metadata, "b2", |record| record.state = NodeState::Lost).await;
     Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap().stop().await;

@@ -31,7 +31,8 @@ async fn grpc_transport_passes_the_conformance_suite() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_adds_of_all_sizes_come_back_byte_for_byte() {
     let dir = tempfile::tempdir().unwrap();
-    // With little credit, streams often wait for more, and entries larger than the credit are sent alone.
+    // With little flow control credit, streams often wait for more, and entries larger than the credit are
+    // sent alone.
     let server = Server::start_with(dir.path(), |c| c.add_stream_bytes = 20_000).await;
     let tasks = TaskGroup::new();
     // All adds are queued at once, so the last waits behind 45 MB. Disk speed must not fail the test.

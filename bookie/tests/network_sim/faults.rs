@@ -1,7 +1,7 @@
 //! Fault injection. Durations are drawn here, and healing ends all temporary faults.
 //!
-//! To stay within what the quorum tolerates, at most one bookie per seed suffers a permanent fault,
-//! and only if Qa > 1.
+//! To stay within what the quorum tolerates, at most one bookie per seed suffers a permanent fault, and only
+//! if the ack quorum (Qa) is above 1.
 
 use crate::plan::Fault;
 use crate::sim::{Machine, Sim};
@@ -205,7 +205,7 @@ impl Faults {
         self.ends.push((end, End::Bounce(host)));
     }
 
-    /// Allows one permanent fault per seed, and only if Qa > 1.
+    /// Allows one permanent fault per seed, and only if the ack quorum is above 1.
     fn may_damage(&mut self, number: usize) -> bool {
         let spare = self.sim.plan.quorum.ack() > 1;
         spare && self.victim.replace(number).is_none()

@@ -51,7 +51,7 @@ async fn verdict(sim: &Sim, client: &Client) -> Result<(), String> {
     Ok(())
 }
 
-/// Recovers the open ledger and commits the topic without one. Returns whether it succeeded.
+/// Recovers the open ledger and records it as closed in the topic record. Returns whether it succeeded.
 async fn close(sim: &Sim, client: &Client) -> bool {
     let (mut topic, over) = client.topic().await;
     let (Some(current), Some(over)) = (topic.current(), over) else { return topic.current().is_none() };
@@ -86,7 +86,8 @@ async fn whole(sim: &Sim, client: &Client, until: Instant) -> Result<Vec<ClosedL
     }
 }
 
-/// Checks that every member holds its entries. Entries listed as doubtful after a bit flip count as held.
+/// Checks that every ensemble member holds its entries. An entry that a bit flip made unreadable counts as
+/// held.
 async fn copies(client: &Client, ledger: &ClosedLedger, last: EntryId) -> Result<(), String> {
     for (at, fragment) in ledger.fragments.iter().enumerate() {
         let end =

@@ -108,7 +108,7 @@ async fn register(sim: &Sim, number: usize, mine: LocalState) {
     }
 }
 
-/// Keeps the liveness key while the host runs.
+/// Keeps the metadata key that marks the bookie as live, for as long as the host runs.
 async fn alive(sim: &Sim, number: usize, live: &LiveRecord) {
     let (meta, key) = (sim.meta(), keys().live_bookie(&sim.config(number).id));
     let mut lease = None;

@@ -24,7 +24,7 @@ struct Owner {
     rng: Rng,
     /// Number of appends by this process. It makes payloads unique.
     appended: u64,
-    /// Number of slow-bookie quarantines already counted.
+    /// How many times a bookie was quarantined as slow, as far as already added to the coverage counters.
     verdicts: u64,
 }
 
@@ -184,7 +184,7 @@ impl Owner {
         }
     }
 
-    /// Handles a writer event, and counts it if it replaces a quarantined member.
+    /// Handles a writer event, and counts it if it replaces a bookie that was quarantined as slow.
     fn happened(&self, session: &mut Session, event: WriterEvent) {
         let slow = self.client.rpc.health().slow(Instant::now());
         let members = |session: &Session| {

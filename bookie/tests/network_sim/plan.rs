@@ -4,7 +4,7 @@ use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::rng::Rng;
 use std::time::Duration;
 
-/// The quorums (E, Qw, Qa) to draw from. Repeats add weight.
+/// The quorums (ensemble, write, ack) to choose from at random. Repeated ones are chosen more often.
 const QUORUMS: [(u32, u32, u32); 6] = [(3, 3, 2), (3, 3, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (3, 3, 3)];
 
 /// A fault that is injected at one point in time. At most one `Wipe`, `Flip` or `Garble`
@@ -21,7 +21,7 @@ pub(crate) enum Fault {
     Flip,
     /// From now on, one bookie's read responses are corrupted in transit.
     Garble,
-    /// A sync fails: the store fail-stops.
+    /// A disk sync fails, and the store stops serving.
     SyncFails,
     /// The disk is full for a while.
     DiskFull,
@@ -39,7 +39,7 @@ pub(crate) enum Fault {
     SlowLink,
     /// For a while, the metadata store is down or loses responses for all hosts.
     Metadata,
-    /// A bookie's disk is a hundred times slower until healing, which is long enough for quarantine.
+    /// A bookie's disk is a hundred times slower until all faults end, so that clients quarantine it as slow.
     SlowBookie,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Plan {
     pub(crate) turn: Duration,
     /// Maximum message latency on a healthy network.
     pub(crate) latency_max: Duration,
-    /// Metadata calls per 1000 with an unknown outcome, after the first metadata fault and until healing.
+    /// Metadata calls per 1000 with an unknown outcome, from the first metadata fault until all faults end.
     pub(crate) meta_unknown: u64,
     /// Each fault with its time, sorted by time.
     pub(crate) faults: Vec<(Duration, Fault)>,

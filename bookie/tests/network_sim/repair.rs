@@ -58,7 +58,7 @@ async fn one(sim: &Sim, client: &Client, standings: &BookieStatuses, ledger: Clo
     closed[at] = done.ledger;
     let compares = vec![Compare::ModRevision(KEY.into(), revision)];
     let topic = Topic { closed, ..topic };
-    // If the outcome is unknown, the next round checks the ledger again.
+    // If the commit's outcome is unknown, the next repair scan checks the ledger again.
     if client.meta.txn(Txn { compares, ops: vec![Op::put(KEY, topic.encode())] }).await.is_ok() {
         sim.check.lock().seen.repaired += 1;
     }

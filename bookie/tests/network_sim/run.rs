@@ -1,4 +1,4 @@
-//! Runs one seed: load with faults, healing, more load, and the final check.
+//! Runs one seed: load with faults, the end of all faults (healing), more load, and the final check.
 
 use crate::check::Seen;
 use crate::faults::Faults;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The length of one simulation step.
 const TICK: Duration = Duration::from_millis(2);
-/// How long load continues after healing. Some entries must be acknowledged in that time.
+/// How long load continues after all faults end. Some entries must be acknowledged in that time.
 const AFTER: Duration = Duration::from_secs(15);
 /// A seed that runs longer than this counts as hung.
 const END: Duration = Duration::from_secs(600);
@@ -91,7 +91,7 @@ fn seeded(seed: u64, told: bool) -> Report {
             sim.note(|| "healed".to_owned());
             acked = Some(sim.check.lock().seen.acked);
         } else {
-            // A store that failed before the healing starts again after it.
+            // Keep stepping after the faults end, to restart any store that failed before then.
             faults.step(turmoil);
         }
         if now >= sim.plan.heal + AFTER && !judged {

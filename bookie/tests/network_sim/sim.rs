@@ -96,7 +96,7 @@ impl Sim {
         &self.metadata
     }
 
-    /// The settings of a bookie's store: small, so that every threshold is crossed.
+    /// The settings of a bookie's store. Sizes are small, so that a short run reaches every limit.
     pub(crate) fn config(&self, number: usize) -> Config {
         let id = BookieId::new(&format!("b{number}")).expect("a plain name");
         let mut config = Config::new(id, PathBuf::from("/data/b"), CLUSTER);

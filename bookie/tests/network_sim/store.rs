@@ -40,7 +40,7 @@ struct Inner {
     sim: Arc<Sim>,
 }
 
-/// A served store. Cloning shares it.
+/// The store behind a simulated bookie's gRPC service. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Store(Arc<Inner>);
 

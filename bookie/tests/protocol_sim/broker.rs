@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LEASE: Duration = Duration::from_secs(10);
-/// Number of ledger ids leased at once.
+/// Number of ledger ids that a broker reserves in metadata at once.
 const BLOCK: u64 = 3;
 
 /// A broker's state while it owns the topic.
@@ -75,7 +75,7 @@ pub(crate) async fn watch_bookies(cx: Cx, bookies: Bookies) {
     let keys = keys();
     loop {
         let listing = cx.sim.w.borrow_mut().damage.listing();
-        // List leases before records, as the real registry does.
+        // List the live bookies before their records, in the same order as the real registry.
         let live = cx.meta(MetaOp::List(keys.live_bookies_prefix())).await;
         let all = cx.meta(MetaOp::List(keys.bookies_prefix())).await;
         if let (Ok(MetaReply::List(all)), Ok(MetaReply::List(live))) = (all, live) {
@@ -195,7 +195,7 @@ impl Owner {
             if revision == self.revision && answer.is_err() {
                 self.cx.sleep(50 * MS + self.cx.below(300 * MS)).await;
             } else if mine && revision != self.revision {
-                // The controller repaired a ledger. Keep its versions of the segments and append ours.
+                // Repair changed a closed ledger. Keep the stored versions, and append those we closed.
                 let fresh = |s: &ClosedLedger| !self.topic.segments.iter().any(|old| old.id == s.id);
                 let added: Vec<ClosedLedger> = next.segments.iter().filter(|s| fresh(s)).cloned().collect();
                 let kept = |s: &ClosedLedger| next.segments.iter().any(|n| n.id == s.id);
@@ -355,7 +355,7 @@ impl Owner {
     }
 
     /// Closes the open ledger and opens the next in one transaction. Unacknowledged messages are resent only
-    /// after the close is known to be committed (I11).
+    /// after the close is known to be committed (invariant I11 in `docs/ledger-protocol.md`).
     async fn roll(&mut self, old: Option<Shell>) -> Option<()> {
         let keys = keys();
         let mut next = Topic { open: None, ..self.topic.clone() };
@@ -493,7 +493,7 @@ impl Owner {
             match self.cx.meta(MetaOp::Txn(txn)).await {
                 Ok(MetaReply::Txn(TxnOutcome::Committed(_))) => self.ids = (next, next + BLOCK),
                 Ok(_) => {}
-                // If the transaction did commit, one block of ids stays unused.
+                // Give up. If the transaction did commit, its ids stay unused, which is harmless.
                 Err(_) => return None,
             }
         }
@@ -514,7 +514,7 @@ impl Owner {
         self.commit(next, Vec::new(), ops).await
     }
 
-    /// Reads a random acknowledged entry. A negative quorum for it is a violation.
+    /// Reads a random acknowledged entry. It is a violation if the bookies' answers prove it absent.
     fn read_something(&self) {
         let closed = self.topic.segments.len() as u64;
         let pick = self.cx.below(closed + 1);

@@ -40,7 +40,7 @@ pub(crate) enum Req {
         ledger: LedgerId,
         entries: Vec<Entry>,
     },
-    /// From a bookie to its own store: the dead-id watermark read from metadata.
+    /// From a bookie to its own store: the ledger id up to which it must reject adds, read from metadata.
     Watermark {
         to: LedgerId,
     },

@@ -1,5 +1,6 @@
-//! The simulated controller. It deletes tombstoned ledgers, raises the dead-id watermark, runs repair, and
-//! sometimes recovers a ledger that it does not own. It uses only metadata and bookie responses.
+//! The simulated controller, which does a broker's background work. It deletes tombstoned ledgers, raises the
+//! dead-id watermark (the ledger id up to which bookies reject adds), runs repair, and sometimes recovers a
+//! ledger that it does not own. It uses only metadata and bookie responses.
 
 use crate::broker::watch_bookies;
 use crate::calls::{Outcome, Req};
@@ -82,7 +83,8 @@ async fn delete_tombstoned(cx: &Cx) {
     }
 }
 
-/// Raises `wm_create`, then reads the open ledger again and raises `wm` to below it.
+/// Raises the ledger id up to which no ledger may be created (`wm_create`). Then reads the open ledger again,
+/// and raises the id up to which bookies reject adds (`wm`), keeping it below that ledger.
 async fn raise_watermark(cx: &Cx) -> Option<()> {
     let keys = keys();
     let alive = async || {

@@ -1,7 +1,7 @@
 //! The damage budget, which limits permanent data loss to what the quorum tolerates.
 //!
-//! At most Qa − 1 stores may be corrupt or lost. The count resets once all entries are fully replicated and
-//! no process can still place a ledger on a lost store.
+//! Fewer stores than the ack quorum (Qa) may be corrupt or lost. The count resets once all entries are fully
+//! replicated and no process can still place a ledger on a lost store.
 //!
 //! A corrupt store counts while it runs, because it may receive new entries. A lost store counts while it is
 //! registered, listed by a process, or part of an uncommitted placement. A ledger created on Qa lost stores
@@ -27,7 +27,7 @@ enum Outcome {
     Never,
 }
 
-/// A placement whose commit has no known outcome yet.
+/// A choice of bookies for a ledger, whose metadata commit has no known outcome yet.
 pub(crate) struct Planned(Rc<Cell<Outcome>>);
 
 impl Planned {
@@ -61,12 +61,12 @@ pub(crate) struct Loss {
     pub(crate) leaves_alone: bool,
 }
 
-/// The used part of the budget, and the bookie lists and placements that may name a lost store.
+/// How many stores are damaged, and the bookie lists and uncommitted ensembles that may name a lost store.
 pub(crate) struct Damage {
     ack: u32,
     outstanding: u32,
     lists: Vec<Weak<RefCell<Vec<BookieRef>>>>,
-    /// Listings in flight. They may put a lost store back into a bookie list (seed 104580).
+    /// Pending reads of the bookie registry. They may put a lost store back into a bookie list (seed 104580).
     listings: Vec<Weak<()>>,
     placements: Vec<Placement>,
 }
@@ -80,7 +80,7 @@ impl Damage {
         self.lists.push(Rc::downgrade(bookies));
     }
 
-    /// Registers a listing as in flight until the returned value is dropped.
+    /// Registers a read of the bookie registry as pending until the returned value is dropped.
     pub(crate) fn listing(&mut self) -> Rc<()> {
         let listing = Rc::new(());
         self.listings.push(Rc::downgrade(&listing));
@@ -94,8 +94,8 @@ impl Damage {
         Planned(outcome)
     }
 
-    /// Whether an uncommitted placement names the store. Call [`Damage::placeable`] first to
-    /// drop settled ones.
+    /// Whether an uncommitted ensemble names the store. Call [`Damage::placeable`] first to drop those whose
+    /// outcome is known.
     fn planned(&self, store: &BookieRef) -> bool {
         self.placements.iter().any(|p| p.stores.contains(store))
     }
@@ -135,14 +135,14 @@ impl World {
 
     /// Whether `victim` may lose its disk while another store is in `DataLoss`.
     ///
-    /// This exceeds the budget, to test that the damaged store is not released before its entries are copied.
-    /// Each required entry of the victim must be on a healthy store or readable on the damaged one. Open
-    /// ledgers must stay recoverable, and no pending commit may depend on the victim.
+    /// This exceeds the damage budget, to test that repair does not give up the damaged store before its
+    /// entries are copied. Each required entry of the victim must be on a healthy store or readable on the
+    /// damaged one. Open ledgers must stay recoverable, and no pending commit may depend on the victim.
     pub(crate) fn may_lose_beside(&mut self, victim: usize) -> Option<Loss> {
         let mut in_place = self.nodes.iter().enumerate().filter(|(_, n)| n.damaged);
         let (Some((at, _)), None) = (in_place.next(), in_place.next()) else { return None };
         let (hurt, victim_ref) = (self.nodes[at].me.clone(), self.nodes[victim].me.clone());
-        // The damaged store must have detected its loss and must not be released yet.
+        // The damaged store must have detected its loss, and repair must not have given it up yet.
         let in_data_loss = !self.meta.is_let_go(&hurt)
             && self.nodes[at].steps.as_ref().is_some_and(|steps| steps.health() == Health::DataLoss);
         let sound = at != victim && self.registered().contains(&victim_ref);
@@ -164,12 +164,12 @@ impl World {
         bears.then_some(Loss { victim, hurt: at, leaves_alone })
     }
 
-    /// Uses up the budget, so that nothing else is lost until all entries are fully replicated again.
+    /// Uses up the damage budget, so that nothing else is lost until all entries are fully replicated again.
     pub(crate) fn begin_second_loss(&mut self) {
         self.damage.outstanding = self.damage.ack;
     }
 
-    /// Whether a bookie may lose data permanently now. If so, charges the budget.
+    /// Whether a bookie may lose data permanently now. If so, counts the loss against the damage budget.
     pub(crate) fn may_damage(&mut self) -> bool {
         let in_place = self.nodes.iter().filter(|n| n.damaged).count() as u32;
         let ack = self.damage.ack;

@@ -111,7 +111,7 @@ impl Meta {
         all.into_iter().filter(|r| r.key != OWNER).for_each(|r| self.put(r.key, Some(r.value)));
     }
 
-    /// The dead-id watermark that bookies enforce.
+    /// The dead-id watermark: bookies reject adds to ledgers up to this id.
     pub(crate) fn watermark(&self) -> u64 {
         self.peek_all(&self.keys.wm())
             .iter()
@@ -175,7 +175,7 @@ impl Meta {
         self.put(self.keys.live_bookie(&me.id), live.then(|| record.encode()));
     }
 
-    /// Whether the store has been released.
+    /// Whether repair has released the damaged store, which means that no ledger depends on it any more.
     pub(crate) fn is_let_go(&self, me: &BookieRef) -> bool {
         self.state_of(me) == Some(NodeState::Lost)
     }
@@ -193,7 +193,7 @@ impl Meta {
     }
 }
 
-/// Disables the rollback check that compares stored ledger ids with leased ones.
+/// Disables the rollback check that compares a store's ledger ids with the metadata's id counter.
 const NO_LEDGER: LedgerId = LedgerId(u64::MAX);
 
 fn seen_in(content: &[Record], key: &str) -> RollbackRecord {
@@ -203,7 +203,7 @@ fn seen_in(content: &[Record], key: &str) -> RollbackRecord {
     })
 }
 
-/// Decodes a stored watermark.
+/// Decodes a stored ledger id, such as a watermark or the id counter.
 pub(crate) fn watermark_of(record: &Record) -> u64 {
     u64::from_be_bytes(record.value.as_ref().try_into().expect("a counter"))
 }

@@ -1,4 +1,4 @@
-//! Injects the faults of the plan, within the damage budget.
+//! Injects the faults of the plan, without losing more data than the quorum tolerates (see `damage`).
 
 use crate::damage::Loss;
 use crate::plan::{Fault, MS, SECOND, Us};
@@ -81,8 +81,8 @@ impl World {
         }
     }
 
-    /// Wipes a second disk while a store is in `DataLoss`, and makes that store unreachable for a while. A
-    /// premature release would then lose the entries that only it has.
+    /// Wipes a second disk while a store is in `DataLoss`, and makes that store unreachable for a while. If
+    /// repair gave up that store too early, the entries that only it has would be lost.
     ///
     /// Prefers the first victim from `drawn` onwards whose loss leaves an entry only on the damaged store.
     /// Otherwise wipes `drawn`, if metadata already shows the `DataLoss` state.
@@ -223,8 +223,9 @@ impl World {
         }
         let sound = self.nodes.iter().all(|n| !n.damaged);
         let node = self.any_node();
-        // If the hung bookie's incarnation never registered, nobody could learn that the previous one is lost
-        // (seed 673). A hung and a lost bookie in one ensemble exceed the budget (seed 31051).
+        // Hang a bookie only if that is safe. If its incarnation never registered, nobody could learn that
+        // the previous one is lost (seed 673). A hung and a lost bookie in one ensemble exceed what the
+        // quorum tolerates (seed 31051).
         let known = self.registered().contains(&self.nodes[node].me) && !self.lost_is_placeable();
         if self.plan.hung_after && sound && known && self.check.undamaged() {
             self.inject("bookie hung for good");

@@ -1,5 +1,5 @@
 //! Drives the production state machines in simulated time, in place of the client's async code: commits with
-//! unknown outcomes, recovery (R0 to R7), reads and seals.
+//! unknown outcomes, recovery (steps R0 to R7 in `docs/ledger-protocol.md`), reads and seals.
 
 use crate::calls::{Outcome, Req};
 use crate::damage::Planned;
@@ -22,14 +22,14 @@ use std::rc::Rc;
 /// A process's view of the live bookies.
 pub(crate) type Bookies = Rc<RefCell<Vec<BookieRef>>>;
 
-/// Creates an empty bookie list that the damage budget tracks.
+/// Creates an empty bookie list, which `damage` watches for lost stores.
 pub(crate) fn no_bookies(cx: &Cx) -> Bookies {
     let bookies = Bookies::default();
     cx.sim.w.borrow_mut().damage.knows(&bookies);
     bookies
 }
 
-/// Up to one bookie for each slot, none of `exclude`.
+/// Picks up to one bookie for each ensemble slot, avoiding those in `exclude`.
 pub(crate) fn place(
     cx: &Cx,
     bookies: &Bookies,
@@ -45,7 +45,7 @@ pub(crate) fn place(
     slots.iter().zip(free).collect()
 }
 
-/// Registers a placement with the damage budget until its commit's outcome is known.
+/// Tells `damage` that these bookies were chosen for a ledger, until the commit's outcome is known.
 pub(crate) fn plan(cx: &Cx, found: &[(u32, BookieRef)]) -> Planned {
     cx.sim.w.borrow_mut().damage.plan(found.iter().map(|(_, bookie)| bookie.clone()).collect())
 }
@@ -156,7 +156,7 @@ pub(crate) async fn recover(cx: &Cx, id: LedgerId, bookies: &Bookies) -> Recover
     Recovered::Undecided
 }
 
-/// Sends `Seal` to the bookies without waiting for responses.
+/// Tells the bookies where a closed ledger ends (`Seal`), without waiting for responses.
 pub(crate) fn seal(cx: &Cx, to: &BTreeSet<BookieRef>, ledger: LedgerId, last: Option<EntryId>) {
     to.iter().for_each(|bookie| cx.send(bookie, Req::Seal { ledger, last }, |_| ()));
 }
@@ -264,7 +264,7 @@ fn carry_out(cx: &Cx, record: &LedgerRecord, effect: Effect, inbox: &Inbox<Happe
     }
 }
 
-/// Reads one entry. `Ok(None)` means that a negative quorum proves its absence.
+/// Reads one entry. `Ok(None)` means that enough bookies lack it to prove that it was never acknowledged.
 pub(crate) async fn read_one(cx: &Cx, record: &LedgerRecord, id: EntryId) -> Result<Option<Entry>, ()> {
     Ok(read_run(cx, record, id, id).await?.and_then(|run| run.into_iter().next()))
 }

@@ -52,7 +52,7 @@ mod writer;
 use geminga_common::clock::{Clock, SystemClock};
 use totals::Totals;
 
-/// With the system allocator, small allocations take half of the run time.
+/// A faster allocator. With the system allocator, small allocations take half of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -24,8 +24,8 @@ impl World {
         self.copies.backup = Some(self.meta.peek_all(""));
     }
 
-    /// Restores the backup, but only if every store has advanced its counter since. A store cannot detect a
-    /// rollback of later changes, and a blank store cannot detect any.
+    /// Restores the backup, but only if every store can detect that: each must have advanced its rollback
+    /// detection counter since the backup. A blank store cannot detect any rollback.
     pub(crate) fn put_backup_back(&mut self) {
         let Some(backup) = self.copies.backup.take() else { return };
         let noticed = |world: &Self| {

@@ -9,7 +9,7 @@ pub(crate) type Us = u64;
 pub(crate) const MS: Us = 1000;
 pub(crate) const SECOND: Us = 1_000_000;
 
-/// The quorums (E, Qw, Qa) to draw from. Repeats add weight.
+/// The quorums (ensemble, write, ack) to choose from at random. Repeated ones are chosen more often.
 const QUORUMS: [(u32, u32, u32); 9] =
     [(3, 3, 2), (3, 3, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (3, 3, 3), (2, 2, 1), (2, 2, 2), (5, 3, 2)];
 
@@ -76,7 +76,7 @@ pub(crate) const FAULTS: [Fault; 15] = [
     Fault::Stray,
 ];
 
-/// Message fault rates during a window, per 1000.
+/// Rates of network and metadata faults during one time interval, per 1000 messages.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct NetFaults {
     pub(crate) drop: u64,
@@ -115,17 +115,18 @@ pub(crate) struct Plan {
     pub(crate) payload_max: u64,
     /// Mean time between the producer's bursts.
     pub(crate) turn: Us,
-    /// Maximum lag of a slot, in bytes.
+    /// Maximum acknowledged bytes that an ensemble member may lack before the writer replaces it.
     pub(crate) lag_bytes_max: usize,
     pub(crate) fragments_max: usize,
     pub(crate) windows: Vec<Window>,
     /// When faults end.
     pub(crate) heal: Us,
-    /// Stores in `DataLoss` are released and promoted, instead of getting a blank disk.
+    /// Stores in `DataLoss` keep their data and restart under a new incarnation, instead of getting a blank
+    /// disk.
     pub(crate) let_go: bool,
     /// Number of `SecondLoss` faults scheduled when a store reports data loss.
     pub(crate) second_losses: u32,
-    /// One bookie stays hung after healing. It must not block progress.
+    /// One bookie stays hung after all other faults end. It must not block progress.
     pub(crate) hung_after: bool,
 }
 

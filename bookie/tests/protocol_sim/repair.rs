@@ -1,7 +1,8 @@
-//! The controller's repair rounds, built on the production planner, driver and release logic.
+//! The controller's repair scans, built on the production code that plans and runs repairs.
 //!
-//! Only a complete scan may release a store. Unlike the real broker, this also repairs earlier fragments of
-//! an open ledger, to test that a writer tolerates concurrent changes of its record.
+//! Only a complete scan may release a damaged store, that is, declare that no ledger depends on it. Unlike
+//! the real broker, this also repairs earlier fragments of an open ledger, to test that a writer tolerates
+//! concurrent changes of its record.
 
 use crate::broker::{record_of, view as view_of};
 use crate::calls::{Outcome, Req};
@@ -41,7 +42,8 @@ struct Look<'l> {
     settled: bool,
 }
 
-/// Scans all ledgers, repairs the under-replicated ones, and releases stores that are no longer needed.
+/// Scans all ledgers, repairs the under-replicated ones, and lets damaged stores restart once no ledger
+/// depends on them.
 pub(crate) async fn look(cx: &Cx, bookies: &Bookies, absences: &mut Absences) {
     let Some(view) = view(cx).await else { return };
     let now = cx.sim.w.borrow().clock.mono();
@@ -89,7 +91,8 @@ impl Look<'_> {
     /// Examines the ledger that the topic record names as open.
     async fn open(&mut self, id: LedgerId) {
         let Some((record, revision)) = record_of(self.cx, id).await else {
-            // The ledger was closed after the topic record was read. The scan missed it, so release nothing.
+            // The ledger was closed after the topic record was read. The scan missed it, so it cannot prove
+            // that any damaged store is unneeded.
             return self.releases.clear();
         };
         if let Some(closed) = record.closed() {
@@ -121,7 +124,7 @@ impl Look<'_> {
             }
             next = outcome.ledger;
         }
-        // Check the old ensembles too, because they stay in effect if publishing fails.
+        // Check the old ensembles too, because they stay in effect if the repair's commit fails.
         let mut counted = Vec::new();
         for store in self.releases.open() {
             let on = |l: &ClosedLedger| members(l).any(|member| *member == store);

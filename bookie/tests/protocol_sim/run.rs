@@ -1,4 +1,4 @@
-//! Runs one seed: faults, healing, liveness checks, and a final read of the whole topic.
+//! Runs one seed: faults, the end of all faults (healing), progress checks, and a final read of the topic.
 
 use crate::check::{Seen, message_of};
 use crate::fake_metadata::{TOPIC, Topic, keys};
@@ -11,7 +11,7 @@ use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Time limit for appends to resume after healing. Full replication gets twice as long.
+/// Time limit for appends to resume after all faults end. Full replication gets twice as long.
 const BOUND: Us = 90 * SECOND;
 /// Number of acknowledgements that count as appends having resumed.
 const ACKS: usize = 6;

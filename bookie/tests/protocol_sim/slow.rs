@@ -1,4 +1,4 @@
-//! Simulates slow-bookie quarantine, and writers replacing quarantined members.
+//! Simulates clients marking a bookie as slow for a while (quarantine), and writers then replacing it.
 //!
 //! No latency is measured. A fault declares a bookie slow (a verdict), whether or not its disk is. A bookie
 //! that stays fast is the harder case, because its acks race with the change that replaces it. All clients

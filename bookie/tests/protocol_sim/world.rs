@@ -219,7 +219,7 @@ impl World {
         self.pulls.clear();
     }
 
-    /// Flips a bit in one entry's payload, at the window's rate.
+    /// Flips a bit in one entry's payload, with the probability that the plan sets for the current time.
     fn flip_on_wire(&mut self, entries: &mut [Entry]) {
         if entries.is_empty() || !self.chance(self.net.flips) {
             return;
@@ -326,7 +326,7 @@ impl World {
         self.after(delay, Ev::ToProc { call, outcome: Outcome::Slept });
     }
 
-    /// A sleep that a watch event ends early. Events may be delayed, lost or duplicated.
+    /// A sleep that a metadata watch event ends early. Events may be delayed, lost or duplicated.
     fn nap(&mut self, proc: usize, delay: Us, deliver: Deliver) {
         let life = self.procs[proc].life;
         let call = self.call(proc, life, deliver);

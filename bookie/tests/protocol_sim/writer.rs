@@ -40,9 +40,9 @@ pub(crate) struct Shell {
     pub(crate) effects: Vec<Effect>,
     pub(crate) readmit_due: bool,
     pub(crate) readmit_after: Us,
-    /// The last placement, until its commit begins.
+    /// The bookies last chosen for an ensemble change, until its commit begins.
     pub(crate) planned: Option<Planned>,
-    /// The quarantine token at the last check for slow members.
+    /// The quarantine state at the last check for slow members. A different value triggers a new check.
     pub(crate) slow_generation: Told,
     /// The current ensemble change only replaces a slow member.
     pub(crate) leaving_slow: bool,
@@ -50,7 +50,7 @@ pub(crate) struct Shell {
     pub(crate) sent: VecDeque<(EntryId, u64, Bytes)>,
 }
 
-/// More rounds of effects than this after one event count as a livelock.
+/// If one event keeps producing effects for more iterations than this, it counts as a livelock.
 const ROUNDS_MAX: usize = 200;
 
 impl Shell {

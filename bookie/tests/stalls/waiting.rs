@@ -140,7 +140,7 @@ async fn fence_waits_for_a_journal_file_without_spinning() {
 #[tokio::test]
 async fn idle_store_notices_free_journal_space() {
     let store = Store::without_a_file().await;
-    // The idle marker is the last write.
+    // Let the journal finish its last write, the marker that confirms the earlier ones.
     sleep(A_WHILE).await;
     store.bookie.flush_soon();
     until("all is flushed", || store.bookie.stats().cached_bytes == 0).await;

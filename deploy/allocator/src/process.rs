@@ -1,8 +1,9 @@
-//! Installs mimalloc, sets its purge delay and disables transparent huge pages.
+//! Installs mimalloc, sets how long it keeps freed memory (its purge delay) and disables transparent huge
+//! pages.
 //!
-//! Published messages stay in memory until the next flush, so tens of megabytes are allocated and freed at a
-//! time. Memory that is returned to the kernel between flushes has to be faulted in and zeroed again within
-//! the same second.
+//! Published messages stay in memory until the bookie's next flush, so tens of megabytes are allocated and
+//! freed at a time. Memory that is returned to the kernel between flushes has to be faulted in and zeroed
+//! again within the same second.
 
 use std::ffi::{c_int, c_long};
 

@@ -52,7 +52,7 @@ impl Survivors for Scanned<'_> {
     }
 }
 
-/// Stands in for a store that cannot be scanned before the loss is accepted.
+/// Replaces `Scanned` for a store that is too damaged to be scanned until the loss is accepted.
 struct Unscanned;
 
 impl Survivors for Unscanned {
@@ -69,7 +69,7 @@ impl Survivors for Unscanned {
     }
 }
 
-/// The result of the report.
+/// What the check for lost data found.
 enum Report {
     /// Nothing is missing or corrupt.
     Nothing,
@@ -77,9 +77,9 @@ enum Report {
     Lost(Option<LossFindings>),
 }
 
-/// The incarnations of the store that ledgers in the metadata name. The `LOSSES` file must list all of them,
-/// including those from an earlier `LOSSES` file that was itself lost. A read from an unlisted incarnation
-/// would wait forever.
+/// The store's incarnations that appear in the ledgers' metadata. The store's `LOSSES` file, which records
+/// accepted losses, must list all of them, even if an earlier `LOSSES` file was itself lost. A read addressed
+/// to an unlisted incarnation would wait forever.
 type Incarnations = Mutex<BTreeSet<Incarnation>>;
 
 /// Reports the loss, and accepts it if `--yes` was given.
@@ -171,7 +171,7 @@ async fn report(
         )?;
     }
     if let Some(known) = settings.known {
-        print(&format!("the store was incarnation {known}; it gets a new one"))?;
+        print(&format!("accepting the loss replaces the store's identity (incarnation {known})"))?;
     }
     Ok(Report::Lost(Some(view.into_findings(cut.into_iter().collect()))))
 }

@@ -93,7 +93,7 @@ pub(crate) struct Storage {
     pub(crate) lock: Option<Box<dyn std::any::Any + Send + Sync>>,
 }
 
-/// Exit codes for a completed run with findings. A run that fails exits with 1.
+/// Exit codes of an `fsck` or `rebuild` that completed but found problems. A run that fails exits with 1.
 const MESSAGES_AT_RISK: u8 = 3;
 const SPACE_WASTED: u8 = 4;
 

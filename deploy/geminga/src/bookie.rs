@@ -1,8 +1,8 @@
 //! `geminga bookie`: a storage node of a cluster.
 //!
-//! Start-up order: configuration, HTTP port, metadata store, bookie store, registration, gRPC service, ready
-//! line. On SIGTERM or SIGINT, the liveness key is deleted, streams end after their pending requests are
-//! answered, and the store closes.
+//! Start-up order: configuration, HTTP port, metadata store, bookie store, registration, gRPC service, and
+//! the `ready:` line on stdout. On SIGTERM or SIGINT, the etcd key that marks the bookie as live is deleted,
+//! gRPC streams end after their pending requests are answered, and the store closes.
 
 use crate::cli::{BookieArgs, BookieCommand};
 use crate::{failure, metadata, process};
@@ -192,7 +192,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let ended = tokio::select! {
         ended = &mut running => ended,
         () = signals.received() => {
-            tracing::info!("stopping: closing streams");
+            tracing::info!("stopping: closing the gRPC streams");
             shutdown.cancel();
             running.await
         }

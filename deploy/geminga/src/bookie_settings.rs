@@ -147,7 +147,8 @@ impl Settings {
         config.scrub_period = Duration::from_secs(self.scrub_days * 24 * 3600);
         // An entry holds the largest message plus its metadata.
         config.entry_bytes_max = message_max + geminga_broker::ENTRY_OVERHEAD_MAX;
-        // The first file is small because the first start waits for it, but it must fit the largest entry.
+        // The first journal file is small because the first start waits for its creation, but it must fit the
+        // largest entry.
         let first = config.journal_file_size_first.max(config.journal_file_min());
         config.journal_file_size_first = first.min(config.journal_file_size);
         config.validate()?;
@@ -159,7 +160,7 @@ impl Settings {
 mod tests {
     use super::*;
 
-    /// The store's tests and benchmarks use its own defaults, so the shipped ones must be the same.
+    /// The bookie crate's tests and benchmarks use that crate's defaults, so the binary's must be the same.
     #[test]
     fn the_defaults_are_those_of_the_store() {
         let shipped = Settings::default().config("/d".into(), "c", 5 << 20).unwrap();

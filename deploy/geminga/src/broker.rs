@@ -242,8 +242,8 @@ async fn with_rollback_handling(
     Ok(Arc::new(RollbackBookies::new(rpc, up_to, end_empty)))
 }
 
-/// Joins the cluster, if this build supports its level. The session holds the broker's liveness key and
-/// level.
+/// Takes the broker's etcd lease, if this build supports the cluster level. The session holds the keys that
+/// mark the broker as live and state the level that it supports.
 async fn take_lease(
     config: &Config,
     metadata: &Arc<dyn MetadataStore>,

@@ -226,11 +226,11 @@ pub(crate) struct InspectArgs {
 /// What `bookie inspect` shows in full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum InspectDetail {
-    /// Every batch of the journal.
+    /// Every journal batch (the records of one synced write).
     Journal,
-    /// Every run of every segment.
+    /// Every run (consecutive entries of one ledger) of every segment.
     Segments,
-    /// Every row of the manifest.
+    /// Every row of the manifest, the store's index of its files and ledgers.
     Manifest,
 }
 

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Surveys that `--raise` takes before it gives up on a cluster whose nodes keep changing.
+/// How many times `--raise` lists the nodes before it gives up because they keep joining or leaving.
 const RAISE_ATTEMPTS: usize = 5;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     data_dir: Option<PathBuf>,
 }
 
-/// The error as a line with its code.
+/// Converts a cluster level error to a one-line message that starts with its error code.
 pub(crate) fn failed(error: impl Into<LevelError>) -> anyhow::Error {
     match error.into() {
         LevelError::Metadata(error) => failure::coded(
@@ -85,7 +85,7 @@ async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()
             false => Raise::NotNeeded,
         };
         match outcome {
-            // The next survey also shows a node of level 0 that started during the raise.
+            // List the nodes again, to report any old (level 0) node that started during the raise.
             Raise::Raised => raised = true,
             Raise::Outdated => {}
             Raise::NotNeeded => {
@@ -149,15 +149,15 @@ fn advice(survey: &Survey) -> String {
     }
 }
 
-/// Returns an error if the level was raised above this build's while the broker had no lease, and so did not
-/// count. Otherwise it never returns.
+/// Checks the cluster level again whenever the broker regains its lease, because a raise ignores brokers
+/// without one. Returns only on failure, such as a level that this build does not support.
 pub(crate) async fn recheck_after_lease_loss(
     store: &dyn MetadataStore,
     keys: &Keys,
     session: &Session,
 ) -> anyhow::Error {
     let (mut generations, mut rng) = (session.generations(), Rng::from_system());
-    // The first lease was confirmed at start-up. Generation 0 means that there is no lease.
+    // The generation counts leases, and is 0 without one. Start-up checked the level for the first.
     let mut confirmed = 1;
     while let Ok(generation) = generations.wait_for(|now| *now > confirmed).await.map(|now| *now) {
         let is_transient = |error: &LevelError| matches!(error, LevelError::Metadata(_));

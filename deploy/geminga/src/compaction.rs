@@ -37,7 +37,8 @@ impl Settings {
     }
 }
 
-/// Compacts whenever the broker named `member` is the leader.
+/// Starts the task that compacts etcd's history. It compacts only while this broker (`member`) is the
+/// cluster's repair leader.
 pub(crate) fn start(
     settings: &Settings,
     store: Arc<EtcdStore>,
@@ -50,7 +51,8 @@ pub(crate) fn start(
     }
     let mut compactor = Compactor::new(settings.mode, Duration::from_millis(settings.history_ms));
     let run = async move {
-        // Every broker checks at its start, so that the operator need not wait an hour for the warning.
+        // Every broker checks at start-up whether compaction is possible, so that the operator need not wait
+        // an hour for a warning.
         let mut reported = None;
         if let Err(obstacle) = compactor.check(&store).await {
             report(obstacle, &mut reported);
@@ -75,7 +77,7 @@ pub(crate) fn start(
     });
 }
 
-/// Logs an obstacle, unless it was the last one logged.
+/// Logs why etcd cannot be compacted, unless the same reason was logged last.
 fn report(obstacle: Obstacle, reported: &mut Option<Obstacle>) {
     let advice = match &obstacle {
         _ if reported.as_ref() == Some(&obstacle) => return,

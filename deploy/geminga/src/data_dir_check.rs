@@ -1,10 +1,10 @@
 //! Checks that a standalone server's metadata and bookie store belong together. An acknowledged message needs
 //! both: the metadata names its ledger, and the store holds its bytes. If either were missing or replaced,
-//! the server would read_expected healthy although it has lost data.
+//! the server would look healthy although it has lost data.
 //!
 //! As in a cluster, the metadata holds the bookie's record under `b/{id}`, with its incarnation and boot
-//! count. The record is written at every start, after the store opens and before anything is served. On the
-//! first start, the metadata is created before the store.
+//! count (number of starts). The record is written at every start, after the store opens and before anything
+//! is served. On the first start, the metadata is created before the store.
 //!
 //! | Metadata | Store | Result |
 //! |---|---|---|
@@ -44,15 +44,15 @@ use std::path::PathBuf;
 /// What the metadata says about the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Expected {
-    /// There is no file.
+    /// The metadata file does not exist.
     Missing,
     /// No ledger was ever created.
     Empty,
     /// Ledgers were created, but there is no bookie record.
     Unregistered,
-    /// The store's record.
+    /// The bookie's record in the metadata.
     Record(BookieRecord),
-    /// The only record has this other bookie name.
+    /// The only bookie record has a different bookie name, given here.
     Renamed(String),
 }
 
@@ -67,7 +67,7 @@ enum Mismatch {
     StoreMissing,
     #[error("the metadata expects store incarnation {known}, but found {found}")]
     OtherStore { known: String, found: String },
-    #[error("the store has boot count {found}, but the metadata expects {known}: the store is an older copy")]
+    #[error("the store is an older copy: it has started {found} times, but the metadata records {known}")]
     OlderCopy { known: u64, found: u64 },
     #[error("the metadata expects a bookie named {0}; set bookie.id to that name")]
     Renamed(String),
@@ -97,7 +97,7 @@ fn compare(known: &Expected, store: &StoreIdentity) -> Result<(), Mismatch> {
                 Ok(())
             }
         }
-        // Opening the store completes the check.
+        // Nothing can be compared yet. The remaining checks run once the store is open.
         (Expected::Empty | Expected::Unregistered, _) | (Expected::Record(_), StoreIdentity::Damaged) => {
             Ok(())
         }
@@ -145,7 +145,7 @@ impl DataDirCheck {
         }
     }
 
-    /// The store's boot count according to the metadata.
+    /// How many times the store has started, according to the metadata.
     pub(crate) fn expected_boots(checked: &CheckResult) -> u64 {
         match &checked.known {
             Expected::Record(record) => record.boot,
@@ -189,8 +189,8 @@ impl DataDirCheck {
         Ok(CheckResult { known, revision: None })
     }
 
-    /// Checks that the metadata has leased the id of every ledger in the store. If it has not and
-    /// `accept_rollback` is set, raises the id counter so that new ledgers do not collide with stored ones.
+    /// Checks that the metadata's id counter is above every ledger id in the store. If it is not and
+    /// `accept_rollback` is set, raises the counter so that new ledgers do not collide with stored ones.
     async fn check_ledger_ids(
         &self,
         metadata: &dyn MetadataStore,
@@ -250,14 +250,14 @@ impl DataDirCheck {
         let record = BookieRecord {
             incarnation: bookie.incarnation(),
             boot: bookie.boot(),
-            // Only this process talks to the bookie.
+            // The bookie needs no address, because only this process calls it.
             address: String::new(),
             labels: Labels::default(),
             state: if lost { NodeState::DataLoss } else { NodeState::ReadWrite },
             capacity_bytes: 0,
             entry_bytes_max: None,
             damage: *bookie.damage().borrow(),
-            // Never updated, because placement has no other bookie to choose.
+            // This disk space state is never updated: there is no other bookie to place ledgers on.
             room: *bookie.disk_space().borrow(),
         };
         let key = self.keys.bookie(&self.id);
@@ -273,7 +273,7 @@ impl DataDirCheck {
             Ok(TxnOutcome::Committed(_)) => Ok(()),
             Ok(TxnOutcome::CompareFailed) => Err(failure::coded(
                 Code::INTERNAL,
-                "the bookie's record changed although this process holds the data directory lock",
+                "the bookie's metadata record changed although this process has locked the data directory",
             )),
             Err(error) => Err(failure::coded(
                 error.code(),

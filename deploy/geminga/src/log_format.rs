@@ -1,7 +1,7 @@
 //! Keeps each log event on one line.
 //!
-//! Names, client versions and error texts come from users. Escaping at the formatter covers every call site, so that no such
-//! text can forge a log line or send control sequences to a terminal.
+//! Names, client versions and error texts come from users. Escaping at the formatter covers every call site,
+//! so that no such text can forge a log line or send control sequences to a terminal.
 
 use std::fmt::{self, Write};
 use tracing_subscriber::field::RecordFields;

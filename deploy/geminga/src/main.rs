@@ -52,7 +52,7 @@ fn exit_code(outcome: anyhow::Result<std::process::ExitCode>) -> std::process::E
 }
 
 fn completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
-    // The generator panics when a write fails, so it writes to memory.
+    // `clap_complete` panics when a write fails, so generate the script in memory first.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut cli::Cli::command(), "geminga", &mut script);
     Ok(std::io::stdout().write_all(&script)?)

@@ -102,12 +102,12 @@ pub(crate) async fn open(
     Ok(Arc::new(store.context("GM-5001: opening the metadata store")?))
 }
 
-/// What a process expects of its cluster.
+/// Whether a starting process expects bookies in its cluster. Used to detect a mistyped cluster name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expect {
-    /// Bookies have registered.
+    /// Bookies should have registered already, so warn if there are none.
     Bookies,
-    /// The cluster may be new, which is suspicious only beside other clusters.
+    /// The cluster may be new. Warn about missing bookies only if this etcd holds other clusters.
     MaybeNew,
 }
 
@@ -118,7 +118,7 @@ pub(crate) async fn check_cluster_name(store: &EtcdStore, cluster: &str, expect:
         return;
     }
     let others = clusters::with_bookies(store).await.map(|mut names| {
-        // Its first bookie may have registered since the check above.
+        // Leave out our own cluster, whose first bookie may have registered since the check above.
         names.retain(|name| name != cluster);
         names
     });

@@ -58,7 +58,8 @@ fn describe(progress: &OffloadProgress) -> String {
     format!("{state}, {offloaded_ledgers} of {ledgers} ledgers offloaded, {done:.1} of {all:.1} MB{detail}")
 }
 
-/// The first ledger to keep, so that at most `keep` bytes stay. The broker never offloads an open ledger.
+/// Returns the oldest ledger to leave on the bookies, so that at most `keep` bytes stay there. The broker
+/// never offloads an open ledger.
 fn first_kept(ledgers: &[LedgerStats], keep: u64) -> u64 {
     let mut newer = 0;
     let newest_offloaded = ledgers.iter().rev().find(|ledger| {

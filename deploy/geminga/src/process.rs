@@ -20,9 +20,9 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How long topics may take to unload.
+/// How long topics may take to unload at shutdown.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(3);
-/// How long tasks may take to end.
+/// How long background tasks may take to end at shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Makes a configured data directory absolute.
@@ -59,7 +59,7 @@ pub(crate) fn read_config(file: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Checks the tables of all roles. Otherwise a typo would show only when that role starts.
+/// Checks the configuration tables of all roles. Otherwise a typo would show only when its role starts.
 pub(crate) fn check_file(text: &str) -> Result<(), ConfigError> {
     config::check_tables(text, &["standalone", "bookie", "broker"])?;
     config::check::<crate::standalone::Config>("standalone", text)?;
@@ -127,7 +127,7 @@ fn unknown_targets(directives: &str) -> Vec<&str> {
     let targets =
         directives.split(',').map(str::trim).filter_map(|directive| match directive.find(['=', '[']) {
             Some(end) => directive.get(..end),
-            // Alone it is a level or a target.
+            // A directive without `=` or `[` is a log level if it parses as one, and otherwise a target.
             None => directive.parse::<tracing::level_filters::LevelFilter>().is_err().then_some(directive),
         });
     let known = |target: &&str| {
@@ -164,7 +164,7 @@ pub(crate) fn connection_limits() -> ConnectionLimits {
     limits
 }
 
-/// Prints the ready line to standard output. The server keeps running if that fails.
+/// Prints the `ready:` line that scripts wait for to standard output. The server keeps running if that fails.
 pub(crate) fn print_ready(line: std::fmt::Arguments<'_>) {
     let mut out = std::io::stdout().lock();
     if let Err(error) = writeln!(out, "ready: {line}").and_then(|()| out.flush()) {
@@ -271,7 +271,8 @@ const SIGXFSZ: i32 = 25;
 
 impl StopSignals {
     pub(crate) fn listen() -> anyhow::Result<Self> {
-        // The handler stays installed after the drop. The write then fails, and the store can name the file.
+        // Handle SIGXFSZ, so that exceeding `ulimit -f` fails the write instead of killing the process, and
+        // the error can name the file. The handler stays installed after the drop.
         drop(signal(SignalKind::from_raw(SIGXFSZ))?);
         Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
     }

@@ -88,7 +88,7 @@ impl Default for Config {
     }
 }
 
-/// The lease's TTL. It can be long because no other process could take over.
+/// TTL of the broker's metadata lease. It can be long because no other process could take over.
 const LEASE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Runs the server until SIGTERM or SIGINT.
@@ -136,7 +136,7 @@ pub(crate) fn storage(
     let config: Config = process::load("standalone", file, [("data_dir", dir)])?;
     let dir = process::absolute(&config.data_dir)?;
     let path = dir.join("metadata.redb");
-    // Opening the store would create the file.
+    // Check first, because opening the metadata would create a missing file.
     anyhow::ensure!(
         path.exists(),
         "GM-6009: {} holds no standalone server's data. Pass --data-dir, or start the server there once",
@@ -168,7 +168,7 @@ pub(crate) async fn offline(
     let data_dir = data_dir.map(|path| path.to_string_lossy().into_owned().into());
     let config: Config = process::load("standalone", file, [("data_dir", data_dir)])?;
     let dir = process::absolute(&config.data_dir)?;
-    // Opening the store would create the file.
+    // Check first, because opening the metadata would create a missing file.
     if !dir.join("metadata.redb").exists() {
         return Err(failure::coded(
             Code::LOSS_NOT_ACCEPTED,

@@ -142,7 +142,7 @@ pub struct ConsumeArgs {
 }
 
 impl CommonArgs {
-    /// Checks what the parser cannot.
+    /// Checks the value ranges that clap does not check.
     pub(crate) fn validate(&self) -> Result<()> {
         ensure!(self.topics > 0, "--topics must be at least 1");
         ensure!(self.connections > 0, "--connections must be at least 1");
@@ -180,7 +180,7 @@ impl CommonArgs {
 }
 
 impl ProduceArgs {
-    /// Checks what the parser cannot.
+    /// Checks the value ranges that clap does not check.
     pub(crate) fn validate(&self) -> Result<()> {
         self.common.validate()?;
         ensure!(
@@ -199,7 +199,7 @@ impl ProduceArgs {
 }
 
 impl ConsumeArgs {
-    /// Checks what the parser cannot.
+    /// Checks the value ranges and flag combinations that clap does not check.
     pub(crate) fn validate(&self) -> Result<()> {
         self.common.validate()?;
         ensure!(

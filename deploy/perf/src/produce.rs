@@ -80,7 +80,7 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     control.waker.wake();
     let producers = match returned {
         Some(producers) => producers,
-        None => done.await.context("the pacing thread ended early")?,
+        None => done.await.context("the thread that sends messages ended early")?,
     };
     let mut outcome = outcome.and(producers);
     if let Ok(producers) = &outcome
@@ -145,7 +145,7 @@ fn start_pacer(
         producer.start(Pace::new(start, args.rate, index, n));
         queue.add(producer.due(start), index);
     }
-    // A producer sends at most one window of messages per turn.
+    // A producer sends at most `--max-pending` messages before the next producer runs.
     let turn = TURN.min(args.max_pending);
     let payloads = Payloads::new(args.size, &mut Rng::seeded(1));
     let pacer = Pacer { producers, payloads, clock: clock.clone(), control: control.clone(), queue, turn };
@@ -196,7 +196,8 @@ impl Pacer {
         self.clock.wall_us(at) / 1000
     }
 
-    /// Sends one producer's due messages. Returns when to run it next, or `None` if its window is full.
+    /// Sends one producer's due messages. Returns when to run it next, or `None` if it has reached
+    /// `--max-pending`.
     fn step(&mut self, index: usize, now: Mono) -> Result<Option<Mono>> {
         let publish_ms = self.publish_time_ms(now);
         let mut next = Some(now);
@@ -220,7 +221,7 @@ impl Pacer {
         }
         let producer = &mut self.producers[index];
         match producer.batch_deadline() {
-            // Only receipts can free a full window, so the open batch must be sent.
+            // At `--max-pending`, only receipts let the producer continue, so send the partial batch.
             Some(at) if at <= now || next.is_none() => producer.send_batch(publish_ms)?,
             Some(at) => next = next.map(|next| next.min(at)),
             None => {}
@@ -242,7 +243,7 @@ async fn drain(producers: &[Producer], failures: &mut mpsc::Receiver<String>) ->
         waited = tokio::time::timeout(DRAIN, all) => {
             let sent: u64 = producers.iter().map(Producer::next).sum();
             let missing: usize = producers.iter().map(Producer::outstanding).sum();
-            waited.with_context(|| format!("{missing} of {sent} messages had no receipt 30 s after the end"))
+            waited.with_context(|| format!("{missing} of {sent} messages had no receipt 30 s after the run"))
         }
         Some(why) = failures.recv() => bail!(why),
     }

@@ -139,7 +139,7 @@ impl Recorder {
         }
     }
 
-    /// Waits until `messages` have been counted since the last restart.
+    /// Waits until `messages` have been counted since the warm-up ended.
     pub(crate) async fn reached(&self, messages: u64) {
         self.lock().wanted = messages;
         while self.messages() < messages {
@@ -153,7 +153,7 @@ impl Recorder {
         state.first_at.map_or(Duration::ZERO, |first| state.last_at.saturating_sub(first))
     }
 
-    /// Time from the last restart to the last entry.
+    /// Time from the end of the warm-up to the last entry.
     fn since_restart(&self) -> Duration {
         let state = self.lock();
         state.last_at.saturating_sub(state.restarted_at)
@@ -182,7 +182,7 @@ impl Recorder {
         (state.messages, state.bytes, state.interval_messages, state.interval_bytes) = (0, 0, 0, 0);
     }
 
-    /// Messages counted since the last restart.
+    /// Messages counted since the warm-up ended.
     pub(crate) fn messages(&self) -> u64 {
         let state = self.lock();
         state.messages + state.interval_messages
@@ -328,7 +328,7 @@ impl Supervisor<'_> {
         second.tick().await;
         if self.common.warmup().is_zero() {
             begin_measuring = None;
-            // Messages that have already arrived are counted.
+            // There is no warm-up, so keep the messages that have already been recorded.
             self.recorder.begin(self.clock.mono());
         }
         loop {

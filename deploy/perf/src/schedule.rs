@@ -1,9 +1,9 @@
 //! The open-loop send schedule. Does no I/O and reads no clock.
 //!
 //! Each producer has evenly spaced send times, staggered so that all producers together reach the requested
-//! rate. A full window does not shift the schedule: when receipts free it, the overdue messages are sent with
-//! their original send times. At rate 0 there is no schedule, and a message is due whenever the window has
-//! space.
+//! rate. Reaching `--max-pending` does not shift the schedule: when receipts arrive, the overdue messages are
+//! sent with their original send times. At rate 0 there is no schedule, and a message is due whenever the
+//! producer is below that limit.
 
 use geminga_common::clock::Mono;
 use std::cmp::Reverse;

@@ -25,7 +25,7 @@ pub(crate) struct WallClock {
 }
 
 impl WallClock {
-    /// Calibrates for up to two milliseconds, without sleeping.
+    /// Aligns the monotonic clock with the wall clock. Busy-waits for up to two milliseconds.
     pub(crate) fn calibrate(clock: Arc<dyn Clock>) -> Self {
         let before = clock.wall_ms();
         let begun = clock.mono();

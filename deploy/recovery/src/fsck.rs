@@ -271,8 +271,8 @@ pub async fn fsck(
     Ok(report)
 }
 
-/// Rejects another cluster's bucket, in which every object would be reported missing. An unclaimed bucket is
-/// accepted.
+/// Rejects another cluster's bucket, in which every object would be reported missing. A bucket that no
+/// cluster has marked as its own is accepted.
 async fn identity(
     meta: &dyn MetadataStore,
     cluster: &str,
@@ -306,8 +306,8 @@ pub(super) async fn bucket(blobs: &dyn BlobStore, cluster: &str) -> Result<Bucke
     }
 }
 
-/// Collects all object keys that the metadata refers to. Topics are read before garbage records, so that an
-/// object that moves from a topic to the garbage in between is seen at least once.
+/// Collects all object keys that the metadata refers to. Topics are read before the records of pending
+/// deletions, so that an object whose deletion is scheduled in between is seen at least once.
 async fn references(
     meta: &dyn MetadataStore,
     cluster: &str,
@@ -413,7 +413,7 @@ async fn object(
     };
     if size != held.object.whole() {
         let wanted = held.object.whole();
-        return Ok(Verdict::Damaged(format!("{size} bytes, the topic record says {wanted}")));
+        return Ok(Verdict::Damaged(format!("it has {size} bytes, but the metadata expects {wanted}")));
     }
     if !read_back {
         return Ok(Verdict::Good);

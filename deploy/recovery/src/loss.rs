@@ -14,7 +14,7 @@ use std::fmt;
 
 /// The entries that survive in the store.
 pub trait Survivors {
-    /// The ranges within `ids` that are present or may be, ascending.
+    /// The ranges of entry ids within `ids` that the store has or may have, ascending.
     fn present(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange>;
     /// For an open ledger: its last present entry, and the last entry known to have existed because it was
     /// acknowledged or lay in a corrupt region.

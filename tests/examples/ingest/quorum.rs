@@ -29,8 +29,8 @@ use tokio::sync::mpsc;
 /// Number of concurrent ledgers. `WINDOW` is the maximum number of unacknowledged entries in each.
 const WRITERS: usize = 16;
 const WINDOW: u64 = 256;
-/// Maximum unacknowledged bytes per ledger. One disk writes them six times, and an add that misses its
-/// deadline fails the ledger.
+/// Maximum unacknowledged bytes per ledger. It is small because one disk writes each byte six times (journal
+/// and segment of three bookies), and an add that misses its deadline fails the ledger.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Three bookies and their ledger client.

@@ -6,11 +6,11 @@ use crate::{Args, median, probe, say};
 use anyhow::Result;
 use std::io::Write as _;
 
-/// Files that a busy journal cycles through, beyond those that cover the write cache: the current one, the
-/// previous one and a spare.
+/// Journal files that a busy bookie needs in addition to those that hold the write cache's entries: the
+/// current one, the previous one and a spare.
 const JOURNAL_FILES: u64 = 3;
 
-/// The results of one round.
+/// The results of one repetition of the benchmark.
 struct Round {
     /// Entries per second.
     rate: f64,

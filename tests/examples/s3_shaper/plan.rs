@@ -94,7 +94,7 @@ impl Shared {
         *all = (steering, Counts { busy, ..Counts::default() }, SmallRng::seed_from_u64(1));
     }
 
-    /// Counts a new request and decides its fate.
+    /// Counts a new request and decides which fault, if any, it gets.
     pub(crate) fn begin(&self, method: &str) -> (Fate, Busy<'_>) {
         let mut all = self.0.lock();
         let (steering, counts, dice) = &mut *all;

@@ -15,8 +15,8 @@ use std::fmt::Debug;
 /// Kinds of record; the first byte of the input chooses one.
 pub const KINDS: u8 = 12;
 
-/// Allocation limit for cursor logs. A run of 2^32 ids takes ten bytes in a record, but one container per 65
-/// 536 ids in memory. Such runs are valid and cannot be rejected, so the input is truncated instead.
+/// Allocation limit for cursor logs. A range of 2^32 acknowledged ids takes ten bytes in a record, but one
+/// bitmap container per 65536 ids in memory. Such ranges are valid, so the input is truncated instead.
 const HOLES: usize = 64 << 20;
 const HOLES_INPUT: usize = 512;
 

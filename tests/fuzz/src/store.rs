@@ -78,7 +78,7 @@ fn add(steps: &mut Steps, ledger: u64, id: u64) {
     steps.write_all();
 }
 
-/// A store with entries in two segments and in the journal, a fence and a seal. Made once.
+/// A store with entries in two segments and in the journal, a fenced ledger and a closed one. Built once.
 fn base() -> &'static SimDisk {
     static BASE: OnceLock<SimDisk> = OnceLock::new();
     BASE.get_or_init(|| {
@@ -139,8 +139,8 @@ pub fn run(data: &[u8]) {
 /// The damage applied so far.
 struct Damage {
     excuse: Excuse,
-    /// A journal file was damaged. A second change may hit both a batch and the marker that confirms it,
-    /// which looks exactly like a torn tail.
+    /// A journal file was damaged. A second change may hit both a write and the later marker that confirms
+    /// it, which looks exactly like a write that a crash interrupted.
     journal: bool,
 }
 

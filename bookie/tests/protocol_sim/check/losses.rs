@@ -1,4 +1,5 @@
-//! Tracks lost and released stores, and the copies that remain.
+//! Tracks stores that lost data, and the copies that remain. Repair *releases* such a store once no ledger
+//! depends on it. The store is then *promoted*: it restarts under a new incarnation.
 //!
 //! An entry is *required* if it was acknowledged or belongs to a closed ledger, and is not deleted.
 
@@ -31,13 +32,13 @@ impl Checker {
         self.lost.insert(me.clone());
     }
 
-    /// Records that a released store restarted under a new incarnation.
+    /// Records that a store with data loss restarted under a new incarnation.
     pub(crate) fn promoted(&mut self, old: &BookieRef, new: &BookieRef) {
         self.heirs.insert(new.clone(), old.clone());
     }
 
-    /// Checks a "not found" from a promoted store. It is a violation if an earlier incarnation held the entry
-    /// and the ledger's record expects it on the new one.
+    /// Checks a "not found" from a store's new incarnation. It is a violation if an earlier incarnation held
+    /// the entry and the ledger's record expects it on the new one.
     pub(super) fn heir_lacks(&mut self, me: &BookieRef, ledger: LedgerId, id: EntryId) {
         let mut heir = me;
         while let Some(old) = self.heirs.get(heir) {
@@ -58,7 +59,7 @@ impl Checker {
         }
     }
 
-    /// Returns each required entry with the members of its write set.
+    /// Returns each entry that must not be lost, with the bookies that should store it.
     fn counting(&self) -> impl Iterator<Item = (LedgerId, EntryId, Vec<&BookieRef>)> {
         self.ledgers.iter().filter(|(_, l)| !l.tombstoned).flat_map(|(id, l)| {
             let last = l.closed.as_ref().map_or(l.acked, |c| c.last);
@@ -72,7 +73,7 @@ impl Checker {
         })
     }
 
-    /// Checks, when a store is released, that other stores hold all of its required entries.
+    /// Checks that other stores hold all of this store's required entries, when repair declares it unneeded.
     pub(super) fn let_go(&mut self, store: &BookieRef) {
         self.seen.let_go += 1;
         let alone = |(id, entry, members): &(LedgerId, EntryId, Vec<&BookieRef>)| {
@@ -87,7 +88,7 @@ impl Checker {
     }
 
     /// Whether `victim` can be lost safely: each of its required entries is on another healthy store or
-    /// readable on `hurt`, and open ledgers stay recoverable.
+    /// readable on the damaged store `hurt`, and open ledgers stay recoverable.
     pub(crate) fn bears_the_loss_of(
         &self,
         victim: &BookieRef,
@@ -136,7 +137,7 @@ impl Checker {
         self.durable.get(&(me.clone(), ledger)).is_some_and(|ids| ids.contains(&id))
     }
 
-    /// Whether every required entry has Qw copies on healthy stores.
+    /// Whether every required entry has a write quorum of copies on healthy stores.
     pub(crate) fn fully_replicated(&self) -> bool {
         self.missing().is_none()
     }
@@ -146,7 +147,8 @@ impl Checker {
         for (id, l) in self.ledgers.iter().filter(|(_, l)| !l.tombstoned) {
             let last = l.closed.as_ref().map_or(l.acked, |c| c.last);
             let Some(quorum) = l.record.as_ref().map(|r| r.quorum) else { continue };
-            // An open ledger that loses Qa bookies can never be recovered, even if nothing was acknowledged.
+            // An open ledger that loses an ack quorum of bookies can never be recovered, even if nothing was
+            // acknowledged.
             let tail = l.fragments().last().filter(|_| l.closed.is_none());
             if let Some(gone) = tail.and_then(|f| f.ensemble.iter().flatten().find(|m| self.lost.contains(m)))
             {

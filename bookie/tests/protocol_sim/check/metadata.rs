@@ -1,4 +1,5 @@
-//! Checks of every metadata commit: the topic's ledger list, immutable ends, and complete repair ranges.
+//! Checks of every metadata commit: the topic's ledger list is consistent, a ledger's end never changes, and
+//! every missing copy is recorded for repair.
 
 use super::{Checker, Ledger, covered, fragment_of};
 use crate::fake_metadata::{TOPIC, Topic};
@@ -58,7 +59,7 @@ impl Checker {
                 && let Some(id) = keys.ledger_of_key(key)
             {
                 let ledger = self.ledgers.entry(id).or_default();
-                // An empty ledger's record is deleted together with writing its tombstone.
+                // An empty ledger's record is deleted in the transaction that writes its tombstone.
                 if ledger.closed.is_none() && ledger.tombstoned {
                     self.close_empty(id);
                 } else if ledger.closed.is_none() {
@@ -160,7 +161,8 @@ impl Checker {
         }
     }
 
-    /// I10: fragments are never removed, and only the last one may change its first entry id.
+    /// Checks invariant I10: fragments are never removed, and only the last one may change its first entry
+    /// id.
     fn fragments_kept(&mut self, id: LedgerId, before: &[Fragment], after: &[Fragment]) {
         let kept = before.len() - 1;
         let firsts = |f: &[Fragment]| f.iter().take(kept).map(|f| f.first).collect::<Vec<_>>();
@@ -199,9 +201,9 @@ impl Checker {
         self.honest(&closed);
     }
 
-    /// I15: each slot of each entry's write set has the entry, is covered by a repair range, or
-    /// is a lost store. Repair finds lost stores itself, but a writer that learned of a loss must
-    /// record it at its close.
+    /// Checks invariant I15: each bookie that should store an entry has it, is recorded as needing repair for
+    /// it, or has lost its data. Repair finds lost stores itself, but a writer that learned of a loss must
+    /// record it when it closes the ledger.
     fn honest(&mut self, closed: &ClosedLedger) {
         // A recovery closes at a higher term and does not know what the writer had learned.
         let by_writer = closed.term == Term(1);

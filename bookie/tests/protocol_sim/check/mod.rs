@@ -128,9 +128,10 @@ pub(crate) struct Checker {
     durable: BTreeMap<(BookieRef, LedgerId), BTreeSet<EntryId>>,
     fences: BTreeMap<(BookieRef, LedgerId), (Term, u64)>,
     lost: BTreeSet<BookieRef>,
-    /// Maps each promoted store to its previous incarnation.
+    /// Maps each store that restarted after data loss to its previous incarnation.
     heirs: BTreeMap<BookieRef, BookieRef>,
-    /// Each store's durable watermark, and the sequence number of the call that set it.
+    /// Each store's durable watermark (the ledger id up to which it rejects adds), and the sequence number of
+    /// the call that set it.
     watermarks: BTreeMap<BookieRef, (LedgerId, u64)>,
     /// The last watermark sent to each store. It may be durable even if a crash prevented the response.
     watermarks_told: BTreeMap<BookieRef, LedgerId>,

@@ -70,7 +70,7 @@ impl Checker {
         ids.extend(entries.iter().map(|e| e.id));
     }
 
-    /// Records that a watermark was sent to a store.
+    /// Records that a store was told to reject adds to ledgers up to `to`.
     pub(crate) fn watermark_told(&mut self, me: &BookieRef, to: LedgerId) {
         self.watermarks_told.insert(me.clone(), to);
     }
@@ -84,7 +84,7 @@ impl Checker {
         }
     }
 
-    /// Records listed entries as durable, because a store may list only durable entries.
+    /// Records the entries that a store says it has as durable, because it may report only durable ones.
     pub(crate) fn listed(&mut self, me: &BookieRef, ledger: LedgerId, present: &[IdRange]) {
         let ids = self.durable.entry((me.clone(), ledger)).or_default();
         ids.extend(present.iter().flat_map(|run| (run.first.0..=run.last.0).map(EntryId)));
@@ -147,7 +147,7 @@ impl Checker {
         }
     }
 
-    /// I17: a serving store never rejects a fence or a deletion for lack of disk space.
+    /// Checks invariant I17: a serving store never rejects a fence or a deletion for lack of disk space.
     pub(crate) fn control(&mut self, what: &str, result: &Result<(), ControlError>, serving: bool) {
         if serving && matches!(result, Err(ControlError::Unknown(_) | ControlError::Failed)) {
             self.broken(format!("I17: a working store refuses to {what}: {result:?}"));
@@ -183,7 +183,7 @@ impl Checker {
             for entry in held.into_iter().filter(|e| !within(&stat.present, *e)) {
                 self.absent(me, id, entry, "a restart forgot it");
             }
-            // Below the watermark a store may forget fences, because the watermark rejects those writers.
+            // A store may forget the fences of ledgers up to its watermark, as it rejects all their adds.
             let covered = self.watermarks_told.get(me).is_some_and(|to| id <= *to);
             if let Some((term, _)) = self.fences.get(&(me.clone(), id))
                 && stat.term < *term

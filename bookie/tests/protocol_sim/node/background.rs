@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Passes the dead-id watermark to the store if it has risen.
+    /// Passes the watermark (the ledger id up to which adds are rejected) to the store if it has risen.
     fn tell_watermark(&mut self, node: usize) {
         let to = self.meta.watermark();
         let n = &mut self.nodes[node];

@@ -1,4 +1,5 @@
-//! A simulated bookie's lifecycle: start, registration, promotion, crashes and disk faults.
+//! A simulated bookie's lifecycle: start, registration, crashes, disk faults, and promotion (the restart
+//! under a new incarnation after data loss).
 
 use super::{NodeEvent, config, formatted};
 use crate::plan::{Fault, MS, SECOND, Us};
@@ -37,7 +38,7 @@ impl World {
             n.me.incarnation = steps.incarnation();
         }
         if health == Health::Serving && n.damaged && n.me != before {
-            // The store was promoted. The old incarnation is lost and the new one is healthy.
+            // The damaged store restarted under a new, healthy incarnation. The old one counts as lost.
             n.damaged = false;
             self.check.promoted(&before, &n.me);
         }
@@ -114,7 +115,8 @@ impl World {
         self.node_soon(node, delay, NodeEvent::LetGo);
     }
 
-    /// Promotes a released store to a new incarnation that keeps its data. Sometimes power fails during this.
+    /// Restarts a damaged store that no ledger depends on under a new incarnation, which keeps the readable
+    /// data. Sometimes power fails during this.
     fn promote(&mut self, node: usize) {
         self.stop_store(node);
         let torn = self.rng.below(3) == 0;
@@ -142,7 +144,8 @@ impl World {
         self.node_soon(node, delay, NodeEvent::Start);
     }
 
-    /// Replaces a damaged disk with a blank one, unless this seed releases and promotes stores in `DataLoss`.
+    /// Replaces a damaged disk with a blank one, unless this seed lets damaged stores keep their data and
+    /// restart under a new incarnation.
     pub(super) fn replace_disk(&mut self, node: usize) {
         if !self.nodes[node].damaged {
             return;

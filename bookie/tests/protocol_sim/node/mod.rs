@@ -35,9 +35,9 @@ pub(crate) enum NodeEvent {
     Register,
     /// The bookie's lease expires, if it is still down or paused.
     Expire,
-    /// Reads the dead-id watermark.
+    /// The bookie reads from metadata the ledger id up to which it must reject adds.
     Watermark,
-    /// A store in `DataLoss` checks whether it has been released.
+    /// A store in `DataLoss` checks whether repair has released it, so that it can restart.
     LetGo,
     Batch,
     Write,
@@ -66,7 +66,7 @@ enum Refusal {
     Control(ControlError),
 }
 
-/// A listing that is held back until the listed entries are durable.
+/// A response that lists a ledger's stored entries. It is held back until they are durable.
 enum Listed {
     Stat(LedgerStat),
     Presence(Presence),
@@ -94,7 +94,7 @@ pub(crate) struct Node {
     batch_due: bool,
     pub(crate) slow_until: Us,
     pub(crate) disks: u64,
-    /// The last dead-id watermark sent to the store.
+    /// The last watermark sent to the store: the ledger id up to which it rejects adds.
     watermark: u64,
     /// The last rollback detection counter known to be on disk.
     pub(crate) counted: u64,

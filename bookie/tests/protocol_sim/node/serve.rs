@@ -184,7 +184,7 @@ impl World {
         Ok(tail)
     }
 
-    /// Builds the response to a listing once the listed entries are durable.
+    /// Builds the response that lists a ledger's stored entries, once they are durable.
     fn listed(
         &mut self,
         node: usize,

@@ -25,8 +25,8 @@ pub(super) enum Status {
     Down,
 }
 
-/// Sleeps between polls, and fails once SIGINT or SIGTERM arrives. Signals take effect only here, when the
-/// started processes have already been saved.
+/// Sleeps between status checks, and fails once SIGINT or SIGTERM arrives. The command stops only here, after
+/// it has saved the ids of the started processes in `cluster.json`.
 pub(super) struct Poller {
     runtime: tokio::runtime::Runtime,
     stop: StopSignals,
@@ -62,7 +62,7 @@ impl Poller {
     }
 }
 
-/// The etcd binary at this path.
+/// Checks that the `--etcd` path is a file, and makes it absolute.
 pub(super) fn etcd_at(path: &Path) -> Result<PathBuf> {
     anyhow::ensure!(path.is_file(), "there is no etcd at {}; correct --etcd", path.display());
     Ok(path.canonicalize()?)
@@ -124,7 +124,7 @@ fn command(dir: &Path, cluster: &Cluster, process: &Process) -> Result<Command> 
             command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
             command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
             command.args(["--initial-cluster", &format!("etcd={peers}")]);
-            // Geminga does not need older revisions.
+            // Geminga never reads old etcd revisions, so etcd may discard them.
             command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "10m"]);
             command
         }
@@ -198,7 +198,7 @@ pub(super) fn wait_ready(dir: &Path, process: &Process, until: Instant, poller: 
         if status_of(process) == Status::Down {
             let output = log_since_start(dir, &process.name)?;
             let last: Vec<&str> = output.lines().rev().take(5).collect();
-            anyhow::bail!("it exited: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
+            anyhow::bail!("it exited, logging: {}", last.into_iter().rev().collect::<Vec<_>>().join(" | "));
         }
         if Instant::now() >= until {
             let output = log_since_start(dir, &process.name)?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use std::path::Path;
 use toml::{Table, Value};
 
-/// Keys that name a bookie's own directories. All bookies read the same file, so they would collide.
+/// Settings that name a bookie's own directories. All bookies read the same file, so they would share them.
 const PER_BOOKIE_KEYS: [&str; 2] = ["more_data_dirs", "journal_dirs"];
 
 fn read(file: &Path) -> Result<Table> {

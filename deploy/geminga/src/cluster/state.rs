@@ -32,9 +32,9 @@ pub(super) struct Running {
 pub(super) struct Process {
     pub(super) name: String,
     pub(super) kind: Kind,
-    /// etcd: clients; bookie: service; broker: Pulsar.
+    /// The main port: etcd's client port, a bookie's gRPC port or a broker's Pulsar port.
     pub(super) port: u16,
-    /// etcd: peers; broker and bookie: HTTP. 0 for a bookie that has not yet been started with an HTTP port.
+    /// etcd's peer port, or the HTTP port of a broker or bookie. 0 if a bookie has no HTTP port yet.
     pub(super) second_port: u16,
     pub(super) running: Option<Running>,
 }
@@ -111,7 +111,7 @@ impl Cluster {
             .with_context(|| format!("{} is not a valid cluster state file", path.display()))?;
         anyhow::ensure!(
             cluster.version == VERSION,
-            "{} has format version {}, but this build supports {VERSION}",
+            "{} has format version {}, but this build supports {VERSION}; use the build that created it",
             path.display(),
             cluster.version
         );
@@ -129,7 +129,7 @@ impl Cluster {
     pub(super) fn ensure_second_port(&mut self, n: usize) -> Result<()> {
         while self.processes[n].second_port == 0 {
             let [port] = ports::free()?;
-            // The ports of stopped processes are free too.
+            // A port that is free now may belong to a stopped process of this cluster, so check.
             if self.processes.iter().all(|p| p.port != port && p.second_port != port) {
                 self.processes[n].second_port = port;
             }
@@ -188,7 +188,7 @@ impl Cluster {
         runs: bool,
     ) -> Result<()> {
         let broker = self.processes.iter_mut().find(|p| p.kind == Kind::Broker);
-        let broker = broker.context("cluster.json names no broker")?;
+        let broker = broker.context("cluster.json is invalid: it lists no broker")?;
         let mut changed = false;
         for (flag, port, given) in
             [("--pulsar-port", &mut broker.port, pulsar), ("--http-port", &mut broker.second_port, http)]

@@ -32,7 +32,7 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
         let before = failed.len();
         start(&dir, &mut cluster, &of_kind, &mut poller, &mut failed)?;
         if !of_kind.is_empty() && failed.len() - before == of_kind.len() {
-            // The remaining kinds depend on this one.
+            // Every process of this kind failed, and the later kinds cannot run without it.
             break;
         }
         serves = kind == Kind::Broker && !of_kind.is_empty();

@@ -42,7 +42,7 @@ pub(crate) fn print_config(role: Option<Role>) -> Result<()> {
 
 fn print(text: &str) -> Result<()> {
     match std::io::stdout().write_all(text.as_bytes()) {
-        // The reader, such as `head`, has seen enough.
+        // The reading program, such as `head`, closed the pipe. That is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("writing to standard output"),
     }

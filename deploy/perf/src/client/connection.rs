@@ -1,8 +1,8 @@
 //! A broker connection shared by many producers and consumers, and the connection pool.
 //!
 //! A reader task decodes frames and calls the producer or consumer directly, in order. A writer task sends
-//! the output buffer. That buffer is bounded by the producers' pending windows and by the acks and permits
-//! for received messages.
+//! the output buffer. That buffer stays bounded: it holds only the producers' pending messages
+//! (`--max-pending`), and the acks and permits for received messages.
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::{Bytes, BytesMut};
@@ -24,7 +24,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The newest protocol version that this client supports.
 const PROTOCOL_VERSION: i32 = 20;
-/// The pseudo request id of CONNECT. Real request ids are higher.
+/// The request id under which CONNECT, which has none, awaits its response. Real request ids are higher.
 const CONNECT_REQUEST: u64 = 0;
 /// Bytes requested by each socket read.
 const READ_CHUNK: usize = 256 * 1024;
@@ -330,7 +330,7 @@ fn address(url: &str) -> Result<String> {
     };
     let host = rest.trim_end_matches('/');
     if host.is_empty() || host.contains('/') {
-        bail!("{url} does not name one host");
+        bail!("{url} is not a valid service URL; expected pulsar://host:port");
     }
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     Ok(if has_port { host.to_owned() } else { format!("{host}:6650") })

@@ -63,5 +63,5 @@ pub(super) async fn connect(pool: &mut Pool, topic: &str) -> Result<Arc<Connecti
             }
         }
     }
-    bail!("{topic}: more than {REDIRECTS_MAX} redirects")
+    bail!("{topic}: the lookup was redirected more than {REDIRECTS_MAX} times")
 }

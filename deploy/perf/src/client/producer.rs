@@ -41,7 +41,7 @@ pub(crate) struct ProducerOptions {
     pub(crate) size: usize,
 }
 
-/// Wakes the pacing thread when a producer's window is no longer full.
+/// Wakes the sending (pacing) thread when a producer falls below its limit of pending messages again.
 #[derive(Debug, Default)]
 pub(crate) struct Waker {
     ready: Mutex<Vec<usize>>,
@@ -61,7 +61,7 @@ impl Waker {
         }
     }
 
-    /// Takes the producers that are ready.
+    /// Returns and clears the indexes of the producers that may send again.
     pub(crate) fn take(&self) -> Vec<usize> {
         std::mem::take(&mut self.ready.lock().expect("no holder of this lock panics"))
     }
@@ -79,7 +79,7 @@ struct Pending {
     sequence: u64,
     count: u32,
     bytes: u64,
-    /// When its first message was queued. Used as the send time at rate 0.
+    /// When its first message was queued. Used as the send time when the rate is unlimited (`--rate 0`).
     at: Mono,
 }
 
@@ -99,8 +99,8 @@ impl Shared {
         let head = self.pending.lock().expect("no holder of this lock panics").pop_front();
         match head {
             Some(head) if head.sequence == sequence => Ok(head),
-            Some(head) => bail!("receipt for sequence id {sequence}, expected {}", head.sequence),
-            None => bail!("receipt for sequence id {sequence}, but no message is pending"),
+            Some(head) => bail!("got a receipt for sequence id {sequence}, expected {}", head.sequence),
+            None => bail!("got a receipt for sequence id {sequence}, but no message is pending"),
         }
     }
 
@@ -125,7 +125,7 @@ impl ReceiptSink for Shared {
 
     fn refused(&self, error: &CommandSendError) -> Result<()> {
         let head = self.pending.lock().expect("no holder of this lock panics").pop_front();
-        let entry = head.context("SEND_ERROR while nothing is outstanding")?;
+        let entry = head.context("the broker sent SEND_ERROR, but no message is pending")?;
         let why = format!("{}: {}", error.error().as_str_name(), error.message);
         self.recorder.failed(u64::from(entry.count), &why);
         self.settle(entry);
@@ -230,14 +230,15 @@ impl Producer {
         self.shared.in_flight.load(Ordering::Acquire)
     }
 
-    /// Whether the window has space for another message. If not, the waker reports this producer once it has.
+    /// Whether the producer is below its limit of pending messages. If not, the waker reports this producer
+    /// once it is.
     pub(crate) fn has_capacity(&self) -> bool {
         if self.outstanding() < self.options.max_pending {
             return true;
         }
         self.shared.stalled.store(true, Ordering::Release);
-        // A receipt may have arrived before `stalled` was set, so check again. If it cleared the flag, it
-        // wakes us.
+        // A receipt may have arrived before `stalled` was set, so check again. If the receipt handler has
+        // already cleared the flag, it also wakes this thread.
         self.outstanding() < self.options.max_pending && self.shared.stalled.swap(false, Ordering::AcqRel)
     }
 

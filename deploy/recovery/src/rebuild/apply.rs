@@ -1,5 +1,5 @@
-//! Applies a rebuild plan: raises the id counters, creates the topics, then adopts the bucket. Every step is
-//! idempotent.
+//! Applies a rebuild plan: raises the id counters, creates the topics, then adopts the bucket by storing its
+//! identity in the metadata. Every step is idempotent.
 
 use super::error::RebuildError;
 use super::finding::Finding;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// Attempts to write a topic record when other writers interfere.
 const ATTEMPTS: usize = 8;
-/// Keeps everything.
+/// Infinite retention, so that rebuilt topics, which have no subscriptions, are not trimmed.
 const KEEP_FOREVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
 /// The cluster to rebuild into.
@@ -38,8 +38,8 @@ pub struct Target {
     pub alone: bool,
 }
 
-/// Creates the plan's missing topics and adopts the bucket. Marks each created topic as attached, and adds a
-/// finding for each topic that could not be created.
+/// Creates the plan's missing topics and stores the bucket's identity in the metadata. Sets `attached` on
+/// each created topic, and adds a finding for each topic that could not be created.
 ///
 /// # Errors
 /// See [`RebuildError`]. Another run continues where this one stopped.
@@ -81,7 +81,7 @@ async fn require_no_brokers(meta: &dyn MetadataStore, keys: &Keys) -> Result<(),
     if live.is_empty() { Ok(()) } else { Err(RebuildError::Running(live.join(", "))) }
 }
 
-/// Ensures that all ids leased from now on are greater than these.
+/// Raises the id counters, so that new ledgers and topics get ids above `ledger` and `topic`.
 async fn raise(
     meta: &dyn MetadataStore,
     keys: &Keys,

@@ -21,8 +21,8 @@ pub enum RebuildError {
     Unclaimed(String, String),
     /// The operator must confirm the takeover with `--adopt`.
     #[error(
-        "the object store {here} belongs to {owner}, which this metadata does not know. If its metadata is \
-         lost and no broker still uses the store, pass --adopt {id}"
+        "the object store {here} belongs to {owner}, and this cluster's metadata has no record of it. If \
+         the original metadata is lost and no broker still uses the store, pass --adopt {id}"
     )]
     NotAdopted {
         /// The store.

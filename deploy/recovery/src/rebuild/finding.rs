@@ -26,7 +26,7 @@ pub enum Finding {
         /// Which version.
         what: String,
     },
-    /// Messages between two ledgers of a topic are in no object.
+    /// No object holds the messages between two ledgers of a topic.
     #[error(
         "hole: {topic}: {messages} messages between ledgers {after} and {before} are in no object; readers \
          will skip them"
@@ -64,8 +64,8 @@ pub enum Finding {
     },
     /// An earlier topic that was deleted and then created again under the same name.
     #[error(
-        "older: topic id {id} had the name {topic} before topic id {by}; its {ledgers} ledgers ({bytes} \
-         bytes) remain in the bucket"
+        "older: topic id {id} is not restored, because the newer topic id {by} reused its name {topic}; its \
+         {ledgers} ledgers ({bytes} bytes) remain in the bucket"
     )]
     Older {
         /// The name.

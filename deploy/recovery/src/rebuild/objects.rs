@@ -121,12 +121,12 @@ async fn open(
         && (attributes.topic_id, key_ledger, attributes.attempt)
             == (named.topic, named.ledger, named.attempt.0);
     if !is_named {
-        return Err(other("a ledger that does not match its key"));
+        return Err(other("it holds a ledger that does not match its key"));
     }
-    let ledger = ClosedLedger::decode(&attributes.record).map_err(|_| other("no record of its ledger"))?;
+    let ledger = ClosedLedger::decode(&attributes.record).map_err(|_| other("invalid ledger record"))?;
     let holds = (ledger.id, ledger.last.map(|last| last.0 + 1), ledger.length);
     if holds != (ledger_id, Some(footer.entries), footer.length) {
-        return Err(other("entries that do not match its ledger's record"));
+        return Err(other("its entries do not match its ledger's record"));
     }
     if read_back {
         let closed = LedgerTotals { entries: footer.entries, length: footer.length };
@@ -135,7 +135,7 @@ async fn open(
     let last = last_header(blobs, key, &footer, object.base()).await?;
     let first_publish_ms = footer.rows[0].first_publish_ms;
     let segment = Segment::new(ledger, attributes.first_index, first_publish_ms, attributes.closed_ms);
-    let mut segment = segment.ok_or_else(|| other("an empty ledger"))?;
+    let mut segment = segment.ok_or_else(|| other("its ledger is empty"))?;
     segment.offload = OffloadState::Released(object);
     Ok(Found {
         key: key.to_owned(),
@@ -157,12 +157,12 @@ async fn last_header(
     base: u64,
 ) -> Result<Header, ObjectError> {
     let other = |what| ObjectError::Mismatch { key: key.to_owned(), what };
-    let row = footer.rows.last().ok_or_else(|| other("no block"))?;
+    let row = footer.rows.last().ok_or_else(|| other("it has no data block"))?;
     let range = row.range();
     let bytes = blobs.range(key, base + range.start..base + range.end).await?;
     let damaged = |error| ObjectError::Format { key: key.to_owned(), error };
     let last = block::open_at(bytes, row).map_err(damaged)?.pop();
     let last = last.filter(|entry| entry.id.0 + 1 == footer.entries);
-    let last = last.ok_or_else(|| other("fewer entries than its index says"))?;
-    Header::decode(&last.header).map_err(|_| other("an entry whose header cannot be read"))
+    let last = last.ok_or_else(|| other("it has fewer entries than its index says"))?;
+    Header::decode(&last.header).map_err(|_| other("the header of its last entry cannot be read"))
 }

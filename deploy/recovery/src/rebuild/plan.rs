@@ -55,7 +55,8 @@ pub struct Plan {
     pub to_adopt: Option<StoreId>,
     /// The highest ids in the bucket.
     pub(super) highest: Option<(LedgerId, TopicId)>,
-    /// The current identity record in the metadata, and the bucket's identity. Set if adoption is needed.
+    /// The metadata's current record of its bucket, and this bucket's identity. Set only if the metadata does
+    /// not name this bucket yet.
     pub(super) identity: Option<(Option<Record>, IdentityObject)>,
 }
 

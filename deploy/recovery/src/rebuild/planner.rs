@@ -66,7 +66,7 @@ pub async fn plan(
     Ok(plan)
 }
 
-/// Checks that the bucket belongs to this metadata or can be adopted.
+/// Checks that the metadata names this bucket, or names none and can therefore take this one over.
 async fn check_identity(
     meta: &dyn MetadataStore,
     cluster: &str,
@@ -213,7 +213,7 @@ async fn choose(
         if chosen.is_some() {
             plan.findings.push(Finding::Spare { key, size, why: "another upload of its ledger is intact" });
         } else if several && !options.read_back && !found.is_intact(blobs).await? {
-            let what = "block verification failed".to_owned();
+            let what = "a data block failed verification".to_owned();
             plan.findings.push(Finding::Damaged { key, what });
         } else {
             chosen = Some(found);

@@ -44,7 +44,7 @@ async fn left(story: &OffloadRig, ledgers: usize) -> SimBlobs {
     claimed(story).await
 }
 
-/// The same with three ledgers in one object.
+/// Like `left`, but with three ledgers in one object.
 async fn left_together(story: &OffloadRig) -> SimBlobs {
     drop(story.released_together().await);
     claimed(story).await
@@ -190,7 +190,7 @@ async fn one_damaged_ledger_of_several_leaves_the_others_and_a_damaged_directory
     };
     let (told, text) = look().await;
     assert!(told.is_empty() && text.contains(": 3 ledgers, 30 entries, "), "{text}");
-    // A byte of a block in the middle.
+    // Corrupt a data block of the object's second ledger.
     let second = bytes.windows(8).enumerate().filter(|(_, at)| at == b"GMOBJECT").nth(1).unwrap().0;
     blobs.tamper(&key, |bytes| bytes[second + 60] ^= 1);
     let (told, text) = look().await;
