@@ -5,7 +5,7 @@
 
 use crate::format::identity::{Format, Identity};
 use crate::format::journal::{self, BATCH_HEADER, BatchHead, Owner, Record};
-use crate::format::row::LedgerRow;
+use crate::format::ledger_state::LedgerRow;
 use crate::format::segment::{self, Block, Footer, OpenBlock, Run, TRAILER};
 use crate::manifest::{decode_segment, encode_segment};
 use bytes::Bytes;

@@ -25,6 +25,7 @@
 //! | `injected_bugs` | injected bugs, for tests |
 
 mod config;
+mod disk_usage;
 mod engine;
 mod format;
 #[cfg(feature = "test-util")]
@@ -38,23 +39,22 @@ mod manifest;
 mod metrics;
 pub mod node;
 mod query;
-#[cfg(any(test, feature = "test-util"))]
-pub mod samples;
 mod segments;
 pub mod service;
 mod shard;
-mod space;
-mod stats;
 #[cfg(any(test, feature = "test-util"))]
-pub mod steps;
+pub mod single_threaded;
+mod stats;
 mod store;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_values;
 
 pub use config::{Config, ConfigError};
+pub use disk_usage::{DiskSpace, Watermarks};
 pub use engine::{Bookie, Health, accept_loss, promote, view_loss};
-pub use format::losses::AcceptedLoss;
+pub use format::accepted_losses::AcceptedLoss;
 pub use in_process::InProcess;
 pub use metrics::add_metrics;
-pub use space::{DiskSpace, Watermarks};
 pub use stats::StoreStats;
 pub use store::{
     Accepted, LossFindings, LossView, Losses, Lost, OpenError, Progress, StoreIdentity, identify_store,

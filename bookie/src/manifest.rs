@@ -32,7 +32,7 @@
 //! If an earlier version left out the mark's position or the reach, startup only reads more of the journal.
 
 use crate::format::Fields;
-use crate::format::row::LedgerRow;
+use crate::format::ledger_state::LedgerRow;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::SegmentRow;
 use crate::shard::FlushPlan;

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)] // a test
 
 use bytes::Bytes;
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Bookie, Config, Health, InProcess, OpenError, accept_loss, view_loss};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::rpc::{

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // a test
 
 use geminga_bookie::node::follow_watermark;
-use geminga_bookie::samples::patterned as entry;
+use geminga_bookie::test_values::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{Add, AddError, BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};

@@ -5,7 +5,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a test
 
-use geminga_bookie::samples::patterned;
+use geminga_bookie::test_values::patterned;
 use geminga_bookie::{Bookie, Config, DiskSpace, Health, OpenError};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};

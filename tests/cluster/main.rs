@@ -2,14 +2,14 @@
 //! back intact and in order while processes are killed or paused.
 #![allow(clippy::disallowed_methods, clippy::print_stdout)] // real processes; prints measurements
 
-mod bare;
 mod cluster_level;
 mod disks;
 mod etcd;
 mod health;
+mod ledger_client;
+mod message_sizes;
 mod metadata_rollback;
 mod repair;
-mod sizes;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use geminga_common::metadata::etcd::local;

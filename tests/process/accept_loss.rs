@@ -1,7 +1,7 @@
 //! `geminga admin accept-loss` after files are lost: the server continues with the remaining data and
 //! reports what is missing.
 
-use super::killed::{FLUSHED, Killed, UNFLUSHED};
+use super::killed_server::{FLUSHED, Killed, UNFLUSHED};
 use super::says;
 use anyhow::{Context as _, Result, ensure};
 use geminga_proto::pulsar::command_subscribe::{InitialPosition, SubType};

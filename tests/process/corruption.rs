@@ -2,7 +2,7 @@
 //! every intact entry is readable and no subscription skips one.
 
 use super::accept_loss::{consume, publish};
-use super::killed::{FLUSHED, Killed, ONE_JOURNAL};
+use super::killed_server::{FLUSHED, Killed, ONE_JOURNAL};
 use super::policies::eventually;
 use super::says;
 use anyhow::{Context as _, Result, ensure};

@@ -2,7 +2,7 @@
 
 use super::accept_loss::publish;
 use super::corruption::numbers;
-use super::killed::{Killed, ONE_JOURNAL};
+use super::killed_server::{Killed, ONE_JOURNAL};
 use super::policies::eventually;
 use super::says;
 use anyhow::{Context as _, Result, ensure};

@@ -10,7 +10,7 @@ mod corruption;
 mod credentials;
 mod disk;
 mod http;
-mod killed;
+mod killed_server;
 mod log_lines;
 mod lost_writes;
 mod metadata;

@@ -1,7 +1,7 @@
 //! Files lost while the server is stopped. The start is refused, names the missing file and changes nothing,
 //! so restoring the file recovers all data.
 
-use super::killed::{FLUSHED, Killed, UNFLUSHED};
+use super::killed_server::{FLUSHED, Killed, UNFLUSHED};
 use super::{copy, says};
 use anyhow::{Context as _, Result, ensure};
 use geminga_tests::process::{Standalone, refused, run};

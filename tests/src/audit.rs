@@ -9,7 +9,7 @@ use geminga_bookie_client::registry::record::NodeState;
 use geminga_bookie_client::registry::{BookieEntry, Registry};
 use geminga_bookie_client::repair::plan::{Job, MemberStatus, first_missing, ids_of, needs};
 use geminga_bookie_client::rpc::{BookieRef, BookieRpc, IdRange, Read, ReadAnswer, ReadClass};
-use geminga_broker::cursor::chain::Chain;
+use geminga_broker::cursor::ledger_list::Chain;
 use geminga_broker::managed_ledger::record as topic_record;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId};
 use geminga_common::metadata::etcd::{Config, EtcdStore};

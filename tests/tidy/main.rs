@@ -3,11 +3,11 @@
 //! Each checking function also has a test with bad input, to show that it can fail.
 #![allow(clippy::disallowed_methods)] // reads the real repository
 
+mod banned_words;
 mod imports;
 mod layers;
+mod length_limits;
 mod licences;
-mod sizes;
-mod words;
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -91,7 +91,7 @@ fn repository_root_has_only_allowed_entries() -> Result<()> {
 
 #[test]
 fn files_and_functions_are_short() -> Result<()> {
-    let (failures, warnings) = sizes::check(&sources()?, &read("tests/tidy/ratchet.txt")?)?;
+    let (failures, warnings) = length_limits::check(&sources()?, &read("tests/tidy/ratchet.txt")?)?;
     for warning in warnings {
         println!("over 600 lines: {warning}");
     }
@@ -102,10 +102,10 @@ fn files_and_functions_are_short() -> Result<()> {
 fn no_stubs_no_machine_paths() -> Result<()> {
     let mut found = Vec::new();
     for name in files()? {
-        if words::is_text(&name)
+        if banned_words::is_text(&name)
             && let Ok(text) = read(&name)
         {
-            found.extend(words::banned(&name, &text));
+            found.extend(banned_words::banned(&name, &text));
         }
     }
     none("banned words", &found)
@@ -123,7 +123,7 @@ fn every_lib_rs_is_only_a_map() -> Result<()> {
     let mut found = Vec::new();
     for (name, text) in sources()? {
         if name.ends_with("/lib.rs") {
-            found.extend(words::not_a_map(&name, &text));
+            found.extend(banned_words::not_a_map(&name, &text));
         }
     }
     none("more than a map", &found)

@@ -18,7 +18,7 @@
 //! | [`watermark`] | the dead-id watermark, below which bookies reject adds |
 //! | [`injected_bugs`] | bugs that tests can inject |
 //! | `conformance` (feature `test-util`) | tests that every [`rpc::BookieRpc`] must pass |
-//! | `memory` (feature `test-util`) | in-memory bookies for tests |
+//! | `in_memory_bookies` (feature `test-util`) | in-memory bookies for tests |
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
@@ -26,10 +26,10 @@ pub mod entry;
 #[cfg(test)]
 mod exploration;
 pub mod grpc;
+#[cfg(any(test, feature = "test-util"))]
+pub mod in_memory_bookies;
 pub mod injected_bugs;
 pub mod ledgers;
-#[cfg(any(test, feature = "test-util"))]
-pub mod memory;
 pub mod placement;
 pub mod quorum;
 pub mod record;
@@ -39,6 +39,6 @@ pub mod repair;
 pub mod rollback;
 pub mod rpc;
 #[cfg(test)]
-mod samples;
+mod test_values;
 pub mod watermark;
 pub mod writer;

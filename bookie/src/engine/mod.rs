@@ -15,7 +15,7 @@ mod read_throttle;
 mod reads;
 
 use crate::config::Config;
-use crate::format::losses::{AcceptedLoss, has_accepted_loss};
+use crate::format::accepted_losses::{AcceptedLoss, has_accepted_loss};
 use crate::metrics::Histograms;
 use crate::query::ReadStart;
 use crate::shard::{ControlDone, Op, Status};

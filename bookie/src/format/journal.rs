@@ -23,7 +23,7 @@
 //! | 8 | idle marker | |
 //! | 9 | dead-id watermark | ledger |
 
-use super::row::{decode_attributes, encode_attributes};
+use super::ledger_state::{decode_attributes, encode_attributes};
 use super::{Fields, Fill, id_word};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, HEADER_LEN, Header};

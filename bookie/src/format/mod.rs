@@ -1,12 +1,12 @@
 //! On-disk formats, one file each. All integers are little-endian. An optional id is stored as id + 1, with 0
 //! for none.
 
-pub(crate) mod cluster;
+pub(crate) mod accepted_losses;
+pub(crate) mod cluster_id;
 pub(crate) mod identity;
 pub(crate) mod journal;
-pub(crate) mod losses;
+pub(crate) mod ledger_state;
 pub(crate) mod rollback_counter;
-pub(crate) mod row;
 pub(crate) mod segment;
 #[cfg(test)]
 mod tests;

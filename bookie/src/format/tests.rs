@@ -3,9 +3,9 @@
 
 use super::identity::{Format, FormatError, Identity};
 use super::journal::{self, BatchHead, Owner, Record};
-use super::row::LedgerRow;
+use super::ledger_state::LedgerRow;
 use super::segment::{self, Block, Footer, OpenBlock, Run};
-use super::{cluster, rollback_counter};
+use super::{cluster_id, rollback_counter};
 use crate::manifest::{decode_segment, encode_segment};
 use crate::segments::SegmentRow;
 use bytes::Bytes;
@@ -116,7 +116,7 @@ fn golden() -> Vec<(&'static str, Vec<u8>)> {
         ("ledger row", row.encode()),
         ("segment row", encode_segment(&segment_row())),
         ("SEEN", rollback_counter::encode(5, "b1")),
-        ("CLUSTER", cluster::encode(0x1122)),
+        ("CLUSTER", cluster_id::encode(0x1122)),
     ]
 }
 
@@ -152,7 +152,7 @@ fn what_is_written_is_read_back() {
         match name {
             "FORMAT" => assert_eq!(Format::decode(&bytes).unwrap().encode(), bytes),
             "SEEN" => assert_eq!(rollback_counter::decode(&bytes), Some((5, "b1".to_owned()))),
-            "CLUSTER" => assert_eq!(cluster::decode(&bytes), Some(0x1122)),
+            "CLUSTER" => assert_eq!(cluster_id::decode(&bytes), Some(0x1122)),
             "IDENTITY" => assert_eq!(Identity::decode(&bytes).unwrap().encode(), bytes),
             "ledger row" => assert_eq!(LedgerRow::decode(&bytes).unwrap().encode(), bytes),
             _ => {}

@@ -1,8 +1,8 @@
 //! Inspects healthy and corrupt stores on a simulated disk, and checks that they are not modified.
 
 use super::*;
-use crate::samples;
-use crate::steps::Steps;
+use crate::single_threaded::Steps;
+use crate::test_values;
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
 
@@ -15,7 +15,7 @@ fn store(shards: u16) -> SimDisk {
     let mut steps = Steps::open(config, Arc::new(disk.clone()), clock).unwrap();
     for id in 0..10 {
         for ledger in [4, 5] {
-            samples::add(&mut steps, ledger, vec![samples::entry(ledger, id, "payload")]);
+            test_values::add(&mut steps, ledger, vec![test_values::entry(ledger, id, "payload")]);
         }
         if id == 6 {
             assert!(steps.flush());

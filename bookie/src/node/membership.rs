@@ -18,7 +18,7 @@
 use super::registration::with_retries;
 use super::{NodeDeps, NodeError, on_thread};
 use crate::Bookie;
-use crate::format::cluster as format;
+use crate::format::cluster_id as format;
 use crate::store::{read_file, replace_file};
 use geminga_bookie_client::registry::record::BookieRecord;
 use geminga_common::metadata::keys::Keys;

@@ -13,14 +13,14 @@
 //! | `error` | [`NodeError`] |
 //! | `http` | the HTTP port: metrics, health and readiness |
 //! | `membership` | checks the cluster id |
-//! | `duplicate` | detects another process with the same name or a clone of the store |
+//! | `clone_detection` | detects another process with the same name or a clone of the store |
 //! | `rollback_detection` | metadata rollback detection |
 //! | `registration` | reconciles the store with its record `b/{id}` at startup |
 //! | `status_report` | publishes corruption and disk usage in that record |
 //! | `liveness` | the leased key `live/b/{id}` |
 
+mod clone_detection;
 mod dead_ids;
-mod duplicate;
 mod error;
 mod http;
 mod liveness;
@@ -35,7 +35,7 @@ pub use http::HttpServer;
 
 use crate::service::{self, Service};
 use crate::{Bookie, Health, OpenError, StoreIdentity};
-use duplicate::Conflict;
+use clone_detection::Conflict;
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::record::{BookieRecord, Labels, LiveRecord, NodeState};
 use geminga_bookie_client::registry::{Registry, View};
@@ -245,7 +245,7 @@ impl Node {
         let detector =
             rollback_detection::RollbackDetector::new(&config.store, &parts, &bookie, &storage_tasks);
         let seen = detector.current().await?;
-        duplicate::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
+        clone_detection::wait_for_name(&*parts.metadata, &keys, bookie.id(), &live, config.lease_ttl).await?;
         membership.join().await?;
         let registered =
             BookieRecord { state: register(&detector, mine.clone(), seen).await?, ..mine.record };
@@ -337,7 +337,7 @@ impl Node {
     async fn conflicted(&self) -> NodeError {
         let id = self.bookie.id();
         let conflict =
-            |view: &View| duplicate::conflict(view.bookies.get(id)?.record.as_ref()?, &self.registered);
+            |view: &View| clone_detection::conflict(view.bookies.get(id)?.record.as_ref()?, &self.registered);
         match self.registry.until(|view| conflict(view).is_some()).await.and_then(|view| conflict(&view)) {
             None => std::future::pending().await,
             Some(Conflict::Replaced) => NodeError::Replaced(id.to_string()),
@@ -346,9 +346,13 @@ impl Node {
                 // Mark the local store first: that needs no metadata, and takes effect even if the write
                 // fails.
                 let declared = declare_data_loss(&self.bookie, &self.storage_tasks).await;
-                let receiver =
-                    duplicate::mark_data_loss(&*self.metadata, &self.keys, id, self.bookie.incarnation())
-                        .await;
+                let receiver = clone_detection::mark_data_loss(
+                    &*self.metadata,
+                    &self.keys,
+                    id,
+                    self.bookie.incarnation(),
+                )
+                .await;
                 declared
                     .and(receiver)
                     .err()

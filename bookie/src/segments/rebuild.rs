@@ -1,7 +1,7 @@
 //! Rebuilds a lost manifest from the segment footers. The result cannot prove that an entry is absent.
 
 use super::{SegmentRow, id_of, path};
-use crate::format::row::LedgerRow;
+use crate::format::ledger_state::LedgerRow;
 use crate::format::segment::{Footer, TRAILER, footer_len};
 use crate::manifest::Content;
 use geminga_common::disk::{Disk, OpenMode};

@@ -159,7 +159,7 @@ mod tests {
         };
         let ledgers = LedgerId(1)..=LedgerId(2);
         let row = SegmentRow { id: 1, len: 0, footer: 0, ledgers, live: 0, punch_due: false, small: false };
-        let config = crate::samples::config(false);
+        let config = crate::test_values::config(false);
         let handles = HandleCache::new(Arc::new(SimDisk::new()), &config);
         let segment = Segment::of(handles.clone(), PathBuf::new(), row);
         handles.footers.put(&segment.footer, footer, 1);

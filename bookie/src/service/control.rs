@@ -3,10 +3,10 @@
 
 use super::handshake::refused;
 use super::{Answered, Backend, Shared};
+use geminga_bookie_client::grpc::batch_encoding::pack_entries;
 use geminga_bookie_client::grpc::convert::{
     add_refusal, control_refusal, minus_one, plus_one, range_in, ranges_out, replicate_in,
 };
-use geminga_bookie_client::grpc::table::pack_entries;
 use geminga_bookie_client::record::LedgerAttributes;
 use geminga_bookie_client::repair::pull::pull;
 use geminga_bookie_client::rpc::{ControlError, LedgerStat, ReplicateError, Tail};

@@ -3,7 +3,7 @@
 
 use super::cache::{Frozen, ids_of};
 use super::{Answer, Shard, Status, cost};
-use crate::format::row::LedgerRow;
+use crate::format::ledger_state::LedgerRow;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::segments::SegmentSet;
 use geminga_bookie_client::rpc::{AbsenceProof, IdRange, Read, ReadAnswer};

@@ -7,17 +7,17 @@
 //! - Admitted entries are visible to reads immediately, but are acknowledged only when durable.
 //! - A flush covers every record of every batch below its `mark`.
 
-mod admit;
+mod admission;
 pub(crate) mod cache;
 mod flush;
 #[cfg(test)]
 mod tests;
 
 use crate::Config;
+use crate::disk_usage::DiskSpace;
 use crate::format::journal::{BatchHead, Record, batch_len};
-use crate::format::row::LedgerRow;
+use crate::format::ledger_state::LedgerRow;
 use crate::segments::SegmentSet;
-use crate::space::DiskSpace;
 use cache::{Cache, ENTRY_COST, Frozen};
 pub(crate) use flush::FlushPlan;
 use geminga_bookie_client::entry::Entry;

@@ -21,7 +21,7 @@ fn file(name: &str) -> JournalFile {
 }
 
 fn entry(id: u64, text: &'static [u8]) -> Entry {
-    crate::samples::entry(1, id, text)
+    crate::test_values::entry(1, id, text)
 }
 
 impl Story {

@@ -5,7 +5,7 @@
 //! allocated again once twice its size is free.
 
 use super::{ShardPaths, Store};
-use crate::space::DiskSpace;
+use crate::disk_usage::DiskSpace;
 use geminga_common::disk::{Disk, DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;

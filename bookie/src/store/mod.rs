@@ -3,24 +3,24 @@
 //! Lock order: `maintenance` (serialises collection, hole punching, merging and scrubbing), the manifest, the
 //! shard. The shard lock is held only for admission and bookkeeping, never across disk I/O.
 
-mod accept;
+mod accept_loss;
 mod corruption;
 mod deferred_deletion;
 mod disk_space;
 mod files;
 mod garbage_collection;
-mod ids;
-mod loss;
+mod loss_detection;
 mod merge;
+mod new_incarnation;
 mod open;
-mod promote;
 mod scrub;
+mod segment_ids;
 #[cfg(test)]
 mod tests;
 
 use crate::Config;
+use crate::format::accepted_losses::AcceptedLoss;
 use crate::format::journal::{batch_len, encode_batch};
-use crate::format::losses::AcceptedLoss;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::journal;
 use crate::manifest::{Change, JournalRow, Manifest, ManifestError};
@@ -28,8 +28,8 @@ use crate::segments::{self, BlockCache, HandleCache, Pause, Segment, SegmentRow}
 #[cfg(any(test, feature = "test-util"))]
 use crate::shard::{Admitted, Op};
 use crate::shard::{Answer, Batch, FlushPlan, JournalFile, Shard};
-pub use accept::{Accepted, LossFindings, LossView};
-pub(crate) use accept::{accept, read as accepted_losses, view};
+pub use accept_loss::{Accepted, LossFindings, LossView};
+pub(crate) use accept_loss::{accept, read as accepted_losses, view};
 pub use corruption::Progress;
 use disk_space::Ballast;
 pub(crate) use files::{read_file, replace_file};
@@ -37,14 +37,14 @@ use geminga_common::clock::Clock;
 use geminga_common::disk::{AlignedBuf, Disk, exhausted};
 use geminga_common::error::Code;
 use geminga_common::ids::Incarnation;
-use ids::SegmentIds;
-pub use loss::{Losses, Lost};
+pub use loss_detection::{Losses, Lost};
+pub(crate) use new_incarnation::promote;
 pub use open::{OpenError, StoreIdentity, identify_store};
 pub(crate) use open::{ShardPaths, check_directories, open_all, shard_paths};
 use parking_lot::Mutex;
-pub(crate) use promote::promote;
 pub(crate) use scrub::STEP;
 use scrub::Scrub;
+use segment_ids::SegmentIds;
 use std::any::Any;
 use std::collections::VecDeque;
 use std::io;

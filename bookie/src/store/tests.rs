@@ -1,8 +1,8 @@
 //! Manifest transactions on a full disk, and journal files that are cut short. Memory and manifest must match
 //! the disk afterwards.
 
-use crate::samples;
-use crate::steps::Steps;
+use crate::single_threaded::Steps;
+use crate::test_values;
 use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
@@ -10,12 +10,13 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::sync::Arc;
 
 fn open(disk: &SimDisk) -> Steps {
-    Steps::open(samples::config(true), Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).unwrap()
+    Steps::open(test_values::config(true), Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0)))
+        .unwrap()
 }
 
 fn add(steps: &mut Steps, ids: std::ops::Range<u64>) {
     for id in ids {
-        samples::add(steps, 4, vec![samples::entry(4, id, vec![id as u8; 4000])]);
+        test_values::add(steps, 4, vec![test_values::entry(4, id, vec![id as u8; 4000])]);
         steps.prepare();
     }
 }
@@ -25,7 +26,7 @@ fn lost(steps: &Steps, ids: std::ops::Range<u64>) -> Option<u64> {
     ids.into_iter().find(|id| {
         let (ledger, first) = (LedgerId(4), EntryId(*id));
         let answer = steps.read(Read { ledger, first, last: first, bytes_max: 1, class: ReadClass::Tail });
-        !matches!(answer, ReadAnswer::Found(found) if found[..] == [samples::entry(4, *id, vec![*id as u8; 4000])])
+        !matches!(answer, ReadAnswer::Found(found) if found[..] == [test_values::entry(4, *id, vec![*id as u8; 4000])])
     })
 }
 
@@ -89,7 +90,7 @@ fn fences_are_not_taken_for_written_when_the_disk_was_full() {
 const LARGE: u64 = 8 << 20;
 
 fn with_large_files(disk: &SimDisk) -> Steps {
-    let config = crate::Config { journal_file_size: LARGE, ..samples::config(true) };
+    let config = crate::Config { journal_file_size: LARGE, ..test_values::config(true) };
     Steps::open(config, Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).unwrap()
 }
 
@@ -103,7 +104,7 @@ fn a_journal_file_that_an_add_waits_for_ends_early_and_the_next_one_does_not() {
     let disk = SimDisk::new();
     let mut steps = with_large_files(&disk);
     let is_taken = |id: &u64| {
-        let entries = vec![samples::entry(4, *id, vec![*id as u8; 4000])];
+        let entries = vec![test_values::entry(4, *id, vec![*id as u8; 4000])];
         let add =
             Add { ledger: LedgerId(4), term: Term(1), lac: None, lafr: None, attributes: None, entries };
         let taken = steps.add(add, Box::new(|result| assert_eq!(result, Ok(()))));

@@ -4,7 +4,7 @@
 
 use crate::call_sites::on;
 use crate::workload::{Asked, What, clock, entry};
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Config, Health, OpenError};
 use geminga_bookie_client::rpc::{Add, AddError, ControlError, Read, ReadAnswer, ReadClass};
 use geminga_common::disk::sim::SimDisk;

@@ -5,7 +5,7 @@ use crate::check::{Excuse, Expected, check, contents, open};
 use crate::crashes::go_on;
 use crate::workload::clock;
 use crate::{Fault, Recorded, Report, record};
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Config, Health, promote};
 use geminga_common::disk::Disk as _;
 use geminga_common::disk::sim::{Crash, SimDisk};

@@ -3,7 +3,7 @@
 
 use crate::call_sites::on;
 use bytes::Bytes;
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Config, StoreStats};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::rpc::Add;

@@ -2,7 +2,7 @@
 
 use crate::support::{CLUSTER, Server, client, entry, send};
 use futures::StreamExt;
-use geminga_bookie_client::grpc::table::pack_adds;
+use geminga_bookie_client::grpc::batch_encoding::pack_adds;
 use geminga_bookie_client::rpc::Add;
 use geminga_common::ids::{LedgerId, Term};
 use geminga_common::tasks::TaskGroup;

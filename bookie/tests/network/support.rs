@@ -1,7 +1,7 @@
 //! Test fixtures: a gRPC bookie on the loopback interface, and a proxy that can cut or stall connections.
 
-pub(crate) use geminga_bookie::samples::patterned as entry;
 use geminga_bookie::service::{self, Service};
+pub(crate) use geminga_bookie::test_values::patterned as entry;
 use geminga_bookie::{Bookie, Config, InProcess};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::grpc::{self, GrpcBookies};

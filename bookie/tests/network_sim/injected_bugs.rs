@@ -1,6 +1,6 @@
 //! Injects known bugs into `network_sim` and checks that each one is detected within a given number of seeds.
 
-use crate::totals::Totals;
+use crate::seed_runner::Totals;
 use geminga_bookie_client::injected_bugs::InjectedBug;
 use geminga_common::museum::{self, InjectionGuard};
 

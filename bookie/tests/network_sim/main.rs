@@ -11,13 +11,13 @@
 //! | `fake_metadata` | a metadata store with delays, outages and unknown outcomes |
 //! | `topic` | the record that the owners compete for |
 //! | `client` | a host's real ledger client |
-//! | `owner`, `reader`, `repair` | the other hosts |
+//! | `topic_owner`, `reader`, `repair` | the other hosts |
 //! | `final_check` | final recovery, replication check and read |
 //! | `check` | the invariant checker |
 //! | `faults` | fault injection |
 //! | `injected_bugs` | injected bugs that must be detected |
 //! | `run` | one seed from start to end |
-//! | `totals` | statistics over many seeds |
+//! | `seed_runner` | statistics over many seeds |
 //!
 //! Each seed runs in its own process, with the C library's clock and randomness replaced to make it
 //! deterministic. `GEMINGA_NETWORK_SIM=first..end` selects the seeds, `GEMINGA_NETWORK_SIM_CHECKPOINT=file` stores the next
@@ -36,18 +36,18 @@ mod final_check;
 mod injected_bugs;
 mod net;
 mod node;
-mod owner;
 mod plan;
 mod reader;
 mod repair;
 mod run;
+mod seed_runner;
 mod sim;
 mod store;
 mod topic;
-mod totals;
+mod topic_owner;
 
+use seed_runner::Totals;
 use std::process::ExitCode;
-use totals::Totals;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -5,7 +5,7 @@ use crate::sim::{CLUSTER, Sim, keys};
 use crate::store::Store;
 use geminga_bookie::node::registration::{LocalState, Start, decide};
 use geminga_bookie::service::{self, Service};
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Health, OpenError};
 use geminga_bookie_client::grpc::{self, GrpcBookies};
 use geminga_bookie_client::registry::Registry;

@@ -5,7 +5,7 @@ use crate::sim::Sim;
 use crate::topic::{KEY, Topic};
 use futures::FutureExt as _;
 use geminga_bookie_client::record::ClosedLedger;
-use geminga_bookie_client::repair::drive::{RepairDeps, repair};
+use geminga_bookie_client::repair::driver::{RepairDeps, repair};
 use geminga_bookie_client::repair::plan::needs;
 use geminga_bookie_client::repair::status::{Absences, BookieStatuses};
 use geminga_common::clock::Clock;

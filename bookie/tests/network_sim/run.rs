@@ -4,7 +4,7 @@ use crate::check::Seen;
 use crate::faults::Faults;
 use crate::plan::Plan;
 use crate::sim::Sim;
-use crate::{final_check, node, owner, reader, repair};
+use crate::{final_check, node, reader, repair, topic_owner};
 use geminga_common::clock::Clock;
 use geminga_common::rng::Rng;
 use mad_turmoil::time::SimClocksGuard;
@@ -129,7 +129,7 @@ fn hosts(turmoil: &mut turmoil::Sim<'_>, sim: &Arc<Sim>) {
     }
     for number in 0..sim.plan.owners {
         let sim = sim.clone();
-        turmoil.host(format!("o{number}"), move || owner::owner(sim.clone(), number));
+        turmoil.host(format!("o{number}"), move || topic_owner::owner(sim.clone(), number));
     }
     let (one, other) = (sim.clone(), sim.clone());
     turmoil.host("reader", move || reader::reader(one.clone()));

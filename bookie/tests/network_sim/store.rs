@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use geminga_bookie::Health;
 use geminga_bookie::service::Backend;
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::repair::pull::Sink;
 use geminga_bookie_client::rpc::{

@@ -10,7 +10,7 @@ use crate::ledger::{
     seal,
 };
 use crate::plan::{MS, SECOND, Us};
-use crate::slow::Told;
+use crate::slow_bookies::Told;
 use crate::world::{Cx, Inbox};
 use crate::writer::{Event, Shell};
 use bytes::Bytes;

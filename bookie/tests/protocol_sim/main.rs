@@ -11,7 +11,7 @@
 //! | `broker`, `writer`, `ledger` | topic owner, ledger writer and recovery |
 //! | `controller`, `repair` | deletion, watermarks and repair |
 //! | `faults` | fault injection |
-//! | `slow` | slow-bookie quarantine and replacement |
+//! | `slow_bookies` | slow-bookie quarantine and replacement |
 //! | `metadata_rollback` | an old metadata backup restored by mistake |
 //! | `damage` | the limit on permanent data loss |
 //! | `check` | the invariant checker |
@@ -43,7 +43,7 @@ mod plan;
 mod repair;
 mod rpc;
 mod run;
-mod slow;
+mod slow_bookies;
 mod totals;
 mod trace;
 mod world;

@@ -16,9 +16,9 @@ use geminga_bookie_client::placement::{Placement, StaticPlacement};
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId, RepairRange};
 use geminga_bookie_client::registry::record::{BookieRecord, LiveRecord};
 use geminga_bookie_client::registry::{BookieEntry, View};
-use geminga_bookie_client::repair::drive::{self, RepairDeps};
+use geminga_bookie_client::repair::decommission::{Releases, release_txn};
+use geminga_bookie_client::repair::driver::{self, RepairDeps};
 use geminga_bookie_client::repair::plan::{self, Job};
-use geminga_bookie_client::repair::release::{Releases, release_txn};
 use geminga_bookie_client::repair::status::{Absences, BookieStatuses};
 use geminga_bookie_client::rpc::{BookieRef, Replicate};
 use geminga_common::clock::Clock as _;
@@ -118,7 +118,7 @@ impl Look<'_> {
         };
         let mut next = ledger.clone();
         if in_chain && !plan::needs(ledger, standing).none() {
-            let outcome = calls.carry(self.cx, drive::repair(&means, next)).await;
+            let outcome = calls.carry(self.cx, driver::repair(&means, next)).await;
             if let Some(stuck) = outcome.stuck {
                 self.cx.note("stuck", ledger.id.0, 0, || format!("{}: {stuck}", ledger.id));
             }
@@ -129,7 +129,7 @@ impl Look<'_> {
         for store in self.releases.open() {
             let on = |l: &ClosedLedger| members(l).any(|member| *member == store);
             if (on(&next) || on(ledger))
-                && !calls.carry(self.cx, drive::held_elsewhere(&means, ledger, &store)).await
+                && !calls.carry(self.cx, driver::held_elsewhere(&means, ledger, &store)).await
             {
                 counted.push(store);
             }

@@ -109,7 +109,7 @@ pub(crate) struct World {
     /// The final reader has read everything.
     pub(crate) finished: bool,
     pub(crate) damage: crate::damage::Damage,
-    pub(crate) slow: crate::slow::Verdicts,
+    pub(crate) slow: crate::slow_bookies::Verdicts,
     pub(crate) copies: crate::metadata_rollback::Copies,
     naps: Vec<Vec<u64>>,
     hinted: Us,
@@ -143,7 +143,7 @@ impl World {
             quiet: false,
             finished: false,
             damage: crate::damage::Damage::new(plan.quorum.ack()),
-            slow: crate::slow::Verdicts::default(),
+            slow: crate::slow_bookies::Verdicts::default(),
             copies: crate::metadata_rollback::Copies::default(),
             naps: vec![Vec::new(); procs],
             hinted: 0,

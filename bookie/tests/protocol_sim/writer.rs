@@ -4,7 +4,7 @@ use crate::calls::{Outcome, Req};
 use crate::damage::Planned;
 use crate::ledger::{Bookies, place, plan, replace};
 use crate::plan::{SECOND, Us};
-use crate::slow::Told;
+use crate::slow_bookies::Told;
 use crate::world::{Cx, Inbox};
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Header, Kind};

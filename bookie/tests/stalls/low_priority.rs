@@ -1,7 +1,7 @@
 //! Catch-up reads and the scrub run on low-priority threads. These tests block such a thread, and check that
 //! adds, tail reads and control requests still complete.
 
-use crate::gate::{Gate, niceness};
+use crate::blocking_disk::{Gate, niceness};
 use crate::{PATIENCE, add, config, entry, until};
 use geminga_bookie::Bookie;
 use geminga_bookie_client::rpc::{IdRange, Read, ReadAnswer, ReadClass};

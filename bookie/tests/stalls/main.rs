@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used)] // a test
 
-mod gate;
+mod blocking_disk;
 mod low_priority;
-mod waiting;
+mod wakeups;
 
-use geminga_bookie::samples::patterned;
+use geminga_bookie::test_values::patterned;
 use geminga_bookie::{Bookie, Config};
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{Add, AddError};

@@ -13,7 +13,7 @@ use geminga_bookie_client::entry::{Header, Kind};
 use geminga_bookie_client::ledgers::{CreatePlan, LedgerView, NewEntry, Writer, WriterEvent};
 use geminga_bookie_client::record::{ClosedLedger, LedgerAttributes, LedgerKind};
 use geminga_bookie_client::rpc::ReadClass;
-use geminga_broker_storage::codes;
+use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, record::encode_tombstone};
 use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{EntryId, MessageIndex, Term, TopicId};
@@ -154,7 +154,7 @@ impl TemporaryLedger<'_> {
             timestamp_ms: now_ms,
             bytes_before: 0,
         };
-        let failed = |error| Unhealthy::new(codes::append(&error), error);
+        let failed = |error| Unhealthy::new(error_codes::append(&error), error);
         writer.append(vec![NewEntry { header, payload: message.into() }]).map_err(failed)?;
         let mut batch = Vec::new();
         loop {

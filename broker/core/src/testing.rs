@@ -14,8 +14,8 @@ use crate::topic::{
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
-use geminga_bookie_client::memory::MemoryBookies;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::clock::{Clock, Mono, SystemClock};

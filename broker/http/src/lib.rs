@@ -12,14 +12,14 @@
 //! | `api`, `backend` | the interface to the broker ([`BrokerApi`]) and its implementation |
 //! | `stats`, `partitioned_stats` | stats in Pulsar's JSON format, and their sum over partitions |
 //! | `metrics` | the Prometheus metrics page |
-//! | `enforced` | the policies that the broker enforces |
+//! | `enforced_policies` | the policies that the broker enforces |
 //! | `message`, `message_headers` | a stored entry as a response body and headers |
 //! | `header_case` | response header names in Pulsar's letter case |
 //! | `fuzz` | entry points for the fuzz targets |
 
 pub mod api;
 mod backend;
-mod enforced;
+mod enforced_policies;
 mod extract;
 #[cfg(feature = "test-util")]
 pub mod fuzz;
@@ -28,7 +28,7 @@ mod message;
 mod message_headers;
 mod metrics;
 mod partitioned_stats;
-mod pattern;
+mod path_pattern;
 mod position;
 mod query;
 mod record_schemas;

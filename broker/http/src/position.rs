@@ -6,7 +6,7 @@
 use super::api::Target;
 use super::request::{Request, typed};
 use super::response::RestError;
-use geminga_broker_core::namespace::lenient;
+use geminga_broker_core::namespace::lenient_json;
 use geminga_common::error::Code;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::TopicName;
@@ -91,14 +91,18 @@ impl PositionBody {
             ))
         };
         let id = |name| {
-            field(name).map_or(Some(-1), lenient::integer).ok_or_else(|| invalid(name, "a 64-bit integer"))
+            field(name)
+                .map_or(Some(-1), lenient_json::integer)
+                .ok_or_else(|| invalid(name, "a 64-bit integer"))
         };
         let index = |name| match id(name).ok().and_then(|index| i32::try_from(index).ok()) {
             Some(index) => Ok(u32::try_from(index).ok()),
             None => Err(invalid(name, "a 32-bit integer")),
         };
         let flag = |name| {
-            field(name).map_or(Some(false), lenient::boolean).ok_or_else(|| invalid(name, "true or false"))
+            field(name)
+                .map_or(Some(false), lenient_json::boolean)
+                .ok_or_else(|| invalid(name, "true or false"))
         };
         Ok(Self {
             ledger: id("ledgerId")?,

@@ -4,11 +4,11 @@
 //! decodes them as form values.
 
 use super::response::RestError;
-use crate::pattern::Pattern;
+use crate::path_pattern::Pattern;
 use crate::query::{Query, QueryKind};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode, header};
-use geminga_broker_core::namespace::lenient;
+use geminga_broker_core::namespace::lenient_json;
 use geminga_common::names::{Domain, NamespaceName, SubscriptionName, TenantName, TopicName, percent_decode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -164,7 +164,7 @@ impl Request {
     /// The body as an integer.
     pub(super) fn integer(&self) -> Result<i64, RestError> {
         let value = self.json_required()?;
-        lenient::integer(&value)
+        lenient_json::integer(&value)
             .ok_or_else(|| RestError::bad_request(format!("{value} is not a whole number")))
     }
 

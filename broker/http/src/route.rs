@@ -1,7 +1,7 @@
 //! One row of the route table, and the builder that resource files use.
 
 use crate::extract::Extract;
-use crate::pattern::Pattern;
+use crate::path_pattern::Pattern;
 use crate::query::Query;
 use crate::request::Request;
 use crate::response::{HttpResponse, Refused, Reply, ResponseSpec, RestError, RestResult, SchemaFn};

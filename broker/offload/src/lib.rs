@@ -12,13 +12,13 @@
 //! | [`writer`] | encodes entries as an object; no I/O |
 //! | `multipart_builder`, `part_buffer` | turn ledgers into the parts of one upload |
 //! | [`state`] | offload state machine of a closed ledger; no I/O |
-//! | [`stored`] | protobuf encoding of that state and of garbage records |
+//! | [`state_encoding`] | protobuf encoding of that state and of garbage records |
 //! | [`key`] | object keys |
 //! | [`identity`], `identity_error` | ensure that only this cluster's store is used |
 //! | [`blob`] | the object store trait, with real and simulated backends |
 //! | [`offloader`], `job` | the upload protocol: prepare, upload, verify, commit |
 //! | [`verify`], `range_source` | read an object back and check it |
-//! | [`unfinished`] | commits or abandons an upload that a previous owner left behind |
+//! | [`unfinished_uploads`] | commits or abandons an upload that a previous owner left behind |
 //! | [`release`] | the last check before bookie copies are deleted |
 //! | [`sweep`] | deletes the objects that metadata lists as garbage |
 //! | [`reader`] | reads entries: range requests, block cache, read-ahead |
@@ -45,12 +45,12 @@ mod range_source;
 pub mod reader;
 pub mod release;
 pub mod state;
-pub mod stored;
+pub mod state_encoding;
 pub mod sweep;
 #[cfg(test)]
 mod tests;
 pub mod tier;
-pub mod unfinished;
+pub mod unfinished_uploads;
 pub mod verify;
 pub mod writer;
 

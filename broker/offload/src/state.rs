@@ -20,14 +20,14 @@
 //!   `return`. `return` requires that bookies still have the ledger, and [`ObjectMissing`] (the cluster's
 //!   store reported the object missing).
 //!
-//! Several ledgers of a topic may share one attempt and its object. [`chain`] has the rules for that case.
+//! Several ledgers of a topic may share one attempt and its object. [`across_ledgers`] has the rules for that case.
 
 use crate::injected_bugs::{InjectedBug, active};
 use crate::key::{self, AttemptId};
 use crate::writer::ObjectLayout;
 use geminga_common::ids::{LedgerId, OwnerEpoch, TopicId};
 
-pub mod chain;
+pub mod across_ledgers;
 
 /// One upload attempt. Every attempt has its own object key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -12,7 +12,7 @@ use crate::reader::{Reader, ReaderLimits};
 use crate::release::{self, CommittedLedger};
 use crate::state::{Change, ObjectMissing, ObjectPresent};
 use crate::sweep::{SweepReport, sweep};
-use crate::unfinished::{Unfinished, UnresolvedAttempt};
+use crate::unfinished_uploads::{Unfinished, UnresolvedAttempt};
 use crate::verify::ObjectError;
 use geminga_common::clock::Clock;
 use geminga_common::config::ByteSize;

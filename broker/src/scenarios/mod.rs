@@ -12,8 +12,8 @@ mod unloaded_topics;
 
 use crate::{Broker, Config, Deps};
 use client::{Client, TIMEOUT, TOPIC};
+use geminga_bookie_client::in_memory_bookies::{Faults, MemoryBookies};
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
-use geminga_bookie_client::memory::{Faults, MemoryBookies};
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_broker_core::namespace::Policies;

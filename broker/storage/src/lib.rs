@@ -6,9 +6,9 @@
 //! | [`cursor`] | Acknowledgement state, and the cursor log that stores it for a whole bundle |
 //! | [`repair`] | Re-replication of closed ledgers, run by one elected broker |
 
-pub mod codes;
 pub mod cursor;
 mod early_rollover;
+pub mod error_codes;
 pub mod managed_ledger;
 pub mod repair;
 mod topic_log;

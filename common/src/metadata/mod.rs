@@ -19,12 +19,12 @@ pub mod etcd;
 pub mod keys;
 mod lease;
 pub mod memory;
-mod pages;
+mod pagination;
 pub mod redb;
 pub mod session;
 mod watches;
 
-pub use pages::{Pages, list_all};
+pub use pagination::{Pages, list_all};
 
 /// A store-wide revision. Every committed transaction that writes increments it. An empty store is at 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

@@ -17,7 +17,7 @@ use geminga_common::error::{Code, Coded as _};
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};
 use geminga_common::metadata::MetadataStore;
 use geminga_common::tasks::TaskGroup;
-use geminga_recovery::loss::{LedgerLoss, OwnerLoss, Survivors, survey};
+use geminga_recovery::loss_survey::{LedgerLoss, OwnerLoss, Survivors, survey};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io::Write as _;

@@ -5,7 +5,7 @@ use crate::cli::{
     AdminCommand, FsckArgs, RebuildArgs, RemoveBookieArgs, StorageArgs, StorageCommand, StorageRole,
 };
 use crate::{failure, process};
-use geminga_bookie_client::repair::release::{self, Removed};
+use geminga_bookie_client::repair::decommission::{self, Removed};
 use geminga_common::clock::SystemClock;
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::BookieId;
@@ -56,7 +56,7 @@ async fn remove_bookie(args: RemoveBookieArgs) -> anyhow::Result<()> {
     })?;
     let storage = crate::broker::storage(args.config.as_deref(), &tasks).await?;
     let keys = Keys::new(&storage.cluster);
-    let removed = release::remove(&*storage.metadata, &keys, &id, args.yes).await.map_err(|error| {
+    let removed = decommission::remove(&*storage.metadata, &keys, &id, args.yes).await.map_err(|error| {
         failure::coded(
             error.code(),
             format_args!("removing bookie {id} of cluster {}: {error}", storage.cluster),

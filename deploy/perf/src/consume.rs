@@ -2,8 +2,8 @@
 
 use crate::args::ConsumeArgs;
 use crate::client::{Consumer, Pool, Subscription, expand_partitions};
+use crate::payload::WallClock;
 use crate::report::{Recorder, Supervisor};
-use crate::stamp::WallClock;
 use anyhow::Result;
 use geminga_common::clock::SystemClock;
 use geminga_common::tasks::{OnFailure, TaskGroup};

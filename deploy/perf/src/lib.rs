@@ -5,7 +5,7 @@
 //! | `args` | the command line |
 //! | `schedule` | the send times of each producer |
 //! | `produce`, `consume` | the two workloads |
-//! | `stamp` | the send timestamp in each payload |
+//! | `payload` | the send timestamp in each payload |
 //! | `report` | histograms, progress lines and the final report |
 //! | `client` | connections, lookup, producers and consumers |
 //!
@@ -15,11 +15,11 @@
 mod args;
 mod client;
 mod consume;
+mod payload;
 mod produce;
 mod report;
 mod run;
 mod schedule;
-mod stamp;
 
 pub use args::{Args, Command, ConsumeArgs, ProduceArgs};
 pub use run::run;

@@ -5,9 +5,9 @@
 
 use crate::args::ProduceArgs;
 use crate::client::{Pool, Producer, ProducerOptions, Waker, expand_partitions};
+use crate::payload::{Payloads, WallClock};
 use crate::report::{Recorder, Supervisor};
 use crate::schedule::{DueQueue, Pace};
-use crate::stamp::{Payloads, WallClock};
 use anyhow::{Context as _, Result, bail};
 use geminga_common::clock::{Mono, SystemClock};
 use geminga_common::rng::Rng;

@@ -3,7 +3,7 @@
 //! One lock guards all counters. The hot path takes it once per entry, not per message.
 
 use crate::args::CommonArgs;
-use crate::stamp::WallClock;
+use crate::payload::WallClock;
 use anyhow::{Result, bail};
 use geminga_common::clock::Mono;
 use hdrhistogram::Histogram;

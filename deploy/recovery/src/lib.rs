@@ -4,13 +4,13 @@
 //! |---|---|---|
 //! | [`fsck`] | `storage fsck` | Compares the object store with the metadata |
 //! | [`rebuild`] | `storage rebuild` | Recreates topics from the object store alone |
-//! | [`loss`] | `accept-loss` | Reports which entries a standalone server has lost |
+//! | [`loss_survey`] | `accept-loss` | Reports which entries a standalone server has lost |
 //! | [`rollback`] | `accept-metadata` | Resumes a cluster whose metadata was rolled back |
 
-mod brokers;
 pub mod fsck;
-pub mod loss;
+pub mod loss_survey;
 pub mod rebuild;
 pub mod rollback;
+mod running_brokers;
 #[cfg(test)]
 mod tests;

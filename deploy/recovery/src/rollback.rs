@@ -1,7 +1,7 @@
 //! `geminga admin accept-metadata`: resumes a cluster whose metadata was rolled back, for example by
 //! restoring a backup. Bookies detect the rollback themselves and wait until an operator accepts it.
 
-use crate::brokers::live_brokers;
+use crate::running_brokers::live_brokers;
 use geminga_bookie_client::registry::rollback_detection::{self, Waiting};
 use geminga_broker_storage::managed_ledger::topic_ids::{self, RaiseError};
 use geminga_common::error::{Code, Coded};

@@ -7,7 +7,7 @@
 use crate::alloc::bounded;
 use arbitrary::Unstructured;
 use bytes::Bytes;
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Config, fuzz};
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::record::{LedgerAttributes, LedgerKind};

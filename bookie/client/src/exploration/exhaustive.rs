@@ -5,16 +5,16 @@
 //! | File | Contents |
 //! |---|---|
 //! | `bookie` | a store, its durable state, and its requests and responses in flight |
-//! | `caller` | the writer or a recovery, and its metadata transaction |
+//! | `ledger_client` | the writer or a recovery, and its metadata transaction |
 //! | `world` | the global state, its transitions and the state space reductions |
-//! | `observer` | the invariant checks |
+//! | `invariants` | the invariant checks |
 //! | `search` | the depth-first search and its set of visited states |
 //! | `intern` | interning of the values that states share |
 
 mod bookie;
-mod caller;
 mod intern;
-mod observer;
+mod invariants;
+mod ledger_client;
 mod search;
 mod world;
 

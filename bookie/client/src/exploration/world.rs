@@ -1,13 +1,13 @@
 //! The model of the randomized explorer: state machines, messages in flight and the invariant checks.
 
 use crate::entry::{Header, Kind};
+use crate::in_memory_bookies::store::Store;
 use crate::ledgers::NewEntry;
-use crate::memory::store::Store;
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::recovery::state as recovery;
 use crate::rpc::{Add, AddError, BookieRef, ControlError, Read, ReadAnswer, ReadClass, Tail, UnknownReason};
-use crate::samples;
+use crate::test_values;
 use crate::writer::state as writer;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
 use geminga_common::metadata::Revision;
@@ -117,7 +117,7 @@ impl World {
             quorum: spec,
             fragments: vec![Fragment { first: EntryId(0), ensemble }],
             repair: Vec::<RepairRange>::new(),
-            attributes: Arc::new(samples::attributes()),
+            attributes: Arc::new(test_values::attributes()),
             op_id: OpId(0),
         };
         Self {

@@ -1,10 +1,10 @@
 //! The add stream to one bookie: connects the flow-control window to the gRPC messages.
 
+use super::batch_encoding::pack_adds;
 use super::convert::add_error;
+use super::flow_control::{Answer, Limits, Violation, Window};
 use super::health::Health;
 use super::stream::{Outgoing, StreamProtocol};
-use super::table::pack_adds;
-use super::window::{Answer, Limits, Violation, Window};
 use crate::rpc::{Add, AddDone};
 use geminga_common::ids::{BookieId, Incarnation};
 use geminga_proto::bookie::bookie_client::BookieClient;

@@ -187,7 +187,7 @@ fn done(answer: &wire::ControlAnswer) -> Outcome<()> {
 fn tail(ledger: LedgerId, answer: wire::Tail) -> Outcome<Tail> {
     let unreadable = || ControlError::Unknown("invalid fence response");
     let (of, entries) = match answer.entries {
-        Some(packed) => super::table::unpack_entries(packed).map_err(|_| unreadable())?,
+        Some(packed) => super::batch_encoding::unpack_entries(packed).map_err(|_| unreadable())?,
         None => (ledger, Vec::new()),
     };
     if of != ledger {

@@ -2,11 +2,11 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | [`table`] | binary format for many adds or entries in one message |
+//! | [`batch_encoding`] | binary format for many adds or entries in one message |
 //! | [`convert`] | conversions between gRPC messages and this crate's types |
 //! | [`health`] | slow bookie detection |
 //! | [`connect`] | pluggable connector |
-//! | `window` | flow control and deadlines for adds |
+//! | `flow_control` | flow control and deadlines for adds |
 //! | `stream` | one reconnecting stream to one bookie |
 //! | `adds`, `reads` | the two kinds of stream |
 //! | `control` | unary calls |
@@ -16,14 +16,14 @@
 //! response, at its deadline, or when its stream ends.
 
 mod adds;
+pub mod batch_encoding;
 pub mod connect;
 mod control;
 pub mod convert;
+mod flow_control;
 pub mod health;
 mod reads;
 mod stream;
-pub mod table;
-mod window;
 
 use crate::rpc::{
     Add, AddDone, BookieRef, BookieRpc, ControlError, IdRange, LedgerStat, Presence, Read, ReadAnswer,
@@ -250,7 +250,7 @@ impl GrpcBookies {
         let mut bookies = self.bookies.write();
         let make = || {
             let config = &self.shared.config;
-            let limits = window::Limits {
+            let limits = flow_control::Limits {
                 batch: config.batch_bytes,
                 window: config.window_bytes,
                 deadline: config.add_deadline,

@@ -2,10 +2,10 @@
 //!
 //! If the caller drops its future, an unsent read is cancelled and a late response is discarded.
 
+use super::batch_encoding::unpack_entries;
 use super::convert::{class_out, doubt_in};
+use super::flow_control::Violation;
 use super::stream::{Outgoing, StreamProtocol};
-use super::table::unpack_entries;
-use super::window::Violation;
 use crate::rpc::{AbsenceProof, Read, ReadAnswer, ReadClass, UnknownReason};
 use geminga_common::ids::{Incarnation, LedgerId};
 use geminga_proto::bookie as wire;

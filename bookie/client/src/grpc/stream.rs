@@ -8,7 +8,7 @@
 //!
 //! There is no batching delay. When the transport can send a message, it takes whatever is queued.
 
-use super::window::Violation;
+use super::flow_control::Violation;
 use super::{Endpoint, Shared};
 use geminga_common::rng::Rng;
 use geminga_common::tasks::OnFailure;

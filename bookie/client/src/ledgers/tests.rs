@@ -8,7 +8,7 @@ mod suspects;
 
 use super::*;
 use crate::entry::Kind;
-use crate::memory::MemoryBookies;
+use crate::in_memory_bookies::MemoryBookies;
 use crate::placement::StaticPlacement;
 use crate::record::{LedgerKind, LedgerRecord, LedgerState, RepairRange};
 use crate::recovery::Timing;

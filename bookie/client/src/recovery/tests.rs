@@ -6,7 +6,7 @@ use crate::entry::{Entry, Header, Kind};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
 use crate::rpc::{BookieRef, IdRange, Tail};
-use crate::samples;
+use crate::test_values;
 use bytes::Bytes;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn recovering_with(quorum: QuorumSpec) -> LedgerRecord {
             ensemble: (0..quorum.ensemble()).map(|n| Some(bookie(n))).collect(),
         }],
         repair: Vec::new(),
-        attributes: Arc::new(samples::attributes()),
+        attributes: Arc::new(test_values::attributes()),
         op_id: OpId(0),
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, OpId};
-use crate::samples;
+use crate::test_values;
 use geminga_common::clock::ManualClock;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, Term};
 use geminga_common::metadata::memory::MemoryStore;
@@ -26,7 +26,7 @@ fn record(id: u64, state: LedgerState) -> Bytes {
         quorum: QuorumSpec::new(1, 1, 1).unwrap(),
         fragments: vec![Fragment { first: EntryId(0), ensemble: vec![Some(bookie)] }],
         repair: Vec::new(),
-        attributes: Arc::new(samples::attributes()),
+        attributes: Arc::new(test_values::attributes()),
         op_id: OpId(1),
     };
     record.encode()

@@ -8,7 +8,7 @@ use crate::ledgers::{AppendError, NewEntry, ReplicationStatus};
 use crate::quorum::{QuorumSpec, SlotSet};
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId, RepairRange};
 use crate::rpc::{AddError, BookieRef};
-use crate::samples;
+use crate::test_values;
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, MessageIndex, Term};
 use geminga_common::metadata::Revision;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn record((e, w, a): (u32, u32, u32)) -> LedgerRecord {
         quorum: QuorumSpec::new(e, w, a).unwrap(),
         fragments: vec![Fragment { first: EntryId(0), ensemble: (0..e).map(|n| Some(bookie(n))).collect() }],
         repair: vec![],
-        attributes: Arc::new(samples::attributes()),
+        attributes: Arc::new(test_values::attributes()),
         op_id: OpId(1),
     }
 }

@@ -1,7 +1,7 @@
 //! Deferred deletion of segment files, on a simulated disk.
 
-use crate::samples;
-use crate::steps::Steps;
+use crate::single_threaded::Steps;
+use crate::test_values;
 use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::{Crash, SimDisk};
@@ -24,8 +24,8 @@ fn open(disk: &SimDisk) -> Steps {
 fn filled(disk: &SimDisk) -> Steps {
     let mut steps = open(disk);
     for ledger in [4, 5] {
-        let of = |id| samples::entry(ledger, id, vec![ledger as u8; 3000]);
-        samples::add(&mut steps, ledger, (0..10).map(of).collect());
+        let of = |id| test_values::entry(ledger, id, vec![ledger as u8; 3000]);
+        test_values::add(&mut steps, ledger, (0..10).map(of).collect());
         assert!(steps.flush());
     }
     steps
@@ -148,7 +148,7 @@ fn a_ledger_that_was_copied_here_meanwhile_is_not_forgotten() {
     steps.watermark(LedgerId(9), Box::new(|done| done.unwrap()));
     steps.write_all();
     assert!(steps.flush());
-    let entries = (0..10).map(|id| samples::entry(4, id, vec![4; 3000])).collect();
+    let entries = (0..10).map(|id| test_values::entry(4, id, vec![4; 3000])).collect();
     steps.copies(LedgerId(4), entries, Box::new(|done| done.unwrap()));
     steps.write_all();
     assert!(steps.flush());

@@ -1,9 +1,9 @@
 //! Merges on a simulated disk.
 
-use crate::samples;
 use crate::shard::{Admitted, Op, answer};
-use crate::steps::Steps;
+use crate::single_threaded::Steps;
 use crate::store::{Flushed, Store};
+use crate::test_values;
 use geminga_bookie_client::rpc::{Add, Read, ReadAnswer, ReadClass};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::AlignedBuf;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 const RUN: u64 = 10;
 
 fn open(disk: &SimDisk) -> Steps {
-    let mut config = samples::config(false);
+    let mut config = test_values::config(false);
     config.small_run = 0;
     (config.segment_files, config.footer_cache) = (2, 600);
     (config.journal_file_size, config.journal_file_size_first) = (1 << 20, 1 << 20);
@@ -25,7 +25,7 @@ fn open(disk: &SimDisk) -> Steps {
 /// Adds `RUN` entries to ledger 1 and flushes them.
 fn add(steps: &mut Steps, flush: u64, size: usize) {
     let ids = flush * RUN..(flush + 1) * RUN;
-    samples::add(steps, 1, ids.map(|id| samples::patterned(1, id, size)).collect());
+    test_values::add(steps, 1, ids.map(|id| test_values::patterned(1, id, size)).collect());
     assert!(steps.flush());
     steps.prepare();
 }
@@ -33,7 +33,7 @@ fn add(steps: &mut Steps, flush: u64, size: usize) {
 fn reads(steps: &Steps, id: u64, size: usize) -> bool {
     let (first, last) = (EntryId(id), EntryId(id));
     let read = Read { ledger: LedgerId(1), first, last, bytes_max: 1 << 20, class: ReadClass::Tail };
-    matches!(steps.read(read), ReadAnswer::Found(entries) if entries == [samples::patterned(1, id, size)])
+    matches!(steps.read(read), ReadAnswer::Found(entries) if entries == [test_values::patterned(1, id, size)])
 }
 
 fn files(disk: &SimDisk) -> usize {
@@ -113,7 +113,7 @@ fn a_merge_that_was_killed_leaves_nothing_behind() {
     for flush in 0..8 {
         for part in 0..4 {
             let ids = (flush * 4 + part) * RUN..(flush * 4 + part + 1) * RUN;
-            samples::add(&mut steps, 1, ids.map(|id| samples::patterned(1, id, 8000)).collect());
+            test_values::add(&mut steps, 1, ids.map(|id| test_values::patterned(1, id, 8000)).collect());
         }
         assert!(steps.flush());
         steps.prepare();
@@ -135,7 +135,7 @@ fn a_merge_that_was_killed_leaves_nothing_behind() {
 }
 
 fn add_one(store: &Store, id: u64) {
-    let entries = vec![samples::patterned(1, id, 8000)];
+    let entries = vec![test_values::patterned(1, id, 8000)];
     let add = Add { ledger: LedgerId(1), term: Term(1), lac: None, lafr: None, attributes: None, entries };
     let checked = store.check(&add);
     let done = Box::new(|result| assert_eq!(result, Ok(())));

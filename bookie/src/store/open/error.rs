@@ -1,7 +1,7 @@
 //! Errors from opening a store, with advice for the operator.
 
 use crate::ConfigError;
-use crate::store::loss::Losses;
+use crate::store::loss_detection::Losses;
 use geminga_common::error::{Code, Coded};
 use std::io;
 use std::path::PathBuf;

@@ -5,7 +5,7 @@
 //! - The data directory's identity is written before the journal's, and shards increment their boot count one
 //!   at a time. A crash thus leaves a copy at most one start behind; a larger gap means a rollback.
 
-use super::misplaced::{check_blank, check_directories};
+use super::misplaced_directories::{check_blank, check_directories};
 use super::{OpenError, Opening, ShardPaths};
 use crate::format::identity::{Format, FormatError, Identity};
 use crate::injected_bugs::{InjectedBug, active};

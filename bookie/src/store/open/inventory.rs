@@ -6,7 +6,7 @@ use crate::injected_bugs::{InjectedBug, active};
 use crate::journal::{self, JournalScan, Range};
 use crate::manifest::{Content, Manifest, ManifestError};
 use crate::segments::{HandleCache, Segment, SegmentRow, rebuild};
-use crate::store::loss::{self, Lost};
+use crate::store::loss_detection::{self, Lost};
 use geminga_common::disk::{Disk, OpenMode};
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ impl Opening<'_> {
         lost: &mut Vec<Lost>,
     ) -> Result<Found, OpenError> {
         if identity.data_loss {
-            lost.push(loss::identity(self.disk, place)?);
+            lost.push(loss_detection::identity(self.disk, place)?);
         }
         let (manifest, content) = manifest(self.disk, place, identity, lost)?;
         let dir = place.data_dir.join("segments");
         let open = |row: &SegmentRow| Arc::new(Segment::open(&self.held, &dir, row.clone()));
         let segments: Vec<_> = content.segments.iter().map(open).collect();
-        lost.extend(loss::segments(&segments));
+        lost.extend(loss_detection::segments(&segments));
         let range = Range { mark: content.mark, mark_at: content.mark_at, reach: content.reach };
         let scanned = journal::look(self.disk, place, store, (range, content.durable))?;
         // With this injected bug, a directory without an identity is treated as new.
@@ -44,10 +44,10 @@ impl Opening<'_> {
         let mut missing = if unnoticed {
             Vec::new()
         } else {
-            loss::journal(place, (&content, manifest.is_some()), &scanned, identity.boot)
+            loss_detection::journal(place, (&content, manifest.is_some()), &scanned, identity.boot)
         };
         if identity.journaled && scanned.is_empty() && !unnoticed {
-            missing = vec![loss::no_journal(place)];
+            missing = vec![loss_detection::no_journal(place)];
         }
         identity.data_loss |= scanned.damaged() || !missing.is_empty();
         lost.extend(missing);
@@ -70,7 +70,7 @@ fn manifest(
         known = disk.open(&path, OpenMode::Read)?.len()? > 0;
     }
     if identity.boot > 0 && !known {
-        losses.push(loss::manifest(place, "is missing or empty"));
+        losses.push(loss_detection::manifest(place, "is missing or empty"));
         identity.data_loss = true;
     }
     let lost = || rebuild(disk, &dir.join("segments"));
@@ -81,14 +81,14 @@ fn manifest(
         Ok((manifest, content)) => {
             // A manifest from a later start means that the `IDENTITY` file was rolled back.
             if content.boot > identity.boot {
-                losses.push(loss::manifest(place, "is newer than the IDENTITY file"));
+                losses.push(loss_detection::manifest(place, "is newer than the IDENTITY file"));
                 identity.data_loss = true;
             }
             Ok((Some(manifest), content))
         }
         Err(ManifestError::Io(error)) => Err(error.into()),
         Err(ManifestError::Corrupt) => {
-            losses.push(loss::manifest(place, "is corrupt"));
+            losses.push(loss_detection::manifest(place, "is corrupt"));
             identity.data_loss = true;
             Ok((None, lost()?))
         }

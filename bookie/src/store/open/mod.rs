@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `error` | [`OpenError`] |
 //! | `paths` | the directories of each shard; identifying a store without opening it |
-//! | `misplaced` | detects mixed-up directories |
+//! | `misplaced_directories` | detects mixed-up directories |
 //! | `identity` | `FORMAT` and `IDENTITY` |
 //! | `inventory` | reads a shard's state and finds missing data |
 //! | `start` | replay, a new journal file, removal of orphaned files |
@@ -19,27 +19,27 @@
 mod error;
 mod identity;
 mod inventory;
-mod misplaced;
+mod misplaced_directories;
 mod paths;
 mod start;
 #[cfg(test)]
 mod tests;
 
 use crate::Config;
-use crate::format::losses::AcceptedLoss;
+use crate::format::accepted_losses::AcceptedLoss;
 use crate::segments::HandleCache;
 use crate::shard::Status;
 use crate::store::disk_space::cut_ballast;
 use crate::store::files::read_file;
-use crate::store::loss::{self, Losses, Lost};
-use crate::store::{Locks, Store, accept, is_full};
+use crate::store::loss_detection::{self, Losses, Lost};
+use crate::store::{Locks, Store, accept_loss, is_full};
 pub use error::OpenError;
 use geminga_common::clock::Clock;
 use geminga_common::disk::Disk;
 use geminga_common::error::Code;
 pub(super) use identity::write_identity;
 use inventory::Found;
-pub(crate) use misplaced::check_directories;
+pub(crate) use misplaced_directories::check_directories;
 pub(crate) use paths::{ShardPaths, shard_paths};
 pub use paths::{StoreIdentity, identify_store};
 use std::io;
@@ -116,13 +116,14 @@ fn try_open(
     }
     let format = opening.format()?;
     let mut identities = opening.identities(&format)?;
-    let accepted: Arc<[AcceptedLoss]> = accept::read(&**disk, &opening.shard_paths, format.store)?.into();
+    let accepted: Arc<[AcceptedLoss]> =
+        accept_loss::read(&**disk, &opening.shard_paths, format.store)?.into();
     let each = opening.shard_paths.iter().zip(&mut identities);
     let found: Vec<Found> = each
         .map(|(place, identity)| opening.look((place, format.store), identity, &mut lost))
         .collect::<Result<_, _>>()?;
     if let Some(place) = found.iter().position(|found| found.content.losses > accepted.len() as u64) {
-        lost.push(loss::record(&opening.shard_paths[place]));
+        lost.push(loss_detection::record(&opening.shard_paths[place]));
         identities.iter_mut().for_each(|identity| identity.data_loss = true);
     }
     match purpose {
@@ -158,7 +159,7 @@ impl Opening<'_> {
     /// Finds missing directories. Returns none if the store is not formatted yet.
     fn lost_directories(&self) -> io::Result<Vec<Lost>> {
         match read_file(self.disk, &self.config.data_dir.join("FORMAT"))? {
-            Some(_) => loss::directories(self.disk, &self.shard_paths),
+            Some(_) => loss_detection::directories(self.disk, &self.shard_paths),
             None => Ok(Vec::new()),
         }
     }

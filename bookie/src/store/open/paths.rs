@@ -5,7 +5,7 @@
 
 use crate::Config;
 use crate::format::identity::Identity;
-use crate::store::accept;
+use crate::store::accept_loss;
 use crate::store::files::{names, read_file};
 use geminga_common::disk::Disk;
 use geminga_common::ids::Incarnation;
@@ -75,7 +75,7 @@ pub fn identify_store(config: &Config, disk: &dyn Disk) -> io::Result<StoreIdent
         let bytes = read_file(disk, &dir.join("IDENTITY"))?;
         let identity = bytes.and_then(|bytes| Identity::decode(&bytes));
         if let Some(Identity { store, incarnation, boot, .. }) = identity {
-            let accepted = accept::read(disk, &shard_paths, store)?;
+            let accepted = accept_loss::read(disk, &shard_paths, store)?;
             let former = accepted.iter().map(|loss| loss.incarnation).filter(|was| *was != incarnation);
             return Ok(StoreIdentity::Store { incarnation, boot, former: former.collect() });
         }

@@ -6,16 +6,16 @@
 use super::identity::write_identity;
 use super::{Found, OpenError, Purpose, ShardPaths};
 use crate::Config;
+use crate::format::accepted_losses::AcceptedLoss;
 use crate::format::identity::Identity;
-use crate::format::losses::AcceptedLoss;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::{Change, Content, JournalRow, SegmentNumbers};
 use crate::segments::{self, BlockCache, Segment, SegmentSet};
 use crate::shard::{JournalFile, Ledger, Shard, Status};
 use crate::store::disk_space::Ballast;
 use crate::store::files::replace_file;
-use crate::store::ids::SegmentIds;
 use crate::store::scrub::Scrub;
+use crate::store::segment_ids::SegmentIds;
 use crate::store::{Counts, Locks, Store};
 use geminga_common::clock::Clock;
 use geminga_common::disk::{AlignedBuf, Disk};

@@ -1,7 +1,7 @@
 //! Repeated starts, and starts with settings that differ from those at creation.
 
-use crate::steps::Steps;
-use crate::{Config, Health, OpenError, samples};
+use crate::single_threaded::Steps;
+use crate::{Config, Health, OpenError, test_values};
 use geminga_common::clock::{ManualClock, Mono};
 use geminga_common::disk::Disk as _;
 use geminga_common::disk::sim::SimDisk;
@@ -16,8 +16,8 @@ fn open(disk: &SimDisk, config: Config) -> Result<Steps, OpenError> {
 fn starts_that_are_cut_short_do_not_pile_up_journal_files() {
     let disk = SimDisk::new();
     for start in 0..30 {
-        let mut steps = open(&disk, samples::config(true)).unwrap();
-        samples::add(&mut steps, 7, vec![samples::entry(7, start, vec![1; 100])]);
+        let mut steps = open(&disk, test_values::config(true)).unwrap();
+        test_values::add(&mut steps, 7, vec![test_values::entry(7, start, vec![1; 100])]);
         // Flush only when the shard asks for it at once, as the flusher thread would.
         if steps.first().shard.lock().flush_due() == Some(Mono::ZERO) {
             assert!(steps.flush());
@@ -31,9 +31,9 @@ fn starts_that_are_cut_short_do_not_pile_up_journal_files() {
 #[test]
 fn another_number_of_shards_is_no_loss() {
     let disk = SimDisk::new();
-    drop(open(&disk, samples::config(true)).unwrap());
+    drop(open(&disk, test_values::config(true)).unwrap());
     let before = disk.files();
-    let opened = open(&disk, Config { shards: 3, ..samples::config(true) }).map(drop);
+    let opened = open(&disk, Config { shards: 3, ..test_values::config(true) }).map(drop);
     assert!(matches!(opened, Err(OpenError::Layout { shards: 1, .. })), "{opened:?}");
     assert!(disk.files() == before, "a refused start changed something");
 }
@@ -47,7 +47,7 @@ fn spread(dirs: [&str; 5]) -> Config {
         data_dir: data_dir.join("bookie"),
         more_data_dirs,
         journal_dirs,
-        ..samples::config(false)
+        ..test_values::config(false)
     }
 }
 
@@ -90,7 +90,7 @@ fn volumes_that_are_given_as_something_else_are_not_taken_for_blank() {
     let on = |data: &str, journal: &str| Config {
         data_dir: Path::new(data).join("bookie"),
         journal_dirs: vec![journal.into()],
-        ..samples::config(false)
+        ..test_values::config(false)
     };
     let disk = SimDisk::new();
     drop(open(&disk, on("/x", "/y")).unwrap());

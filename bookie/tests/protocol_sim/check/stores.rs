@@ -1,7 +1,7 @@
 //! Checks of bookie responses: a durable entry is never reported absent, and fences and watermarks hold.
 
 use super::{Checker, Content, within};
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::rpc::{Add, BookieRef, ControlError, IdRange, Read, ReadAnswer, Tail};
 use geminga_common::ids::{EntryId, LedgerId, Term};

@@ -5,7 +5,7 @@ use super::{NodeEvent, config, formatted};
 use crate::plan::{Fault, MS, SECOND, Us};
 use crate::world::{Ev, World};
 use geminga_bookie::node::registration::Start;
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie::{Health, OpenError};
 use geminga_common::disk::Disk;
 use geminga_common::disk::sim::{Crash, SimDisk};

@@ -19,7 +19,7 @@ mod serve;
 use crate::calls::Req;
 use crate::plan::Us;
 use geminga_bookie::Config;
-use geminga_bookie::steps::Steps;
+use geminga_bookie::single_threaded::Steps;
 use geminga_bookie_client::rpc::{AddError, BookieRef, ControlError, LedgerStat, Presence};
 use geminga_common::clock::ManualClock;
 use geminga_common::disk::sim::SimDisk;

@@ -2,7 +2,7 @@
 //!
 //! | Module | Task |
 //! |---|---|
-//! | `changes` | passes lost bundles and changed policies on to loaded topics |
+//! | `metadata_changes` | passes lost bundles and changed policies on to loaded topics |
 //! | `orphans` | recovers the topics and cursor logs that a dead broker left open |
 //! | `bookies` | reacts to bookies that fail or return, and finishes ledger deletions |
 //! | `dead_ids` | lets bookies forget deleted ledgers |
@@ -10,8 +10,8 @@
 //! | `unloaded_topics` | applies policies to topics that are not loaded |
 
 mod bookies;
-mod changes;
 mod dead_ids;
+mod metadata_changes;
 mod object_store;
 mod orphans;
 pub(crate) mod unloaded_topics;
@@ -28,8 +28,20 @@ use tokio_util::sync::CancellationToken;
 /// Starts the tasks that tell loaded topics about lost bundles and changed policies.
 pub(crate) fn follow_changes(topics: &Arc<Topics>, lost: mpsc::Receiver<Bundle>) {
     let stop = topics.context.tasks.token();
-    spawn(topics, "lost bundles", OnFailure::StopProcess, &stop, changes::lost_bundles(topics.clone(), lost));
-    spawn(topics, "policy changes", OnFailure::StopProcess, &stop, changes::policies(topics.clone()));
+    spawn(
+        topics,
+        "lost bundles",
+        OnFailure::StopProcess,
+        &stop,
+        metadata_changes::lost_bundles(topics.clone(), lost),
+    );
+    spawn(
+        topics,
+        "policy changes",
+        OnFailure::StopProcess,
+        &stop,
+        metadata_changes::policies(topics.clone()),
+    );
 }
 
 pub(crate) fn follow_bookies(

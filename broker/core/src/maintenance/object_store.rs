@@ -20,7 +20,9 @@ pub(super) async fn sweep(storage: Arc<Storage>, tier: Arc<Tier>) {
                 tracing::info!(swept.removed, swept.failed, swept.waiting, "swept unused offload objects");
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot list the offloaded objects that are due for deletion; retrying later"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot list the offloaded objects that are due for deletion; retrying later")
+            }
         }
     }
 }

@@ -61,7 +61,9 @@ async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semapho
     let grant = match topics.bundles.ownership.resolve(bundle).await {
         Ok(BundleOwner::Local(grant)) => grant,
         Ok(BundleOwner::Remote(_)) => return,
-        Err(error) => return tracing::warn!(%bundle, %error, "cannot acquire the bundle to recover the ledgers that its previous owner left open"),
+        Err(error) => {
+            return tracing::warn!(%bundle, %error, "cannot acquire the bundle to recover the ledgers that its previous owner left open");
+        }
     };
     let permit = permits.acquire().await;
     if let Err(error) = topics.cursor_logs.get(&grant).await {

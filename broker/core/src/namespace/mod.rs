@@ -13,7 +13,7 @@
 //! | `cache`, `caches` | in-memory copies of the records, updated by watches and local writes |
 //! | `cas` | compare-and-set with retries |
 //! | `keyed_lock` | locks for check-then-create sequences |
-//! | `codec`, [`lenient`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
+//! | `codec`, [`lenient_json`] | the versioned stored format; JSON parsing that is as lenient as Pulsar's |
 //!
 //! Records are JSON because they are small, change rarely, and operators read them during incidents. Each
 //! cache holds a whole key prefix, so every broker caches all partitioned topics of the cluster, not only
@@ -27,7 +27,7 @@ mod codec;
 mod creation;
 mod error;
 mod keyed_lock;
-pub mod lenient;
+pub mod lenient_json;
 mod listing;
 pub mod ownership;
 mod partitioned;

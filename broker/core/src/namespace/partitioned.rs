@@ -1,6 +1,6 @@
 //! The metadata record of a partitioned topic, stored under `pt/`.
 
-use super::lenient;
+use super::lenient_json;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,6 +18,10 @@ pub struct PartitionedTopicMetadata {
     #[serde(default)]
     pub deleted: bool,
     /// User-defined properties.
-    #[serde(default, deserialize_with = "lenient::or_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "lenient_json::or_default",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub properties: BTreeMap<String, String>,
 }

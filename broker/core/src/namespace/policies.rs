@@ -3,7 +3,7 @@
 //!
 //! A policy that is `None` is unset, and the broker's default applies.
 
-use super::lenient;
+use super::lenient_json;
 use super::policy_values::{
     AutoSubscriptionCreation, AutoTopicCreation, BacklogQuota, BacklogQuotaType, BundlesData,
     DelayedDelivery, DispatchRate, InactiveTopicPolicies, OffloadPolicies, Persistence, PublishRate,
@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 #[serde(rename_all = "camelCase")]
 pub struct Tenant {
     /// Roles that may administer it.
-    #[serde(default, deserialize_with = "lenient::or_default")]
+    #[serde(default, deserialize_with = "lenient_json::or_default")]
     pub admin_roles: BTreeSet<String>,
     /// Clusters that the tenant's namespaces may use.
-    #[serde(default, deserialize_with = "lenient::or_default")]
+    #[serde(default, deserialize_with = "lenient_json::or_default")]
     pub allowed_clusters: BTreeSet<String>,
 }
 
@@ -47,13 +47,13 @@ pub enum AuthAction {
 #[serde(default)]
 pub struct AuthPolicies {
     /// Role → actions, for the whole namespace.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub namespace_auth: BTreeMap<String, BTreeSet<AuthAction>>,
     /// Topic → role → actions.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub destination_auth: BTreeMap<String, BTreeMap<String, BTreeSet<AuthAction>>>,
     /// Subscription → roles.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub subscription_auth_roles: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -86,9 +86,9 @@ policies! {
     #[serde(rename = "autoSubscriptionCreationOverride")]
     auto_subscription_creation: AutoSubscriptionCreation = "Option::deserialize",
     /// Seconds after which unacknowledged messages expire; 0 disables expiry.
-    message_ttl_in_seconds: i32 = "lenient::opt_int",
+    message_ttl_in_seconds: i32 = "lenient_json::opt_int",
     /// Minutes after which an inactive subscription is deleted; 0 disables deletion.
-    subscription_expiration_time_minutes: i32 = "lenient::opt_int",
+    subscription_expiration_time_minutes: i32 = "lenient_json::opt_int",
     /// Retention of acknowledged messages.
     retention_policies: Retention = "Option::deserialize",
     /// Delayed delivery.
@@ -96,31 +96,31 @@ policies! {
     /// Deletion of inactive topics.
     inactive_topic_policies: InactiveTopicPolicies = "Option::deserialize",
     /// Maximum producers per topic; 0 means unlimited.
-    max_producers_per_topic: i32 = "lenient::opt_int",
+    max_producers_per_topic: i32 = "lenient_json::opt_int",
     /// Maximum consumers per topic; 0 means unlimited.
-    max_consumers_per_topic: i32 = "lenient::opt_int",
+    max_consumers_per_topic: i32 = "lenient_json::opt_int",
     /// Maximum consumers per subscription; 0 means unlimited.
-    max_consumers_per_subscription: i32 = "lenient::opt_int",
+    max_consumers_per_subscription: i32 = "lenient_json::opt_int",
     /// Maximum unacknowledged messages per consumer; 0 means unlimited.
-    max_unacked_messages_per_consumer: i32 = "lenient::opt_int",
+    max_unacked_messages_per_consumer: i32 = "lenient_json::opt_int",
     /// Maximum unacknowledged messages per subscription; 0 means unlimited.
-    max_unacked_messages_per_subscription: i32 = "lenient::opt_int",
+    max_unacked_messages_per_subscription: i32 = "lenient_json::opt_int",
     /// Maximum subscriptions per topic; 0 means unlimited.
-    max_subscriptions_per_topic: i32 = "lenient::opt_int",
+    max_subscriptions_per_topic: i32 = "lenient_json::opt_int",
     /// Backlog size in bytes that triggers compaction; 0 disables it.
-    compaction_threshold: i64 = "lenient::opt_int",
+    compaction_threshold: i64 = "lenient_json::opt_int",
     /// When closed ledgers are offloaded. Takes precedence over `offload_threshold`,
     /// `offload_threshold_in_seconds` and `offload_deletion_lag_ms`.
     offload_policies: OffloadPolicies = "Option::deserialize",
     /// How long offloaded ledgers remain on bookies, in milliseconds.
-    offload_deletion_lag_ms: i64 = "lenient::opt_int",
+    offload_deletion_lag_ms: i64 = "lenient_json::opt_int",
     /// Maximum topics in the namespace; 0 means unlimited.
-    max_topics_per_namespace: i32 = "lenient::opt_int",
+    max_topics_per_namespace: i32 = "lenient_json::opt_int",
     /// Whether producers may add schemas.
     is_allow_auto_update_schema: bool = "Option::deserialize",
     /// Seconds between deduplication snapshots.
     #[serde(rename = "deduplicationSnapshotIntervalSeconds")]
-    deduplication_snapshot_interval_seconds: i32 = "lenient::opt_int",
+    deduplication_snapshot_interval_seconds: i32 = "lenient_json::opt_int",
     /// Resource group.
     resource_group_name: String = "Option::deserialize",
     /// Anti-affinity group.
@@ -131,40 +131,40 @@ policies! {
     dispatcher_pause_on_ack_state_persistent: bool = "Option::deserialize",
     ;
     /// Permissions granted to roles.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub auth_policies: AuthPolicies,
     /// Clusters that the namespace is replicated to.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub replication_clusters: BTreeSet<String>,
     /// Clusters that the namespace may use.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub allowed_clusters: BTreeSet<String>,
     /// Bundles.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub bundles: BundlesData,
     /// Backlog quotas.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub backlog_quota_map: BTreeMap<BacklogQuotaType, BacklogQuota>,
     /// Deprecated name of `topic_dispatch_rate`.
-    #[serde(rename = "clusterDispatchRate", deserialize_with = "lenient::or_default")]
+    #[serde(rename = "clusterDispatchRate", deserialize_with = "lenient_json::or_default")]
     pub cluster_dispatch_rate: BTreeMap<String, DispatchRate>,
     /// Dispatch rate limit of each topic, by cluster.
-    #[serde(rename = "topicDispatchRate", deserialize_with = "lenient::or_default")]
+    #[serde(rename = "topicDispatchRate", deserialize_with = "lenient_json::or_default")]
     pub topic_dispatch_rate: BTreeMap<String, DispatchRate>,
     /// Dispatch rate limit of each subscription, by cluster.
-    #[serde(rename = "subscriptionDispatchRate", deserialize_with = "lenient::or_default")]
+    #[serde(rename = "subscriptionDispatchRate", deserialize_with = "lenient_json::or_default")]
     pub subscription_dispatch_rate: BTreeMap<String, DispatchRate>,
     /// Dispatch rate limit of each replicator, by cluster.
-    #[serde(rename = "replicatorDispatchRate", deserialize_with = "lenient::or_default")]
+    #[serde(rename = "replicatorDispatchRate", deserialize_with = "lenient_json::or_default")]
     pub replicator_dispatch_rate: BTreeMap<String, DispatchRate>,
     /// Subscribe rate limit, by cluster.
-    #[serde(rename = "clusterSubscribeRate", deserialize_with = "lenient::or_default")]
+    #[serde(rename = "clusterSubscribeRate", deserialize_with = "lenient_json::or_default")]
     pub cluster_subscribe_rate: BTreeMap<String, SubscribeRate>,
     /// Publish rate limit, by cluster.
-    #[serde(rename = "publishMaxMessageRate", deserialize_with = "lenient::or_default")]
+    #[serde(rename = "publishMaxMessageRate", deserialize_with = "lenient_json::or_default")]
     pub publish_max_message_rate: BTreeMap<String, PublishRate>,
     /// Obsolete in Pulsar. Included because clients' structs have the field.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub latency_stats_sample_rate: BTreeMap<String, i32>,
     /// Set while the namespace is being deleted; nothing can be created in it then.
     pub deleted: bool,
@@ -173,20 +173,20 @@ policies! {
     /// Whether subscription names must begin with the role.
     pub subscription_auth_mode: SubscriptionAuthMode,
     /// Topic size in bytes above which ledgers are offloaded; −1 disables it.
-    #[serde(deserialize_with = "lenient::int")]
+    #[serde(deserialize_with = "lenient_json::int")]
     pub offload_threshold: i64,
     /// Seconds after which closed ledgers are offloaded; −1 disables it.
-    #[serde(deserialize_with = "lenient::int")]
+    #[serde(deserialize_with = "lenient_json::int")]
     pub offload_threshold_in_seconds: i64,
     /// Which schema changes are accepted.
     pub schema_compatibility_strategy: SchemaCompatibility,
     /// Whether a topic that has a schema rejects producers without one.
     pub schema_validation_enforced: bool,
     /// Subscription types allowed; empty means all.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub subscription_types_enabled: BTreeSet<SubscriptionTypeName>,
     /// User-defined properties.
-    #[serde(deserialize_with = "lenient::or_default")]
+    #[serde(deserialize_with = "lenient_json::or_default")]
     pub properties: BTreeMap<String, String>,
     /// Whether the namespace has moved to another cluster.
     pub migrated: bool,

@@ -3,17 +3,17 @@
 //! Numbers keep Pulsar's meaning, where −1 or 0 often means "no limit". The code that reads a policy
 //! interprets these values.
 
-use super::lenient;
+use super::lenient_json;
 use serde::{Deserialize, Serialize};
 
 /// Bundle boundaries as hexadecimal text, first `0x00000000`, last `0xffffffff`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BundlesData {
     /// Boundaries, one more than there are bundles.
-    #[serde(default, deserialize_with = "lenient::or_default")]
+    #[serde(default, deserialize_with = "lenient_json::or_default")]
     pub boundaries: Vec<String>,
     /// Number of bundles.
-    #[serde(rename = "numBundles", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "numBundles", default, deserialize_with = "lenient_json::int")]
     pub num_bundles: i32,
 }
 
@@ -91,11 +91,11 @@ pub struct BacklogQuota {
 #[derive(Deserialize)]
 struct BacklogQuotaIn {
     // The deprecated name of `limitSize`. The Go client's tests still send it, as a string.
-    #[serde(default, deserialize_with = "lenient::opt_int")]
+    #[serde(default, deserialize_with = "lenient_json::opt_int")]
     limit: Option<i64>,
-    #[serde(rename = "limitSize", default, deserialize_with = "lenient::opt_int")]
+    #[serde(rename = "limitSize", default, deserialize_with = "lenient_json::opt_int")]
     limit_size: Option<i64>,
-    #[serde(rename = "limitTime", default, deserialize_with = "lenient::opt_int")]
+    #[serde(rename = "limitTime", default, deserialize_with = "lenient_json::opt_int")]
     limit_time: Option<i32>,
     #[serde(default)]
     policy: Option<QuotaPolicy>,
@@ -132,10 +132,10 @@ impl From<BacklogQuota> for BacklogQuotaOut {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Retention {
     /// Minutes; 0 disables retention and −1 means unlimited.
-    #[serde(rename = "retentionTimeInMinutes", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "retentionTimeInMinutes", default, deserialize_with = "lenient_json::int")]
     pub time_minutes: i32,
     /// Megabytes; 0 disables retention and −1 means unlimited.
-    #[serde(rename = "retentionSizeInMB", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "retentionSizeInMB", default, deserialize_with = "lenient_json::int")]
     pub size_mb: i64,
 }
 
@@ -148,13 +148,13 @@ pub struct OffloadPolicies {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub managed_ledger_offload_driver: Option<String>,
     /// The oldest ledgers are offloaded when the topic exceeds this many bytes. Negative disables it.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient_json::opt_int")]
     pub managed_ledger_offload_threshold_in_bytes: Option<i64>,
     /// Ledgers are offloaded this many seconds after they close. Negative disables it.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient_json::opt_int")]
     pub managed_ledger_offload_threshold_in_seconds: Option<i64>,
     /// How long offloaded ledgers remain on bookies, in milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "lenient_json::opt_int")]
     pub managed_ledger_offload_deletion_lag_in_millis: Option<i64>,
 }
 
@@ -162,13 +162,13 @@ pub struct OffloadPolicies {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Persistence {
     /// Ensemble size.
-    #[serde(rename = "bookkeeperEnsemble", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "bookkeeperEnsemble", default, deserialize_with = "lenient_json::int")]
     pub ensemble: i32,
     /// Write quorum.
-    #[serde(rename = "bookkeeperWriteQuorum", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "bookkeeperWriteQuorum", default, deserialize_with = "lenient_json::int")]
     pub write_quorum: i32,
     /// Ack quorum.
-    #[serde(rename = "bookkeeperAckQuorum", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "bookkeeperAckQuorum", default, deserialize_with = "lenient_json::int")]
     pub ack_quorum: i32,
     /// Maximum mark-delete updates per second.
     #[serde(rename = "managedLedgerMaxMarkDeleteRate", default)]
@@ -199,7 +199,7 @@ pub struct AutoTopicCreation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_type: Option<TopicType>,
     /// The partition count of new partitioned topics.
-    #[serde(default, deserialize_with = "lenient::opt_int", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "lenient_json::opt_int", skip_serializing_if = "Option::is_none")]
     pub default_num_partitions: Option<i32>,
 }
 
@@ -232,14 +232,14 @@ pub struct PublishRate {
     #[serde(
         rename = "publishThrottlingRateInMsg",
         default = "unlimited32",
-        deserialize_with = "lenient::int"
+        deserialize_with = "lenient_json::int"
     )]
     pub messages: i32,
     /// Bytes per second; 0 or less means unlimited.
     #[serde(
         rename = "publishThrottlingRateInByte",
         default = "unlimited64",
-        deserialize_with = "lenient::int"
+        deserialize_with = "lenient_json::int"
     )]
     pub bytes: i64,
 }
@@ -251,21 +251,21 @@ pub struct DispatchRate {
     #[serde(
         rename = "dispatchThrottlingRateInMsg",
         default = "unlimited32",
-        deserialize_with = "lenient::int"
+        deserialize_with = "lenient_json::int"
     )]
     pub messages: i32,
     /// Bytes per period; 0 or less means unlimited.
     #[serde(
         rename = "dispatchThrottlingRateInByte",
         default = "unlimited64",
-        deserialize_with = "lenient::int"
+        deserialize_with = "lenient_json::int"
     )]
     pub bytes: i64,
     /// Whether the limit is added to the current publish rate.
     #[serde(rename = "relativeToPublishRate", default)]
     pub relative_to_publish_rate: bool,
     /// The period in seconds.
-    #[serde(rename = "ratePeriodInSecond", default = "one", deserialize_with = "lenient::int")]
+    #[serde(rename = "ratePeriodInSecond", default = "one", deserialize_with = "lenient_json::int")]
     pub period_seconds: i32,
 }
 
@@ -276,11 +276,11 @@ pub struct SubscribeRate {
     #[serde(
         rename = "subscribeThrottlingRatePerConsumer",
         default = "unlimited32",
-        deserialize_with = "lenient::int"
+        deserialize_with = "lenient_json::int"
     )]
     pub per_consumer: i32,
     /// The period in seconds.
-    #[serde(rename = "ratePeriodInSecond", default = "thirty", deserialize_with = "lenient::int")]
+    #[serde(rename = "ratePeriodInSecond", default = "thirty", deserialize_with = "lenient_json::int")]
     pub period_seconds: i32,
 }
 
@@ -288,13 +288,13 @@ pub struct SubscribeRate {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DelayedDelivery {
     /// Granularity in milliseconds.
-    #[serde(rename = "tickTime", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "tickTime", default, deserialize_with = "lenient_json::int")]
     pub tick_time_ms: i64,
     /// Whether delayed delivery is enabled.
     #[serde(default)]
     pub active: bool,
     /// Maximum delay in milliseconds; 0 means unlimited.
-    #[serde(rename = "maxDeliveryDelayInMillis", default, deserialize_with = "lenient::int")]
+    #[serde(rename = "maxDeliveryDelayInMillis", default, deserialize_with = "lenient_json::int")]
     pub delay_max_ms: i64,
 }
 
@@ -306,7 +306,7 @@ pub struct InactiveTopicPolicies {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inactive_topic_delete_mode: Option<InactiveDeleteMode>,
     /// How long the topic must be inactive, in seconds.
-    #[serde(default, deserialize_with = "lenient::int")]
+    #[serde(default, deserialize_with = "lenient_json::int")]
     pub max_inactive_duration_seconds: i32,
     /// Whether inactive topics are deleted.
     #[serde(default)]

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[serde(default)]
 pub struct TopicPolicies {
     /// Seconds after which unacknowledged messages expire.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub message_ttl_seconds: Option<i32>,
     /// Retention of acknowledged messages.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,25 +38,25 @@ pub struct TopicPolicies {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inactive: Option<InactiveTopicPolicies>,
     /// Maximum number of producers.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_producers: Option<i32>,
     /// Maximum number of consumers.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_consumers: Option<i32>,
     /// Maximum message size in bytes.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_message_size: Option<i32>,
     /// Maximum number of consumers per subscription.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_consumers_per_subscription: Option<i32>,
     /// Maximum number of subscriptions.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_subscriptions: Option<i32>,
     /// Maximum unacknowledged messages per consumer.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_unacked_on_consumer: Option<i32>,
     /// Maximum unacknowledged messages per subscription.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub max_unacked_on_subscription: Option<i32>,
     /// Publish rate limit.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,7 +71,7 @@ pub struct TopicPolicies {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscribe_rate: Option<SubscribeRate>,
     /// Backlog size in bytes that triggers compaction.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient::opt_int")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "super::lenient_json::opt_int")]
     pub compaction_threshold: Option<i64>,
     /// When closed ledgers are offloaded to the object store.
     #[serde(skip_serializing_if = "Option::is_none")]

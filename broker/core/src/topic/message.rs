@@ -1,11 +1,11 @@
 //! The messages in a topic's mailbox.
 
+use super::continuation::Continuation;
 use super::offloader::Offloader;
 use super::publisher::Publish;
 use super::request::{
     AdminRequest, Admitted, Attach, ConsumerRequest, ConsumerSpec, ProducerKey, ProducerSpec,
 };
-use super::resume::Continuation;
 use super::retention::Retention;
 use super::subscriptions::Subscriptions;
 use crate::dispatch::ConsumerKey;

@@ -17,6 +17,7 @@
 mod access_mode;
 mod admin;
 pub(crate) mod context;
+mod continuation;
 pub(crate) mod disk_full;
 mod handle;
 mod log;
@@ -24,7 +25,6 @@ mod message;
 mod offloader;
 mod publisher;
 mod request;
-mod resume;
 mod retention;
 mod sink;
 pub mod snapshot;

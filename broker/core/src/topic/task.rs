@@ -6,12 +6,12 @@
 //! deadline, so an idle topic costs no CPU.
 
 use super::context::TopicContext;
+use super::continuation::{Continuation, Resume};
 use super::handle::TopicHandle;
 use super::message::Message;
 use super::offloader::Offloader;
 use super::publisher::Publisher;
 use super::request::{Admitted, Attach, ProducerSpec};
-use super::resume::{Continuation, Resume};
 use super::retention::Retention;
 use super::state::TopicState;
 use super::subscriptions::{self, Delivery, Subscriptions};

@@ -6,7 +6,6 @@ pub(super) mod broker_stats;
 pub(super) mod brokers;
 pub(super) mod bundles;
 pub(super) mod clusters;
-pub(super) mod disabled;
 pub(super) mod lookup;
 pub(super) mod messages;
 pub(super) mod namespaces;
@@ -24,6 +23,7 @@ pub(super) mod subscriptions;
 pub(super) mod tenants;
 pub(super) mod topic_stats;
 pub(super) mod topics;
+pub(super) mod unsupported_features;
 
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -11,7 +11,7 @@ use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use axum::http::StatusCode;
 use geminga_broker_core::auth::{NamespaceOperation, Permission, PolicyOperation, TopicOperation};
-use geminga_broker_core::namespace::{NamespaceError, lenient};
+use geminga_broker_core::namespace::{NamespaceError, lenient_json};
 use geminga_common::names::{SubscriptionName, TopicName};
 use geminga_proto::admin::{MessageId, PartitionedTopicMetadata};
 use std::collections::BTreeMap;
@@ -159,12 +159,12 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let value = req.json_or_plain_text()?;
     let (count, properties) = if req.is_partitioned_metadata() && value.is_object() {
-        let count = value.get("partitions").and_then(lenient::integer).unwrap_or(0);
+        let count = value.get("partitions").and_then(lenient_json::integer).unwrap_or(0);
         let properties = value.get("properties").filter(|p| !p.is_null()).cloned();
         (count, properties.map(typed).transpose()?.unwrap_or_default())
     } else {
         let wrong = || RestError::bad_request(format!("{value} is not a whole number"));
-        (lenient::integer(&value).ok_or_else(wrong)?, Default::default())
+        (lenient_json::integer(&value).ok_or_else(wrong)?, Default::default())
     };
     if topic.partition_index().is_some() {
         return Err(NamespaceError::PartitionOfPartition(topic.clone()).into());

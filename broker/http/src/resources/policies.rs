@@ -7,7 +7,7 @@ use super::offload_policies::{check_object_store, sync_offload_fields};
 use super::policy_checks::{Check, check};
 use super::policy_table::{NAMESPACE, Row, TOPIC};
 use super::{namespace_path, topic_path};
-use crate::enforced;
+use crate::enforced_policies;
 use crate::extract::{KnownNamespace, PolicyTopic};
 use crate::query::{Query, QueryKind};
 use crate::request::Request;
@@ -15,7 +15,7 @@ use crate::response::{Json, NoContent, RestError, RestResult};
 use crate::route::{DELETE, GET, POST, PUT, Route};
 use crate::state::Rest;
 use geminga_broker_core::auth::{ALL_POLICIES, Permission, PolicyOperation};
-use geminga_broker_core::namespace::{NamespaceError, Policies, TopicPolicies, TopicRecord, lenient};
+use geminga_broker_core::namespace::{NamespaceError, Policies, TopicPolicies, TopicRecord, lenient_json};
 use geminga_common::names::{NamespaceName, TopicName};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error as _};
@@ -59,7 +59,7 @@ fn namespace_routes(row: &Row) -> Vec<Route> {
     let mut set = Route::new(if row.put { PUT } else { POST }, &path, write, set_on_namespace)
         .body_schema(row.schema, true);
     // An unenforced policy can only be turned off, so the OpenAPI document omits the route that sets it.
-    if enforced::NAMESPACE.contains(&name) {
+    if enforced_policies::NAMESPACE.contains(&name) {
         set = set.doc(format!("Set the {name} policy of a namespace"));
     }
     let get = Route::new(GET, &path, read, of_namespace).response_schema(row.schema);
@@ -80,7 +80,7 @@ fn topic_routes(row: &Row) -> Vec<Route> {
     let mut set = Route::new(if row.put { PUT } else { POST }, &path, write, set_on_topic)
         .query(if in_query { &[GLOBAL, MESSAGE_TTL] } else { &[GLOBAL] })
         .body_schema(row.schema, !in_query);
-    if enforced::TOPIC.contains(&name) {
+    if enforced_policies::TOPIC.contains(&name) {
         set = set.doc(format!("Set the {name} policy of a topic"));
     }
     vec![
@@ -158,7 +158,7 @@ fn check_type(policies: &Policies, row: &Row, value: &Value) -> Result<(), RestE
 /// Whether the value turns the policy off, which is accepted even for an unenforced policy.
 fn is_off(row: &Row, value: &Value) -> bool {
     match row.check {
-        Check::NotNegative(_) => lenient::integer(value) == Some(0),
+        Check::NotNegative(_) => lenient_json::integer(value) == Some(0),
         _ => match value {
             Value::Bool(on) => !on,
             Value::Number(n) => n.as_f64().is_some_and(|n| n < 0.0),
@@ -207,9 +207,9 @@ async fn set_on_namespace(rest: &Rest, req: &Request, namespace: &KnownNamespace
         return set_field(rest, &namespace.name, row, None).await;
     }
     check_object_store(rest, row.path, &value, is_off(row, &value))?;
-    if !enforced::NAMESPACE.contains(&row.path) {
+    if !enforced_policies::NAMESPACE.contains(&row.path) {
         check_type(&namespace.policies, row, &value)?;
-        refuse_unenforced(enforced::NAMESPACE, row, &value)?;
+        refuse_unenforced(enforced_policies::NAMESPACE, row, &value)?;
     }
     check(row.check, &value)?;
     let cluster = &rest.namespaces.defaults().cluster;
@@ -275,7 +275,7 @@ async fn set_on_topic(rest: &Rest, req: &Request, PolicyTopic(topic): &PolicyTop
         return set_topic_field(rest, req, topic, row, None).await;
     }
     check_object_store(rest, row.path, &value, is_off(row, &value))?;
-    refuse_unenforced(enforced::TOPIC, row, &value)?;
+    refuse_unenforced(enforced_policies::TOPIC, row, &value)?;
     check(row.check, &value)?;
     set_topic_field(rest, req, topic, row, Some(value)).await
 }
@@ -373,7 +373,7 @@ pub(super) fn check_all(rest: &Rest, policies: &Policies) -> Result<(), RestErro
         match NAMESPACE.iter().find(|row| row.field == field) {
             Some(row) => {
                 check_object_store(rest, row.path, value, is_off(row, value))?;
-                refuse_unenforced(enforced::NAMESPACE, row, value)?;
+                refuse_unenforced(enforced_policies::NAMESPACE, row, value)?;
                 if !row.per_cluster {
                     check(row.check, value)?;
                 }

@@ -1,7 +1,7 @@
 //! Validation of policy values. Most error texts are Pulsar's.
 
 use crate::response::RestError;
-use geminga_broker_core::namespace::{TopicType, lenient};
+use geminga_broker_core::namespace::{TopicType, lenient_json};
 use serde_json::Value;
 
 /// The validation rule for a new value.
@@ -23,7 +23,7 @@ pub(super) enum Check {
 /// Validates a new value.
 pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
     let number = |value: &Value| {
-        lenient::integer(value)
+        lenient_json::integer(value)
             .ok_or_else(|| RestError::bad_request(format!("{value} is not a whole number")))
     };
     let field = |name: &str| value.get(name).map_or(Ok(0), number);
@@ -80,10 +80,11 @@ fn check_auto_topic_creation(value: &Value) -> Result<(), RestError> {
             "Invalid configuration for autoTopicCreationOverride. the detail is {detail}"
         ))
     };
-    let allowed = value.get("allowAutoTopicCreation").and_then(lenient::boolean).unwrap_or(false);
+    let allowed = value.get("allowAutoTopicCreation").and_then(lenient_json::boolean).unwrap_or(false);
     let kind = value.get("topicType").filter(|kind| !kind.is_null());
-    let count =
-        value.get("defaultNumPartitions").and_then(|n| if n.is_null() { None } else { lenient::integer(n) });
+    let count = value
+        .get("defaultNumPartitions")
+        .and_then(|n| if n.is_null() { None } else { lenient_json::integer(n) });
     let parsed = match kind {
         None if allowed => {
             return Err(wrong("[topicType] cannot be null when auto topic creation is enabled.".into()));

@@ -1,6 +1,6 @@
 //! Generates the OpenAPI 3.1 document from the route table.
 
-use crate::pattern::Segment;
+use crate::path_pattern::Segment;
 use crate::query::{Query, QueryKind};
 use crate::route::Route;
 use geminga_proto::admin::ErrorBody;

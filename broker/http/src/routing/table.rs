@@ -7,9 +7,9 @@
 use super::openapi;
 use crate::request::Request;
 use crate::resources::{
-    backlog_quotas, bookies, broker_stats, brokers, bundles, clusters, disabled, lookup, messages,
-    namespaces, offload, partitions, permissions, policies, properties, schemas, server, subscriptions,
-    tenants, topic_stats, topics,
+    backlog_quotas, bookies, broker_stats, brokers, bundles, clusters, lookup, messages, namespaces, offload,
+    partitions, permissions, policies, properties, schemas, server, subscriptions, tenants, topic_stats,
+    topics, unsupported_features,
 };
 use crate::response::{Json, RestResult};
 use crate::route::{GET, Route};
@@ -24,7 +24,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let groups = [
         server::routes(),
         openapi_routes(),
-        disabled::routes(),
+        unsupported_features::routes(),
         lookup::routes(),
         clusters::routes(),
         brokers::routes(),

@@ -1,7 +1,7 @@
 //! Properties of the route table as a whole, and of the OpenAPI document that is generated from it.
 
 use super::fake::{server, server_with_authorizer};
-use crate::pattern::Segment;
+use crate::path_pattern::Segment;
 use crate::route::Route;
 use crate::routing::openapi;
 use crate::routing::table::{self, METHODS, ROUTES};

@@ -13,9 +13,9 @@
 //!
 //! A second `begin` finds the marker and resumes that upload, so a key has at most one.
 
+use super::presigned::{Call, Query, RequestError, Sender, client_options, retry_config};
 use super::requests::{self, blob_error, failed, ignore_not_found, payload};
 use super::setup::{SetUpError, below};
-use super::signed::{Call, Query, RequestError, Sender, client_options, retry_config};
 use super::throttle::{ThrottleStats, ThrottledConnector};
 use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, UploadId};
 use crate::config::Config;

@@ -6,8 +6,8 @@
 //! - Listing of multipart uploads, to find those whose start response was lost.
 
 use super::checksummed;
+use super::presigned::{Call, Sender, parse_xml};
 use super::requests::{self, blob_error, ignore_not_found, payload};
-use super::signed::{Call, Sender, parse_xml};
 use super::throttle::{ThrottleStats, ThrottledConnector};
 use super::{BlobError, BlobStore, ChunkStream, ListedObject, Part, StoreFuture, UploadId};
 use bytes::Bytes;

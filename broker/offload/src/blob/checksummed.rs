@@ -3,8 +3,8 @@
 //! A bucket with Object Lock refuses every `PUT` without a checksum header. `Content-MD5` is the one that
 //! all S3-compatible stores accept, and `object_store` cannot send it, so these requests use [`Sender`].
 
+use super::presigned::{Call, Sender};
 use super::requests::failed;
-use super::signed::{Call, Sender};
 use super::{BlobError, Part, UploadId};
 use base64::Engine as _;
 use md5::{Digest as _, Md5};
@@ -53,7 +53,7 @@ pub(super) async fn part(
 mod tests {
     use super::super::BlobStore as _;
     use super::super::bucket::Bucket;
-    use super::super::signed::Query;
+    use super::super::presigned::Query;
     use super::super::throttle::ThrottledConnector;
     use super::*;
     use bytes::Bytes;

@@ -3,7 +3,7 @@
 
 use super::azure::Azure;
 use super::metered::Metered;
-use super::signed::{Call, Sender};
+use super::presigned::{Call, Sender};
 use super::sim::{Faults, SimBlobs};
 use super::throttle::ThrottledConnector;
 use super::{BlobError, BlobStore, abort_uploads, discard, gcs, s3, store};

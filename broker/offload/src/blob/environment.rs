@@ -1,6 +1,6 @@
 //! Validates the `AWS_*` environment variables.
 //!
-//! Some requests are sent by the `object_store` client and some by `signed.rs`. A variable that the client
+//! Some requests are sent by the `object_store` client and some by `presigned.rs`. A variable that the client
 //! knows is either honoured by both or rejected at startup, so none is silently ignored. Empty variables
 //! count as unset.
 

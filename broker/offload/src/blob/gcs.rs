@@ -6,8 +6,8 @@
 //! user credentials are refused.
 
 use super::bucket::Bucket;
+use super::presigned::{Query, Sender, client_options, retry_config};
 use super::setup::{SetUpError, below};
-use super::signed::{Query, Sender, client_options, retry_config};
 use super::throttle::ThrottledConnector;
 use crate::config::Config;
 use geminga_common::clock::Clock;

@@ -11,19 +11,20 @@
 //! | [`store`] | opens a backend by URL |
 //! | `setup` | configuration errors and address parsing |
 //! | `requests` | operations and error mapping that the backends share |
-//! | `signed` | presigned requests that expire |
+//! | `presigned` | presigned requests that expire |
 //! | `bucket` | the backend for S3-style multipart uploads |
 //! | `checksummed` | S3 uploads with `Content-MD5` |
 //! | `s3`, `gcs` | endpoints and credentials for S3 and Google |
 //! | `azure` | the backend for Azure block blobs |
 //! | `directory` | the backend for a local directory |
 //! | `environment` | validation of `AWS_*` variables |
-//! | `profile`, `profile_refresh` | credentials from the shared AWS files, and reloading them |
+//! | `aws_profile`, `profile_refresh` | credentials from the shared AWS files, and reloading them |
 //! | `metered` | request and byte counting |
 //! | `throttle` | rate limiting after 429 and 503 responses |
 //! | `sim` | an in-memory store with fault injection, for tests |
 //! | `conformance` | tests that every backend must pass |
 
+mod aws_profile;
 mod azure;
 mod bucket;
 mod checksummed;
@@ -33,12 +34,11 @@ mod directory;
 mod environment;
 mod gcs;
 mod metered;
-mod profile;
+mod presigned;
 mod profile_refresh;
 mod requests;
 mod s3;
 mod setup;
-mod signed;
 #[cfg(any(test, feature = "test-util"))]
 pub mod sim;
 pub mod store;

@@ -1,7 +1,7 @@
 //! Reloads keys from the shared AWS files while they are in use, so that rotating them needs no restart. Both
 //! the `object_store` client and presigned requests get their keys here.
 
-use super::profile::Profile;
+use super::aws_profile::Profile;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_common::clock::{Clock, Mono};

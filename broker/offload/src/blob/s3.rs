@@ -3,12 +3,12 @@
 //! Credentials come from the standard AWS sources: environment, web identity, container role, profile or
 //! instance role. They are never part of Geminga's configuration and never logged.
 
+use super::aws_profile::{self, Profile};
 use super::bucket::Bucket;
 use super::environment::{self, encryption};
-use super::profile::{self, Profile};
+use super::presigned::{Query, Sender, client_options, retry_config};
 use super::profile_refresh::RefreshingCredentials;
 use super::setup::{SetUpError, below, endpoint};
-use super::signed::{Query, Sender, client_options, retry_config};
 use super::throttle::ThrottledConnector;
 use crate::config::{Config, redact_url};
 use geminga_common::clock::Clock;
@@ -30,7 +30,7 @@ fn variable(name: &str) -> Option<String> {
 /// Reads settings from the environment, and the AWS profile if the environment has no credentials.
 ///
 /// # Errors
-/// See [`environment::settings`] and [`profile::read`].
+/// See [`environment::settings`] and [`aws_profile::read`].
 fn from_environment() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
     let variables = std::env::vars_os();
     let texts =
@@ -40,13 +40,13 @@ fn from_environment() -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> 
 
 fn with_profile(
     settings: AmazonS3Builder,
-    environment: profile::Environment<'_>,
+    environment: aws_profile::Environment<'_>,
 ) -> Result<(AmazonS3Builder, Option<Profile>), SetUpError> {
     use AmazonS3ConfigKey as Key;
     if without_credentials(&settings).is_none() {
         return Ok((settings, None));
     }
-    let profile = profile::read(environment).map_err(SetUpError::Credentials)?;
+    let profile = aws_profile::read(environment).map_err(SetUpError::Credentials)?;
     if profile.is_none() {
         check_machine_role(&settings, environment).map_err(SetUpError::Credentials)?;
     }
@@ -60,7 +60,7 @@ fn with_profile(
 /// Refuses to fall back to the machine's role where the environment forbids it or asks for another identity.
 fn check_machine_role(
     settings: &AmazonS3Builder,
-    environment: profile::Environment<'_>,
+    environment: aws_profile::Environment<'_>,
 ) -> Result<(), String> {
     use AmazonS3ConfigKey as Key;
     for (key, set, missing) in [
@@ -138,7 +138,7 @@ pub(super) fn open(
         builder = builder.with_region(&config.region);
     }
     if let Some(profile) = profile {
-        let reload = Arc::new(|| profile::read(&variable));
+        let reload = Arc::new(|| aws_profile::read(&variable));
         builder = builder.with_credentials(Arc::new(RefreshingCredentials::new(
             profile.keys,
             reload,

@@ -4,7 +4,7 @@
 //! The input comes from disk and may be corrupt. Decoding never panics, and never allocates for a length that
 //! the input does not contain.
 
-use super::holes::{ENTRY_LIMIT, Holes};
+use super::individual_acks::{ENTRY_LIMIT, Holes};
 use super::state::{Acked, BATCH_WORDS_MAX, Batch};
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use roaring::RoaringBitmap;

@@ -1,6 +1,6 @@
 //! Lists the open ledgers of all cursor logs, for a broker that starts on metadata restored from a backup.
 
-use super::chain::Chain;
+use super::ledger_list::Chain;
 use geminga_common::ids::LedgerId;
 use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{MetaError, MetadataStore, list_all};

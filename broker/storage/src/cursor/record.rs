@@ -35,7 +35,7 @@
 //! An unknown version or kind is an error and is never skipped, because skipping would at least lose acks.
 
 use super::codec::{self, DecodeError, Properties, Reader};
-use super::holes::Holes;
+use super::individual_acks::Holes;
 use super::state::{Acked, Batch, Delta};
 use bytes::Bytes;
 use geminga_common::ids::{Position, TopicId};

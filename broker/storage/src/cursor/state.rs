@@ -8,7 +8,7 @@
 //! The state tracks its changes since the last [`AckState::take_delta`], so that only those are persisted. An
 //! in-order ack updates one position and allocates nothing.
 
-use super::holes::{ENTRY_LIMIT, Holes};
+use super::individual_acks::{ENTRY_LIMIT, Holes};
 use super::log_view::Log;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@
 use super::entry::ReadEntry;
 use super::error::ReadError;
 use super::event::{Event, EventKind, Token};
-use super::source::{LedgerSource, Sources};
+use super::read_source::{LedgerSource, Sources};
 use geminga_bookie_client::entry::Header;
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId, Position};

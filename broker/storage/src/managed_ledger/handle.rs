@@ -1,7 +1,7 @@
 //! [`ManagedLedger`] and its commands. Each command delegates to the write path or to the read side.
 
 use super::cache::TopicCache;
-use super::committed::CommittedRecord;
+use super::committed_record::CommittedRecord;
 use super::config::Retention;
 use super::context::Context;
 use super::deps::Deps;
@@ -12,8 +12,8 @@ use super::find::{self, Goal};
 use super::jobs::{Job, OffloadChange};
 use super::open::{self, CreateMode, OpenError};
 use super::read::{self, ReadAhead};
+use super::read_source::Sources;
 use super::refresh::LastRefresh;
-use super::source::Sources;
 use super::state::State;
 use super::write_path::{Life, WritePath};
 use geminga_bookie_client::registry::suspects::Suspect;

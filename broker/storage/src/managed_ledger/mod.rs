@@ -13,10 +13,10 @@
 //! | `append` | The queue of unacknowledged entries |
 //! | `tail` | The writer of the open ledger, and preparation of the next ledger |
 //! | `jobs` | Requested changes of the topic record |
-//! | `committed` | The topic record as last committed, and the transaction for the next change |
+//! | `committed_record` | The topic record as last committed, and the transaction for the next change |
 //! | `commit` | Retries one transaction until its outcome is known |
 //! | `read`, `find` | Sequential reads with read-ahead, point reads, searches by time and index |
-//! | `source`, `refresh` | Reading one ledger from bookies or from the object store |
+//! | `read_source`, `refresh` | Reading one ledger from bookies or from the object store |
 //! | [`cache`] | The entry cache, with one budget for all topics |
 //! | [`offload`] | Which ledgers are due for offloading, and the reader for their upload |
 //! | [`state`] | Logic without I/O: the ledger list, position arithmetic, rollover and trim decisions |
@@ -27,7 +27,7 @@
 mod append;
 pub mod cache;
 mod commit;
-mod committed;
+mod committed_record;
 mod config;
 mod context;
 mod deps;
@@ -43,9 +43,9 @@ pub mod offload;
 mod open;
 mod queries;
 mod read;
+mod read_source;
 pub mod record;
 mod refresh;
-mod source;
 pub mod state;
 mod stats;
 mod tail;

@@ -1,6 +1,6 @@
 //! The read-only methods of [`ManagedLedger`]. None of them accesses storage.
 
-use super::committed::removal_grace_ms;
+use super::committed_record::removal_grace_ms;
 use super::config::Retention;
 use super::entry::ReadLimit;
 use super::handle::ManagedLedger;
@@ -15,7 +15,7 @@ use geminga_offload::format::attributes::Attributes;
 use geminga_offload::offloader::Job;
 use geminga_offload::release::CommittedLedger;
 use geminga_offload::state::OffloadState;
-use geminga_offload::unfinished::Unfinished;
+use geminga_offload::unfinished_uploads::Unfinished;
 use std::collections::BTreeMap;
 
 impl ManagedLedger {

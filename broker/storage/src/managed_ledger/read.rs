@@ -9,7 +9,7 @@ use super::config::Config;
 use super::entry::{ReadEntry, ReadLimit};
 use super::error::ReadError;
 use super::event::{Event, EventKind, Fetched, Output, ReadOutcome, Token, Tokens};
-use super::source::{LedgerSource, Sources};
+use super::read_source::{LedgerSource, Sources};
 use geminga_bookie_client::rpc::ReadClass;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::tasks::OnFailure;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use geminga_bookie_client::record::{self as ledger_record, ClosedLedger};
 use geminga_common::ids::{EntryId, LedgerId, MessageIndex, OwnerEpoch, Position, TopicId};
 use geminga_offload::state::OffloadState;
-use geminga_offload::stored::StoredError;
+use geminga_offload::state_encoding::StoredError;
 use prost::Message;
 use std::collections::BTreeMap;
 

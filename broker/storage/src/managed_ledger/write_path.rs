@@ -6,7 +6,7 @@
 
 use super::append::Appends;
 use super::commit::{self, Committed, Outcome};
-use super::committed::{CommittedRecord, Obsolete, PendingUpdate, Update};
+use super::committed_record::{CommittedRecord, Obsolete, PendingUpdate, Update};
 use super::config::Retention;
 use super::context::Context;
 use super::entry::Append;

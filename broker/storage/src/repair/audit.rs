@@ -21,7 +21,7 @@ use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use geminga_bookie_client::record::LedgerRecord;
 use geminga_bookie_client::registry;
-use geminga_bookie_client::repair::open::lagging_member;
+use geminga_bookie_client::repair::open_ledgers::lagging_member;
 use geminga_bookie_client::repair::plan::{self, MemberStatus};
 use geminga_bookie_client::repair::status::BookieStatuses;
 use geminga_bookie_client::rpc::{BookieRpc, ControlError};

@@ -6,7 +6,7 @@
 //! owner can tell a repair from a takeover. The transaction also records each replaced bookie: it may return
 //! with its copies, and the ledger's deletion must reach it.
 
-use crate::cursor::chain::Chain;
+use crate::cursor::ledger_list::Chain;
 use crate::managed_ledger::record as topic_record;
 use bytes::Bytes;
 use geminga_bookie_client::record::{ClosedLedger, LedgerKind, LedgerRecord, LedgerState, OpId};

@@ -6,11 +6,11 @@ use super::deps::Deps;
 use super::owner_record::{self, Published};
 use futures::FutureExt as _;
 use geminga_bookie_client::record::{ClosedLedger, LedgerRecord, LedgerState, OpId};
-use geminga_bookie_client::repair::drive::{self, Outcome};
+use geminga_bookie_client::repair::decommission::Releases;
+use geminga_bookie_client::repair::driver::{self, Outcome};
 use geminga_bookie_client::repair::former_holders;
-use geminga_bookie_client::repair::open::OpenLedgerScan;
+use geminga_bookie_client::repair::open_ledgers::OpenLedgerScan;
 use geminga_bookie_client::repair::plan::{self, MemberStatus};
-use geminga_bookie_client::repair::release::Releases;
 use geminga_bookie_client::repair::status::BookieStatuses;
 use geminga_bookie_client::rpc::BookieRef;
 use geminga_common::error::Code;
@@ -207,15 +207,15 @@ impl<'r> Round<'r> {
             }
             .boxed()
         };
-        let repair_deps = drive::RepairDeps {
+        let repair_deps = driver::RepairDeps {
             rpc: &*d.bookies.rpc,
             placement: &*d.bookies.placement,
             status: &|member| self.statuses.of(member),
             copied: &copied,
             note: &note,
         };
-        let Outcome { ledger: next, mut stuck } = drive::repair(&repair_deps, ledger.clone()).await;
-        match drive::restore_corrupt_copies(&repair_deps, &next, damaged).await {
+        let Outcome { ledger: next, mut stuck } = driver::repair(&repair_deps, ledger.clone()).await;
+        match driver::restore_corrupt_copies(&repair_deps, &next, damaged).await {
             Ok(false) => {}
             Ok(true) => {
                 tracing::info!(ledger = %ledger.id, key, "corrupt copies have been repaired");
@@ -227,7 +227,7 @@ impl<'r> Round<'r> {
         let damaged_stores = self.releases.lock().open();
         for store in damaged_stores {
             let on = |ledger: &ClosedLedger| members(ledger).any(|member| *member == store);
-            if (on(&next) || on(&ledger)) && !drive::held_elsewhere(&repair_deps, &ledger, &store).await {
+            if (on(&next) || on(&ledger)) && !driver::held_elsewhere(&repair_deps, &ledger, &store).await {
                 self.releases.lock().mark_needed(&store, ledger.id);
             }
         }

@@ -6,10 +6,10 @@ mod races;
 use super::owner_record::{self, Published};
 use super::round::Round;
 use super::{BookieAccess, Controller, Deps, Status};
-use crate::cursor::chain::Chain;
+use crate::cursor::ledger_list::Chain;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, Header, Kind};
-use geminga_bookie_client::memory::MemoryBookies;
+use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::placement::zones::ZonePlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::{

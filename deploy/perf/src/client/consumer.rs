@@ -6,8 +6,8 @@
 use super::connection::{Connection, MessageSink, Pool};
 use super::lookup;
 use crate::args::{InitialPosition, SubscriptionType};
+use crate::payload::{self, WallClock};
 use crate::report::Recorder;
-use crate::stamp::{self, WallClock};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use geminga_proto::batch::BatchIter;
@@ -152,7 +152,7 @@ impl Consumer {
         let count = u32::try_from(metadata.num_messages_in_batch()).unwrap_or(0);
         let plain = metadata.compression() == CompressionType::None && metadata.encryption_keys.is_empty();
         if metadata.num_messages_in_batch.is_none() || !plain {
-            let sent_us = stamp::read(&payload).unwrap_or(published_us);
+            let sent_us = payload::read(&payload).unwrap_or(published_us);
             let latencies = (0..count).map(|_| now_us.saturating_sub(sent_us));
             self.recorder.entry(latencies, payload.len() as u64, now);
             return Ok(count);
@@ -161,7 +161,7 @@ impl Consumer {
         let mut bytes = 0;
         for member in BatchIter::new(payload, metadata.num_messages_in_batch()) {
             let member = member?;
-            let sent_us = stamp::read(&member.payload).unwrap_or(published_us);
+            let sent_us = payload::read(&member.payload).unwrap_or(published_us);
             latencies.push(now_us.saturating_sub(sent_us));
             bytes += member.payload.len() as u64;
         }

@@ -5,9 +5,9 @@
 
 use super::connection::{Connection, Pool, ReceiptSink};
 use super::lookup;
+use crate::payload::WallClock;
 use crate::report::Recorder;
 use crate::schedule::Pace;
-use crate::stamp::WallClock;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{BufMut as _, BytesMut};
 use geminga_common::clock::Mono;

@@ -5,7 +5,7 @@ use super::error::RebuildError;
 use super::finding::Finding;
 use super::plan::{Plan, Topic};
 use super::planner::{Existing, existing};
-use crate::brokers::live_brokers;
+use crate::running_brokers::live_brokers;
 use geminga_bookie_client::ledgers::raise_ids;
 use geminga_broker_core::namespace::{Defaults, NamespaceError, Namespaces, Retention, Tenant};
 use geminga_broker_storage::managed_ledger::{record, topic_ids};

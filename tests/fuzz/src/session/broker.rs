@@ -1,7 +1,7 @@
 //! A broker with in-memory bookies and metadata.
 
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
-use geminga_bookie_client::memory::MemoryBookies;
+use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_broker::{Broker, Config, Deps};

@@ -5,9 +5,9 @@
 //! resets the store to its durable state. Requests from one caller stay in order, as `BookieRpc` guarantees.
 //! Responses may be reordered.
 
-use super::caller::{CALLERS, CallerId};
 use super::intern::{Interned, intern};
-use crate::memory::store::Store;
+use super::ledger_client::{CALLERS, CallerId};
+use crate::in_memory_bookies::store::Store;
 use crate::rpc::{Add, AddError, BookieRef, ControlError, Tail};
 use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 

@@ -1,12 +1,12 @@
 //! The exhaustive model: one ledger with E = Qw = 3 and Qa = 2, and the transitions from each state.
 
 use super::bookie::{self, Bookie, LEDGER, Relevant, Request, a_bookie};
-use super::caller::{CALLERS, Caller, CallerId, Effects, Event, Machine, WRITER};
 use super::intern::{Interned, PERMUTATIONS, Table, intern};
-use super::observer::{self, CheckResult};
+use super::invariants::{self, CheckResult};
+use super::ledger_client::{CALLERS, Caller, CallerId, Effects, Event, Machine, WRITER};
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, LedgerRecord, LedgerState, OpId};
-use crate::samples;
+use crate::test_values;
 use crate::writer::state as writer;
 use geminga_common::ids::{EntryId, Term};
 use geminga_common::metadata::Revision;
@@ -55,7 +55,7 @@ impl State {
             quorum: QuorumSpec::new(SLOTS, SLOTS, 2).expect("a quorum"),
             fragments: vec![Fragment { first: EntryId(0), ensemble: vec![Some(a_bookie()); SLOTS as usize] }],
             repair: Vec::new(),
-            attributes: Arc::new(samples::attributes()),
+            attributes: Arc::new(test_values::attributes()),
             op_id: OpId(0),
         };
         let revision = Revision(1);
@@ -261,10 +261,10 @@ impl World {
         }
         if effects.acked > state.acked {
             state.acked = effects.acked;
-            observer::check_acks(state)?;
+            invariants::check_acks(state)?;
         }
         let Some(id) = effects.read_last else { return Ok(()) };
-        let holder = observer::holders(state, id).iter().next();
+        let holder = invariants::holders(state, id).iter().next();
         let entry = holder.and_then(|slot| state.bookies[slot as usize].durable.entry(LEDGER, id).cloned());
         self.apply(state, caller_id, Event::LastRead(entry.map(intern)))
     }
@@ -286,7 +286,7 @@ impl World {
         }
         let before = std::mem::replace(&mut state.record, record);
         state.revision.0 += 1;
-        observer::check_record(&before, state)?;
+        invariants::check_record(&before, state)?;
         self.apply(state, caller_id, Event::TxnCommitted(state.revision))
     }
 

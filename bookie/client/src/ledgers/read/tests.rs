@@ -1,11 +1,11 @@
 //! Tests of reads from bookies that are slow, lack the entry or are down.
 
 use super::*;
-use crate::memory::MemoryBookies;
+use crate::in_memory_bookies::MemoryBookies;
 use crate::quorum::QuorumSpec;
 use crate::record::Fragment;
 use crate::rpc::Add;
-use crate::samples;
+use crate::test_values;
 use bytes::Bytes;
 use geminga_common::ids::Term;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const LEDGER: LedgerId = LedgerId(1);
 const LONG: Duration = Duration::from_secs(20);
 
 fn entry() -> Entry {
-    Entry::new(LEDGER, EntryId(0), samples::HEADER, Bytes::from_static(b"entry"))
+    Entry::new(LEDGER, EntryId(0), test_values::HEADER, Bytes::from_static(b"entry"))
 }
 
 /// Three bookies; those in `holders` have the entry.

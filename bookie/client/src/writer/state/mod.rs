@@ -16,10 +16,10 @@
 //! | File | Contents |
 //! |---|---|
 //! | `entries` | appends and acknowledgements |
-//! | `change` | ensemble changes |
+//! | `ensemble_change` | ensemble changes |
 //! | `symmetry` | slot renumbering for the exhaustive explorer |
 
-mod change;
+mod ensemble_change;
 mod entries;
 #[cfg(test)]
 mod symmetry;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`acquire`] | the state machine that acquires a bundle |
 //! | `record` | stored formats of the owner key and the epoch counter |
-//! | `gate` | a metadata store that rejects writes while the lease is in doubt |
+//! | `gated_store` | a metadata store that rejects writes while the lease is in doubt |
 //! | `orphans` | detection of ledgers that a previous owner left open |
 //!
 //! A bundle's owner key is attached to its broker's lease. The key's value never repeats, and every
@@ -20,13 +20,13 @@
 pub mod acquire;
 #[cfg(test)]
 mod acquire_tests;
-mod gate;
+mod gated_store;
 pub(crate) mod orphans;
 mod record;
 #[cfg(test)]
 mod tests;
 
-pub use gate::GatedStore;
+pub use gated_store::GatedStore;
 pub use record::{Member, Owner};
 
 use acquire::{Acquisition, BundleKeys, Candidate, Outcome, Step};

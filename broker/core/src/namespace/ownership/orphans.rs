@@ -9,7 +9,7 @@
 //! topics in it still have a previous owner's ledger open. The writer epoch in their records shows this.
 
 use super::record::{Owner, decode_epoch};
-use geminga_broker_storage::cursor::chain::Chain;
+use geminga_broker_storage::cursor::ledger_list::Chain;
 use geminga_broker_storage::managed_ledger::record as topic_record;
 use geminga_common::checksum::crc32c;
 use geminga_common::ids::OwnerEpoch;

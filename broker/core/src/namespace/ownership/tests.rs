@@ -150,9 +150,9 @@ async fn exactly_one_live_broker_finds_an_orphan() {
     let keys = Keys::new("test");
     let one = broker(&store, clock, 1, &tasks).await;
     mine(&one).await;
-    let open = geminga_broker_storage::cursor::chain::Chain {
+    let open = geminga_broker_storage::cursor::ledger_list::Chain {
         open: Some(geminga_common::ids::LedgerId(5)),
-        ..geminga_broker_storage::cursor::chain::Chain::default()
+        ..geminga_broker_storage::cursor::ledger_list::Chain::default()
     };
     let put = Op::put(keys.cursor_log(&bundle()), open.encode());
     store.txn(Txn { compares: vec![], ops: vec![put] }).await.unwrap();

@@ -8,18 +8,18 @@
 //! The topic's task calls the offloader whenever it wakes. The call returns at once if there is no object
 //! store or nothing has changed.
 
-mod abandoned;
+mod abandoned_uploads;
 mod release;
-mod skipped;
+mod skipped_ledgers;
 #[cfg(test)]
 mod tests;
 mod uploads;
 
-use super::resume::Resume;
+use super::continuation::Resume;
 use super::snapshot::{OffloadProgress, OffloadSnapshot, OffloadStatus};
 use super::state::TopicState;
 use crate::error::TopicError;
-use abandoned::AbandonedUploads;
+use abandoned_uploads::AbandonedUploads;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_broker_storage::managed_ledger::offload::{LedgerTotals, Rules};
@@ -310,7 +310,7 @@ impl Offloader {
         let resume = self.resume.clone();
         let resolve = async move {
             let apply = |changes| resume.run(|this, topic| this.change_once(topic, changes));
-            let blocked = abandoned::resolve(&tier, uploads, apply).await;
+            let blocked = abandoned_uploads::resolve(&tier, uploads, apply).await;
             resume.run(|this, topic| {
                 if let Some((first, why)) = this.abandoned.finished(blocked, topic.wall_ms()) {
                     tracing::warn!(topic = %topic.name, %first, why, "cannot yet complete or abort an upload that the topic's previous owner started");

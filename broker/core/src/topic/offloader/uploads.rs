@@ -1,6 +1,6 @@
 //! The outcomes of a topic's uploads, and the backoff after a failure. Times are milliseconds since 1970.
 
-use super::skipped::SkippedLedgers;
+use super::skipped_ledgers::SkippedLedgers;
 use crate::topic::snapshot::OffloadStatus;
 use geminga_common::ids::LedgerId;
 use geminga_common::retry::Backoff;

@@ -13,7 +13,7 @@ use super::state::TopicState;
 use crate::error::TopicError;
 use crate::meter::Meter;
 use crate::reply::Reply;
-use geminga_broker_storage::codes;
+use geminga_broker_storage::error_codes;
 use geminga_broker_storage::managed_ledger::{self as ml, AppendFailure};
 use geminga_common::budget::Permit;
 use geminga_common::error::Code;
@@ -301,7 +301,7 @@ impl Publisher {
     /// stored: sends that are not yet appended fail too, and the producers are closed.
     pub(super) fn append_failed(&mut self, topic: &mut TopicState, count: u32, error: &AppendFailure) {
         let code = match error {
-            AppendFailure::Writer(error) => codes::append(error),
+            AppendFailure::Writer(error) => error_codes::append(error),
             AppendFailure::NoBookies => Code::NOT_ENOUGH_BOOKIES,
             _ => Code::PERSISTENCE,
         };

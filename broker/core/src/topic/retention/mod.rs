@@ -4,7 +4,7 @@
 
 mod planner;
 
-use super::resume::Resume;
+use super::continuation::Resume;
 use super::state::TopicState;
 use super::subscriptions::{Subscriptions, expire_all};
 use crate::error::TopicError;

@@ -8,7 +8,7 @@
 use super::subscription::{Consumer, Subscription};
 use super::table::Subscriptions;
 use crate::dispatch::{ConsumerKey, Dispatcher, EntryMeta};
-use crate::topic::resume::Resume;
+use crate::topic::continuation::Resume;
 use crate::topic::sink::{Wake, WriteGrant};
 use crate::topic::state::TopicState;
 use std::time::Duration;

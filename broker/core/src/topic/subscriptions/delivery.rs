@@ -5,7 +5,7 @@ use super::subscription::{Reading, Subscription};
 use super::table::Subscriptions;
 use super::{acks, backpressure};
 use crate::dispatch::{self, Decision, Effect, EntryMeta, LogView, Offered, ReadId, SubscriptionType};
-use crate::topic::resume::Resume;
+use crate::topic::continuation::Resume;
 use crate::topic::sink::{DeliveredEntry, DeliveryInfo};
 use crate::topic::state::TopicState;
 use geminga_bookie_client::rpc::ReadClass;

@@ -7,7 +7,7 @@
 use super::subscription::{CursorWrite, Subscription};
 use super::table::Subscriptions;
 use crate::error::TopicError;
-use crate::topic::resume::Resume;
+use crate::topic::continuation::Resume;
 use crate::topic::state::TopicState;
 use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_common::clock::Mono;

@@ -4,7 +4,7 @@ use super::subscription::Subscription;
 use crate::dispatch::ConsumerKey;
 use crate::reply::Reply;
 use crate::topic::context::Now;
-use crate::topic::resume::Resume;
+use crate::topic::continuation::Resume;
 use crate::topic::sink::{ConsumerClosed, WriteGrant};
 use crate::topic::state::TopicState;
 use geminga_broker_storage::cursor::{self, CursorId, CursorImage, CursorLog, DurableFloor};

@@ -3,7 +3,7 @@
 
 use super::deps::{ATTEMPTS, BACKOFF, Deps};
 use super::salvage;
-use crate::cursor::chain::{Chain, ChainError};
+use crate::cursor::ledger_list::{Chain, ChainError};
 use crate::cursor::log_state::{Cursors, Replay, ReplayError};
 use geminga_bookie_client::entry::Kind;
 use geminga_bookie_client::ledgers::{ReadError, RecoverError, Recovered};

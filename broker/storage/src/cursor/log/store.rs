@@ -6,7 +6,7 @@
 
 use super::deps::{ATTEMPTS, BACKOFF, Deps};
 use super::error::Failed;
-use crate::cursor::chain::Chain;
+use crate::cursor::ledger_list::Chain;
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::metadata::{Compare, MetaError, Op, Revision, TXN_OPS_MAX, Txn, TxnOutcome};
 use geminga_common::names::Bundle;

@@ -3,14 +3,14 @@
 mod repair;
 
 use super::*;
-use crate::cursor::chain::Chain;
+use crate::cursor::ledger_list::Chain;
 use crate::cursor::record::PROPERTIES_MAX;
 use crate::cursor::{AckState, DurableFloor, Log, Span};
 use crate::cursor::{Acked, CursorId, CursorImage, Delta, Properties};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use geminga_bookie_client::in_memory_bookies::MemoryBookies;
 use geminga_bookie_client::ledgers::{LedgerClient, LedgerClientDeps};
-use geminga_bookie_client::memory::MemoryBookies;
 use geminga_bookie_client::placement::StaticPlacement;
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_bookie_client::record::ClosedLedger;
@@ -524,7 +524,7 @@ async fn nothing_is_trimmed_that_the_stored_cursor_needs() {
 #[cfg(feature = "museum")]
 #[tokio::test]
 async fn the_museums_mutant_21_is_caught() {
-    use crate::cursor::durable_floor::InjectedBug;
+    use crate::cursor::trim_limit::InjectedBug;
     let _back = geminga_common::museum::inject(InjectedBug::TrimByMemory);
     assert!(trimmed_below_the_stored_cursor().await, "trimming by memory must show");
 }

@@ -2,7 +2,7 @@
 
 use crate::managed_ledger::entry::{Entry, ReadEntry};
 use crate::managed_ledger::error::ReadError;
-use crate::managed_ledger::source::LedgerSource;
+use crate::managed_ledger::read_source::LedgerSource;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use geminga_bookie_client::rpc::ReadClass;

@@ -1,7 +1,7 @@
 //! The invariant checks of the exhaustive model. They can inspect every bookie's disk.
 
 use super::bookie::LEDGER;
-use super::caller::PAYLOAD;
+use super::ledger_client::PAYLOAD;
 use super::world::{SLOTS, State};
 use crate::entry::HEADER_LEN;
 use crate::quorum::SlotSet;

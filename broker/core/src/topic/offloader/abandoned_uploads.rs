@@ -9,7 +9,7 @@ use geminga_common::ids::LedgerId;
 use geminga_common::retry::Backoff;
 use geminga_offload::Tier;
 use geminga_offload::state::Change;
-use geminga_offload::unfinished::Unfinished;
+use geminga_offload::unfinished_uploads::Unfinished;
 use std::time::Duration;
 use tokio_util::sync::DropGuard;
 

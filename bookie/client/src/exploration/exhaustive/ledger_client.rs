@@ -11,7 +11,7 @@ use crate::ledgers::{AppendError, NewEntry};
 use crate::record::LedgerRecord;
 use crate::recovery::state as recovery;
 use crate::rpc::Add;
-use crate::samples;
+use crate::test_values;
 use crate::writer::state::{self as writer, ChangeOutcome, Status};
 use bytes::Bytes;
 use geminga_common::ids::EntryId;
@@ -243,5 +243,5 @@ fn step_recoverer(state: &mut recovery::State, event: Event) -> Vec<recovery::Ef
 }
 
 fn an_entry() -> NewEntry {
-    NewEntry { header: samples::HEADER, payload: Bytes::from_static(PAYLOAD).into() }
+    NewEntry { header: test_values::HEADER, payload: Bytes::from_static(PAYLOAD).into() }
 }

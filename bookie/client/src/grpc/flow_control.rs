@@ -10,7 +10,7 @@
 //! - An add that timed out keeps its credit until the bookie answers or the stream ends, because the bookie
 //!   still holds its bytes.
 
-use super::table::wire_size;
+use super::batch_encoding::wire_size;
 use crate::rpc::{Add, AddError};
 use geminga_common::ids::Incarnation;
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! A store without threads, for crash tests and simulations that control the order of its steps.
 
-use crate::format::losses::has_accepted_loss;
+use crate::format::accepted_losses::has_accepted_loss;
 use crate::injected_bugs::{InjectedBug, active};
 use crate::shard::{Admitted, Batch, Op, answer};
 use crate::store::{Flushed, OpenError, Store, open_all};

@@ -1,7 +1,7 @@
 //! Entries and settings for tests.
 
 use crate::Config;
-use crate::steps::Steps;
+use crate::single_threaded::Steps;
 use bytes::Bytes;
 use geminga_bookie_client::entry::{Entry, Header, Kind};
 use geminga_bookie_client::rpc::Add;

@@ -3,7 +3,7 @@
 
 use geminga_bookie_client::record::{ClosedLedger, DecodeError, Fragment, LedgerRecord};
 use geminga_bookie_client::rpc::{BookieRef, IdRange};
-use geminga_broker_storage::cursor::chain::{Chain, ChainError};
+use geminga_broker_storage::cursor::ledger_list::{Chain, ChainError};
 use geminga_broker_storage::managed_ledger::record::{self, RecordError};
 use geminga_common::error::{Code, Coded};
 use geminga_common::ids::{EntryId, Incarnation, LedgerId};

@@ -2,9 +2,9 @@
 //! records and write cache entries. Replay applies the same records.
 
 use super::{Admitted, Done, Op, Shard, Status, cost};
+use crate::disk_usage::DiskSpace;
 use crate::format::journal::Record;
 use crate::injected_bugs::{InjectedBug, active};
-use crate::space::DiskSpace;
 use geminga_bookie_client::entry::Entry;
 use geminga_bookie_client::injected_bugs::InjectedBug as Protocol;
 use geminga_bookie_client::record::LedgerKind;

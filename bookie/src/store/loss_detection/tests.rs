@@ -5,8 +5,8 @@ use super::Losses;
 use crate::format::identity::Format;
 use crate::format::journal::{Owner, decode_header};
 use crate::manifest::Manifest;
-use crate::samples;
-use crate::steps::Steps;
+use crate::single_threaded::Steps;
+use crate::test_values;
 use crate::{Config, Health, OpenError};
 use geminga_bookie_client::rpc::{Read, ReadAnswer, ReadClass};
 use geminga_common::clock::ManualClock;
@@ -20,7 +20,7 @@ const LEDGERS: [u64; 3] = [4, 5, 6];
 const ENTRIES: u64 = 40;
 
 fn open(disk: &SimDisk, refuse: bool) -> Result<Steps, OpenError> {
-    Steps::open(samples::config(refuse), Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0)))
+    Steps::open(test_values::config(refuse), Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0)))
 }
 
 /// A store that was flushed several times and then killed. It has segments, and both flushed and unflushed
@@ -35,7 +35,7 @@ fn killed_at_rest(rest: bool) -> SimDisk {
     let mut steps = open(&disk, true).unwrap();
     for id in 0..ENTRIES {
         for ledger in LEDGERS {
-            samples::add(&mut steps, ledger, vec![samples::entry(ledger, id, vec![id as u8; 4000])]);
+            test_values::add(&mut steps, ledger, vec![test_values::entry(ledger, id, vec![id as u8; 4000])]);
             steps.prepare();
         }
         if id == ENTRIES / 4 || id == ENTRIES / 2 {
@@ -94,11 +94,11 @@ fn while_older_files_stay_the_largest_batch_of_all_is_remembered() {
     let disk = SimDisk::new();
     let reach = || Manifest::open(&disk, Path::new("/d/manifest.redb")).ok().unwrap().1.reach.unwrap();
     let begin = |entry_bytes_max| {
-        let config = Config { entry_bytes_max, batch_bytes: 4096, ..samples::config(true) };
+        let config = Config { entry_bytes_max, batch_bytes: 4096, ..test_values::config(true) };
         Steps::open(config, Arc::new(disk.clone()), Arc::new(ManualClock::at_wall_ms(0))).ok().unwrap()
     };
     let mut steps = begin(32 << 10);
-    samples::add(&mut steps, 4, vec![samples::entry(4, 0, vec![1; 30_000])]);
+    test_values::add(&mut steps, 4, vec![test_values::entry(4, 0, vec![1; 30_000])]);
     drop(steps);
     let large = reach();
     assert!(large > 32 << 10, "{large}");

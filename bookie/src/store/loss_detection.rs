@@ -9,8 +9,8 @@ mod tests;
 
 use super::files::read_file;
 use super::open::ShardPaths;
+use crate::format::accepted_losses::EVERY_LEDGER;
 use crate::format::identity::Identity;
-use crate::format::losses::EVERY_LEDGER;
 use crate::journal::{self, JournalScan};
 use crate::manifest::Content;
 use crate::segments::{FileProblem, Segment};

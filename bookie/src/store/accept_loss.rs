@@ -29,11 +29,11 @@
 
 use super::corruption::{Corruption, Progress};
 use super::files::{read_file, replace_file};
+use super::new_incarnation::rename;
 use super::open::{Purpose, ShardPaths, open_for};
-use super::promote::rename;
 use super::{Lost, OpenError, Store};
 use crate::Config;
-use crate::format::losses::{self, AcceptedLoss};
+use crate::format::accepted_losses::{self, AcceptedLoss};
 use crate::injected_bugs::{InjectedBug, active};
 use crate::manifest::Change;
 use crate::shard::cache::{join, without};
@@ -162,7 +162,7 @@ pub(crate) fn read(disk: &dyn Disk, shard_paths: &[ShardPaths], store: u64) -> i
     for place in shard_paths {
         for dir in [&place.data_dir, &place.journal_dir] {
             let found = read_file(disk, &dir.join("LOSSES"))?;
-            let told = found.and_then(|bytes| losses::decode(&bytes, store)).unwrap_or_default();
+            let told = found.and_then(|bytes| accepted_losses::decode(&bytes, store)).unwrap_or_default();
             if told.len() > best.len() {
                 best = told;
             }
@@ -236,7 +236,7 @@ impl Store {
         if active(InjectedBug::LossForgotten) {
             return Ok(());
         }
-        let bytes = losses::encode(self.id, all);
+        let bytes = accepted_losses::encode(self.id, all);
         replace_file(&*self.disk, &self.place.data_dir, "LOSSES", &bytes)?;
         replace_file(&*self.disk, &self.place.journal_dir, "LOSSES", &bytes)
     }

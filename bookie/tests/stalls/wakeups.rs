@@ -1,6 +1,6 @@
 //! Requests that wait for a flush or a journal file must not cause busy-waiting, and must be woken.
 
-use crate::gate::Gate;
+use crate::blocking_disk::Gate;
 use crate::{PATIENCE, add, config, until};
 use geminga_bookie::{Bookie, Config};
 use geminga_common::clock::{Clock, Mono, SystemClock};

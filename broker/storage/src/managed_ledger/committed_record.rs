@@ -19,7 +19,7 @@ use geminga_bookie_client::ledgers::{ClosePlan, CreatePlan};
 use geminga_bookie_client::record::ClosedLedger;
 use geminga_common::metadata::{Compare, Op, Revision, Txn};
 use geminga_offload::state::Refused;
-use geminga_offload::state::chain::{self, LedgerGarbage, unreferenced};
+use geminga_offload::state::across_ledgers::{self, LedgerGarbage, unreferenced};
 
 /// How long an offloaded object outlives its trimmed ledger if this broker has no object store configured, in
 /// ms.
@@ -111,7 +111,7 @@ impl CommittedRecord {
     /// Validates offload changes. Returns the change to commit and the data it makes obsolete.
     pub(super) fn plan_offload(&self, changes: &[OffloadChange]) -> Result<(Change, Obsolete), Refused> {
         let segments = self.state.segments().iter().map(|segment| (segment.id(), &segment.offload));
-        let plan = chain::plan(segments, changes)?;
+        let plan = across_ledgers::plan(segments, changes)?;
         let released = plan.tombstones.iter().filter_map(|ledger| self.state.segment(*ledger));
         let ledgers = released.map(|segment| segment.ledger().clone()).collect();
         Ok((Change { offload: plan.next, ..Change::default() }, Obsolete { ledgers, garbage: plan.garbage }))

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::entry::{Entry, Header, Kind};
-use crate::memory::MemoryBookies;
+use crate::in_memory_bookies::MemoryBookies;
 use crate::placement::StaticPlacement;
 use crate::quorum::QuorumSpec;
 use crate::record::{Fragment, RepairRange};
