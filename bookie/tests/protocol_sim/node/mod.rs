@@ -1,7 +1,7 @@
 //! A simulated bookie: the real store on a simulated disk, driven step by step.
 //!
 //! Admission, journal, flush, segments, manifest, replay, identity and promotion are production code
-//! (`geminga_bookie::steps`). Events replace only the store's threads. A crash keeps any subset of the
+//! (`geminga_bookie::single_threaded`). Events replace only the store's threads. A crash keeps any subset of the
 //! unsynced data, and can tear a write.
 //!
 //! | Module | Contents |

@@ -9,7 +9,7 @@
 //! | `subscriptions` | consumers, delivery, acknowledgements, seeks |
 //! | `retention` | TTL, backlog quotas, trimming |
 //! | `offloader` | uploads to the object store, release of bookie copies |
-//! | `state`, `context`, `log`, `resume` | what the parts share |
+//! | `state`, `context`, `log`, `continuation` | what the parts share |
 //!
 //! The parts never call each other, except that retention acknowledges on behalf of subscriptions. A part that
 //! cannot continue returns an error, and the task then closes the topic.

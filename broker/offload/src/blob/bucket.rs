@@ -1,7 +1,7 @@
 //! The backend for stores with S3-style multipart uploads: S3, compatible stores and Google. `object_store`
 //! does most of the work. This module adds:
 //!
-//! - Presigned put and multipart start requests, so that they expire (`signed`).
+//! - Presigned put and multipart start requests, so that they expire (`presigned`).
 //! - A checksum header on S3 uploads (`checksummed`).
 //! - Listing of multipart uploads, to find those whose start response was lost.
 
