@@ -17,7 +17,8 @@ pub enum Principal {
 
 /// Decides every request of every session.
 pub trait Authorizer: Send + Sync {
-    /// Returns the reason for a refusal as the error. It must not block.
+    /// Checks whether `principal` has `permission` on the resource. The error is the reason for a refusal.
+    /// This method must not block.
     fn check(&self, principal: &Principal, permission: Permission, resource: &Resource)
     -> Result<(), String>;
 }
@@ -35,12 +36,12 @@ impl Authorizer for AllowAll {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "kind", content = "action", rename_all = "snake_case")]
 pub enum Permission {
-    /// Needs no credentials.
+    /// The action needs no credentials.
     Public,
-    /// Any authenticated principal.
+    /// The action is open to any authenticated principal.
     Authenticated,
     SuperUser,
-    /// An administrator of the tenant that the resource names.
+    /// The action needs an administrator of the tenant that the resource names.
     TenantAdmin,
     Namespace(NamespaceOperation),
     Topic(TopicOperation),

@@ -29,7 +29,8 @@ impl Bundles {
         })
     }
 
-    /// Like [`Self::owner`], but fails if another broker is the owner.
+    /// Returns this broker's ownership of the topic's bundle, and acquires the bundle if it has no owner.
+    /// Fails if another broker is the owner.
     pub(crate) async fn grant(&self, name: &TopicName) -> Result<Grant, TopicError> {
         match self.owner(name).await? {
             BundleOwner::Local(grant) => Ok(grant),

@@ -9,13 +9,13 @@ use geminga_broker_storage::repair;
 use geminga_common::metadata::list_all;
 use std::sync::Arc;
 
-/// Answers questions about the cluster.
+/// Reports the cluster's brokers and bookies, and the state of ledger placement and repair.
 pub struct Cluster {
     storage: Arc<Storage>,
     addresses: Addresses,
     member: Member,
     boot: u64,
-    /// Shown if no bookie is registered, as in a standalone server.
+    /// The bookie names to report if no bookie is registered, as in a standalone server.
     default_bookies: Vec<String>,
     repair: Option<repair::BookieAccess>,
     repair_status: Arc<repair::Status>,
@@ -56,7 +56,7 @@ impl Cluster {
         &self.addresses
     }
 
-    /// This broker.
+    /// This broker's id and URLs.
     #[must_use]
     pub fn member(&self) -> &Member {
         &self.member
@@ -86,7 +86,7 @@ impl Cluster {
         if names.is_empty() { self.default_bookies.clone() } else { names }
     }
 
-    /// Placement stats; `None` with a single bookie.
+    /// Stats on the choice of bookies for ledgers; `None` with a single bookie.
     #[must_use]
     pub fn placement(&self) -> Option<PlacementStats> {
         let placement = &self.repair.as_ref()?.placement;
@@ -99,7 +99,7 @@ impl Cluster {
         self.repair.as_ref().map(|_| self.repair_status.stats())
     }
 
-    /// Like [`Self::repairs`], but checked against the bookies and the metadata store now.
+    /// Repair stats from a fresh audit of the bookies and the metadata store; `None` with a single bookie.
     pub async fn audit_repairs(&self) -> Option<repair::RepairStats> {
         let rpc = &*self.repair.as_ref()?.rpc;
         let audit = repair::ReplicaAudit { rpc, metadata: &*self.storage.metadata, keys: &self.storage.keys };

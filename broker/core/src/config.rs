@@ -149,7 +149,7 @@ impl Config {
         Duration::from_millis(self.cursor_write_ms)
     }
 
-    /// The dispatchers' settings.
+    /// The settings for the dispatchers of subscriptions.
     pub(crate) fn dispatch(&self) -> DispatchConfig {
         DispatchConfig { failover_delay_ms: self.failover_delay_ms, ..DispatchConfig::default() }
     }

@@ -1,4 +1,4 @@
-//! Assembles the parts of the core, starts them and drains them.
+//! Assembles the components of the broker core, starts them and shuts them down in order.
 
 use crate::auth::Authorizer;
 use crate::bundles::Bundles;
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 /// The version that the broker reports: the Pulsar release whose behaviour it offers.
 pub const SERVER_VERSION: &str = "Pulsar Server Geminga-4.2.4";
 
-/// The time allowed for revoking the lease at shutdown.
+/// The time allowed for revoking the broker's metadata lease at shutdown.
 const LEASE_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The core of a broker. Its public methods give no access to topics or metadata; open a [`crate::Session`] for that.
@@ -154,7 +154,7 @@ impl Core {
         &self.topics.context.clock
     }
 
-    /// The group in which the broker's tasks run.
+    /// The task group in which the broker spawns its async tasks.
     #[must_use]
     pub fn tasks(&self) -> &TaskGroup {
         &self.topics.context.tasks
@@ -166,7 +166,8 @@ impl Core {
         self.topics.context.next_id()
     }
 
-    /// Limits the bytes that wait for storage, over all connections and protocols.
+    /// The budget that limits the total bytes of messages waiting to be stored, over all connections and
+    /// protocols.
     #[must_use]
     pub fn publish_budget(&self) -> &Budget {
         &self.publish_budget

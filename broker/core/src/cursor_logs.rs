@@ -18,7 +18,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Whether the log is being opened or accepts writes.
+    /// Whether the cursor log is being opened or accepts writes.
     fn is_usable(&self) -> bool {
         self.opening.peek().is_none_or(|opened| opened.as_ref().is_ok_and(|log| !log.has_failed()))
     }
@@ -51,7 +51,8 @@ impl CursorLogs {
                         grant.bundle.clone(),
                         Entry { epoch: grant.epoch.0, opening: opening.clone() },
                     );
-                    // Spawned, so that it finishes even if the caller is cancelled.
+                    // Open the cursor log in its own task, so that the opening finishes even if the caller is
+                    // cancelled.
                     let name = format!("open cursor log of {}", grant.bundle);
                     self.storage.tasks.spawn(name, OnFailure::Log, opening.clone().map(drop));
                     opening
@@ -61,7 +62,7 @@ impl CursorLogs {
         opening.await
     }
 
-    /// The logs that are open.
+    /// The cursor logs that are open.
     pub(crate) fn opened(&self) -> Vec<CursorLog> {
         self.logs.lock().values().filter_map(|log| log.opening.peek()?.as_ref().ok().cloned()).collect()
     }

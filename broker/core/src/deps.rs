@@ -19,19 +19,20 @@ pub struct Deps {
     pub clock: Arc<dyn Clock>,
     /// The cluster's metadata store.
     pub metadata: Arc<dyn MetadataStore>,
-    /// The address of that store, for the REST API to show.
+    /// The address of the metadata store, for the REST API to show.
     pub metadata_url: String,
     /// The process's lease in the metadata store. The broker ends it after draining.
     pub session: Session,
-    /// The ledger client. It must write metadata through a [`crate::namespace::ownership::GatedStore`].
+    /// The client that reads and writes ledgers on bookies. It must write metadata through a
+    /// [`crate::namespace::ownership::GatedStore`].
     pub ledgers: Arc<dyn Ledgers>,
-    /// The group in which all tasks are spawned.
+    /// The task group in which the broker spawns all async tasks.
     pub tasks: TaskGroup,
     /// Low-priority threads that write to consumers that are far behind.
     pub catch_up: LowPriorityPool,
     /// Bookie names to show if none is registered in the metadata store.
     pub bookies: Vec<String>,
-    /// Unique for each start of any broker in the cluster.
+    /// An id of this broker process, unique for each start of any broker in the cluster.
     pub boot: u64,
     /// The addresses that clients use.
     pub addresses: Addresses,
@@ -57,7 +58,7 @@ pub type LowestEntryLimit = Arc<dyn Fn() -> Option<(BookieId, u64)> + Send + Syn
 pub struct Plugins {
     /// The entry format of each protocol.
     pub formats: EntryFormats,
-    /// Decides every request.
+    /// Allows or refuses each client and admin request.
     pub authorizer: Arc<dyn Authorizer>,
 }
 

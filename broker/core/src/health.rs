@@ -28,7 +28,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The topic name in the metadata of the check's temporary ledgers, which requires one. No such topic is
 /// created.
 const OWNER: &str = "persistent://pulsar/system/healthcheck";
-/// No topic has this id.
+/// The topic id of the health check's temporary ledgers. No real topic has this id.
 const NO_TOPIC: TopicId = TopicId(0);
 
 /// Why a broker is unhealthy.

@@ -1,19 +1,21 @@
 //! Times as ISO 8601 text in UTC.
 
-/// `2026-11-24T11:53:15.442Z` for milliseconds since 1970.
+/// Formats milliseconds since 1970 like `2026-11-24T11:53:15.442Z`.
 #[must_use]
 pub fn iso_utc(ms: u64) -> String {
     format!("{}.{:03}Z", date_and_time((ms / 1000) as i64), ms % 1000)
 }
 
-/// As Java's `ISO_OFFSET_DATE_TIME` prints and parses it: no trailing zeros in the fraction, and times before 1970.
+/// Formats milliseconds since 1970 as Java's `ISO_OFFSET_DATE_TIME` does: without trailing zeros in the
+/// fraction. Times before 1970 are supported.
 #[must_use]
 pub fn iso_java(ms: i64) -> String {
     let fraction = format!(".{:03}", ms.rem_euclid(1000));
     format!("{}{}Z", date_and_time(ms.div_euclid(1000)), fraction.trim_end_matches(['0', '.']))
 }
 
-/// A year outside 0 to 9999 has a sign, as ISO 8601 requires.
+/// Formats seconds since 1970 as a date and a time. A year outside 0 to 9999 has a sign, as ISO 8601
+/// requires.
 fn date_and_time(seconds: i64) -> String {
     let (days, of_day) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
     // Years are counted from March, so that the leap day comes last (Howard Hinnant's civil_from_days).

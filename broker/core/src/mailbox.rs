@@ -19,10 +19,10 @@ struct Queue<T> {
     closed: bool,
 }
 
-/// The sending end. Cloning is cheap.
+/// The sending end of the queue. Cloning is cheap.
 pub(crate) struct Mailbox<T>(Arc<Shared<T>>);
 
-/// The receiving end.
+/// The receiving end of the queue.
 pub(crate) struct Inbox<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Mailbox<T> {
@@ -46,7 +46,7 @@ impl<T> Mailbox<T> {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Puts a message in.
+    /// Queues a message for the inbox, or drops it if the inbox is gone.
     pub(crate) fn put(&self, message: T) {
         let first = {
             let mut queue = self.0.queue.lock();

@@ -18,7 +18,7 @@ pub(crate) struct Meter<const N: usize> {
     totals: [u64; N],
     /// The time of the last `add`.
     counted: Mono,
-    /// Start of the window.
+    /// The time and totals at the start of the window over which rates are measured.
     from: Mark<N>,
     /// The time and totals that become the start of the window when it next moves.
     next: Mark<N>,
@@ -39,7 +39,7 @@ impl<const N: usize> Meter<N> {
     /// The increase of each counter per second.
     pub(crate) fn rates(mut self, now: Mono) -> [f64; N] {
         self.roll(now);
-        // At least one second, so that a new meter reports no huge rate.
+        // Divide by at least one second, so that a new meter reports no huge rate.
         let seconds = now.saturating_sub(self.from.at).as_secs_f64().max(1.0);
         std::array::from_fn(|n| self.totals[n].saturating_sub(self.from.totals[n]) as f64 / seconds)
     }

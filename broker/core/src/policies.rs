@@ -50,7 +50,7 @@ impl BacklogRules {
         self.size.filter(|q| q.policy == QuotaPolicy::ConsumerBacklogEviction).map(|q| q.limit)
     }
 
-    /// Returns `quota` if it blocks producers instead of evicting.
+    /// Returns `quota` if it blocks producers instead of dropping the oldest backlog.
     pub(crate) fn blocking(quota: Option<Quota>) -> Option<Quota> {
         quota.filter(|q| q.policy != QuotaPolicy::ConsumerBacklogEviction)
     }
@@ -74,7 +74,7 @@ impl Exceeded {
         }
     }
 
-    /// The stable name shown in stats.
+    /// The stable name of the exceeded quota, as stats show it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -103,7 +103,7 @@ pub(crate) struct SchemaRules {
     pub(crate) validation_enforced: bool,
 }
 
-/// All policies of one topic, resolved.
+/// The policies in effect on one topic, combined from the topic, its namespace and the broker's defaults.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicPolicies {
     pub(crate) limits: Limits,
@@ -136,7 +136,7 @@ impl PolicyResolver {
         }
     }
 
-    /// Changes whenever any policy of any namespace or topic does.
+    /// Returns a receiver that is notified whenever a policy of any namespace or topic changes.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.namespaces.changes()
     }
@@ -215,7 +215,7 @@ impl Levels<'_> {
         let quota = |limit: Option<u64>, policy: Option<QuotaPolicy>| {
             limit.map(|limit| Quota { limit, policy: policy.unwrap_or(QuotaPolicy::ProducerRequestHold) })
         };
-        // Negative values mean unlimited throughout.
+        // A negative retention time, retention size or quota means unlimited.
         let retention = self.first(|t| t.retention, |n| n.retention_policies).map(|kept| Retention {
             time_ms: u64::try_from(kept.time_minutes).ok().map(|minutes| minutes * 60_000),
             size_bytes: u64::try_from(kept.size_mb).ok().map(|mb| mb << 20),

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 pub struct Reply<T>(Option<Box<dyn FnOnce(Result<T, TopicError>) + Send>>);
 
 impl<T: Send + 'static> Reply<T> {
-    /// Wraps a callback.
+    /// Creates a reply that passes the request's result to `callback`.
     pub fn new(callback: impl FnOnce(Result<T, TopicError>) + Send + 'static) -> Self {
         Self(Some(Box::new(callback)))
     }
@@ -23,7 +23,7 @@ impl<T: Send + 'static> Reply<T> {
 }
 
 impl<T> Reply<T> {
-    /// Calls the callback.
+    /// Passes the request's result to the callback.
     pub fn send(mut self, result: Result<T, TopicError>) {
         if let Some(callback) = self.0.take() {
             callback(result);

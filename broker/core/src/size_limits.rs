@@ -38,7 +38,8 @@ impl SizeLimits {
     /// producer may have connected before the limit was lowered.
     #[must_use]
     pub fn refusal(&self, bytes: usize) -> Option<String> {
-        // Every bookie accepts this much, so most messages need no further check.
+        // Every bookie accepts entries of up to `ENTRY_OVERHEAD_MAX` bytes, so most messages need no further
+        // check.
         if HEADER_LEN + bytes <= ENTRY_OVERHEAD_MAX {
             return None;
         }

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 pub(crate) struct Storage {
     pub(crate) metadata: Arc<dyn MetadataStore>,
-    /// Like `metadata`, but it refuses writes while this broker's lease is overdue for renewal or lost.
+    /// The metadata store, wrapped to refuse writes while this broker's lease is overdue for renewal or lost.
     pub(crate) gated: Arc<dyn MetadataStore>,
     pub(crate) keys: Arc<Keys>,
     pub(crate) lease: Session,

@@ -1,4 +1,5 @@
-//! A core on in-memory bookies and metadata, and a client that records what its sinks receive.
+//! Test support: a broker core on in-memory bookies and metadata, and a client that records what a topic
+//! sends to it.
 #![allow(clippy::unwrap_used, missing_docs)] // test support
 
 use crate::auth::{Permission, Principal, Resource};
@@ -70,7 +71,8 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// With more than one bookie, ledgers use a write quorum of 2 and an ack quorum of 1.
+    /// Creates a cluster of in-memory bookies. With more than one, ledgers use a write quorum of 2 and an ack
+    /// quorum of 1.
     #[must_use]
     pub fn new(bookies: usize) -> Self {
         Self {
@@ -103,7 +105,7 @@ impl TestCluster {
     }
 }
 
-/// A core with an anonymous session.
+/// A running broker core with a session of an unauthenticated client.
 pub struct TestCore {
     pub core: Arc<Core>,
     pub session: Session,
@@ -139,7 +141,7 @@ impl TestCore {
         producer.publish(entries.collect(), None, self.core.publish_budget().take(0).await);
     }
 
-    /// Stores the payloads through a producer of their own, and returns their positions.
+    /// Publishes the payloads through a new producer, and returns their positions.
     pub async fn publish(&self, name: &TopicName, payloads: Vec<Bytes>) -> Vec<Position> {
         let (client, count) = (Recorder::new(), payloads.len());
         let producer = self.session.producer(name, client.producer_spec(), None).await.unwrap();
@@ -164,7 +166,7 @@ pub enum Event {
     Throttled,
     Activated(Option<u64>),
     ProducerClosed(TopicError),
-    /// Position, payload and redelivery count.
+    /// A delivered entry: its position, payload and redelivery count.
     Entry(Position, Bytes, u32),
     Active(bool),
     EndOfTopic,

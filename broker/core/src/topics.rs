@@ -86,7 +86,8 @@ impl Topics {
                         let id = self.context.next_id();
                         let loading = self.clone().load(name.clone(), create, id).boxed().shared();
                         slots.insert(name.clone(), Slot::Loading(id, loading.clone()));
-                        // Spawned, so that it finishes even if the caller is cancelled.
+                        // Load the topic in its own task, so that the load finishes even if the caller is
+                        // cancelled.
                         self.context.tasks.spawn(
                             format!("open {name}"),
                             OnFailure::Log,
@@ -160,7 +161,8 @@ impl Topics {
         let namespaces = &self.bundles.namespaces;
         let refusal = |error| TopicError::namespace(name, error);
         let mut mode = ml::CreateMode::MustExist;
-        // Held until the topic exists, so that concurrent creations cannot exceed the namespace's topic limit.
+        // The namespace's lock is held until the topic exists, so that concurrent creations cannot exceed the
+        // namespace's topic limit.
         let mut reservation = None;
         for _ in 0..CREATION_ATTEMPTS {
             let deps = self.storage.ledger_deps(grant.epoch, grant.guard.clone());

@@ -89,7 +89,7 @@ async fn interrupted_deletions_are_finished_after_the_start() {
 async fn no_topic_is_created_in_a_namespace_that_is_being_deleted() {
     let (cluster, name) = (TestCluster::new(1), topic("late"));
     let server = start(&cluster).await;
-    // Another broker marks the namespace, and this one has not seen that yet.
+    // Another broker marks the namespace as deleted, and this broker has not seen that yet.
     start(&cluster).await.set_policies(|policies| policies.deleted = true).await;
     let refused = server.core.topics.open(&name, true).await.err();
     assert!(matches!(refused, Some(TopicError::NamespaceNotFound(_))), "{refused:?}");
@@ -167,7 +167,7 @@ async fn a_failed_bookie_is_replaced_in_an_idle_ledger_and_deletions_resume_when
     eventually("the tombstone is removed", async || !exists(&cluster, &tombstone).await).await;
 }
 
-/// A store that never answers reads of one key.
+/// A metadata store that never answers reads of one key.
 struct Hanging {
     inner: Arc<dyn MetadataStore>,
     key: Mutex<String>,
@@ -197,7 +197,7 @@ async fn a_cursor_log_that_cannot_be_opened_delays_no_other_bundle() {
         opened = topics.open(&other, true) => drop(opened.unwrap()),
         () = tokio::time::sleep(Duration::from_secs(20)) => panic!("it waits for the other bundle's log"),
     }
-    // Listing and removing logs does not wait either.
+    // Listing and removing cursor logs must not wait for the stuck cursor log either.
     assert_eq!(topics.cursor_logs.opened().len(), 1);
     topics.cursor_logs.remove(&stuck.bundle);
 }
@@ -241,7 +241,7 @@ async fn the_topic_limit_holds_for_concurrent_creations() {
         (0..12).map(async |n| server.core.topics.open(&topic(&format!("t{n}")), true).await.is_ok()),
     );
     assert_eq!(created.await.iter().filter(|created| **created).count(), 5);
-    // Partitions count too.
+    // Partitions also count towards the namespace's topic limit.
     delete_topic(&server, &topic("t0")).await;
     let namespaces = server.admin.namespaces();
     let refused = namespaces.create_partitioned(&topic("p"), 2, Default::default()).await;

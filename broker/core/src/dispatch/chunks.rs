@@ -61,8 +61,8 @@ impl Chunks {
         self.groups.contains_key(&chunk.uuid_hash)
     }
 
-    /// Decides where a chunk goes. `forward` means that it came from a forward read, so it must follow all
-    /// waiting chunks of its message.
+    /// Decides which consumer gets a chunk. `forward` means that the chunk was read at the read position, not
+    /// read again, so it must follow all waiting chunks of its message.
     pub(super) fn route(&self, chunk: &ChunkRef, forward: bool, consumers: &Consumers) -> Route {
         match self.groups.get(&chunk.uuid_hash) {
             None => Route::Free,
@@ -118,7 +118,7 @@ impl Chunks {
         }
     }
 
-    /// Up to `max` waiting entries whose consumers are available, in ascending order.
+    /// The positions of up to `max` waiting chunks whose consumers can receive now, in ascending order.
     pub(super) fn ready(&self, consumers: &Consumers, max: usize) -> Vec<Position> {
         let ready = |slot: Slot| consumers.is_available(slot);
         let mut slots = self.bound_by_slot.iter().enumerate();

@@ -49,7 +49,7 @@ impl Consumer {
 pub(super) struct Consumers {
     slots: Vec<Option<Consumer>>,
     by_key: HashMap<ConsumerKey, Slot>,
-    /// Sorted by priority, then by the order of joining.
+    /// The consumers' slots, sorted by priority and then by the order of joining.
     order: Vec<Slot>,
     available: usize,
     unacked_max: u64,
@@ -87,12 +87,12 @@ impl Consumers {
         self.by_key.get(&key).copied()
     }
 
-    /// The consumer in an occupied slot.
+    /// The consumer with index `slot`, which must be in use.
     pub(super) fn at(&self, slot: Slot) -> &Consumer {
         self.slots[slot as usize].as_ref().expect("slots named by pending entries and selectors are occupied")
     }
 
-    /// Slots in serving order.
+    /// The consumers' slots in the order in which they are served: by priority, then by the order of joining.
     pub(super) fn order(&self) -> &[Slot] {
         &self.order
     }
@@ -132,7 +132,7 @@ impl Consumers {
         self.turn = None;
     }
 
-    /// Changes a consumer and re-evaluates whether it is available.
+    /// Applies `how` to a consumer, and re-evaluates whether the consumer can receive entries.
     fn change(&mut self, slot: Slot, how: impl FnOnce(&mut Consumer)) {
         let Some(consumer) = self.slots[slot as usize].as_mut() else { return };
         let before = consumer.available;
@@ -159,7 +159,7 @@ impl Consumers {
         self.change(slot, |consumer| consumer.writable = writable);
     }
 
-    /// Accounts for an entry sent to `slot`.
+    /// Updates the permits and counters of the consumer in `slot` for an entry that was sent to it.
     pub(super) fn sent(&mut self, slot: Slot, entry: &EntryMeta, redelivery_count: u32) {
         let unacked_max = self.unacked_max;
         self.change(slot, |consumer| {
@@ -176,8 +176,8 @@ impl Consumers {
         });
     }
 
-    /// Accounts for messages that `slot` no longer holds. At half the limit the consumer is unblocked, and
-    /// the permits it sent while blocked become available.
+    /// Lowers the unacknowledged count of the consumer in `slot`. At half its limit a blocked consumer is
+    /// unblocked, and the permits that it sent while blocked become available.
     pub(super) fn released(&mut self, slot: Slot, messages: u32) {
         let unblock_at = self.unacked_max / 2;
         self.change(slot, |consumer| {
@@ -217,7 +217,7 @@ impl Consumers {
         u64::try_from(self.at(slot).permits).unwrap_or(0)
     }
 
-    /// The sum of the permits of all available consumers.
+    /// The sum of the permits of all consumers that can receive entries now.
     pub(super) fn total_permits(&self) -> u64 {
         if self.available == 0 {
             return 0;

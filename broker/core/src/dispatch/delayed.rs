@@ -10,12 +10,12 @@ use geminga_common::ids::Position;
 
 use super::position_map::PositionMap;
 
-/// Due time in ms, position and sticky hash.
+/// A delayed entry: its delivery time in Unix milliseconds, its position and the hash of its key.
 type Item = Reverse<(u64, Position, u32)>;
 
 pub(super) struct DelayedTracker {
-    /// Entries by due time. Acknowledged ones are removed lazily, but are never at the top and never more
-    /// than half of the heap.
+    /// Delayed entries by delivery time. Acknowledged entries are removed lazily, but are never at the top
+    /// and never more than half of the heap.
     heap: BinaryHeap<Item>,
     /// The entries of the heap that are not acknowledged.
     waiting: PositionMap<()>,
@@ -34,12 +34,12 @@ impl DelayedTracker {
         }
     }
 
-    /// The earliest due time.
+    /// The earliest delivery time of a delayed entry, in Unix milliseconds.
     pub(super) fn first_ms(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse((due_ms, _, _))| *due_ms)
     }
 
-    /// Removes and returns the earliest entry if it is due.
+    /// Removes and returns the earliest delayed entry if its delivery time has come.
     pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<(Position, u32)> {
         if self.first_ms()? > now_ms {
             return None;
@@ -63,8 +63,8 @@ impl DelayedTracker {
         self.prune();
     }
 
-    /// Restores the invariant of `heap`. A rebuild removes half of the heap or more, so the cost per
-    /// entry is constant.
+    /// Removes acknowledged entries from the top of `heap`, and rebuilds it if they are more than half of it.
+    /// The amortized cost per entry is constant.
     fn prune(&mut self) {
         if self.heap.len() > 2 * self.len() {
             self.heap.retain(|Reverse((_, position, _))| self.waiting.contains(*position));
@@ -79,7 +79,8 @@ impl DelayedTracker {
         self.waiting.len() as usize
     }
 
-    /// Number of entries that are not yet due. Due entries stay in the index while no consumer is connected.
+    /// Number of entries whose delivery time is after `now_ms`. The tracker also holds earlier ones while no
+    /// consumer is connected.
     pub(super) fn not_due(&self, now_ms: u64) -> u64 {
         if self.first_ms().is_none_or(|first| first > now_ms) {
             return self.waiting.len();

@@ -19,8 +19,8 @@ use super::types::{
 /// left, create a new dispatcher at the cursor's first unacknowledged position.
 pub struct Dispatcher(Kind);
 
-// There is one value per subscription and it is rarely moved, so the size difference is harmless. A box would
-// add an indirection.
+// Not boxed: there is one `Kind` per subscription and it is rarely moved, so the size difference between the
+// variants is harmless.
 #[allow(clippy::large_enum_variant)]
 enum Kind {
     SingleActive(SingleActive),
@@ -88,13 +88,14 @@ impl Dispatcher {
         }
     }
 
-    /// Where the next forward read starts.
+    /// The position at which the next read of new entries starts.
     #[must_use]
     pub fn read_position(&self) -> Position {
         self.reader().position()
     }
 
-    /// The position of the next entry for a consumer: the first entry to replay, or else the read position.
+    /// The position of the next entry for a consumer: the first entry that must be read again for it, or else
+    /// the read position.
     #[must_use]
     pub fn next_position(&self, key: ConsumerKey) -> Position {
         let replay = match &self.0 {
@@ -105,7 +106,7 @@ impl Dispatcher {
         replay.unwrap_or_else(|| self.read_position())
     }
 
-    /// The wait reason, if the last decision was to wait.
+    /// Why nothing is being dispatched, if the last call of `decide` returned `Wait`.
     #[must_use]
     pub fn wait_reason(&self) -> Option<WaitReason> {
         match &self.0 {

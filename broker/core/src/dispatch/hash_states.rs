@@ -12,9 +12,9 @@ const PAGE: usize = 256;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct HashState {
-    /// The consumer that holds the outstanding entries. Meaningless if `outstanding` is 0.
+    /// The consumer that has the unacknowledged entries with this hash. Meaningless if `outstanding` is 0.
     pub(super) holder: Slot,
-    /// Entries delivered and not acknowledged.
+    /// Number of entries with this hash that are delivered and not acknowledged.
     pub(super) outstanding: u32,
     /// Entries with this hash that wait to be read again and sent (the replay set).
     pub(super) waiting: u32,
@@ -45,7 +45,7 @@ impl HashStates {
         &mut self.pages[page].get_or_insert_with(|| Box::new([HashState::default(); PAGE]))[at]
     }
 
-    /// Every hash with outstanding entries.
+    /// Every key hash that has delivered, unacknowledged entries, with its state.
     pub(super) fn outstanding(&self) -> impl Iterator<Item = (u16, HashState)> + '_ {
         self.pages
             .iter()

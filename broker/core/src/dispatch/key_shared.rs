@@ -26,21 +26,22 @@ use super::types::{
 
 pub(super) struct KeyShared {
     pub(super) core: MultiConsumer,
-    /// `None` until the first consumer determines the mode.
+    /// How hashes are assigned and ordered. `None` until the first consumer chooses the Key_Shared mode.
     policy: Option<Policy>,
     hashes: HashStates,
-    /// Waiting entries with their sticky hash.
+    /// Entries that wait to be read again and sent, each with the hash of its key.
     replay: PositionMap<u32>,
-    /// Waiting entries that may be sent to their owner, indexed by consumer slot.
+    /// For each consumer slot, the entries of `replay` that may be sent as soon as the consumer has permits.
     ready: Vec<PositionMap<()>>,
-    /// Waiting entries whose hash has no owner, or whose previous owner still holds entries (draining). May
-    /// contain entries that no longer wait.
+    /// Entries of `replay` whose hash has no consumer, or whose hash's previous consumer still has
+    /// unacknowledged entries. May also contain entries that have left `replay`.
     parked: HashMap<u16, Vec<Position>>,
     /// Hashes for which redelivery was requested while a replay is in flight. That replay must skip them, or
     /// it could deliver later entries of a key before the redelivered ones.
     redelivered_hashes: Vec<u16>,
     drained_total: u64,
-    /// Number of hashes that each consumer has drained since it joined, indexed by consumer slot.
+    /// For each consumer slot, how many hashes moved to another consumer and then had their last
+    /// unacknowledged entry released by this one.
     drained: Vec<u64>,
 }
 
@@ -123,8 +124,8 @@ impl KeyShared {
         self.reindex_waiting();
     }
 
-    /// Rebuilds the per-hash counts for a new selector, which may map sticky hashes to different hash slots.
-    /// No consumer holds entries at this point.
+    /// Recounts the waiting entries of each hash slot after a change of the Key_Shared mode, which can map
+    /// key hashes to different slots. No consumer has unacknowledged entries at this point.
     fn recount_waiting(&mut self) {
         self.hashes = HashStates::new();
         let waiting: Vec<_> = self.replay.iter().collect();
@@ -134,7 +135,7 @@ impl KeyShared {
         }
     }
 
-    /// Maps a sticky hash to its hash slot in the current mode.
+    /// Reduces a key's 31-bit hash to a hash slot (1 to 65535), as the current Key_Shared mode requires.
     fn hash_slot(&self, sticky_hash: u32) -> u16 {
         self.policy.as_ref().map_or(0, |policy| policy.selector.hash_slot(sticky_hash))
     }
@@ -147,7 +148,8 @@ impl KeyShared {
         self.policy.as_ref().is_some_and(|policy| !policy.out_of_order)
     }
 
-    /// The owner of `hash`, unless another consumer still has unacknowledged entries with that hash.
+    /// The consumer that `hash` is assigned to, unless another consumer still has unacknowledged entries with
+    /// that hash.
     fn owner_if_drained(&self, hash: u16) -> Option<Slot> {
         let owner = self.owner(hash)?;
         let state = self.hashes.get(hash);
@@ -173,7 +175,7 @@ impl KeyShared {
         }
     }
 
-    /// Rebuilds `ready` and `parked` after hash ownership has changed.
+    /// Sorts the waiting entries into `ready` and `parked` again, after hashes have moved between consumers.
     fn reindex_waiting(&mut self) {
         self.parked.clear();
         for ready in &mut self.ready {
@@ -185,7 +187,7 @@ impl KeyShared {
         }
     }
 
-    /// Removes an entry from the replay set.
+    /// Removes an entry from the entries that wait to be read again and sent.
     fn remove_from_replay(&mut self, position: Position) {
         let Some(sticky_hash) = self.replay.remove(position) else { return };
         let hash = self.hash_slot(sticky_hash);
@@ -195,8 +197,8 @@ impl KeyShared {
         }
     }
 
-    /// Records that a consumer no longer holds an entry. If it was the last one of its hash, the parked
-    /// entries of that hash become ready.
+    /// Records that a consumer no longer has an unacknowledged entry. If it was the last one with its hash,
+    /// the entries that were blocked on that hash may be sent.
     fn release_hash(&mut self, held: &PendingAck) {
         if !self.ordered() {
             return;
@@ -259,7 +261,7 @@ impl KeyShared {
         self.core.reader.forward(self.core.consumers.total_permits(), look_ahead)
     }
 
-    /// The waiting entries that can be sent now, in ascending order, limited by each owner's permits.
+    /// The waiting entries that can be sent now, in ascending order, limited by each consumer's permits.
     fn choose_replay(&self) -> Vec<Position> {
         let reader = &self.core.reader;
         let mut positions = Vec::new();
@@ -276,7 +278,7 @@ impl KeyShared {
         positions
     }
 
-    /// How many more entries may be added to the replay set before forward reads stop.
+    /// How many more entries may wait for blocked keys before the dispatcher stops reading new entries.
     fn look_ahead_left(&self) -> u32 {
         let config = &self.core.config;
         let consumers = u64::try_from(self.core.consumers.len()).unwrap_or(u64::MAX);
@@ -350,7 +352,7 @@ impl KeyShared {
         }
     }
 
-    /// Returns the position at which the next forward read starts.
+    /// Delivers newly read entries, or makes them wait. Returns the position at which the next read starts.
     fn offer_forward(
         &mut self,
         entries: &[EntryMeta],
@@ -359,7 +361,8 @@ impl KeyShared {
         out: &mut Vec<Delivery>,
     ) -> Position {
         for (index, entry) in entries.iter().enumerate() {
-            // After a rewind, a read can return entries that are already held or waiting.
+            // After a rewind, a read can return entries that are already delivered or already wait to be
+            // sent.
             if self.core.pending.contains(entry.position) || self.replay.contains(entry.position) {
                 continue;
             }

@@ -23,7 +23,8 @@ use super::types::{
 pub(super) struct PendingAck {
     pub(super) slot: Slot,
     pub(super) messages: u32,
-    /// The full sticky hash. Its hash slot is not stored, because that depends on the Key_Shared mode.
+    /// The full hash of the entry's key. Its hash slot is not stored, because that depends on the Key_Shared
+    /// mode.
     pub(super) hash: u32,
 }
 
@@ -106,7 +107,8 @@ impl MultiConsumer {
         self.delayed.first_ms().filter(|_| full).map(WaitReason::DelayedTrackerFull)
     }
 
-    /// Adds the entry to the delayed-message tracker if it is not yet due. Returns true if it did.
+    /// Adds the entry to the delayed-message tracker if its delivery time has not come. Returns true if it
+    /// did.
     pub(super) fn delay(&mut self, entry: &EntryMeta, now_ms: u64) -> bool {
         match entry.deliver_at_ms {
             Some(due_ms) if due_ms > now_ms && self.config.delayed_delivery => {
@@ -159,7 +161,7 @@ impl MultiConsumer {
         self.pending.remove(position)
     }
 
-    /// Some messages of a batch were acknowledged; `left` remain.
+    /// Records that part of a batch was acknowledged, and that `left` messages remain unacknowledged.
     pub(super) fn acked_partially(&mut self, position: Position, left: u32) -> Option<Released> {
         let held = self.pending.get_mut(position)?;
         let gone = held.messages.checked_sub(left).filter(|gone| *gone > 0)?;
@@ -168,7 +170,8 @@ impl MultiConsumer {
         Some(self.release(slot, gone))
     }
 
-    /// Removes and releases all entries below `floor`, calling `each` for every pending one.
+    /// Records that all entries below `floor` are acknowledged, and calls `each` for those that were
+    /// delivered and unacknowledged. Returns the number of messages released for each consumer.
     pub(super) fn acked_below(
         &mut self,
         floor: Position,
@@ -254,8 +257,8 @@ impl MultiConsumer {
     }
 }
 
-/// Calls `gone` for every requested position below `next` that was not offered, because it was acknowledged
-/// or trimmed in the meantime. Both lists must be in ascending order.
+/// Calls `gone` for every position below `next` that a read requested but did not return, because it was
+/// acknowledged or trimmed in the meantime. Both lists must be in ascending order.
 pub(super) fn for_each_missing(
     asked: &[Position],
     offered: &[EntryMeta],

@@ -10,9 +10,9 @@ use super::types::{Decision, DispatchConfig, ReadId};
 
 /// The kind of a read.
 pub(super) enum ReadKind {
-    /// Forward from the read position.
+    /// A read of new entries, from the read position on.
     Forward,
-    /// These positions, ascending.
+    /// A repeated read of these earlier positions, in ascending order.
     Replay(Vec<Position>),
 }
 
@@ -51,7 +51,7 @@ impl Reader {
         self.in_flight.is_some()
     }
 
-    /// The positions of the replay in flight, or an empty slice if there is none.
+    /// The earlier positions that the read in flight reads again; empty if no such read is in flight.
     pub(super) fn replaying(&self) -> &[Position] {
         match &self.in_flight {
             Some((_, ReadKind::Replay(positions))) => positions,
@@ -66,7 +66,7 @@ impl Reader {
         (wanted as u32).clamp(1, self.batch)
     }
 
-    /// Starts a forward read of at most `entries_max` entries.
+    /// Starts a read of at most `entries_max` new entries, from the read position on.
     pub(super) fn forward(&mut self, permits: u64, entries_max: u32) -> Decision {
         let read = self.start(ReadKind::Forward);
         Decision::Read {

@@ -21,11 +21,11 @@ struct RingMember {
     name_index: u32,
 }
 
-/// Consistent hashing.
+/// A consistent-hashing ring that assigns key hashes to the consumers in AUTO_SPLIT mode.
 pub(super) struct Ring {
     points_per_consumer: u32,
     members: Vec<RingMember>,
-    /// Sorted by hash, without duplicate hashes.
+    /// The points of the ring, each with its consumer. Sorted by hash, without duplicate hashes.
     points: Vec<(u16, Slot)>,
 }
 
@@ -72,7 +72,8 @@ impl Ring {
     }
 }
 
-/// Declared ranges, as a map from start to end and owner. Ranges never overlap.
+/// The hash ranges that STICKY consumers declared, as a map from start to end and consumer. Ranges never
+/// overlap.
 #[derive(Default)]
 pub(super) struct Ranges {
     by_start: BTreeMap<u16, (u16, Slot)>,
@@ -141,7 +142,7 @@ impl Selector {
         }
     }
 
-    /// The hash slot of a sticky hash.
+    /// Reduces a key's 31-bit hash to a hash slot (1 to 65535).
     pub(super) fn hash_slot(&self, sticky_hash: u32) -> u16 {
         match self {
             Self::Auto(_) => auto_split_slot(sticky_hash),
@@ -149,7 +150,7 @@ impl Selector {
         }
     }
 
-    /// The owner of a hash slot.
+    /// The consumer that a key hash slot is assigned to.
     pub(super) fn owner(&self, hash: u16) -> Option<Slot> {
         match self {
             Self::Auto(ring) => ring.owner(hash),

@@ -82,7 +82,7 @@ impl Shared {
         self.core.reader.forward(permits, u32::MAX)
     }
 
-    /// The first `max` entries that can be replayed, in ascending order.
+    /// The first `max` waiting entries that can be read again and sent now, in ascending order.
     fn ready(&self, max: usize) -> Vec<Position> {
         let mut positions: Vec<_> = self.replay.iter().map(|(position, ())| position).take(max).collect();
         let bound = self.chunks.ready(&self.core.consumers, max);
@@ -141,7 +141,7 @@ impl Shared {
         }
     }
 
-    /// Returns the position at which the next forward read starts.
+    /// Delivers newly read entries, or makes them wait. Returns the position at which the next read starts.
     fn offer_forward(
         &mut self,
         entries: &[EntryMeta],
@@ -164,7 +164,8 @@ impl Shared {
         next
     }
 
-    /// Whether the entry is already held or waiting. A read can return such entries after a rewind.
+    /// Whether the entry is already delivered or already waits to be sent. A read can return such entries
+    /// after a rewind.
     fn is_known(&self, position: Position) -> bool {
         self.core.pending.contains(position)
             || self.replay.contains(position)
@@ -178,8 +179,8 @@ impl Shared {
         let mut route = Route::Free;
         if let Some(chunk) = &entry.chunk {
             if forward && chunk.chunk_id > 0 && !self.chunks.is_started(chunk) && !self.replay.is_empty() {
-                // Earlier chunks of this message may be in the replay set. Add this one too, so that they are
-                // delivered in order.
+                // Earlier chunks of this message may wait for redelivery. Make this chunk wait with them, so
+                // that all are delivered in order.
                 self.replay.insert(entry.position, ());
                 return Placed::Done;
             }

@@ -43,7 +43,7 @@ pub(super) struct SingleActive {
     failover: bool,
     shape: TopicInfo,
     failover_delay_ms: u64,
-    /// Sorted by priority, then by name.
+    /// The connected consumers, sorted by priority and then by name.
     consumers: Vec<Consumer>,
     active: Option<ConsumerKey>,
     /// Set during the failover delay: the time at which the new active consumer starts reading.

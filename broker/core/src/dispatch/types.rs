@@ -66,7 +66,7 @@ pub struct LogView {
 pub enum Decision {
     /// Read these positions again and pass the entries to `Dispatcher::offer`.
     Replay {
-        /// The id to pass to `offer`.
+        /// The id of this read, to pass to `Dispatcher::offer` with the result.
         read: ReadId,
         /// The positions in ascending order, at most as many as one read may return.
         positions: Vec<Position>,
@@ -75,9 +75,9 @@ pub enum Decision {
     },
     /// Read forward and pass the entries to `Dispatcher::offer`.
     Read {
-        /// The id to pass to `offer`.
+        /// The id of this read, to pass to `Dispatcher::offer` with the result.
         read: ReadId,
-        /// Where to start.
+        /// The position of the first entry to read.
         from: Position,
         /// Maximum number of entries.
         entries: u32,
@@ -193,7 +193,7 @@ impl fmt::Display for WaitReason {
 /// The assignment of one entry to one consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Delivery {
-    /// Index into the offered slice.
+    /// The index of the entry in the slice that was passed to `Dispatcher::offer`.
     pub index: u32,
     /// The consumer that receives the entry.
     pub consumer: ConsumerKey,
@@ -209,7 +209,7 @@ pub enum Effect {
     ActiveConsumerChange {
         /// The consumer to notify.
         consumer: ConsumerKey,
-        /// Whether it is the active one.
+        /// Whether the consumer is now the active consumer of its Failover subscription.
         active: bool,
     },
 }
@@ -219,7 +219,7 @@ pub enum Effect {
 pub struct Released {
     /// The consumer that had received them. Another consumer may have sent the acknowledgement.
     pub consumer: ConsumerKey,
-    /// How many messages.
+    /// The number of messages that left the consumer's unacknowledged count.
     pub messages: u32,
 }
 
@@ -256,12 +256,12 @@ impl fmt::Display for SubscriptionType {
     }
 }
 
-/// An inclusive range of sticky hashes.
+/// An inclusive range of key hashes, for Key_Shared and key-range readers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashRange {
-    /// First hash.
+    /// The first key hash in the range.
     pub start: u16,
-    /// Last hash.
+    /// The last key hash in the range.
     pub end: u16,
 }
 
@@ -304,7 +304,7 @@ pub struct ConsumerSpec {
 }
 
 impl ConsumerSpec {
-    /// The permits that an entry costs: as many as the client will return for it.
+    /// The permits that an entry costs this consumer: as many as its client library will grant again for it.
     pub(super) fn permits_for(&self, entry: &EntryMeta) -> i64 {
         let acked = if self.returns_permits_for_acked { entry.acked_messages } else { 0 };
         i64::from(entry.messages) + i64::from(acked)
@@ -333,7 +333,7 @@ pub enum AddError {
     /// A range ends before it starts, or overlaps another range of the same consumer. Maps to ConsumerAssign.
     #[error("hash range {start}..={end} is not valid", start = .range.start, end = .range.end)]
     BadRange {
-        /// The range.
+        /// The invalid hash range.
         range: HashRange,
     },
     /// A range overlaps a range of another consumer. Maps to ConsumerAssign.
@@ -348,15 +348,15 @@ pub enum AddError {
         /// The consumer with the overlapping range.
         holder: ConsumerKey,
     },
-    /// The caller used a key twice.
+    /// A consumer with the same `ConsumerKey` was already added.
     #[error("consumer {key} is already attached")]
     AlreadyAttached {
-        /// The key.
+        /// The duplicate consumer id.
         key: ConsumerKey,
     },
 }
 
-/// Limits and delays; every default is Pulsar's.
+/// The limits and delays of a dispatcher; every default is Pulsar's.
 #[derive(Clone, Debug)]
 pub struct DispatchConfig {
     /// Maximum entries per read.
@@ -368,11 +368,11 @@ pub struct DispatchConfig {
     /// A consumer with this many unacknowledged messages is blocked until the count falls to half. 0 means no
     /// limit.
     pub unacked_messages_per_consumer_max: u32,
-    /// The same limit for the whole subscription. 0 means no limit.
+    /// A subscription with this many unacknowledged messages is blocked. 0 means no limit.
     pub unacked_messages_per_subscription_max: u32,
     /// Milliseconds between the choice of a new active Failover consumer and its first read.
     pub failover_delay_ms: u64,
-    /// Points of each consumer on the Key_Shared ring.
+    /// Number of points that each consumer gets on the Key_Shared consistent-hashing ring.
     pub key_shared_points: u32,
     /// Maximum entries that may wait for blocked keys, per connected consumer. With 0, only
     /// `look_ahead_total` applies.
@@ -431,11 +431,11 @@ pub struct ConsumerStats {
     pub writable: bool,
     /// Whether this is the active consumer. Only standby Failover consumers are inactive.
     pub active: bool,
-    /// Entries sent since it joined.
+    /// Entries sent to the consumer since it joined.
     pub sent_entries: u64,
-    /// Messages sent since it joined.
+    /// Messages sent to the consumer since it joined.
     pub sent_messages: u64,
-    /// Bytes sent since it joined.
+    /// Bytes sent to the consumer since it joined.
     pub sent_bytes: u64,
     /// Messages sent with a redelivery count above 0.
     pub redelivered_messages: u64,
@@ -443,14 +443,15 @@ pub struct ConsumerStats {
     pub hash_ranges: Vec<HashRange>,
 }
 
-/// A hash whose previous owner still has unacknowledged messages.
+/// A Key_Shared key hash that has moved to another consumer while its previous consumer still has
+/// unacknowledged messages with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DrainingHash {
-    /// The hash.
+    /// The key hash that is draining.
     pub hash: u16,
-    /// The previous owner.
+    /// The consumer that the hash was assigned to before.
     pub holder: ConsumerKey,
-    /// Number of its unacknowledged entries with this hash.
+    /// Number of the previous consumer's unacknowledged entries with this hash.
     pub unacked_entries: u32,
     /// How often an entry with this hash had to wait for the previous owner's acknowledgements.
     pub blocked_attempts: u32,
@@ -459,7 +460,7 @@ pub struct DrainingHash {
 /// Statistics of a subscription's dispatcher.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DispatcherStats {
-    /// Where the next forward read starts.
+    /// The position at which the next read of new entries starts.
     pub read_position: Position,
     /// Entries that wait for redelivery, or for the consumer of their key or chunked message.
     pub replay_entries: u64,
@@ -469,7 +470,7 @@ pub struct DispatcherStats {
     pub unacked_messages: u64,
     /// Whether the subscription is blocked by its limit of unacknowledged messages.
     pub blocked_on_unacked: bool,
-    /// The wait reason, if the last decision was to wait.
+    /// Why nothing is being dispatched, if the dispatcher's last decision was to wait.
     pub wait: Option<WaitReason>,
     /// Key_Shared: hashes whose previous owner still has unacknowledged messages (draining hashes).
     pub draining: Vec<DrainingHash>,

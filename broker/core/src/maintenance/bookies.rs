@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 const SWEEP_DELAY: Duration = Duration::from_secs(2);
 /// The pause between two ledgers when unfinished deletions are retried.
 const SWEEP_PAUSE: Duration = Duration::from_millis(10);
-/// The delay of the next sweep if deletions remain.
+/// The delay before ledger deletions are retried again if some remain unfinished.
 const SWEEP_RETRY: Duration = Duration::from_secs(600);
 
 /// Watches the registered bookies, and makes open ledgers probe those that seem to have failed. It uses a

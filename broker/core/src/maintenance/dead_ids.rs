@@ -12,18 +12,21 @@ use geminga_common::rng::Rng;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The minimum time between checks. A random delay of up to the same length spreads the brokers out.
+/// The minimum time between checks of whether to raise the ledger id up to which bookies reject new entries.
+/// A random delay of up to the same length spreads the brokers out.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 struct Raiser {
     leased: LeaseHistory,
-    /// The metadata revision at which any broker last raised the watermark, as of the last check.
+    /// The metadata revision of the watermark (the ledger id up to which bookies reject new entries), as of
+    /// the last check.
     raised: Option<Revision>,
 }
 
 impl Raiser {
-    /// Raises the watermark, unless another broker has done so since the last check.
+    /// Raises the ledger id up to which bookies reject new entries, unless another broker has done so since
+    /// the last check.
     async fn check(&mut self, meta: &dyn MetadataStore, keys: &Keys, now: Mono) -> Result<(), MetaError> {
         let dead = self.leased.saw(now, next_unleased(meta, &keys.ids()).await?);
         let raised = async || Ok(meta.get(&keys.wm_create()).await?.map(|stored| stored.mod_revision));

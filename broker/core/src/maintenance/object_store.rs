@@ -8,7 +8,7 @@ use geminga_offload::Tier;
 use geminga_offload::identity::IdentityRecord;
 use std::sync::Arc;
 
-/// Topic records read at a time.
+/// Number of topic metadata records listed per request.
 const PAGE: usize = 1000;
 
 /// Periodically deletes the objects of ledgers that no topic refers to any longer.
@@ -49,7 +49,7 @@ pub(super) async fn warn_if_needed(storage: Arc<Storage>) {
 struct Offloaded {
     topics: usize,
     ledgers: usize,
-    /// Ledgers without bookie copies.
+    /// Number of ledgers that exist only in the object store.
     only_there: usize,
     /// The location of the object store, as recorded in the metadata when it was last used.
     store: String,

@@ -15,9 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The time between scans. A broker's death is noticed at most this long after its lease expires.
+/// The time between scans for ledgers that a dead broker left open. A broker's death is noticed at most this
+/// long after its lease expires.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Recoveries that run at the same time, over all bundles.
+/// The most topics and cursor logs that are recovered at the same time, over all bundles.
 const CONCURRENCY: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
 
@@ -74,7 +75,8 @@ async fn recover_bundle(topics: &Arc<Topics>, orphan: &Orphan, permits: &Semapho
     names.for_each_concurrent(CONCURRENCY, |name| recover_topic(topics, name, permits)).await;
 }
 
-/// Loading a topic recovers it. Storage failures are retried for as long as this broker owns the bundle.
+/// Loads a topic, which recovers its open ledger. Storage failures are retried for as long as this broker
+/// owns the bundle.
 async fn recover_topic(topics: &Arc<Topics>, name: &TopicName, permits: &Semaphore) {
     let mut retries = BACKOFF.start();
     loop {

@@ -17,13 +17,13 @@ use geminga_common::names::TopicName;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two scans.
+/// The time between two scans of the unloaded topics.
 const EVERY: Duration = Duration::from_secs(300);
 /// The shortest time between two scans when policies change, topics unload or a scan fails. A scan reads every topic record.
 const SOONEST: Duration = Duration::from_secs(60);
 /// The time before the first scan. Clients that reconnect load most topics by then.
 const FIRST: Duration = Duration::from_secs(20);
-/// Topics that are opened at a time.
+/// The most topics that a scan loads at the same time.
 const AT_ONCE: usize = 4;
 
 pub(super) async fn scan_periodically(topics: Arc<Topics>) {
@@ -53,7 +53,7 @@ pub(super) async fn scan_periodically(topics: Arc<Topics>) {
     }
 }
 
-/// An unloaded topic that may have work due, depending on where its subscriptions are.
+/// An unloaded topic that may need trimming, expiry or offloading, depending on where its subscriptions are.
 struct Candidate {
     name: TopicName,
     topic: TopicId,
@@ -66,7 +66,7 @@ struct Candidate {
     expiring: Option<Position>,
 }
 
-/// Loads the topics that have work due.
+/// Loads the unloaded topics that need trimming, expiry or offloading.
 pub(crate) async fn scan(topics: &Arc<Topics>) -> Result<(), MetaError> {
     let (storage, ownership) = (&topics.storage, &topics.bundles.ownership);
     if ownership.lease_status() != LeaseStatus::Held {
@@ -106,7 +106,8 @@ fn candidate(topics: &Topics, stored: &Record) -> Option<Candidate> {
     let offloads = topics.context.tier.is_some() && policies.offload.has_due(state.segments(), now_ms);
     let trimmable =
         (state.trim_choice(None, policies.backlog.retention, now_ms, 1) > 0).then(|| last_entry(first));
-    // A topic that expires before the next scan is loaded now, so that its own timer acts on time.
+    // Load a topic whose messages expire before the next scan now, so that its own timer expires them on
+    // time.
     let expiring = last_expiring(&policies.backlog, state.segments(), now_ms + EVERY.as_millis() as u64);
     let candidate = Candidate { name, topic: state.topic_id, offloads, trimmable, expiring };
     (offloads || trimmable.is_some() || expiring.is_some()).then_some(candidate)

@@ -31,7 +31,7 @@ struct Records<V> {
     tombstones: BTreeMap<String, Revision>,
 }
 
-/// The cached records of one key prefix.
+/// An in-memory copy of the metadata records under one key prefix.
 #[derive(Debug)]
 pub(super) struct RecordCache<V> {
     prefix: String,
@@ -44,7 +44,7 @@ impl<V: DeserializeOwned> RecordCache<V> {
         Self { prefix, records: RwLock::new(records) }
     }
 
-    /// The record of a key.
+    /// The cached record stored under `key`.
     pub(super) fn get(&self, key: &str) -> Option<Arc<V>> {
         self.records.read().live.get(key).map(|(_, value)| value.clone())
     }
@@ -111,7 +111,8 @@ impl<V: DeserializeOwned> RecordCache<V> {
             }
             WatchEvent::Resync => return false,
         };
-        // Events arrive in revision order, so tombstones up to this revision are no longer needed.
+        // Events arrive in revision order, so the cache's markers of deletions up to this revision are no
+        // longer needed.
         self.records.write().tombstones.retain(|_, at| *at > revision);
         true
     }

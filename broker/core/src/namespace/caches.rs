@@ -1,4 +1,5 @@
-//! The four record caches of a broker, and the tasks that keep them up to date.
+//! A broker's in-memory copies of the tenant, namespace, partitioned-topic and topic-policy records, and the
+//! tasks that keep them up to date.
 
 use super::cache::RecordCache;
 use super::partitioned::PartitionedTopicMetadata;

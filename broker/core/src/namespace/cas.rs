@@ -12,7 +12,7 @@ pub(super) const ATTEMPTS: usize = 32;
 pub(super) enum Step {
     /// Commit the transaction. The second field is the record's new value, or `None` if it is deleted.
     Write(Txn, Option<Bytes>),
-    /// Nothing to do.
+    /// Leave the record as it is.
     Unchanged,
 }
 

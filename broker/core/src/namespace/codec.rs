@@ -1,5 +1,5 @@
-//! The stored format of control-plane records: `{"v":1,"r":{...}}`. The version `v` is checked before the
-//! record is parsed, and an unknown version is rejected.
+//! The stored format of tenant, namespace, policy and schema records: `{"v":1,"r":{...}}`. The version `v` is
+//! checked before the record is parsed, and an unknown version is rejected.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

@@ -11,7 +11,7 @@ use geminga_common::names::TopicName;
 /// Why a topic may not be loaded or created under its name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ResolveError {
-    /// `x-partition-N` without a partitioned `x`.
+    /// The name is `x-partition-N`, but there is no partitioned topic `x`.
     #[error("Topic {0} is a partition, but there is no partitioned topic {base}", base = .0.base())]
     NoPartitionedParent(TopicName),
     /// `x-partition-N` where N is not below the partition count of `x`.
@@ -19,7 +19,7 @@ pub enum ResolveError {
     PartitionOutOfRange {
         /// The requested partition.
         topic: TopicName,
-        /// The partition count of its parent.
+        /// The partition count of the partitioned topic.
         count: u32,
     },
     /// The base name of a partitioned topic, which cannot be loaded itself.

@@ -10,12 +10,12 @@ pub enum DomainMode {
     Persistent,
     /// Non-persistent topics only.
     NonPersistent,
-    /// Both.
+    /// Persistent and non-persistent topics.
     All,
 }
 
 impl DomainMode {
-    /// Whether a topic belongs to the listing.
+    /// Whether a listing in this mode includes the topic's domain (persistent or non-persistent).
     #[must_use]
     pub fn includes(self, topic: &TopicName) -> bool {
         match self {

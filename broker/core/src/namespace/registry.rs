@@ -36,9 +36,9 @@ pub(super) struct Inner {
     keys: Keys,
     defaults: Defaults,
     caches: Arc<Caches>,
-    /// Keyed by namespace. Serializes topic creation in namespaces that have a topic limit.
+    /// Locks by namespace name, which serialize topic creation in namespaces that have a topic limit.
     pub(super) limit_locks: KeyedLock,
-    /// Keyed by topic. Serializes explicit creation of a topic.
+    /// Locks by topic name, which serialize explicit requests to create a topic.
     pub(super) creation_locks: KeyedLock,
 }
 
@@ -167,8 +167,8 @@ impl Namespaces {
         for _ in 0..ATTEMPTS {
             let found = self.store().get(&key).await?;
             let found = found.ok_or_else(|| NamespaceError::TenantNotFound(tenant.clone()))?;
-            // This must follow the read above: a namespace created after that read changes the tenant's
-            // revision, which fails the transaction.
+            // List the namespaces only after reading the tenant: a namespace created after that read changes
+            // the tenant's revision, which fails the transaction.
             if !self.store().list(&self.keys().namespaces_prefix(tenant), None, 1).await?.is_empty() {
                 return Err(NamespaceError::TenantNotEmpty(tenant.clone()));
             }
@@ -317,7 +317,7 @@ impl Namespaces {
         let applied = cas::update(self.store(), &key, &mut |found| {
             let found = found.ok_or_else(|| NamespaceError::NamespaceNotFound(name.clone()))?;
             if !decode::<Policies>(&found.value)?.deleted {
-                // A concurrent deletion found a topic and cleared the mark.
+                // A concurrent deletion of this namespace found a topic and cleared the `deleted` flag.
                 return Err(NamespaceError::NamespaceNotEmpty(name.clone()));
             }
             let compares = vec![Compare::ModRevision(key.clone(), found.mod_revision)];
@@ -329,8 +329,8 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Whether the namespace has topics, including partitioned topics. Reads the store, because the cache may
-    /// not yet have a topic that another broker just created.
+    /// Whether the namespace has topics, including partitioned topics. Reads the metadata store, because the
+    /// cache may not yet have a topic that another broker just created.
     async fn has_topics(&self, name: &NamespaceName) -> Result<bool, NamespaceError> {
         for prefix in [self.keys().topics_prefix(name), self.keys().partitioned_prefix(name)] {
             if !self.store().list(&prefix, None, 1).await?.is_empty() {

@@ -107,7 +107,7 @@ async fn topic_creation_conflicts_with_namespace_deletion() {
         Err(NamespaceError::NamespaceNotEmpty(_))
     ));
     assert!(names.check_load(&topic("t")).is_ok(), "the deletion mark is cleared");
-    // A guard obtained before the deletion began no longer passes.
+    // A topic-creation condition obtained before the namespace deletion began no longer holds.
     let late =
         Txn { compares: vec![guard], ops: vec![Op::put(names.cluster_keys().topic(&topic("u")), &b"x"[..])] };
     assert_eq!(names.metadata().txn(late).await.unwrap(), TxnOutcome::CompareFailed);
@@ -344,7 +344,7 @@ async fn deletion_blocks_new_partitions_and_fails_if_its_mark_was_cleared() {
         assert!(matches!(refused, Err(NamespaceError::TopicDeleting(_))), "{name}: {refused:?}");
     }
     assert!(matches!(names.grow_partitioned(&p, 3).await, Err(NamespaceError::TopicDeleting(_))));
-    // A second broker joins the same deletion. If either abandons it, the mark is cleared for both.
+    // A second broker joins the same deletion. If either abandons it, the `deleted` flag is cleared for both.
     assert_eq!(other.begin_deletion(&p).await.unwrap(), deletion);
     other.abandon_deletion(&p, deletion).await.unwrap();
     assert!(names.topic_creation_guard(&p.partition(0)).await.is_ok());

@@ -19,7 +19,8 @@ use geminga_common::names::{NamespaceName, TopicName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A deletion in progress. Identifies the revision of the record that [`Namespaces::begin_deletion`] marked.
+/// The deletion of a partitioned topic, in progress. Identifies the revision of the record that
+/// [`Namespaces::begin_deletion`] marked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deletion {
     /// Number of partitions to delete.
@@ -79,8 +80,8 @@ impl Namespaces {
     ) -> Result<u32, NamespaceError> {
         let rule = self.auto_creation(topic.namespace())?;
         let count = self.partition_count(topic);
-        // Read the store only if the result depends on it. It does not if the count is cached, or if a
-        // missing topic would be auto-created as non-partitioned.
+        // Ask the metadata store whether the topic exists only if the answer matters. It does not if the
+        // partition count is cached, or if a missing topic would be auto-created as non-partitioned.
         let depends = count.is_none() && (!may_create || !rule.allowed || rule.partitions.is_some());
         let exists = if !topic.is_persistent() {
             // Non-persistent topics have no record. As in Pulsar, they count as existing unless the namespace
@@ -227,8 +228,8 @@ impl Namespaces {
         self.set_deletion_mark(topic, true, None).await
     }
 
-    /// Clears the mark after a failed deletion, so that the topic stays. Does nothing if the record has
-    /// changed since the deletion began.
+    /// Clears a partitioned topic's `deleted` flag after a failed deletion, so that the topic stays. Does
+    /// nothing if its record has changed since the deletion began.
     ///
     /// # Errors
     /// Metadata errors.
@@ -243,7 +244,8 @@ impl Namespaces {
         }
     }
 
-    /// Sets or clears the deletion mark. If `only` is given, the record must still have that revision.
+    /// Sets or clears a partitioned topic's `deleted` flag. If `only` is given, its record must still have
+    /// that revision.
     async fn set_deletion_mark(
         &self,
         topic: &TopicName,

@@ -12,7 +12,7 @@ pub enum SchemaSource {
         /// Whether producers may add a version (the policy `is_allow_auto_update_schema`).
         may_add: bool,
     },
-    /// A consumer. It can register a schema only on an unused topic that has none.
+    /// A consumer. It can register a schema only on a topic that has no schema, no clients and no entries.
     Consumer,
     /// An administrator through REST.
     Admin,
@@ -21,10 +21,10 @@ pub enum SchemaSource {
 /// Why a schema is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Incompatibility {
-    /// The strategy is `ALWAYS_INCOMPATIBLE`.
+    /// The topic's compatibility strategy is `ALWAYS_INCOMPATIBLE`.
     #[error("the compatibility strategy ALWAYS_INCOMPATIBLE rejects this schema")]
     AlwaysIncompatible,
-    /// The types differ.
+    /// The new schema's type differs from that of the topic's schema.
     #[error("the schema type differs from the topic's schema type")]
     TypeMismatch,
     /// The definitions differ, and checking their compatibility is not implemented.

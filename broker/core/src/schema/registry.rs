@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum schema versions per topic, including deleted ones. Limits the size of the head record.
+/// Maximum schema versions per topic, including deleted ones. Limits the size of the record that lists them.
 const VERSIONS_MAX: u64 = 20_000;
 /// Maximum size of a definition in bytes. It must stay well below the metadata record size limit.
 const DATA_BYTES_MAX: usize = 1 << 20;
@@ -75,7 +75,7 @@ struct Description {
     user: String,
 }
 
-/// The registry. Cheap to clone.
+/// Stores the versioned schemas of all topics in the metadata store. Cheap to clone.
 #[derive(Clone)]
 pub struct SchemaRegistry {
     store: Arc<dyn MetadataStore>,
@@ -94,7 +94,7 @@ impl SchemaRegistry {
     /// # Errors
     /// Metadata errors.
     pub async fn latest(&self, topic: &TopicName) -> Result<Option<StoredSchema>, SchemaError> {
-        // Retry if the schema is deleted between the two reads.
+        // Retry if the schema is deleted between reading the version list and reading the version.
         for _ in 0..ATTEMPTS {
             let (head, _) = self.head(topic).await?;
             let Some((version, _)) = head.live.last() else {
@@ -223,8 +223,8 @@ impl SchemaRegistry {
         Err(SchemaError::Conflict)
     }
 
-    /// Deletes version records that the head no longer lists. If the broker crashes first, they stay in the
-    /// store, where only [`Self::get`] can find them.
+    /// Deletes the records of schema versions that the topic's version list no longer has. If the broker
+    /// crashes first, they stay in the metadata store, where only [`Self::get`] can find them.
     async fn drop_versions(&self, topic: &TopicName, live: &[(u64, u32)]) -> Result<(), SchemaError> {
         for chunk in live.chunks(geminga_common::metadata::TXN_OPS_MAX) {
             let ops =
@@ -272,7 +272,8 @@ impl SchemaRegistry {
         ops.push(Op::put(key, encode(head)));
         match self.store.txn(Txn { compares: vec![compare], ops }).await {
             Ok(TxnOutcome::Committed(_)) => Ok(true),
-            // After an unknown outcome the caller reads the head again and sees whether the write applied.
+            // After an unknown outcome the caller reads the version list again and sees whether the write
+            // applied.
             Ok(TxnOutcome::CompareFailed) | Err(MetaError::Unknown(_)) => Ok(false),
             Err(error) => Err(error.into()),
         }

@@ -95,13 +95,13 @@ impl fmt::Display for SchemaVersion {
 pub struct SchemaData {
     /// The schema type.
     pub schema_type: SchemaType,
-    /// The name the client gave it.
+    /// The name that the client gave the schema.
     pub name: String,
-    /// The definition.
+    /// The schema definition, such as the JSON text of an Avro schema.
     pub data: Bytes,
     /// User-defined properties.
     pub properties: BTreeMap<String, String>,
-    /// When it was registered, in milliseconds since 1970.
+    /// When the schema was registered, in milliseconds since 1970.
     pub timestamp_ms: u64,
     /// The user who registered the schema.
     pub user: String,

@@ -18,7 +18,8 @@ use geminga_offload::Tier;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Topics that are asked for a snapshot at a time. Asking all at once would queue publishers behind every topic.
+/// The most topics that are asked for a stats snapshot at a time. Asking all at once would queue publishers
+/// behind every topic.
 const SNAPSHOT_CONCURRENCY: usize = 64;
 /// How long [`Admin::snapshot_all`] waits for the next answer before it leaves out the remaining topics.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,7 +48,7 @@ impl Admin {
         &self.core.schemas
     }
 
-    /// Brokers, bookies and repair.
+    /// The state of the cluster's brokers, bookies and ledger repair.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.core.cluster
@@ -65,7 +66,7 @@ impl Admin {
         &self.core.topics.context.formats
     }
 
-    /// The time from the arrival of a group of sends at a topic to its last receipt, over all topics.
+    /// A histogram, over all topics, of the time from the arrival of consecutive sends to their last receipt.
     #[must_use]
     pub fn publish_latency(&self) -> HistogramSnapshot {
         self.core.topics.context.publish_latency.snapshot()
@@ -121,7 +122,8 @@ impl Admin {
         self.core.topics.open(name, true).await
     }
 
-    /// Passes the snapshot of each loaded topic to `each`. A topic that is stuck is left out.
+    /// Passes the stats snapshot of each loaded topic to `each`. A topic that does not answer in time is left
+    /// out.
     pub async fn snapshot_all(&self, mut each: impl FnMut(&TopicName, Snapshot)) {
         let topics = self.loaded_topics();
         let mut unanswered = topics.len();

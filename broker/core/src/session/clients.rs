@@ -20,13 +20,14 @@ use std::sync::Arc;
 pub struct Producer {
     topic: TopicHandle,
     key: ProducerKey,
-    /// Its name, which is generated if the client gave none.
+    /// The producer's name, which is generated if the client gave none.
     pub name: Arc<str>,
-    /// The version of its schema, if it has one.
+    /// The version of the producer's schema, if it has one.
     pub schema_version: Option<SchemaVersion>,
     /// The topic epoch, which rises with each new exclusive producer, at the time this producer was added.
     pub topic_epoch: Option<u64>,
-    /// It was queued for exclusive access, and must not publish before its sink is `activated`.
+    /// Whether the producer was queued for exclusive access. If so, it must not publish before the topic
+    /// calls `ProducerSink::activated`.
     pub is_waiting: bool,
 }
 
@@ -43,7 +44,7 @@ impl Producer {
         self.topic.publish(self.key, entries, rejection, permit);
     }
 
-    /// Removes the producer. A reply is called after the last receipt.
+    /// Removes the producer. `reply`, if given, is called after the producer's last receipt.
     pub fn close(&self, reply: Option<Reply<()>>) {
         self.topic.remove_producer(self.key, reply);
     }
@@ -66,7 +67,7 @@ impl Consumer {
         self.topic.consumer_request(self.key, request);
     }
 
-    /// The name of its topic.
+    /// The name of the consumer's topic.
     #[must_use]
     pub fn topic(&self) -> &TopicName {
         self.topic.name()
@@ -87,7 +88,8 @@ impl Consumer {
         self.send(ConsumerRequest::Redeliver { positions, epoch });
     }
 
-    /// Closes all consumers of the subscription and moves it. The reply is called once the move is durable.
+    /// Closes all consumers of the subscription and moves its cursor to `to`. The reply is called once the
+    /// move is durable.
     pub fn seek(&self, to: SeekTarget, reply: Reply<()>) {
         self.send(ConsumerRequest::Seek(self.subscription.clone(), to, reply));
     }

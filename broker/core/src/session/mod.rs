@@ -22,9 +22,9 @@ use std::sync::Arc;
 /// The broker that serves a topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Owner {
-    /// Its id and addresses.
+    /// The owning broker's id and addresses.
     pub member: Member,
-    /// It is this broker.
+    /// Whether this broker is the owner.
     pub is_local: bool,
 }
 
@@ -82,7 +82,8 @@ impl Session {
         count.map_err(|error| TopicError::namespace(name, error))
     }
 
-    /// Lists the topics of a namespace. The inner error is that of the listing.
+    /// Lists the topics of a namespace. The outer error is a refused authorization, the inner a failed
+    /// listing.
     pub async fn topics(
         &self,
         namespace: &NamespaceName,
@@ -95,7 +96,8 @@ impl Session {
         Ok(self.core.topics.bundles.namespaces.topics(namespace, mode).await)
     }
 
-    /// Reads a version of a topic's schema, or the latest. The inner error is that of the registry.
+    /// Reads a version of a topic's schema, or the latest. The outer error is a refused authorization, the
+    /// inner a failure of the schema registry.
     pub async fn schema(
         &self,
         name: &TopicName,
@@ -134,8 +136,7 @@ impl Session {
         if spec.initial_subscription.is_some() {
             self.check_topic(TopicOperation::Subscribe, name)?;
         }
-        // Check the disk-full backoff before loading the topic, because its purpose is to prevent repeated
-        // loads.
+        // Check the disk-full backoff before loading the topic: the backoff exists to prevent repeated loads.
         let context = &self.core.topics.context;
         let backoff =
             context.disk_full.lock().remaining(name, context.clock.mono(), &*self.core.is_disk_full);

@@ -86,8 +86,8 @@ async fn a_reader_resumes_where_it_sought_unless_it_stays_away() {
     assert_eq!(subscriptions_after(Duration::from_secs(130)).await, 0, "the reader stays away");
 }
 
-/// If the returning exclusive producer were admitted, it would repeat its sends after the other producer's
-/// messages.
+/// An exclusive producer reconnects while its successor's topic epoch is being stored. If it were admitted,
+/// it would repeat its sends after the successor's messages.
 #[tokio::test]
 async fn a_producer_that_returns_while_the_next_epoch_is_being_stored_is_fenced() {
     let server = TestCluster::new(1).start(Config::default()).await;

@@ -3,12 +3,12 @@
 /// How a producer shares the topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessMode {
-    /// With other producers.
+    /// The producer publishes alongside other producers.
     Shared,
-    /// Alone; fails if other producers are connected.
+    /// The producer publishes alone, and is refused if other producers are connected.
     Exclusive,
-    /// Alone; waits until other producers have left.
+    /// The producer publishes alone, and waits until other producers have left.
     WaitForExclusive,
-    /// Alone; closes other producers.
+    /// The producer publishes alone, and other producers are closed.
     ExclusiveWithFencing,
 }

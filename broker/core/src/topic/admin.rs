@@ -44,7 +44,8 @@ impl TopicTask {
                 topic.trim_due = true;
                 reply.send(Ok(()));
             }
-            // The start of the ledger after the last one is valid: it selects every ledger.
+            // Refuse a position past the end. One in the ledger after the last is valid: it selects every
+            // ledger.
             AdminRequest::Offload(to, reply) if to.ledger > topic.log.end().ledger.next() => {
                 reply.send(Err(admin::past_the_end(topic, "offload", to)));
             }
@@ -65,7 +66,8 @@ impl TopicTask {
         self.record_changes.insert(self.topic.log.terminate(), RecordChange::Terminate(reply));
     }
 
-    /// Deletes the cursors first, so that an interrupted deletion leaves no cursor without a topic.
+    /// Deletes the topic. Its cursors go first, so that an interrupted deletion leaves no cursor without a
+    /// topic.
     fn delete(&mut self, force: bool, reply: Reply<()>) {
         if self.has_clients() && !force {
             let text = "Topic has active producers/subscriptions";
@@ -89,7 +91,7 @@ impl TopicTask {
             reply.send(Err(error.clone()));
             return Err(error);
         }
-        // Clients may have connected in the meantime.
+        // Clients may have connected while the cursors were being deleted.
         self.close_clients(&TopicError::NotReady);
         self.subscriptions.clear();
         self.record_changes.insert(self.topic.log.delete(), RecordChange::Delete(reply));

@@ -34,9 +34,9 @@ pub(crate) struct TopicContext {
     /// The producer backoff of topics that were closed for a full disk. It is kept here to outlive those
     /// topics.
     pub(crate) disk_full: Mutex<DiskFullBackoff>,
-    /// The time from the arrival of a group of sends at a topic to its last receipt.
+    /// The time from the arrival of consecutive sends at a topic to their last receipt.
     pub(crate) publish_latency: LatencyHistogram,
-    /// Unique for each start of any broker in the cluster.
+    /// An id of this broker process, unique for each start of any broker in the cluster.
     pub(crate) boot: u64,
     pub(crate) ids: AtomicU64,
 }

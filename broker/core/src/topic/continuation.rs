@@ -6,10 +6,12 @@ use crate::error::TopicError;
 use crate::reply::Reply;
 use std::sync::Arc;
 
-/// Runs on the topic's task with access to the part `P`. An error closes the topic.
+/// A callback that runs on the topic's task with access to its component `P`, such as the offloader. An error
+/// closes the topic.
 pub(super) type Continuation<P> = Box<dyn FnOnce(&mut P, &mut TopicState) -> Result<(), TopicError> + Send>;
 
-/// Schedules continuations from any thread. They are dropped if the topic has ended.
+/// Lets any thread schedule callbacks on the topic's task, with access to its component `P`. They are dropped
+/// if the topic has ended.
 pub(super) struct Resume<P>(Arc<dyn Fn(Continuation<P>) + Send + Sync>);
 
 impl<P> Clone for Resume<P> {
@@ -23,7 +25,7 @@ impl<P: 'static> Resume<P> {
         Self(Arc::new(schedule))
     }
 
-    /// Schedules a continuation that can close the topic.
+    /// Schedules `then` on the topic's task. If it returns an error, the topic is closed.
     pub(super) fn try_run(
         &self,
         then: impl FnOnce(&mut P, &mut TopicState) -> Result<(), TopicError> + Send + 'static,
@@ -38,7 +40,7 @@ impl<P: 'static> Resume<P> {
         });
     }
 
-    /// Returns a reply that schedules `then` with its result.
+    /// Returns a reply that runs `then` on the topic's task with the result that the reply receives.
     pub(super) fn reply<T: Send + 'static>(
         &self,
         then: impl FnOnce(&mut P, &mut TopicState, Result<T, TopicError>) + Send + 'static,

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-/// A topic without a failure for this long is forgotten: its producers have left.
+/// A topic's disk-full backoff is forgotten after this long without a failed append: its producers have left.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct DiskFullBackoff {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Failure {
     pub(crate) should_log: bool,
-    /// The time since the first failure.
+    /// The time since the topic's first append failed on a full disk.
     pub(crate) since: Duration,
     /// How long producers are refused now.
     pub(crate) pause: Duration,
@@ -73,7 +73,8 @@ impl DiskFullBackoff {
         self.topics.contains_key(topic)
     }
 
-    /// Records a stored message, and returns how long the outage lasted.
+    /// Ends a topic's disk-full backoff because a message was stored. Returns how long appends had been
+    /// failing.
     pub(crate) fn succeeded(&mut self, topic: &TopicName, now: Mono) -> Option<Duration> {
         self.topics.remove(topic).map(|outage| now.saturating_sub(outage.since))
     }

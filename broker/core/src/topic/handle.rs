@@ -49,7 +49,7 @@ impl TopicHandle {
         let _unloaded_either_way = self.admin(AdminRequest::Unload).await;
     }
 
-    /// Whether both handles belong to the same load of the topic.
+    /// Whether both handles refer to the same topic task. A topic that is loaded again gets a new task.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.mailbox.is_same(&other.mailbox)
     }

@@ -9,7 +9,8 @@ use geminga_broker_storage::managed_ledger::{
 use geminga_common::ids::{LedgerId, Position, TopicId};
 use std::collections::BTreeMap;
 
-/// Declares the trait, and implements it for [`ManagedLedger`] by calling the methods of the same names.
+/// Declares the `TopicLog` trait, and implements it for [`ManagedLedger`] by calling the methods of the same
+/// names.
 macro_rules! topic_log {
     (
         $($(#[$doc:meta])* fn $get:ident(&self $(, $get_arg:ident: $get_type:ty)*) -> $get_result:ty;)*
@@ -55,19 +56,20 @@ topic_log! {
     fn clamp(&self, position: Position) -> Position;
     /// The position that is about `bytes` before the end of the log.
     fn position_leaving(&self, bytes: u64) -> Position;
-    /// Like [`Log::entries_between`], but it does not visit every ledger.
+    /// The number of entries between two positions. Unlike [`Log::entries_between`], it does not visit every
+    /// ledger.
     fn entries_between(&self, from: Position, to: Position) -> u64;
     fn size_between(&self, from: Position, to: Position) -> u64;
     /// An entry's time stamp or an estimate, without a read.
     fn entry_time(&self, at: Position) -> Option<EntryTime>;
 
-    /// Whether a read at this position completes at once.
+    /// Whether a read at this position completes at once, without waiting for storage.
     fn has_in_memory(&self, from: Position) -> bool;
     fn cached_batch_size(&self, at: Position) -> Option<u32>;
     /// The batch size of the last entry, if it was recorded with `set_batch`.
     fn last_batch(&self) -> Option<u32>;
     fn has_closed(&self, ledger: LedgerId) -> bool;
-    /// Whether `on_tick` needs to be called.
+    /// Whether the log has an open ledger. Only then does `on_tick` need to be called.
     fn has_open_ledger(&self) -> bool;
     /// Whether the first ledger ends, or will end, before this position.
     fn first_ledger_ends_before(&self, to: Position) -> bool;

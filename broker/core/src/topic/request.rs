@@ -16,7 +16,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct ProducerKey(pub(crate) u64);
 
-/// A request for a producer.
+/// The settings of a producer that a client wants to add to a topic.
 #[derive(Clone)]
 pub struct ProducerSpec {
     /// The client's connection.
@@ -33,7 +33,7 @@ pub struct ProducerSpec {
     pub mode: AccessMode,
     /// The topic epoch under which the client last had exclusive access.
     pub topic_epoch: Option<u64>,
-    /// Shown in stats.
+    /// The client's key-value metadata for this producer, shown in stats.
     pub metadata: BTreeMap<String, String>,
     /// A subscription to create before the first message.
     pub initial_subscription: Option<SubscriptionName>,
@@ -69,14 +69,15 @@ pub(crate) struct Admitted {
     pub(crate) key: ProducerKey,
     pub(crate) name: String,
     pub(crate) topic_epoch: Option<u64>,
-    /// `false` while it waits for exclusive access.
+    /// Whether the producer may publish; `false` while it waits for exclusive access.
     pub(crate) ready: bool,
 }
 
 /// The result of adding a producer or consumer.
 pub(crate) enum Attach<T> {
     Done(T),
-    /// This client holds the name or the subscription. The caller probes it, and retries if it is dead.
+    /// Another client, given here, holds the producer name or the exclusive subscription. The caller checks
+    /// whether that client is alive, and retries if it is not.
     HeldBy(Arc<dyn Client>),
 }
 
@@ -119,13 +120,13 @@ pub enum SeekTarget {
     Earliest,
     /// After the last message.
     Latest,
-    /// This entry. A non-empty ack set has a bit for each message of the batch that is to be delivered.
+    /// The entry at this position. For a batch, a non-empty bit set selects the messages to deliver.
     Entry(Position, Vec<u64>),
     /// The first message published at or after this time, in milliseconds since 1970.
     Time(u64),
 }
 
-/// A request for a consumer.
+/// The settings of a consumer that a client wants to add to a subscription.
 #[derive(Clone)]
 pub struct ConsumerSpec {
     /// The client's connection.
@@ -136,11 +137,11 @@ pub struct ConsumerSpec {
     pub id: u64,
     /// The consumer name.
     pub name: String,
-    /// The subscription.
+    /// The name of the subscription to consume from.
     pub subscription: SubscriptionName,
     /// The subscription type.
     pub kind: SubscriptionType,
-    /// Lower values are served first.
+    /// The consumer's priority level; lower values are served first.
     pub priority: i32,
     /// The subscription is stored and outlives its consumers.
     pub durable: bool,
@@ -150,7 +151,7 @@ pub struct ConsumerSpec {
     pub initial: InitialPosition,
     /// If positive, a new subscription starts this many seconds in the past instead.
     pub rollback_secs: u64,
-    /// Shown in stats.
+    /// The client's key-value metadata for this consumer, shown in stats.
     pub metadata: BTreeMap<String, String>,
     /// The properties of a new subscription.
     pub properties: BTreeMap<String, String>,
@@ -203,7 +204,7 @@ impl ConsumerSpec {
 
 /// An acknowledged entry, or part of one.
 pub struct AckedId {
-    /// The entry.
+    /// The position of the acknowledged entry.
     pub position: Position,
     /// The number of messages in the batch; 0 if the client does not say.
     pub batch_size: u32,
@@ -215,35 +216,35 @@ pub struct AckedId {
 pub struct Ack {
     /// Acknowledge everything up to and including the first id.
     pub cumulative: bool,
-    /// The entries.
+    /// The acknowledged entries or parts of batches.
     pub ids: Vec<AckedId>,
-    /// Stored with the mark-delete position of a cumulative acknowledgement.
+    /// Properties to store with the mark-delete position of a cumulative acknowledgement.
     pub properties: Vec<(String, u64)>,
     /// Called when the acknowledgements are durable. Without a receipt, a crash can undo them.
     pub receipt: Option<Reply<()>>,
 }
 
-/// The end of a topic.
+/// The id of a topic's last message, and a subscription's mark-delete position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastMessage {
     /// The last entry, if there is one.
     pub position: Option<Position>,
-    /// The index of its last message if it is a batch.
+    /// The index of the last message within the last entry, if that entry is a batch.
     pub batch_index: Option<i32>,
     /// The subscription's mark-delete position as ledger and entry id. The entry id is -1 before the first entry.
     pub mark_delete: Option<(u64, i64)>,
 }
 
-/// The last entry that an expiry by position covers.
+/// How far an administrator's request to expire messages by position reaches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExpireLimit {
     /// The start of the topic, so nothing expires.
     Earliest,
     /// The end of the topic. Always refused, because it lies after the last entry.
     Latest,
-    /// Entries before this one.
+    /// Entries before this position expire.
     Before(Position),
-    /// Entries up to and including this one.
+    /// Entries up to and including this position expire.
     Through(Position),
 }
 

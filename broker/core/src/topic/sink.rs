@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A client's connection.
 pub trait Client: Send + Sync {
-    /// Unique within this broker process.
+    /// The connection's id, unique within this broker process.
     fn id(&self) -> u64;
 
     /// The remote address, for stats.
@@ -29,9 +29,9 @@ pub trait Client: Send + Sync {
 /// The ids that the producer gave to the first and the last message of one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SequenceIds {
-    /// The first message.
+    /// The sequence id of the entry's first message.
     pub first: u64,
-    /// The last message, if the producer sent that id.
+    /// The sequence id of the entry's last message, if the producer sent it.
     pub highest: Option<u64>,
 }
 
@@ -89,14 +89,15 @@ pub enum ConsumerClosed {
 /// Space that a connection has reserved in its send buffer for one consumer. Dropping it lets the next
 /// consumer write.
 pub trait WriteGrant: Send {
-    /// Whether the grant may be held during a read from storage.
+    /// Whether this reserved space may be held while entries are read from storage.
     fn allows_read(&self) -> bool;
 
-    /// Requests a grant that allows a read, because the consumer's next entries are not in memory.
+    /// Asks the connection for space that may be held during a read from storage, because the consumer's next
+    /// entries are not in memory. `wake` receives that space.
     fn request_read(&self, wake: Wake);
 }
 
-/// Called once, when a consumer may write again or its connection has closed.
+/// A callback that is called once, when a consumer may write again or its connection has closed.
 pub type Wake = Box<dyn FnOnce(Box<dyn WriteGrant>) + Send>;
 
 /// Receives the entries and events of one consumer.

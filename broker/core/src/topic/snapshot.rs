@@ -12,7 +12,7 @@ use geminga_common::ids::{LedgerId, Position};
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 
-/// A topic.
+/// The counters and state of one topic at one moment, for stats and metrics.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub publishing: PublishingSnapshot,
@@ -38,7 +38,7 @@ impl Snapshot {
     }
 }
 
-/// The incoming side of a topic.
+/// The stats of a topic's producers and published messages.
 #[derive(Clone, Debug)]
 pub struct PublishingSnapshot {
     pub messages_in: u64,
@@ -54,12 +54,12 @@ pub struct PublishingSnapshot {
     pub publishers: Vec<PublisherSnapshot>,
     /// The topic was closed for a full disk and has stored nothing since.
     pub disk_full: bool,
-    /// The publish rate is pausing connections now.
+    /// Whether the publish rate limit is pausing connections now.
     pub throttled: bool,
     pub throttled_times: u64,
 }
 
-/// A producer.
+/// The stats of one producer.
 #[derive(Clone, Debug)]
 pub struct PublisherSnapshot {
     pub id: u64,
@@ -74,7 +74,8 @@ pub struct PublisherSnapshot {
     pub metadata: BTreeMap<String, String>,
 }
 
-/// A consumer. Its permits and unacknowledged messages are in [`SubscriptionSnapshot::dispatcher`].
+/// The stats of one consumer. Its permits and unacknowledged messages are in
+/// [`SubscriptionSnapshot::dispatcher`].
 #[derive(Clone, Debug)]
 pub struct ConsumerSnapshot {
     pub key: ConsumerKey,
@@ -99,7 +100,7 @@ pub struct ConsumerSnapshot {
 pub struct ConsumerStats {
     pub consumer: ConsumerSnapshot,
     pub kind: SubscriptionType,
-    /// Negative after a batch that was larger than the remaining permits.
+    /// The consumer's available permits. Negative after a batch that was larger than the remaining permits.
     pub permits: i64,
     pub unacked: u64,
     /// The limit on unacknowledged messages is reached.
@@ -120,7 +121,7 @@ pub struct Mode {
     pub out_of_order: bool,
 }
 
-/// A subscription.
+/// The stats of one subscription.
 #[derive(Clone, Debug)]
 pub struct SubscriptionSnapshot {
     pub name: SubscriptionName,
@@ -185,7 +186,7 @@ pub struct OldestBacklog {
     pub time: ml::EntryTime,
 }
 
-/// Backlog quotas.
+/// The state of a topic's backlog quotas.
 #[derive(Clone, Copy, Debug)]
 pub struct QuotaSnapshot {
     pub size_limit: Option<u64>,
@@ -193,7 +194,7 @@ pub struct QuotaSnapshot {
     pub exceeded: Option<Exceeded>,
 }
 
-/// Offloading.
+/// The state of a topic's offloading to the object store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffloadSnapshot {
     /// The ledger that was offloaded last.
@@ -213,9 +214,9 @@ pub enum OffloadStatus {
     #[default]
     NotRun,
     Running,
-    /// All requested ledgers are offloaded. Holds the first ledger that is not.
+    /// All requested ledgers are offloaded. Holds the topic's first ledger that is not offloaded.
     Success(Option<LedgerId>),
-    /// It stopped early or skipped ledgers.
+    /// The offload stopped early or skipped ledgers, for this reason.
     Error(String),
 }
 
@@ -224,7 +225,7 @@ pub enum OffloadStatus {
 pub struct OffloadProgress {
     /// The amount to offload at the time of the request.
     pub requested: LedgerTotals,
-    /// The part of it that is neither offloaded nor trimmed yet.
+    /// The part of `requested` that is neither offloaded nor trimmed yet.
     pub left: LedgerTotals,
     /// Why uploads are waiting or have failed.
     pub wait: Option<String>,

@@ -60,12 +60,12 @@ impl TopicState {
         self.context.clock.wall_ms()
     }
 
-    /// Runs `work` beside the topic's task.
+    /// Runs `work` in a separate async task, so that it does not block the topic's task.
     pub(super) fn spawn(&self, name: String, work: impl Future<Output = ()> + Send + 'static) {
         self.context.tasks.spawn(name, OnFailure::Log, work);
     }
 
-    /// Runs `work` beside the topic's task until the returned guard is dropped.
+    /// Runs `work` in a separate async task, and cancels it when the returned guard is dropped.
     pub(super) fn spawn_guarded(
         &self,
         name: String,

@@ -57,8 +57,8 @@ impl TopicMailbox {
 /// What the broker must know about a topic that has ended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exit {
-    /// A transaction on the topic record failed its ownership conditions, so the bundle may have another
-    /// owner.
+    /// A transaction on the topic's metadata record failed its ownership conditions, so the bundle may have
+    /// another owner.
     pub(crate) ownership_in_doubt: bool,
     /// The topic was waiting for a TTL, quota or retention deadline.
     pub(crate) had_timer: bool,
@@ -73,7 +73,7 @@ struct HeldClients {
     requests: Vec<Message>,
 }
 
-/// A change of the topic record that the task is waiting for.
+/// A change of the topic's metadata record that the task is waiting for.
 pub(super) enum RecordChange {
     Close,
     Terminate(Reply<Option<Position>>),
@@ -103,7 +103,8 @@ pub(crate) struct TopicTask {
     policy_changes: watch::Receiver<u64>,
     phase: Phase,
     held: Option<HeldClients>,
-    /// Answered once the topic has ended and the broker has removed it from its table.
+    /// Replies and their results, sent once the topic has ended and the broker has removed it from its table
+    /// of loaded topics.
     after_exit: Vec<(Reply<()>, Result<(), TopicError>)>,
     ownership_in_doubt: bool,
     outputs: Vec<ml::Output>,
@@ -111,7 +112,8 @@ pub(crate) struct TopicTask {
 }
 
 impl TopicTask {
-    /// Boxed, because the future of `run` would otherwise hold two copies of the task, and there are many topics.
+    /// Creates the task of a topic. It is boxed because the future of `run` would otherwise hold two copies
+    /// of it, and there are many topics.
     pub(crate) fn new(
         context: Arc<TopicContext>,
         name: TopicName,
@@ -120,7 +122,7 @@ impl TopicTask {
         cursors: CursorLog,
         stored: cursor::log::Subscriptions,
     ) -> Box<Self> {
-        // Subscribe first, so that no change after the policies are resolved is missed.
+        // Subscribe to policy changes before reading the policies, so that no change is missed.
         let policy_changes = context.policies.changes();
         let topic = TopicState::new(context, Arc::new(name), Box::new(ledger));
         let held = HeldClients { deadline: topic.mono() + AGE_CHECK_TIMEOUT, requests: Vec::new() };
@@ -256,7 +258,7 @@ impl TopicTask {
     }
 
     /// Follows up on a handled message or timer: ends the topic after an error or a finished unload, and
-    /// trims if that is due.
+    /// trims ledgers if `trim_due` is set.
     fn settle(&mut self, result: Result<(), TopicError>) {
         if let Err(reason) = result {
             return self.fail(&reason);
@@ -294,7 +296,7 @@ impl TopicTask {
         subscriptions::finish_turn(&mut self.subscriptions, &self.topic);
     }
 
-    /// The earliest time at which the task has work to do without a message.
+    /// The earliest time at which the task must wake, even if its mailbox stays empty.
     fn deadline(&self) -> Option<Mono> {
         let now = self.topic.now();
         let timers = [self.retention.wake_ms(), self.offloader.wake_ms()].into_iter().flatten();
@@ -386,7 +388,7 @@ impl TopicTask {
                 if result.is_ok() {
                     self.publisher.close_all(&TopicError::Terminated);
                 }
-                // The second of two concurrent requests fails only because the first succeeded.
+                // Of two concurrent requests to terminate, the second fails only because the first succeeded.
                 let result = if self.topic.log.is_terminated() { Ok(()) } else { result };
                 reply.send(result.map(|()| self.topic.log.last_confirmed()));
             }
@@ -417,7 +419,8 @@ impl TopicTask {
         self.end(&TopicError::NotReady);
     }
 
-    /// Like [`Self::fail`], but loading the topic again would fail in the same way, so producers must back off.
+    /// Ends the topic because the disk is full. Loading it again would fail in the same way, so its producers
+    /// must back off.
     fn disk_full(&mut self) {
         let name = &self.topic.name;
         let failure = self.topic.context.disk_full.lock().failed(name, self.topic.mono());

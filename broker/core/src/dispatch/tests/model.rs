@@ -41,7 +41,7 @@ pub(super) fn shape() -> TopicInfo {
     TopicInfo { name: "persistent://public/default/t".into(), partition: None }
 }
 
-/// The client's own view of its state.
+/// A simulated consumer's own view of its permits and its connection.
 #[derive(Default, Debug)]
 pub(super) struct Client {
     pub(super) permits: i64,
@@ -192,7 +192,7 @@ impl World {
         self.forget_rewound();
     }
 
-    /// On Exclusive and Failover, a rewind releases all entries from the read position on.
+    /// Marks entries from the read position on as undelivered, to model a rewind on Exclusive and Failover.
     fn forget_rewound(&mut self) {
         if self.single {
             let read_position = self.d.read_position();
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// Calls `decide`. A read stays in flight until `finish`.
+    /// Asks the dispatcher what to do next. A read that it requests stays in flight until `finish` is called.
     pub(super) fn decide(&mut self) -> Decision {
         let view = LogView { floor: self.floor(), end: self.end() };
         let decision = self.d.decide(self.now_ms, view, &mut self.effects);

@@ -158,7 +158,7 @@ fn shared_counts_redeliveries_but_not_disconnects() {
     w.nack(1, Some(&[position(2), position(0)]));
     w.nack(2, Some(&[position(1)]));
     assert_eq!(w.d.stats().replay_entries, 2, "consumer 2 does not hold entry 1");
-    // The model checks the count of each delivery.
+    // The model checks the redelivery count of each delivery.
     assert_eq!(numbers(&w.pump().0, 1), [0, 2], "replayed in order");
     w.flow(2, 10);
     w.leave(1);
@@ -193,7 +193,7 @@ fn chunks_of_a_message_stay_with_one_consumer_in_order() {
         World::new(Shared, DispatchConfig { round_robin_entries_max: 1, ..DispatchConfig::default() });
     w.join(spec(1)).unwrap();
     w.join(spec(2)).unwrap();
-    // Messages 5 and 6 of three chunks each, interleaved: entries 0, 2, 4 and 1, 3, 5.
+    // Two chunked messages (ids 5 and 6) are interleaved: their chunks are entries 0, 2, 4 and 1, 3, 5.
     let mut number = 0;
     w.publish_with(6, |meta| {
         meta.chunk = Some(ChunkRef { uuid_hash: 5 + number % 2, chunk_id: (number / 2) as u32, total: 3 });
@@ -549,7 +549,7 @@ fn the_key_shared_mode_can_change_after_all_consumers_leave() {
     w.publish_with(4, |meta| meta.sticky_hash = 65_535 + 40 * meta.position.entry.0 as u32);
     w.pump();
     w.leave(1);
-    // 65535 and 65575, 65615, 65655 modulo 65536.
+    // The key hashes of the four entries are 65535, 39, 79 and 119 modulo 65536.
     w.join(sticky(2, 30, 100)).unwrap();
     w.join(sticky(3, 101, 65_535)).unwrap();
     w.flow(2, 10);

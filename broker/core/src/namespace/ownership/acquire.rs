@@ -18,7 +18,7 @@ use geminga_common::metadata::{Compare, LeaseId, MetaError, Op, Record, Revision
 /// Maximum commits per acquisition. A commit is retried after a conflict or an unknown outcome.
 const ROUNDS_MAX: u32 = 16;
 
-/// What to do next.
+/// The next step in acquiring a bundle, for the caller to carry out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Read the owner key and pass the result to [`Acquisition::on_owner_read`].
@@ -31,7 +31,7 @@ pub enum Step {
     Done(Outcome),
 }
 
-/// The result of an acquisition.
+/// The result of an attempt to acquire a bundle.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Outcome {
     /// This broker owns the bundle, and the owner key holds this value.
@@ -40,14 +40,14 @@ pub enum Outcome {
     Remote(Owner),
     /// The lease has ended, so nothing acquired under it is valid.
     LeaseGone,
-    /// The store failed, a record is invalid, or there were too many conflicts. Retry later.
+    /// The metadata store failed, a record is invalid, or there were too many conflicts. Retry later.
     Undecided(String),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Phase {
     Owner,
-    /// Holds the value read from the owner key.
+    /// The bundle's epoch counter is read next. Holds the value that was read from the bundle's owner key.
     Counter(Option<Bytes>),
     Commit {
         previous: Option<Bytes>,
@@ -59,26 +59,26 @@ enum Phase {
 /// The broker that tries to acquire a bundle.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Candidate {
-    /// This broker.
+    /// This broker's id and URLs.
     pub member: Member,
     /// Random id of this broker process.
     pub process: u64,
-    /// The session's lease.
+    /// The broker's metadata lease, to which the bundle's owner key is attached.
     pub lease: LeaseId,
-    /// Random id of this acquisition.
+    /// Random id of this attempt to acquire the bundle.
     pub acquisition_id: u64,
 }
 
-/// The keys of a bundle.
+/// The metadata keys that record a bundle's ownership.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct BundleKeys {
-    /// `owner/{bundle}`.
+    /// The key that names the bundle's owner: `owner/{bundle}`.
     pub owner: String,
-    /// `bd/{bundle}`.
+    /// The key of the bundle's epoch counter: `bd/{bundle}`.
     pub counter: String,
 }
 
-/// An acquisition in progress.
+/// An attempt in progress to become the owner of a bundle.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Acquisition {
     keys: BundleKeys,
@@ -88,19 +88,19 @@ pub struct Acquisition {
 }
 
 impl Acquisition {
-    /// Starts an acquisition.
+    /// Starts an attempt to make `candidate` the owner of a bundle.
     #[must_use]
     pub fn new(keys: BundleKeys, candidate: Candidate) -> Self {
         Self { keys, candidate, phase: Phase::Owner, rounds: 0 }
     }
 
-    /// The keys of the bundle.
+    /// The metadata keys of the bundle's owner and epoch counter.
     #[must_use]
     pub fn keys(&self) -> &BundleKeys {
         &self.keys
     }
 
-    /// What to do next.
+    /// The read or commit that the caller must carry out next, or the final outcome.
     #[must_use]
     pub fn step(&self) -> Step {
         match &self.phase {
@@ -158,7 +158,8 @@ impl Acquisition {
         match read {
             Ok(None) => self.phase = Phase::Counter(None),
             Ok(Some(record)) => match Owner::decode(&record.value) {
-                // Only this acquisition writes this value, so a commit with an unknown outcome succeeded.
+                // The owner key holds the ids of this attempt, so its earlier commit with an unknown outcome
+                // succeeded.
                 Ok(owner)
                     if owner.process == self.candidate.process
                         && owner.acquisition_id == self.candidate.acquisition_id =>
@@ -193,7 +194,7 @@ impl Acquisition {
         }
     }
 
-    /// Handles the result of the commit.
+    /// Handles the result of the transaction that writes the owner key and the epoch counter.
     pub fn on_commit(&mut self, result: Result<TxnOutcome, MetaError>) {
         let Phase::Commit { counter, .. } = &self.phase else { return };
         let epoch = OwnerEpoch(counter.map_or(0, |(_, last)| last.0) + 1);

@@ -18,7 +18,7 @@ pub struct GatedStore {
 }
 
 impl GatedStore {
-    /// Wraps `inner`.
+    /// Wraps `inner` so that it rejects transactions unless the lease of `session` is held.
     #[must_use]
     pub fn new(inner: Arc<dyn MetadataStore>, session: Session) -> Self {
         Self { inner, session }

@@ -53,7 +53,7 @@ const WATCH_PAUSE: Duration = Duration::from_millis(200);
 /// This broker's ownership of one bundle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
-    /// The bundle.
+    /// The bundle that this broker owns.
     pub bundle: Bundle,
     /// The ownership epoch.
     pub epoch: OwnerEpoch,
@@ -66,9 +66,9 @@ pub struct Grant {
 /// The owner of a bundle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BundleOwner {
-    /// This broker.
+    /// This broker owns the bundle.
     Local(Grant),
-    /// Another broker.
+    /// Another broker owns the bundle.
     Remote(Member),
 }
 
@@ -87,17 +87,17 @@ type PendingAcquisition = Shared<BoxFuture<'static, Result<BundleOwner, Ownershi
 
 /// The dependencies of [`Ownership`].
 pub struct Deps {
-    /// The underlying store; must not be a [`GatedStore`].
+    /// The metadata store; must not be a [`GatedStore`].
     pub metadata: Arc<dyn MetadataStore>,
-    /// Key layout.
+    /// Builds the cluster's metadata keys.
     pub keys: Arc<Keys>,
-    /// This broker.
+    /// This broker's id and URLs.
     pub member: Member,
     /// Random id of this broker process.
     pub process: u64,
     /// The broker's metadata session.
     pub session: Session,
-    /// Source of acquisition ids.
+    /// Generates the random id of each attempt to acquire a bundle.
     pub rng: Rng,
 }
 
@@ -120,8 +120,8 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Starts the task that watches ownership. The returned receiver yields each lost bundle after its grant
-    /// has been removed.
+    /// Starts the task that watches bundle owners. The returned receiver yields each lost bundle, after this
+    /// broker has stopped treating it as owned.
     #[must_use]
     pub fn start(deps: Deps, tasks: &TaskGroup) -> (Self, mpsc::Receiver<Bundle>) {
         let Deps { metadata, keys, member, process, session, rng } = deps;
@@ -190,7 +190,7 @@ impl Ownership {
         held.get(bundle).filter(|grant| grant.generation == generation).cloned()
     }
 
-    /// Whether a grant is still valid, as far as this broker knows.
+    /// Whether this broker still has the bundle ownership that `grant` describes, as far as it knows.
     #[must_use]
     pub fn is_valid(&self, grant: &Grant) -> bool {
         self.held(&grant.bundle).is_some_and(|held| held.acquisition_id == grant.acquisition_id)
@@ -202,8 +202,8 @@ impl Ownership {
         self.inner.held.lock().keys().cloned().collect()
     }
 
-    /// Reads the owner key and releases the bundle if the key no longer matches the grant. Call this after a
-    /// transaction has failed on the grant's ownership conditions (its guard).
+    /// Reads the bundle's owner key, and releases the bundle if this broker no longer owns it. Call this
+    /// after a transaction has failed on its ownership conditions (`Grant::guard`).
     pub async fn verify(&self, bundle: &Bundle) {
         let Some(grant) = self.inner.held.lock().get(bundle).cloned() else { return };
         let read = self.inner.metadata.get(&self.inner.keys.owner(bundle)).await;
@@ -220,8 +220,8 @@ impl Ownership {
         }
     }
 
-    /// Drops all grants at shutdown, after the topics are unloaded. The owner keys disappear when the lease
-    /// ends.
+    /// Forgets all owned bundles at shutdown, after the topics are unloaded. Their owner keys disappear when
+    /// the lease ends.
     pub fn release_all(&self) {
         self.inner.held.lock().clear();
     }
@@ -272,7 +272,8 @@ impl Ownership {
         }
     }
 
-    /// Releases bundles when the session or the watch shows that they are lost. Never returns.
+    /// Releases bundles when the lease is lost or the watch on owner keys shows that they are lost. Never
+    /// returns.
     async fn follow(&self) {
         let mut generations = self.inner.session.generations();
         loop {
@@ -341,7 +342,7 @@ impl Ownership {
     }
 }
 
-/// Runs the acquisition state machine against the store.
+/// Carries out the reads and commits that `acquisition` asks for, until it has an outcome.
 async fn run(store: &dyn MetadataStore, mut acquisition: Acquisition) -> Outcome {
     loop {
         match acquisition.step() {

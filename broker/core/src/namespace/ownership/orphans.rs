@@ -24,14 +24,14 @@ const PAGE: usize = 256;
 /// A bundle with ledgers that need recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Orphan {
-    /// The bundle.
+    /// The bundle in which a previous owner left ledgers open.
     pub(crate) bundle: Bundle,
     /// Topics whose last ledger is open.
     pub(crate) topics: Vec<TopicName>,
 }
 
-/// A bundle that a broker must maintain: either it owns the bundle, or the bundle is unowned and rendezvous
-/// hashing selects this broker.
+/// A bundle that a broker must check for ledgers left open: either it owns the bundle, or the bundle is
+/// unowned and rendezvous hashing selects this broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AssignedBundle {
     /// The bundle.
@@ -47,7 +47,7 @@ pub(crate) async fn live_brokers(store: &dyn MetadataStore, keys: &Keys) -> Resu
     Ok(live.iter().filter_map(|record| keys.live_broker_of_key(&record.key)).collect())
 }
 
-/// Returns the bundles that the broker `member` must maintain.
+/// Returns the bundles that the broker `member` must check for ledgers left open by a previous owner.
 pub(crate) async fn assigned_bundles(
     store: &dyn MetadataStore,
     keys: &Keys,

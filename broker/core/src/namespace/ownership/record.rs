@@ -48,9 +48,9 @@ pub struct Owner {
     pub epoch: OwnerEpoch,
     /// Random id of the broker process.
     pub process: u64,
-    /// Random id of the acquisition.
+    /// Random id of the attempt that acquired the bundle.
     pub acquisition_id: u64,
-    /// The broker.
+    /// The broker that owns the bundle.
     pub member: Member,
 }
 
@@ -92,7 +92,7 @@ impl Member {
         }
     }
 
-    /// Encodes the record stored under `live/r/`.
+    /// Encodes the broker's id and URLs as its registration record, stored under `live/r/`.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(96);

@@ -20,7 +20,7 @@ type Blocked = (LedgerId, String);
 
 #[derive(Default)]
 pub(super) struct AbandonedUploads {
-    /// Set while [`resolve`] runs.
+    /// Set while [`resolve`] is completing or aborting uploads. Dropping the guard cancels that work.
     pub(super) resolving: Option<DropGuard>,
     pub(super) not_before_ms: u64,
     failures: u32,
@@ -38,7 +38,8 @@ impl AbandonedUploads {
         (self.blocked, self.not_before_ms) = (None, 0);
     }
 
-    /// Records the result of [`resolve`], and returns it if it is a new problem.
+    /// Records the result of [`resolve`]. Returns the upload that is still blocked, unless the previous
+    /// result was the same.
     pub(super) fn finished(&mut self, blocked: Option<Blocked>, now_ms: u64) -> Option<Blocked> {
         self.resolving = None;
         if blocked.is_some() {

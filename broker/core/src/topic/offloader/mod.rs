@@ -40,16 +40,16 @@ const RECORD_RETRY_MS: u64 = 5_000;
 type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
 
 pub(super) struct Offloader {
-    /// The version of the ledger list at the last decision.
+    /// The version of the topic's ledger list when the offloader last checked it for work.
     decided_version: Option<u64>,
-    /// When to decide again even if the list is unchanged, in milliseconds since 1970.
+    /// When to check for offload work again even if the ledger list is unchanged, in milliseconds since 1970.
     wake_ms: Option<u64>,
     /// The first and last ledger of the upload in progress.
     uploading: Option<((LedgerId, LedgerId), DropGuard)>,
-    /// The newest ledger whose object went missing from the store. Ledgers up to it are uploaded again if
-    /// they have no object.
+    /// The newest ledger whose object went missing from the object store. Ledgers up to it are uploaded again
+    /// if they have no object.
     reupload_through: Option<LedgerId>,
-    /// Ledgers for which the offloader itself, not an upload, is changing the topic record.
+    /// Ledgers for which the offloader itself, not an upload, is changing the topic's metadata record.
     changing: BTreeSet<LedgerId>,
     changes: HashMap<Token, (Vec<LedgerId>, Option<ChangeReply>)>,
     /// For progress reports: the ledger before which the latest manual offload ends, and how much there was
@@ -82,7 +82,7 @@ impl Offloader {
         self.wake_ms
     }
 
-    /// Makes the next [`Self::run`] decide even if the ledger list is unchanged.
+    /// Makes the next [`Self::run`] check which ledgers to offload even if the ledger list is unchanged.
     pub(super) fn reconsider(&mut self) {
         self.decided_version = None;
     }
@@ -91,7 +91,8 @@ impl Offloader {
         self.wake_ms = Some(self.wake_ms.map_or(at_ms, |wake| wake.min(at_ms)));
     }
 
-    /// Starts the offload work that is due. The topic's task calls this whenever it wakes.
+    /// Starts the uploads, deletions of bookie copies and cleanups whose time has come. The topic's task
+    /// calls this whenever it wakes.
     pub(super) fn run(&mut self, topic: &mut TopicState) {
         if topic.context.tier.is_none() || topic.closing {
             return;
@@ -124,7 +125,7 @@ impl Offloader {
                 self.finish_manual(first_not_offloaded, now_ms);
             }
         } else if now_ms >= self.uploads.not_before_ms || rules.before.is_some() {
-            // A manual offload does not wait for the backoff.
+            // A manual offload (`rules.before` is set) does not wait for the backoff after a failed upload.
             self.start_upload(topic, &due.upload);
         } else {
             self.wake_at(self.uploads.not_before_ms);
@@ -139,7 +140,7 @@ impl Offloader {
         if self.uploads.manual_end.is_some() {
             return Err(TopicError::Conflict("Offload already in progress".to_owned()));
         }
-        // The open ledger does not count towards the progress, even if it is closed later.
+        // The open ledger does not count towards the reported offload progress, even if it is closed later.
         let end = ledger.open_ledger().map_or(to.ledger, |open| open.min(to.ledger));
         self.requested = Some((end, ledger.not_offloaded_before(end)));
         self.uploads.manual_end = Some(to.ledger);
@@ -230,7 +231,8 @@ impl Offloader {
         }
     }
 
-    /// Checks the objects of ledgers whose bookie copies are due for deletion.
+    /// Starts verifying that the object store has the `due` ledgers, so that their bookie copies can be
+    /// deleted.
     fn check_releases(&mut self, topic: &mut TopicState, due: &[LedgerId], now_ms: u64) {
         if !self.releases.should_check(due, now_ms) {
             if !due.is_empty() && self.releases.checking.is_none() {
@@ -322,7 +324,8 @@ impl Offloader {
             Some(topic.spawn_guarded("resolve incomplete uploads".to_owned(), resolve));
     }
 
-    /// Changes the topic record, unless the offloader is already changing one of the same ledgers.
+    /// Changes the offload state in the topic's metadata record, unless the offloader is already changing one
+    /// of the same ledgers.
     fn change_once(&mut self, topic: &mut TopicState, changes: Vec<(LedgerId, Change)>) {
         if !changes.iter().any(|(ledger, _)| self.changing.contains(ledger)) {
             self.changing.extend(changes.iter().map(|(ledger, _)| *ledger));
@@ -341,7 +344,7 @@ impl Offloader {
         self.changes.insert(ledger.change_offload(changes), (ledgers, reply));
     }
 
-    /// Whether the token belongs to a change of offload state.
+    /// Whether `token` identifies a metadata change that the offloader started and is waiting for.
     pub(super) fn awaits(&self, token: Token) -> bool {
         self.changes.contains_key(&token)
     }
@@ -359,8 +362,8 @@ impl Offloader {
             other => ChangeError::NotWritten(other.to_string()),
         });
         if let Some(reply) = reply {
-            // The send fails if the upload was cancelled. That is harmless: the next decision reads the topic
-            // record.
+            // The send fails if the upload was cancelled. That is harmless: the offloader's next run takes
+            // the state from the topic's metadata record.
             return drop(reply.send(result));
         }
         self.changing.retain(|ledger| !ledgers.contains(ledger));
@@ -371,7 +374,7 @@ impl Offloader {
     }
 }
 
-/// Lets an upload change the topic record through the topic's task.
+/// Lets an upload change the topic's metadata record through the topic's task.
 struct Record(Resume<Offloader>);
 
 impl TopicRecord for Record {

@@ -25,14 +25,14 @@ const MISSES_MAX: u32 = 4;
 
 #[derive(Default)]
 pub(super) struct Releases {
-    /// Set while [`check_objects`] runs.
+    /// Set while [`check_objects`] is verifying objects. Dropping the guard cancels that work.
     pub(super) checking: Option<DropGuard>,
     pub(super) not_before_ms: u64,
     failures: u32,
     /// Ledgers whose bookie copies are kept past the deletion lag because the object check failed, with the
     /// reason.
     waiting: BTreeMap<LedgerId, String>,
-    /// Consecutive checks that found no object.
+    /// For each ledger, the number of consecutive checks that did not find its object in the object store.
     misses: BTreeMap<LedgerId, u32>,
     last_logged: Option<String>,
 }
@@ -43,7 +43,8 @@ impl Releases {
         (self.waiting.len() as u64, self.waiting.values().next())
     }
 
-    /// Whether to check the `due` ledgers now. Forgets all other ledgers.
+    /// Whether to check now that the object store has the `due` ledgers, whose bookie copies are to be
+    /// deleted. Forgets the earlier results for all other ledgers.
     pub(super) fn should_check(&mut self, due: &[LedgerId], now_ms: u64) -> bool {
         self.waiting.retain(|ledger, _| due.contains(ledger));
         self.misses.retain(|ledger, _| due.contains(ledger));
@@ -66,7 +67,8 @@ impl Releases {
         self.misses.get(&ledger).is_some_and(|misses| misses + 1 >= MISSES_MAX)
     }
 
-    /// Ends a round of checks. Returns the wait reason if it has changed, or `Some(None)` if it has cleared.
+    /// Ends a round of object checks. Returns why bookie copies are still kept if that reason has changed, or
+    /// `Some(None)` if no reason remains.
     pub(super) fn finished(&mut self, now_ms: u64) -> Option<Option<String>> {
         self.checking = None;
         if self.waiting.is_empty() {
@@ -86,7 +88,7 @@ pub(super) enum CheckEvent {
     /// message id of an idle topic is known even while the object store is unreachable.
     LastEntry(ReadEntry),
     Checked(LedgerId, Result<ObjectPresent, ObjectError>),
-    /// The object is gone, and the bookies have the whole ledger.
+    /// The ledger's object is missing from the object store, and the bookies still have the whole ledger.
     Missing(LedgerId, ObjectMissing),
     Finished,
 }
@@ -113,7 +115,7 @@ pub(super) async fn check_objects(
         {
             report(CheckEvent::Missing(object.ledger, gone));
         }
-        // If the store itself has failed, the remaining checks would fail in the same way.
+        // If the object store itself has failed, the remaining checks would fail in the same way.
         if result.as_ref().is_err_and(is_store_failure) {
             objects.by_ref().for_each(|(other, _)| report(CheckEvent::Checked(other.ledger, result.clone())));
         }
@@ -123,7 +125,7 @@ pub(super) async fn check_objects(
 }
 
 /// Confirms that an object is lost and can be uploaded again: reads the whole ledger from the bookies, and
-/// then checks the store once more.
+/// then checks the object store once more.
 async fn confirm_missing(
     tier: &Tier,
     object: &CommittedLedger,
@@ -159,7 +161,7 @@ mod tests {
                 releases.checked(ledger, &absent());
             }
             assert!(releases.is_last_chance(ledger) && !releases.is_last_chance(LedgerId(2)));
-            // A store that does not answer says nothing about the object.
+            // A check that fails because the object store does not answer must not count as a missing object.
             releases.checked(ledger, &failed());
         }
         assert!(!releases.is_last_chance(ledger));

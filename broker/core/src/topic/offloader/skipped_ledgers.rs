@@ -6,7 +6,8 @@ use geminga_common::retry::{Backoff, Retries};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum is long, because an upload that fails near its end wastes most of a ledger's bytes.
+/// How long a ledger that could not be read is left out of offloading. The maximum is long, because an upload
+/// that fails near its end wastes most of a ledger's bytes.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 
 #[derive(Debug)]
@@ -40,7 +41,7 @@ impl SkippedLedgers {
         self.ledgers.get(&ledger)?.until_ms
     }
 
-    /// Ends the current waits, but keeps the failure counts.
+    /// Makes all skipped ledgers eligible for upload at once, but keeps their failure counts.
     pub(super) fn retry_now(&mut self) {
         self.ledgers.values_mut().for_each(|skipped| skipped.until_ms = None);
     }
@@ -49,7 +50,7 @@ impl SkippedLedgers {
         self.ledgers.retain(|ledger, _| keep(*ledger));
     }
 
-    /// The failure of the oldest skipped ledger before `end`, with the number of the others.
+    /// Describes why the oldest skipped ledger before `end` failed, and how many more were skipped.
     pub(super) fn wait(&self, end: Option<LedgerId>) -> Option<String> {
         let mut skipped = self.ledgers.iter().take_while(|(ledger, _)| end.is_none_or(|end| **ledger < end));
         let (_, Skipped { reason, .. }) = skipped.next()?;

@@ -24,7 +24,7 @@ use geminga_offload::blob::sim::{Faults, SimBlobs};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An entry is a batch of as many messages as its first byte says.
+/// A test entry format in which the payload's first byte is the batch size.
 struct FirstByteFormat;
 
 impl EntryFormat for FirstByteFormat {
@@ -62,7 +62,7 @@ impl Fixture {
         fixture
     }
 
-    /// In minutes and megabytes; -1 is unlimited.
+    /// Sets retention to `amount` minutes and `amount` megabytes; -1 is unlimited.
     async fn set_retention(&self, amount: i32) {
         let retention = Retention { time_minutes: amount, size_mb: amount.into() };
         self.server.set_policies(|policies| policies.retention_policies = Some(retention)).await;
@@ -188,7 +188,7 @@ async fn the_last_message_id_of_an_idle_topic_is_known_without_the_object_store(
     for key in fixture.blobs.keys() {
         fixture.blobs.observer().remove(&key).await.unwrap();
     }
-    // The second round shows that the next owner knows it too.
+    // The second round shows that the last message id is still known after the topic is loaded again.
     for _ in 0..2 {
         let message = topic.admin(AdminRequest::LastMessage).await.unwrap();
         assert_eq!((message.position, message.batch_index), (Some(Position::new(last, EntryId(0))), Some(4)));
@@ -201,7 +201,7 @@ async fn the_last_message_id_of_an_idle_topic_is_known_without_the_object_store(
 async fn an_unloaded_topic_is_loaded_when_an_offload_is_due() {
     let fixture = Fixture::new().await;
     fixture.fill(&[1; 8]).await;
-    // The scan covers only bundles that have had an owner.
+    // The scan of unloaded topics covers only bundles that have had an owner.
     fixture.server.admin.owner(&fixture.name).await.unwrap();
     assert!(fixture.scan_loads_topic().await.is_none());
     fixture.server.set_policies(|policies| policies.offload_threshold = 0).await;
@@ -260,7 +260,7 @@ async fn a_ledger_that_was_truncated_in_its_middle_follows_retention() {
     let fixture = Fixture::new().await;
     let ledgers = fixture.fill(&[1; 8]).await;
     let topic = fixture.open().await;
-    // This happens when a producer publishes during a truncation.
+    // A position in the middle of a ledger arises when a producer publishes during a truncation.
     let middle = Position::new(ledgers[1], EntryId(1));
     topic.put(Message::Retention(Box::new(move |retention, _| {
         retention.set_truncated(middle);

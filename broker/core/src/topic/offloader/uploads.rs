@@ -10,14 +10,14 @@ use std::time::Duration;
 
 /// The backoff for all uploads of a topic after the object store or a change of the topic record has failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
-/// After a ledger has failed, uploads pause this long for each skipped ledger. The pause grows because, with
-/// unreachable bookies, one ledger after another would fail.
+/// After the upload of a ledger has failed, uploads pause this long for each ledger that is being skipped.
+/// The pause grows because, with unreachable bookies, one ledger after another would fail.
 const LEDGER_PAUSE_MS: u64 = 1_000;
 const LEDGER_PAUSE_MAX_MS: u64 = 30_000;
 
 #[derive(Default)]
 pub(super) struct Uploads {
-    /// While a manual offload runs: it covers the ledgers before this one.
+    /// Set during a manual offload, which covers the ledgers before this one.
     pub(super) manual_end: Option<LedgerId>,
     pub(super) manual_status: OffloadStatus,
     /// No automatic upload starts before this time.
@@ -43,15 +43,15 @@ impl Uploads {
     pub(super) fn failed(&mut self, first: LedgerId, error: &OffloadError, now_ms: u64) -> u64 {
         self.last_failure_ms = now_ms;
         if let Some(ledger) = error.ledger() {
-            // The store has answered, so other ledgers can go on.
+            // The object store has answered, so uploads of other ledgers can continue.
             (self.store_failures, self.store_failure) = (0, None);
             let pause_ms = self.skipped.failed(ledger, error.to_string(), now_ms);
             self.not_before_ms = now_ms + (LEDGER_PAUSE_MS * self.skipped.count()).min(LEDGER_PAUSE_MAX_MS);
             return pause_ms;
         }
         if *error == OffloadError::TooLate {
-            // The timeout may be due to this ledger's bookies rather than the store, so try another ledger
-            // next.
+            // The timeout may be due to this ledger's bookies rather than the object store, so try another
+            // ledger next.
             self.skipped.failed(first, format!("ledger {first}: {error}"), now_ms);
         }
         let pause_ms = BACKOFF.bound(self.store_failures).as_millis() as u64;

@@ -27,15 +27,15 @@ use throttle::Throttle;
 pub(super) struct Publish {
     pub(super) producer: ProducerKey,
     pub(super) entries: Vec<NewEntry>,
-    /// The send that followed them, if the protocol rejected it.
+    /// The producer's next send after these entries, if the protocol layer rejected it.
     pub(super) rejection: Option<Rejection>,
-    /// Their share of the broker's publish budget, released when all are answered.
+    /// These sends' share of the broker's publish budget, released when all are answered.
     pub(super) permit: Permit,
 }
 
 /// A producer that gets exclusive access once its topic epoch is stored.
 struct PendingExclusive {
-    /// Its key, if it came from the queue of waiting producers.
+    /// The producer's key, if it came from the queue of producers that wait for exclusive access.
     waited_as: Option<ProducerKey>,
     spec: Box<ProducerSpec>,
     epoch: u64,
@@ -58,7 +58,7 @@ pub(super) struct Publisher {
     storing_epochs: HashMap<ml::Token, PendingExclusive>,
     throttle: Option<Throttle>,
     counters: Counters,
-    /// Messages and bytes.
+    /// Counters and rates of published messages and bytes.
     traffic: Meter<2>,
     /// The topic was closed for a full disk and has stored nothing since.
     disk_was_full: bool,
@@ -136,7 +136,8 @@ impl Publisher {
         self.storing_epochs.insert(topic.log.set_topic_epoch(pending.epoch), pending);
     }
 
-    /// Handles a completed change of the topic record, if it stored a topic epoch.
+    /// Handles a completed change of the topic's metadata record, if that change stored a topic epoch for an
+    /// exclusive producer.
     pub(super) fn record_changed(
         &mut self,
         topic: &mut TopicState,
@@ -173,7 +174,7 @@ impl Publisher {
         reply.send(Ok(Attach::Done(self.producers.make_exclusive(waited_as, spec, epoch, topic.now()))));
     }
 
-    /// Gives exclusive access to the next waiting producer, if the topic is free.
+    /// Gives exclusive access to the next waiting producer, if no other producer uses the topic.
     fn activate_next(&mut self, topic: &mut TopicState) {
         if topic.closing {
             return;
@@ -268,7 +269,7 @@ impl Publisher {
         appended.map_err(|refused| TopicError::Persistence(Code::PERSISTENCE, refused.to_string()))
     }
 
-    /// The oldest `count` pending sends are durable, from position `first` on.
+    /// Sends receipts for the oldest `count` pending sends, which are now durable from position `first` on.
     pub(super) fn appended(&mut self, topic: &mut TopicState, mut first: Position, count: u32) {
         if std::mem::take(&mut self.disk_was_full)
             && let Some(after) = topic.context.disk_full.lock().succeeded(&topic.name, topic.mono())
@@ -311,7 +312,8 @@ impl Publisher {
             self.close(key, &TopicError::NotReady);
         }
         self.finish_answered_runs(topic);
-        // After any other failure the topic ends, and closes its waiting producers too.
+        // The topic survives these two failures, so a waiting producer can take over. After any other failure
+        // the topic ends, and closes its waiting producers too.
         if matches!(error, AppendFailure::NoBookies | AppendFailure::MetadataUnavailable) {
             self.activate_next(topic);
         }

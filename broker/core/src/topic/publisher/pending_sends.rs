@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Consecutive sends of one producer.
 pub(super) struct Run {
     pub(super) producer: ProducerKey,
-    /// The send that followed them, if the protocol rejected it.
+    /// The producer's next send after these, if the protocol layer rejected it.
     pub(super) rejection: Option<Rejection>,
     /// When the topic received the sends.
     received: Mono,
@@ -23,7 +23,7 @@ pub(super) struct Run {
     sends: Vec<SequenceIds>,
     /// The number of leading sends that have a receipt.
     answered: usize,
-    /// Share of the publish budget, released with the run.
+    /// These sends' share of the broker's publish budget, released when this struct is dropped.
     _permit: Permit,
 }
 
@@ -55,8 +55,8 @@ impl PendingSends {
         self.runs.push_back(run);
     }
 
-    /// Sends receipts for up to `count` sends of the oldest run, stored from `first` on. Returns the producer and the
-    /// number of receipts, or `None` if nothing is pending.
+    /// Sends receipts for up to `count` of the oldest consecutive sends of one producer, stored from `first`
+    /// on. Returns the producer and the number of receipts, or `None` if nothing is pending.
     pub(super) fn acknowledge(
         &mut self,
         first: Position,

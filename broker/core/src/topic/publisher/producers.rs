@@ -26,11 +26,12 @@ pub(super) struct Producer {
     pub(super) pending: usize,
     /// A send was rejected, and the producer is closed once that is answered. Its later sends are dropped.
     pub(super) stopped: bool,
-    /// The broker closes it, for this reason, once nothing is pending. Its later sends are dropped.
+    /// Set if the broker closes the producer, for this reason, once all its sends are answered. Its later
+    /// sends are dropped.
     pub(super) draining: Option<TopicError>,
-    /// The client has closed it, and is answered once nothing is pending.
+    /// The client's requests to close the producer. They are answered after all its sends.
     pub(super) close_replies: Vec<Reply<()>>,
-    /// Messages, bytes and chunks.
+    /// Counters and rates of the producer's messages, bytes and chunks.
     pub(super) traffic: Meter<3>,
     pub(super) connected_ms: u64,
 }
@@ -46,13 +47,14 @@ pub(super) struct Producers {
     members: BTreeMap<ProducerKey, Producer>,
     waiting: VecDeque<(ProducerKey, Box<ProducerSpec>)>,
     exclusive: Option<ProducerKey>,
-    /// Epochs that are being stored, each with its producer and that producer's name.
+    /// Topic epochs that are being written to the metadata store, each with the producer that gets exclusive
+    /// access under it and that producer's name.
     storing: BTreeMap<u64, (Claimant, String)>,
     topic_epoch: Option<u64>,
     next_key: u64,
 }
 
-/// The producer for which an epoch is being stored.
+/// The producer that gets exclusive access once a new topic epoch is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Claimant {
     New,
@@ -60,18 +62,18 @@ enum Claimant {
     Removed,
 }
 
-/// The decision on a new producer.
+/// Whether and how a new producer is admitted to the topic.
 pub(super) enum Verdict {
-    /// It may publish, or has joined the queue for exclusive access.
+    /// The producer may publish, or has joined the queue for exclusive access.
     Admitted(Admitted),
     /// Store this topic epoch, then call [`Producers::epoch_stored`] and [`Producers::make_exclusive`].
     Exclusive(Box<ProducerSpec>, u64),
     NameHeld(Arc<dyn Client>),
     /// An exclusive producer is connected or waiting.
     Busy,
-    /// Its topic epoch is outdated, or it wants exclusive access and the topic is in use.
+    /// The producer's topic epoch is outdated, or it wants exclusive access and the topic is in use.
     Fenced,
-    /// An epoch is being stored for a producer of the same name.
+    /// A topic epoch is being stored to give exclusive access to a producer of the same name.
     RetryLater,
 }
 
@@ -190,7 +192,8 @@ impl Producers {
         }
     }
 
-    /// If the topic is free, takes the first waiting producer and returns it with the epoch to store.
+    /// If no producer uses the topic, takes the first one that waits for exclusive access, and returns it
+    /// with the topic epoch to store.
     pub(super) fn next_exclusive(&mut self) -> Option<(ProducerKey, Box<ProducerSpec>, u64)> {
         let (key, spec) = if self.is_free() { self.waiting.pop_front()? } else { return None };
         let epoch = self.next_epoch();
@@ -198,7 +201,8 @@ impl Producers {
         Some((key, spec, epoch))
     }
 
-    /// Records that storing an epoch has succeeded or failed. Returns `false` if its producer was removed meanwhile.
+    /// Records that storing a topic epoch has succeeded or failed. Returns `false` if the producer that it
+    /// was stored for was removed meanwhile.
     pub(super) fn epoch_stored(&mut self, epoch: u64) -> bool {
         self.storing.remove(&epoch).is_none_or(|(claimant, _)| claimant != Claimant::Removed)
     }

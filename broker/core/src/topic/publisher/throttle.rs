@@ -22,7 +22,8 @@ impl Bucket {
         Self { per_second: per_second as f64, tokens: per_second as f64 }
     }
 
-    /// How long until the token balance is no longer negative.
+    /// Refills the bucket for `elapsed` and takes `count` tokens. Returns how long it takes until the balance
+    /// is no longer negative.
     fn take(&mut self, count: u64, elapsed: Duration) -> Duration {
         let saved = self.tokens + self.per_second * elapsed.as_secs_f64();
         self.tokens = saved.min(self.per_second) - count as f64;
@@ -34,7 +35,7 @@ impl Bucket {
     }
 }
 
-/// The limit of one topic.
+/// The publish rate limiter of one topic.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Throttle {
     rate: PublishRate,
@@ -58,7 +59,8 @@ impl Throttle {
         self.rate
     }
 
-    /// Charges messages. Returns the time until which their connection must be paused, if at all.
+    /// Counts published messages against the rate limit. Returns the time until which their connection must
+    /// be paused, if at all.
     pub(super) fn take(&mut self, messages: u64, bytes: u64, now: Mono) -> Option<Mono> {
         let elapsed = now.saturating_sub(self.at);
         self.at = now;

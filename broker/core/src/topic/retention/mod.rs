@@ -13,14 +13,14 @@ use geminga_broker_storage::managed_ledger::{self as ml, ReadEntry, ReadOutcome}
 use geminga_common::ids::Position;
 use planner::{Action, Planner, View};
 
-/// The maximum number of planner decisions in one call of `enforce`.
+/// The most times that one call of `enforce` asks the planner for actions and carries them out.
 const ROUNDS_MAX: usize = 8;
 
 pub(super) struct Retention {
     planner: Planner,
     /// Retention keeps no ledger that ends below this position, because the topic was truncated.
     truncated: Option<Position>,
-    /// A search for expired entries has finished, with the position to expire up to, if any.
+    /// Set when a search for expired entries has finished. Holds the position to expire up to, if any.
     expiry_found: Option<Option<Position>>,
     resume: Resume<Self>,
 }
@@ -103,7 +103,7 @@ impl Retention {
         }
     }
 
-    /// Reads an entry's time stamp for the planner. Returns `true` if the planner has it already.
+    /// Starts reading an entry's time stamp for the planner. Returns `true` if the read completed at once.
     fn read_time(&mut self, topic: &mut TopicState, at: Position) -> bool {
         let time_of = move |entries: &[ReadEntry]| {
             entries.first().filter(|entry| entry.position == at).map(|entry| entry.entry.header.timestamp_ms)

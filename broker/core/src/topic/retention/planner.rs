@@ -18,19 +18,19 @@
 use crate::policies::{BacklogRules, Exceeded};
 use geminga_common::ids::Position;
 
-/// The shortest and the longest pause between two expiries.
+/// The shortest and the longest pause between two rounds of message expiry, in milliseconds.
 const PAUSE_MS: (u64, u64) = (1_000, 60_000);
-/// The pause after a failed read or search.
+/// The pause after a failed read of a time stamp or a failed search for expired entries.
 const RETRY_MS: u64 = 5_000;
 
-/// The state of the topic.
+/// The state of the topic that the planner needs to apply TTL, backlog quotas and retention.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct View {
-    /// Wall clock, ms.
+    /// The current time, in milliseconds since 1970.
     pub(super) now_ms: u64,
     /// The smallest floor of a durable subscription with a backlog.
     pub(super) oldest: Option<Position>,
-    /// The end of the topic.
+    /// The position after the topic's last entry.
     pub(super) end: Position,
     /// Bytes from the smallest floor of a durable subscription to the end.
     pub(super) backlog_bytes: u64,
@@ -72,9 +72,9 @@ pub(super) struct Planner {
     oldest: Oldest,
     reading: bool,
     expiring: bool,
-    /// A read has just completed, so its time stamp counts as exact.
+    /// Whether the oldest unacknowledged entry's time stamp has just been read, so that it counts as exact.
     fresh: bool,
-    /// No read before this time, ms.
+    /// No entry's time stamp is read before this time.
     read_not_before_ms: u64,
     /// No expiry or backlog eviction starts before this time.
     not_before_ms: u64,
@@ -108,7 +108,7 @@ impl Planner {
         self.reading || self.expiring
     }
 
-    /// When to decide again even if nothing happens.
+    /// When `decide` must be called again even if nothing happens, in milliseconds since 1970.
     pub(super) fn wake_ms(&self) -> Option<u64> {
         self.wake_ms
     }
@@ -121,15 +121,15 @@ impl Planner {
         }
     }
 
-    /// Ends all pauses, so that changed rules apply at once.
+    /// Clears the pauses between reads, expiries and trims, so that changed policies apply at once.
     pub(super) fn rules_changed(&mut self) {
         self.read_not_before_ms = 0;
         self.not_before_ms = 0;
         self.trim_not_before_ms = 0;
     }
 
-    /// Adds the actions that are due to `out`. Call this whenever the topic's task wakes, and at
-    /// [`Self::wake_ms`].
+    /// Adds the TTL, quota and retention actions that are needed now to `out`. Call this whenever the topic's
+    /// task wakes, and at [`Self::wake_ms`].
     pub(super) fn decide(&mut self, rules: &BacklogRules, view: &View, out: &mut Vec<Action>) {
         self.wake_ms = None;
         self.observe(rules, view);
@@ -157,7 +157,8 @@ impl Planner {
                 self.fresh = true;
                 self.oldest = Oldest::Bound { floor, ms, exact: floor == at };
             }
-            // The floor has gone back in the meantime, so the result is useless.
+            // The floor moved back during the read, so this time stamp is not that of the oldest
+            // unacknowledged entry.
             (Some(_), _) => {}
         }
     }
@@ -250,7 +251,8 @@ impl Planner {
         let size = BacklogRules::blocking(rules.size).filter(|q| view.backlog_bytes >= q.limit);
         let age = BacklogRules::blocking(rules.age).filter(|quota| match self.oldest {
             Oldest::Bound { ms, exact: true, .. } => view.now_ms >= ms.saturating_add(quota.limit),
-            // Keep the current state until the entry has been read.
+            // The oldest entry's exact age is unknown, so producers stay blocked or unblocked until it is
+            // read.
             Oldest::Bound { exact: false, .. } => matches!(self.exceeded, Some(Exceeded::Age(_))),
             Oldest::Unknown | Oldest::Empty { .. } => false,
         });

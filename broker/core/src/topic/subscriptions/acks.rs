@@ -13,7 +13,7 @@ use geminga_common::ids::{EntryId, Position};
 
 pub(super) fn acknowledge(subs: &mut Subscriptions, topic: &TopicState, key: ConsumerKey, ack: Ack) {
     let Ack { cumulative, ids, properties, receipt } = ack;
-    // Dropping the receipt fails it with `NotReady`.
+    // If the consumer is unknown, the receipt is dropped, which fails it with `NotReady`.
     let Some(sub) = subs.by_consumer.get(&key).and_then(|name| subs.by_name.get_mut(name)) else { return };
     let (old_floor, old_unacked) = (sub.acks.floor(), sub.dispatcher.unacked_messages());
     if !cumulative {
@@ -63,14 +63,15 @@ fn acknowledge_one(sub: &mut Subscription, topic: &TopicState, id: &AckedId) {
     }
 }
 
-/// The size of the batch that an acknowledgement covers in part: the entry's if it is cached, else the client's (0 if
-/// it sent none). Only the first acknowledgement of a batch needs it, and a redelivery corrects it from the entry.
+/// The size of a partly acknowledged batch: from the entry if that is cached, else as the client sent it (0
+/// if it sent none). Only the batch's first acknowledgement needs the size, and a redelivery corrects it.
 fn batch_size(sub: &Subscription, topic: &TopicState, id: &AckedId) -> u32 {
     let is_first = sub.acks.remaining(id.position).is_none();
     is_first.then(|| topic.log.cached_batch_size(id.position)).flatten().unwrap_or(id.batch_size)
 }
 
-/// Schedules a cursor write, and informs the dispatcher and the durable floor if the floor has moved.
+/// Follows up on a change of a subscription's acknowledgements: schedules a cursor write and, if the floor
+/// has moved, reports that to the dispatcher and to `durable`, which limits trimming.
 pub(super) fn after_change(
     sub: &mut Subscription,
     durable: &mut DurableFloor,

@@ -128,8 +128,9 @@ impl Dispatch<'_> {
         self.shared.has_more |= self.sub.reading.is_none();
     }
 
-    /// The end of the topic, or the last acknowledged entry if the acknowledgement state has reached its size limit.
-    /// Earlier entries must still be delivered, because only their acknowledgements shrink that state.
+    /// The position at which reads for this subscription stop: the end of the topic, or just after the last
+    /// acknowledged entry if the acknowledgement state has reached its size limit. Earlier entries must still
+    /// be delivered, because only their acknowledgements shrink that state.
     fn readable_end(&mut self) -> Position {
         let (end, limit) = (self.topic.log.end(), self.topic.context.config.ack_state_max.0 as usize);
         if !self.sub.ack_size.is_reached(&self.sub.acks, limit, self.topic.mono()) {
@@ -194,7 +195,7 @@ impl Dispatch<'_> {
     fn read_failed(&mut self, read: ReadId, error: &ReadError) {
         self.sub.dispatcher.read_failed(read);
         match *error {
-            // The next decision starts after the trimmed entries.
+            // The entries were trimmed. The dispatcher's next read starts after them.
             ReadError::Trimmed(_) => {}
             ReadError::Lost(first, last) => acks::skip_lost(self.sub, self.durable, self.topic, first, last),
             _ => {
@@ -253,14 +254,16 @@ impl Dispatch<'_> {
         }
     }
 
-    /// Passes each run of consecutive assignments to its consumer's sink.
+    /// Passes the entries that the dispatcher assigned to their consumers' connections, with one call for
+    /// consecutive entries of the same consumer.
     fn queue(&mut self, entries: &[ReadEntry], now_ms: u64) {
         let Self { shared, sub, topic, resume, .. } = self;
         let now = topic.mono();
         let catching_up = entries.first().is_some_and(|first| topic.log.has_closed(first.position.ledger));
         let entry_of =
             |assigned: &dispatch::Delivery| &entries[shared.origins[assigned.index as usize] as usize];
-        // Exclusive and Failover dispatch does not parse entries; do so for stats only where chunks were published.
+        // Exclusive and Failover dispatch does not parse entries. Stats count chunks, so parse entries here,
+        // but only on topics that have had chunked messages.
         let is_chunk =
             |entry| topic.context.formats.inspect(entry, false).is_some_and(|info| info.chunk.is_some());
         for run in shared.assignments.chunk_by(|a, b| a.consumer == b.consumer) {
@@ -319,8 +322,8 @@ fn following(position: Position) -> Position {
     Position::new(position.ledger, position.entry.next())
 }
 
-/// Where a replay that asked for positions below `end` has stopped. The size limit may have cut it short, so the next
-/// replay asks again for everything after the last entry returned.
+/// Where a repeated read of positions below `end` has stopped. The size limit may have cut it short, so
+/// everything after the last entry returned is requested again.
 fn after_replay(entries: &[ReadEntry], end: Position) -> Position {
     entries.last().map_or(end, |last| following(last.position))
 }

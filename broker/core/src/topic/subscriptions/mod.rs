@@ -66,8 +66,8 @@ pub(super) fn handle(
     }
 }
 
-/// Frees reserved connection space and starts the cursor writes that are due. The topic's task calls this
-/// after dispatch.
+/// Frees the send-buffer space reserved for consumers, and starts the cursor writes that can wait no longer.
+/// The topic's task calls this after dispatch.
 pub(super) fn finish_turn(subs: &mut Subscriptions, topic: &TopicState) {
     backpressure::release_grants(subs, topic);
     persist::persist_due(subs, topic);

@@ -13,7 +13,7 @@ use geminga_broker_storage::cursor::{CursorLog, WriteError};
 use geminga_common::clock::Mono;
 use geminga_common::names::SubscriptionName;
 
-/// Starts a write for each subscription that has waiting receipts or a change that is old enough.
+/// Starts a cursor write for each subscription that has waiting receipts or a change that is old enough.
 pub(super) fn persist_due(subs: &mut Subscriptions, topic: &TopicState) {
     let (now, interval) = (topic.mono(), topic.context.config.cursor_write_interval());
     let is_due = |sub: &Subscription| {
@@ -25,7 +25,7 @@ pub(super) fn persist_due(subs: &mut Subscriptions, topic: &TopicState) {
     }
 }
 
-/// Starts a write for each subscription that has any unwritten change.
+/// Starts a cursor write for each subscription that has any unwritten change.
 pub(in crate::topic) fn persist_all(subs: &mut Subscriptions, topic: &TopicState) {
     let now = topic.mono();
     for sub in subs.by_name.values_mut().filter(|sub| sub.needs_write()) {

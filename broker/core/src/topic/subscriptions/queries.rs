@@ -42,7 +42,8 @@ pub(in crate::topic) fn last_message(
                 topic.log.set_batch(entry.position, batch_size);
                 reply.send(Ok(last(batch_size)));
             }
-            // It was trimmed. A reader would wait forever for this id, so report an empty topic, as Pulsar does.
+            // The last entry was trimmed. A reader would wait forever for its id, so report an empty topic,
+            // as Pulsar does.
             None => reply.send(Ok(empty)),
         },
         // The last entry is permanently lost, but its position is still the last message id.

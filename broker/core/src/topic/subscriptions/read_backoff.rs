@@ -38,7 +38,7 @@ impl ReadBackoff {
         (outage.reminders.due(since) || has_changed).then_some((since, pause))
     }
 
-    /// Whether the wait is over. If it is, this clears [`Self::retry_at`].
+    /// Whether the backoff after a failed read is over. If it is, this clears [`Self::retry_at`].
     pub(super) fn may_read(&mut self, now: Mono) -> bool {
         self.retry_at.take_if(|at| *at <= now);
         self.retry_at.is_none()
@@ -54,7 +54,7 @@ impl ReadBackoff {
         self.outage.take().map(|outage| now.saturating_sub(outage.since))
     }
 
-    /// The wait reason for stats.
+    /// Describes the failing reads, as the subscription's wait reason in stats.
     pub(super) fn wait_reason(&self) -> Option<String> {
         self.outage.as_ref().map(|outage| format!("{}; retrying", outage.reason))
     }

@@ -22,11 +22,12 @@ use geminga_common::names::SubscriptionName;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Messages out, bytes out, messages redelivered, messages acknowledged, entries expired.
+/// Counters and rates of messages out, bytes out, messages redelivered, messages acknowledged and entries
+/// expired, in that order.
 pub(super) type Traffic = Meter<5>;
 
-/// Recognises a consumer when it subscribes again. Most clients generate a random name if the user gives none. The
-/// C++ and Python clients do not, and then the id is unique only within the connection.
+/// Recognises a consumer when it subscribes again. Most clients generate a random consumer name if the user
+/// gives none. The C++ and Python clients do not, so their consumers are also identified by their connection.
 #[derive(PartialEq, Eq)]
 pub(super) struct ConsumerIdentity {
     name: String,
@@ -44,7 +45,8 @@ impl ConsumerIdentity {
     }
 }
 
-/// A consumer. Times are milliseconds since 1970, and 0 before the first event.
+/// A consumer that is connected to a subscription. Times are milliseconds since 1970, and 0 before the first
+/// event.
 pub(super) struct Consumer {
     pub(super) spec: Box<ConsumerSpec>,
     pub(super) connected_ms: u64,
@@ -55,11 +57,12 @@ pub(super) struct Consumer {
     pub(super) last_acked_ms: u64,
     pub(super) traffic: Traffic,
     pub(super) chunks: Meter<1>,
-    /// It was notified of the end of a terminated topic.
+    /// Whether the consumer was notified of the end of a terminated topic.
     pub(super) reached_end: bool,
-    /// Its connection is full, and it waits for space there (a write grant).
+    /// Whether the consumer's connection is full, so that it waits for space in the send buffer.
     pub(super) awaits_grant: bool,
-    /// It had connection space reserved for a read from storage, and has been sent nothing since.
+    /// Whether the consumer had send-buffer space reserved for a read from storage, and has been sent nothing
+    /// since.
     pub(super) granted_read: bool,
 }
 
@@ -69,7 +72,8 @@ pub(in crate::topic) struct Reading {
     /// The dispatcher's id for the read.
     pub(super) read: ReadId,
     pub(super) replay: bool,
-    /// The first position of a forward read, or the position after the last one of a replay.
+    /// For a read of new entries, its first position. For a repeated read of earlier entries, the position
+    /// after the last one.
     pub(super) bound: Position,
     /// Space reserved on the consumers' connections, held until the read ends or `grants_until` passes.
     pub(super) grants: Vec<Box<dyn WriteGrant>>,
@@ -103,10 +107,12 @@ pub(super) struct AckSizeLimit {
 }
 
 impl AckSizeLimit {
-    /// Time between measurements below the limit. At the limit, every change is measured.
+    /// The time between measurements of the acknowledgement state's size while it is below the limit. At the
+    /// limit, every change is measured.
     const INTERVAL: Duration = Duration::from_millis(100);
 
-    /// Whether forward reads must stop. They resume at seven eighths of the limit.
+    /// Whether the acknowledgement state has reached `limit` bytes, so that reads of new entries must stop.
+    /// They resume at seven eighths of the limit.
     pub(super) fn is_reached(&mut self, acks: &AckState, limit: usize, now: Mono) -> bool {
         if self.changed && (self.reached || now >= self.measured + Self::INTERVAL) {
             self.changed = false;
@@ -122,7 +128,7 @@ impl AckSizeLimit {
 pub(super) struct CursorWrites {
     /// The time of the oldest change for which no write has started yet.
     pub(super) dirty_since: Option<Mono>,
-    /// Receipts that are due with the next write.
+    /// Acknowledgement receipts to send once the next cursor write is durable.
     pub(super) receipts: Vec<Reply<()>>,
     /// Writes in progress, oldest first.
     pub(super) in_flight: VecDeque<CursorWrite>,
@@ -140,15 +146,15 @@ pub(in crate::topic) struct Subscription {
     pub(super) name: SubscriptionName,
     /// Distinguishes this subscription from earlier ones of the same name, so that their late results are ignored.
     pub(super) incarnation: u64,
-    /// Its cursor in the bundle's cursor log; `None` if it is not durable.
+    /// The subscription's cursor in the bundle's cursor log; `None` if the subscription is not durable.
     pub(super) cursor: Option<CursorId>,
     pub(super) acks: AckState,
     pub(super) ack_size: AckSizeLimit,
     pub(super) writes: CursorWrites,
     pub(super) dispatcher: Dispatcher,
-    /// The type of the current consumers, or of the last one.
+    /// The subscription type of the current consumers, or of the last one.
     pub(super) kind: SubscriptionType,
-    /// `None` until a consumer has joined since the topic was loaded.
+    /// How the most recent consumer subscribed; `None` until one has joined since the topic was loaded.
     pub(super) mode: Option<Mode>,
     pub(super) consumers: BTreeMap<ConsumerKey, Consumer>,
     pub(in crate::topic) reading: Option<Reading>,
@@ -157,7 +163,8 @@ pub(in crate::topic) struct Subscription {
     pub(super) fenced: bool,
     /// The consumers that the last seek of a non-durable subscription closed. They resume here when they return.
     pub(super) closed_by_seek: Vec<ConsumerIdentity>,
-    /// Stored and shown in stats; there is no replication yet.
+    /// Pulsar's replicated-subscription flag. It is only stored and shown in stats: there is no
+    /// geo-replication.
     pub(super) replicated: bool,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) counters: Counters,
@@ -338,7 +345,7 @@ impl Subscription {
         self.cursor.is_some()
     }
 
-    /// Whether it is a non-durable subscription without consumers.
+    /// Whether the subscription is non-durable and has no consumers.
     pub(super) fn is_abandoned(&self) -> bool {
         !self.is_durable() && self.consumers.is_empty()
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// A durable subscription whose cursor is being written.
 pub(super) struct Creating {
-    /// Entries from here on must not be trimmed in the meantime.
+    /// The new subscription's start. Entries from here on must not be trimmed while its cursor is written.
     pub(super) start: Position,
     pub(super) replies: Vec<Reply<()>>,
 }
@@ -150,7 +150,8 @@ impl Subscriptions {
         }
     }
 
-    /// The earliest time at which a subscription has work to do without a message.
+    /// The earliest time at which a subscription needs the topic's task to wake, even if its mailbox stays
+    /// empty.
     pub(in crate::topic) fn deadline(&self, topic: &TopicState, now: Now) -> Option<Mono> {
         let write_interval = topic.context.config.cursor_write_interval();
         let deadlines = self.iter().flat_map(|sub| {

@@ -1,4 +1,4 @@
-//! The planner in single steps and in random walks.
+//! Tests of the retention planner: single decisions, and random sequences of events.
 
 use super::*;
 use crate::namespace::QuotaPolicy;
