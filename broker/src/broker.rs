@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// A broker.
+/// A running broker: the protocol-neutral core, which serves topics, with the Pulsar and HTTP ports on top.
 pub struct Broker {
     pub(crate) core: Arc<Core>,
     catch_up: LowPriorityPool,
@@ -25,7 +25,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts the core. Nothing listens yet.
+    /// Starts the broker's protocol-neutral core. No port accepts clients until `serve` is called.
     ///
     /// # Errors
     /// The metadata store cannot be read or written.
@@ -35,7 +35,7 @@ impl Broker {
         Ok(Arc::new(Self { core: Core::start(config, deps, plugins).await?, catch_up, metadata_url }))
     }
 
-    /// See [`Core::follow_bookies`].
+    /// Watches the bookie registry and replaces failed bookies in open ledgers. See [`Core::follow_bookies`].
     pub fn follow_bookies(&self, registry: &Registry, timeouts: AbsenceTimeouts) {
         self.core.follow_bookies(registry, timeouts);
     }

@@ -169,7 +169,7 @@ pub struct CompoundPolicy {
     pub below: u64,
     /// Target object size in bytes.
     pub size: u64,
-    /// How long the oldest ledger waits for others after it is closed, in ms.
+    /// How long a small closed ledger waits for more ledgers to share its object, in ms.
     pub age_ms: u64,
 }
 
@@ -179,14 +179,14 @@ pub enum Invalid {
     /// The value is outside its range.
     #[error("offload.{key} is {value}; the allowed range is {range}")]
     OutOfRange {
-        /// The setting.
+        /// The name of the setting that is out of range.
         key: &'static str,
         /// The configured value.
         value: String,
         /// The allowed range.
         range: &'static str,
     },
-    /// The first setting needs the second. The third field is advice.
+    /// The setting in the first field requires the setting in the second. The third field is advice.
     #[error("offload.{0} is set without offload.{1}; {2}")]
     MissingSetting(&'static str, &'static str, &'static str),
     /// The disk cache directory and a `file://` store overlap.
@@ -310,7 +310,7 @@ impl Config {
         (!dir.is_empty()).then(settings)
     }
 
-    /// Returns the rules for compound objects.
+    /// Returns the rules for combining several small ledgers into one object.
     #[must_use]
     pub fn compound_policy(&self) -> CompoundPolicy {
         let (below, size) = (self.compound_below.0, self.compound_size.0);

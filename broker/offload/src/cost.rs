@@ -61,7 +61,7 @@ pub struct Usage {
     pub received: u64,
 }
 
-/// Counters of one tenant.
+/// One tenant's counters of object store requests and bytes.
 #[derive(Debug, Default)]
 pub struct Account {
     requests: [AtomicU64; 6],
@@ -100,8 +100,8 @@ pub(crate) struct Accounts {
 
 impl Default for Accounts {
     fn default() -> Self {
-        // Register the fallback account under its name too: a real tenant may be called "unknown", and a
-        // metric label must be unique.
+        // List the counters for unattributed requests under the tenant name "unknown" too: a real tenant may
+        // have that name, and a metric label must be unique.
         let unknown = Arc::<Account>::default();
         let tenants = BTreeMap::from([(UNKNOWN.to_owned(), unknown.clone())]);
         Self { tenants: Mutex::new(tenants), unknown }
@@ -109,7 +109,8 @@ impl Default for Accounts {
 }
 
 impl Accounts {
-    /// Returns a tenant's account, creating it if the tenant limit allows.
+    /// Returns a tenant's usage counters, creating them if needed. Beyond `TENANTS_MAX` tenants, returns the
+    /// shared `unknown` counters.
     pub(crate) fn of(&self, tenant: &str) -> Arc<Account> {
         let mut tenants = self.tenants.lock();
         if let Some(account) = tenants.get(tenant) {

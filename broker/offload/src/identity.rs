@@ -47,12 +47,12 @@ impl fmt::Debug for StoreId {
     }
 }
 
-/// The result of reading the bucket's identity object.
+/// The result of reading the identity object, which says which cluster a bucket belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum InBucket {
-    /// No identity.
+    /// The bucket has no identity object, so no cluster has marked it as its own.
     Nothing,
-    /// A valid identity.
+    /// The bucket has this valid identity object, which names the cluster that it belongs to.
     Is(IdentityObject),
     /// An identity object that cannot be decoded.
     Unreadable(IdentityDecodeError),
@@ -61,19 +61,20 @@ pub enum InBucket {
 /// The next step in claiming a store, that is, in recording the same store id in the bucket and in metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// The store is confirmed; use it.
+    /// The bucket and the metadata hold the same confirmed store id, so the bucket may be used.
     Good,
     /// Generate a store id and record it in metadata as pending (not yet confirmed) for this location.
     Intend,
-    /// Write this id to the bucket, which has none.
+    /// Write this store id to the bucket, which has no identity object yet.
     Write(StoreId),
-    /// Mark the id as confirmed in metadata.
+    /// The bucket holds the pending store id, so mark that id as confirmed in metadata.
     Confirm,
-    /// The store is not this cluster's.
+    /// The bucket must not be used, because it is not known to belong to this cluster.
     Refuse(StoreMismatch),
 }
 
-/// Returns the next step, given the metadata record and the identity in the bucket at `here`.
+/// Returns the next step in tying the bucket at `here` to this cluster, given the store ids in metadata and
+/// in the bucket.
 #[must_use]
 pub fn decide(cluster: &str, here: &str, recorded: Option<&IdentityRecord>, bucket: &InBucket) -> Step {
     let (here_is, key) = (here.to_owned(), key::identity(cluster));
@@ -104,7 +105,7 @@ pub fn decide(cluster: &str, here: &str, recorded: Option<&IdentityRecord>, buck
     }
 }
 
-/// Reads the bucket's identity.
+/// Reads the bucket's identity object, which says which cluster the bucket belongs to.
 ///
 /// # Errors
 /// The store is unreachable or refuses the request.

@@ -6,7 +6,8 @@ use geminga_common::error::{Code, Coded};
 /// Why an object store is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreMismatch {
-    /// Metadata has a confirmed store, but the configured store has no identity.
+    /// The cluster already has an object store, but the configured store has no identity object to show that
+    /// it is the same one.
     #[error(
         "object store {here} has no identity object, but this cluster's offloaded ledgers are in {there}; \
          {}point offload.url and offload.endpoint to that store, or to a complete copy of it that includes \
@@ -14,34 +15,35 @@ pub enum StoreMismatch {
         mount_hint(.here)
     )]
     Empty {
-        /// The store that is configured.
+        /// The location of the configured object store.
         here: String,
         /// The last known location of the cluster's store.
         there: String,
         /// Key of the identity object.
         key: String,
     },
-    /// Metadata has a confirmed store, but the configured store has a different identity.
+    /// The cluster already has an object store, but the configured store's identity object holds a different
+    /// id.
     #[error(
         "object store {here} belongs to another cluster ({owner}), and this cluster's offloaded ledgers are \
          in {there}; point offload.url and offload.endpoint to that store"
     )]
     Foreign {
-        /// The store that is configured.
+        /// The location of the configured object store.
         here: String,
         /// The last known location of the cluster's store.
         there: String,
         /// The cluster that owns the configured store.
         owner: String,
     },
-    /// Metadata has no confirmed store, and the configured store belongs to another cluster.
+    /// This cluster has no object store yet, and the configured store belongs to another cluster.
     #[error(
         "object store {here} is in use by {owner}, which this cluster's metadata does not record; set \
          offload.url to an unused prefix, or restore the matching metadata. If the metadata is lost, see \
          `geminga admin storage rebuild`"
     )]
     Taken {
-        /// The store that is configured.
+        /// The location of the configured object store.
         here: String,
         /// The cluster that owns the configured store.
         owner: String,
@@ -49,7 +51,7 @@ pub enum StoreMismatch {
     /// The identity object or its metadata record cannot be decoded.
     #[error("cannot read the identity {key} of object store {here}: {why}; {}", why.help())]
     Unreadable {
-        /// The store that is configured.
+        /// The location of the configured object store.
         here: String,
         /// Key of the identity object or metadata record.
         key: String,
@@ -73,10 +75,10 @@ impl Coded for StoreMismatch {
     }
 }
 
-/// An identity cannot be decoded.
+/// The stored id that ties an object store to a cluster cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentityDecodeError {
-    /// Written by a newer version.
+    /// The data has a format version that this build does not know.
     #[error("unknown format version {0}")]
     Version(u16),
     /// Wrong length, magic number or checksum, or invalid protobuf.

@@ -9,13 +9,14 @@ pub enum InjectedBug {
     /// The uploader deletes its object after a commit with an unknown outcome, although the topic record may
     /// reference it (Pulsar #17512).
     DeleteAfterUnknownCommit,
-    /// A repeated commit replaces the object with itself and marks it as garbage (Redpanda #9597).
+    /// Recording the same finished upload twice schedules its object for deletion (Redpanda #9597).
     CommitTwice,
-    /// Bookie copies are released once an upload has started, without verification (Redpanda #29674).
+    /// Bookie copies are deleted once an upload has started, without verification (Redpanda #29674).
     ReleaseUnverified,
     /// A multipart upload starts before the topic record has its key, so a crash in between leaks it.
     UploadBeforePrepare,
-    /// Write requests never expire, so a paused broker's request can arrive after the sweep.
+    /// Write requests never expire, so a paused broker's request can arrive after its failed upload was
+    /// cleaned up.
     WritesNeverExpire,
     /// The cleanup of a timed-out upload runs at once, while its requests may still be in flight.
     SweepUnsettled,
@@ -23,16 +24,17 @@ pub enum InjectedBug {
     ForgetUploads,
     /// The store's identity is checked only once, so a later swap of the store goes unnoticed.
     CheckIdentityOnce,
-    /// Bookie copies are released without checking that the object still exists.
+    /// Bookie copies are deleted without checking that the ledger's object still exists.
     ReleaseUnchecked,
-    /// The sweep deletes every object that a stale metadata listing does not reference (NATS #7556).
+    /// The periodic cleanup deletes every object that a stale metadata listing does not reference (NATS
+    /// #7556).
     RemoveUnlisted,
     /// The reference to a missing object is dropped although the bookie copies are already deleted.
     ReturnReleased,
-    /// An unfinished attempt is abandoned without any check. After metadata was restored from a backup, its
-    /// object may be the only copy.
+    /// A previous topic owner's unfinished upload is abandoned without any check. After metadata was restored
+    /// from a backup, the uploaded object may be the only copy.
     AbandonUnchecked,
-    /// A compound object is deleted as soon as one of its ledgers leaves the topic.
+    /// An object that holds several ledgers is deleted as soon as one of them leaves the topic.
     DeleteReferenced,
 }
 

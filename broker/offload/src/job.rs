@@ -8,16 +8,16 @@ use crate::writer::{IndexedEntry, LedgerTotals, WriteError};
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId};
 
-/// A change to the topic record failed.
+/// Saving a ledger's offload state in the topic's metadata record failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// The current state does not allow the change. Nothing was written.
+    /// The ledger's current offload state does not allow the change. Nothing was written.
     #[error(transparent)]
     Refused(Refused),
-    /// Nothing was written.
+    /// The metadata write failed, and is known to have changed nothing.
     #[error("cannot save the offload state in the topic's metadata: {0}")]
     NotWritten(String),
-    /// The outcome is unknown, or this broker no longer owns the topic.
+    /// The metadata write may or may not have taken effect, or this broker no longer owns the topic.
     #[error("the offload state may or may not have been saved in the topic's metadata: {0}")]
     Unknown(String),
 }
@@ -25,7 +25,7 @@ pub enum ChangeError {
 /// The offloader's access to the topic's metadata record. The topic owner implements it. It must write the
 /// new offload states, and the deletion records of objects that become unreferenced, in one transaction.
 pub trait TopicRecord: Send + Sync {
-    /// Applies all changes atomically. Resolves once the result is durable.
+    /// Changes the offload states of the given ledgers atomically. Resolves once the result is durable.
     fn change(&self, changes: Vec<(LedgerId, Change)>) -> BoxFuture<'_, Result<(), ChangeError>>;
 }
 
@@ -44,7 +44,7 @@ impl<S: Source + ?Sized> Source for &S {
 /// An offload failed. The ledger is still on bookies.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OffloadError {
-    /// The topic record could not be changed.
+    /// The offload state could not be saved in the topic's metadata record.
     #[error(transparent)]
     Record(#[from] ChangeError),
     /// This ledger cannot be read now.
@@ -53,7 +53,7 @@ pub enum OffloadError {
     /// This ledger's entries do not match its metadata.
     #[error("ledger {0}: {1}")]
     Write(LedgerId, WriteError),
-    /// A store request or the verification failed.
+    /// An object store request failed, or the uploaded object did not match when it was read back.
     #[error(transparent)]
     Object(#[from] ObjectError),
     /// The attempt exceeded `attempt_timeout_s`.
@@ -82,7 +82,8 @@ impl From<BlobError> for OffloadError {
 /// A ledger to offload.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// Attributes for the footer. The offloader fills in the attempt id.
+    /// The description of the ledger and its topic that is stored in the object's footer. The offloader fills
+    /// in the id of the upload attempt.
     pub attributes: Attributes,
     /// Entry count and length from the ledger metadata.
     pub closed: LedgerTotals,

@@ -23,7 +23,7 @@ impl fmt::Debug for AttemptId {
     }
 }
 
-/// Returns the object key of an attempt that started at `begun_ms`.
+/// Returns the key under which an upload attempt that started at `begun_ms` stores a ledger.
 #[must_use]
 pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, attempt: AttemptId) -> String {
     let (year, month) = month_of(begun_ms);
@@ -31,7 +31,7 @@ pub fn object(cluster: &str, begun_ms: u64, topic: TopicId, ledger: LedgerId, at
     format!("{below}/{year:04}{month:02}/{hash}/{topic}/{ledger}-{attempt}")
 }
 
-/// Returns the key of the store's identity object.
+/// Returns the key of the identity object, which marks the object store as this cluster's.
 #[must_use]
 pub fn identity(cluster: &str) -> String {
     format!("{}/geminga.id", cluster_prefix(cluster))
@@ -48,11 +48,11 @@ pub fn cluster_prefix(cluster: &str) -> String {
 /// The fields of a parsed object key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ParsedKey {
-    /// The topic.
+    /// The id of the topic that the object belongs to.
     pub topic: TopicId,
-    /// The ledger.
+    /// The id of the object's ledger, or of its first ledger if it holds several.
     pub ledger: LedgerId,
-    /// The attempt that wrote the object.
+    /// The upload attempt that wrote the object.
     pub attempt: AttemptId,
     /// Start of the month in which the attempt began, in ms since 1970. This is enough to rebuild the key.
     pub begun_ms: u64,
@@ -86,7 +86,8 @@ pub fn topic_of(name: &str) -> Option<TopicId> {
     (named && hash == topic_hash(topic)).then_some(topic)
 }
 
-/// Object stores partition by key prefix; this hash spreads topics over the partitions.
+/// Returns the short hash of a topic id that is part of its object keys. Object stores partition by key
+/// prefix, so the hash spreads topics over the partitions.
 fn topic_hash(topic: TopicId) -> String {
     format!("{:02x}", crc32c(&topic.0.to_be_bytes()) as u8)
 }

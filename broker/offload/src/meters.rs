@@ -30,9 +30,9 @@ pub struct Latency {
 /// A snapshot of one topic's offload metrics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct OffloadStats {
-    /// Objects written.
+    /// Objects uploaded to the object store.
     pub objects: u64,
-    /// Ledgers in those objects.
+    /// Ledgers uploaded. One object can hold several.
     pub ledgers: u64,
     /// Ledgers whose offload failed.
     pub offload_errors: u64,
@@ -46,11 +46,11 @@ pub struct OffloadStats {
     pub read_rate: f64,
     /// Total bytes read from the object store.
     pub read_bytes: u64,
-    /// Index reads from the object store.
+    /// Count and total duration of ledger index reads from the object store.
     pub index: Latency,
-    /// Data block reads from the object store.
+    /// Count and total duration of data block reads from the object store.
     pub data: Latency,
-    /// Ledger reads from the bookies for uploads.
+    /// Count and total duration of the bookie reads that feed uploads.
     pub ledger: Latency,
     /// Objects deleted.
     pub removed: u64,
@@ -87,11 +87,11 @@ pub struct Meter {
     ledger: LatencyCounter,
     removed: AtomicU64,
     removals_failed: AtomicU64,
-    /// The usage account of the topic's tenant.
+    /// The object store request and byte counters of the topic's tenant.
     account: Arc<Account>,
 }
 
-/// The registry of all meters in the process. Clones share it.
+/// The offload metrics of all topics in the process. Clones share them.
 #[derive(Clone)]
 pub struct Meters(Arc<Shared>);
 
@@ -119,7 +119,7 @@ impl LatencyCounter {
 }
 
 impl Window {
-    /// Clears the slots that have left the window.
+    /// Advances the one-minute window to time slot `slot`, and clears the byte counts that are now too old.
     fn advance(&mut self, slot: u64) {
         let passed = slot.saturating_sub(self.newest);
         for nth in 0..passed.min(SLOTS as u64) {
@@ -149,7 +149,7 @@ impl Meters {
         Self(Arc::new(Shared { clock, topics, unknown, accounts }))
     }
 
-    /// Returns a topic's meter, creating it if no reference to one exists.
+    /// Returns a topic's offload counters, creating them if no reference to them exists.
     #[must_use]
     pub fn for_topic(&self, topic: TopicId, tenant: &str) -> Arc<Meter> {
         let mut topics = self.0.topics.lock();
@@ -165,13 +165,13 @@ impl Meters {
         meter
     }
 
-    /// Returns a topic's live meter, or else the shared meter of topics that are not loaded.
+    /// Returns a topic's offload counters, or the counters that all unloaded topics share if it has none.
     fn meter_or_unknown(&self, topic: TopicId) -> Arc<Meter> {
         let held = self.0.topics.lock().meters.get(&topic).and_then(Weak::upgrade);
         held.unwrap_or_else(|| self.0.unknown.clone())
     }
 
-    /// Takes a snapshot of a meter.
+    /// Returns the current values of one topic's offload metrics.
     #[must_use]
     pub fn stats(&self, meter: &Meter) -> OffloadStats {
         let (get, slot) = (|counter: &AtomicU64| counter.load(Ordering::Relaxed), self.slot());
@@ -205,7 +205,8 @@ impl Meters {
         self.0.accounts.usage_by_tenant()
     }
 
-    /// The account to charge for a request. It is the `unknown` account if the topic is `None` or not loaded.
+    /// Returns the usage counters of a topic's tenant, or the `unknown` counters if the topic is `None` or
+    /// not loaded.
     pub(crate) fn account(&self, topic: Option<TopicId>) -> Arc<Account> {
         topic.map_or_else(
             || self.0.unknown.account.clone(),
@@ -240,7 +241,7 @@ impl Meters {
         meter.write_errors.fetch_add(if is_store_failure { ledgers } else { 0 }, Ordering::Relaxed);
     }
 
-    /// Records a ledger read for an upload.
+    /// Records the duration of a bookie read that feeds an upload.
     pub(crate) fn ledger_read(&self, topic: TopicId, started: Mono) {
         self.meter_or_unknown(topic).ledger.add(self.since(started));
     }

@@ -24,19 +24,19 @@ pub(crate) struct LedgerLocation {
     pub(crate) shape: ObjectLayout,
 }
 
-/// Reads and encodes ledgers incrementally.
+/// Reads ledgers and encodes them incrementally into the parts of one upload.
 pub(crate) struct MultipartBuilder<'a, S> {
     ledgers: &'a [(Job, S)],
     config: &'a Config,
     pool: &'a LowPriorityPool,
     part_bytes: usize,
-    /// The writer of the current ledger.
+    /// The encoder of the ledger that is being read.
     writer: Option<ObjectWriter>,
     next: EntryId,
     /// Locations of the finished ledgers.
     placed: Vec<LedgerLocation>,
     parts: PartBuffer,
-    /// Bytes written so far.
+    /// Bytes of the object that have been encoded so far.
     bytes: u64,
     is_ended: bool,
 }

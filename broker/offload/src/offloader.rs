@@ -39,7 +39,7 @@ pub struct Offloader {
     rng: Mutex<Rng>,
     config: Config,
     permits: Semaphore,
-    /// Topics whose uploads wait for a permit.
+    /// Topics whose uploads wait because `uploads_max` uploads are already running.
     waiting: Mutex<HashSet<TopicId>>,
     meters: Meters,
     pool: LowPriorityPool,
@@ -136,7 +136,7 @@ impl Offloader {
         if active(InjectedBug::UploadBeforePrepare) {
             self.blobs.begin(&key, deadline.wall_ms).await?;
         }
-        // Do not record an attempt unless the store is this cluster's.
+        // Do not record an upload in the topic's metadata unless the object store belongs to this cluster.
         self.blobs.check_identity().await?;
         let for_all = |change: Change| ids.iter().map(|ledger| (*ledger, change.clone())).collect::<Vec<_>>();
         // Record the key before uploading anything, so that a crash cannot leak the object.
@@ -154,8 +154,8 @@ impl Offloader {
         let at_ms = self.clock.wall_ms();
         let commit = |object: &ObjectRef| Change::Commit(id, object.shape, object.part, at_ms);
         let committed = record.change(ids.iter().copied().zip(objects.iter().map(commit)).collect()).await;
-        // Never delete the object here: after an error the commit may still have succeeded. If it was
-        // refused, the transaction that drops the attempt from the topic record schedules the deletion.
+        // Never delete the object here: after an error, the metadata write may still have succeeded. If the
+        // write was refused, the transaction that drops this upload from the topic schedules the deletion.
         if committed.is_err() && active(InjectedBug::DeleteAfterUnknownCommit) {
             self.discard(&key).await;
         }
@@ -217,7 +217,8 @@ impl Offloader {
                 if in_parts {
                     blob::abort_uploads(&*self.blobs, key).await?;
                 }
-                // The store may have been swapped, so that the object was verified in the wrong one.
+                // Check again that the object store is this cluster's. If it was swapped during the upload,
+                // the object was verified in the wrong store.
                 self.blobs.check_identity().await?;
                 Ok(objects)
             }
@@ -268,7 +269,7 @@ impl Offloader {
         Ok(self.blobs.complete(key, &upload, parts).await)
     }
 
-    /// Sends a part from the low-priority pool, because the client hashes the whole part on the calling
+    /// Uploads a part from the low-priority thread pool, because the whole part is hashed on the calling
     /// thread.
     async fn send_part(
         &self,
@@ -302,8 +303,8 @@ impl<S: Source> Source for TimedSource<'_, S> {
     }
 }
 
-/// An attempt's deadline. The uploader stops by the monotonic clock; the store rejects requests by the wall
-/// clock.
+/// The deadline of an upload attempt. The uploader stops by the monotonic clock; the object store rejects
+/// requests by the wall clock.
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
     mono: Mono,

@@ -19,7 +19,7 @@ impl RangeSource for &dyn BlobStore {
     }
 }
 
-/// Reads one object of `size` bytes through a buffer.
+/// Serves many small reads of one object from a buffer that is filled by large requests.
 pub(crate) struct BufferedObject<'b> {
     blobs: &'b dyn BlobStore,
     size: u64,

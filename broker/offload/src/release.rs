@@ -15,17 +15,17 @@ use geminga_common::ids::{LedgerId, TopicId};
 /// An offloaded ledger that is still on bookies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommittedLedger {
-    /// Its topic.
+    /// The topic that the ledger belongs to.
     pub topic: TopicId,
-    /// The ledger.
+    /// The id of the offloaded ledger.
     pub ledger: LedgerId,
     /// Entry count and length from the ledger metadata.
     pub closed: LedgerTotals,
-    /// The object that the topic record references.
+    /// The ledger's object, according to the topic's metadata.
     pub object: ObjectRef,
 }
 
-/// Checks that the object exists in the cluster's store and matches the topic record.
+/// Checks that a ledger's object exists in the cluster's object store and matches the topic's metadata.
 ///
 /// # Errors
 /// The object is missing or does not match, or the store's identity cannot be confirmed.
@@ -44,7 +44,8 @@ pub async fn check_present(
     Ok(ObjectPresent::of(&held.object))
 }
 
-/// Confirms that the object is missing, between two checks of the store identity.
+/// Confirms that a ledger's object is missing. Checks before and after that the object store is this
+/// cluster's.
 ///
 /// # Errors
 /// The object exists, or its absence cannot be confirmed.

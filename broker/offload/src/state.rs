@@ -32,7 +32,7 @@ pub mod across_ledgers;
 /// One upload attempt. Every attempt has its own object key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Attempt {
-    /// The attempt id.
+    /// The random id of this upload attempt. Part of the object key.
     pub id: AttemptId,
     /// When the attempt started, in ms since 1970. Part of the key.
     pub begun_ms: u64,
@@ -60,16 +60,16 @@ pub struct Part {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PartId(pub(crate) AttemptId, pub(crate) u64);
 
-/// A reference to a verified object.
+/// Locates an offloaded ledger in the object store. The object was read back and verified after its upload.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ObjectRef {
-    /// The attempt that wrote the object.
+    /// The upload attempt that wrote the object.
     pub attempt: AttemptId,
-    /// When the attempt started, in ms since 1970. Part of the key.
+    /// When the upload started, in ms since 1970. Part of the object key.
     pub begun_ms: u64,
     /// Size and footer location of this ledger's bytes.
     pub shape: ObjectLayout,
-    /// The ledger's location in a compound object; `None` for a single-ledger object.
+    /// The ledger's location in an object that it shares with other ledgers; `None` if it has its own object.
     pub part: Option<Part>,
 }
 
@@ -87,7 +87,7 @@ impl ObjectRef {
         self.part.map_or(0, |part| part.offset)
     }
 
-    /// Bytes of the whole object.
+    /// Returns the size of the whole object in bytes, including any other ledgers in it.
     #[must_use]
     pub fn whole(&self) -> u64 {
         self.part.map_or(self.shape.size, |part| part.whole)
@@ -103,14 +103,15 @@ impl ObjectRef {
 /// The offload state of a closed ledger.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub enum OffloadState {
-    /// Only on bookies.
+    /// The ledger is only on bookies.
     #[default]
     Bookies,
-    /// On bookies; an upload may be in progress.
+    /// The ledger is on bookies, and this upload attempt may be in progress.
     Prepared(Attempt),
-    /// On bookies and in the store. The second field is the commit time, in ms since 1970.
+    /// The ledger is on bookies and in the object store. The second field is when the finished upload was
+    /// recorded, in ms since 1970.
     Committed(ObjectRef, u64),
-    /// Only in the store.
+    /// The ledger is only in the object store.
     Released(ObjectRef),
 }
 
@@ -139,9 +140,10 @@ impl ObjectMissing {
 /// A requested state transition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Starts an attempt. Abandons the previous attempt, if any, whichever owner started it.
+    /// Records the start of an upload attempt. Abandons the previous attempt, if any, whichever topic owner
+    /// started it.
     Prepare(Attempt),
-    /// Abandons this attempt.
+    /// Abandons this upload attempt and schedules the deletion of anything that it uploaded.
     Abandon(AttemptId),
     /// Records that this attempt's object was verified. The last field is the time, in ms since 1970.
     Commit(AttemptId, ObjectLayout, Option<Part>, u64),
@@ -149,7 +151,7 @@ pub enum Change {
     Release {
         /// Proof that the object exists.
         seen: ObjectPresent,
-        /// Now, ms since 1970.
+        /// The current time, in ms since 1970.
         now_ms: u64,
         /// The deletion lag: how long bookie copies are kept after the commit, in ms.
         lag_ms: u64,
@@ -159,7 +161,7 @@ pub enum Change {
     Return {
         /// Proof that the object is missing.
         gone: ObjectMissing,
-        /// Now, ms since 1970.
+        /// The current time, in ms since 1970.
         now_ms: u64,
         /// How long to wait before deleting anything under the key, in ms. The same as for a trimmed ledger.
         grace_ms: u64,
@@ -170,15 +172,15 @@ pub enum Change {
 /// multipart uploads under it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Garbage {
-    /// The attempt that owns the key.
+    /// The upload attempt whose object is to be deleted.
     pub attempt: AttemptId,
-    /// When the attempt started, in ms since 1970. Part of the key.
+    /// When the upload started, in ms since 1970. Part of the object key.
     pub begun_ms: u64,
     /// Earliest time of deletion, in ms since 1970.
     pub not_before_ms: u64,
 }
 
-/// The result of applying a change.
+/// The result of changing a ledger's offload state: the new state, and the data that may now be deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
     /// The new state.
@@ -203,22 +205,23 @@ pub enum Refused {
     /// The ledger has an object already.
     #[error("the ledger is already offloaded")]
     Offloaded,
-    /// A different attempt is in progress, or none.
+    /// The ledger's current upload attempt is a different one, or there is none.
     #[error("the topic record does not reference this upload attempt")]
     OtherAttempt,
-    /// The change omits some of the ledgers that share the attempt.
+    /// The change omits some of the ledgers that are uploaded together as one object.
     #[error("the offload state change must cover all ledgers of the same upload")]
     OtherLedgers,
     /// There is no verified object, the deletion lag has not passed, or a different object was checked.
     #[error("the bookie copies are still needed: the object is unverified or too recent")]
     StillNeeded,
-    /// `Return` needs a ledger that is committed to the missing object and still on bookies.
+    /// The reference to a missing object cannot be dropped: the ledger does not reference that object, or is
+    /// no longer on bookies.
     #[error("the ledger is no longer on bookies, or does not reference the missing object")]
     NotOnBookies,
 }
 
 impl OffloadState {
-    /// Returns the attempt that this state references.
+    /// Returns the id of the ledger's running or finished upload attempt, if any.
     #[must_use]
     pub fn attempt(&self) -> Option<AttemptId> {
         match self {
@@ -241,7 +244,7 @@ impl OffloadState {
         first.unwrap_or(ledger)
     }
 
-    /// The verified object.
+    /// Returns the ledger's object, or `None` if no upload has been verified and recorded.
     #[must_use]
     pub fn object(&self) -> Option<&ObjectRef> {
         match self {
@@ -256,7 +259,7 @@ impl OffloadState {
         !matches!(self, OffloadState::Released(_))
     }
 
-    /// Applies a change.
+    /// Returns the offload state that follows `change`, and the data that may then be deleted.
     ///
     /// # Errors
     /// See [`Refused`].
@@ -317,8 +320,8 @@ impl OffloadState {
         }
     }
 
-    /// Returns the cleanup needed when the ledger leaves its topic: garbage in the store, and whether to
-    /// write a tombstone. The object is kept for `grace_ms`, for reads in progress.
+    /// Returns what to delete when the ledger leaves its topic: the object key, if any, and whether to write
+    /// a tombstone for the bookie copies. The object is kept for `grace_ms`, for reads in progress.
     #[must_use]
     pub fn remove(&self, now_ms: u64, grace_ms: u64) -> (Option<Garbage>, bool) {
         let garbage = match self {

@@ -17,20 +17,21 @@ pub enum StoredError {
     /// Invalid protobuf.
     #[error("offload state cannot be decoded: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// Written by a newer version.
+    /// The record of an object to delete has a format version that this build does not know.
     #[error("unknown version of an object deletion record: {0}")]
     Version(u32),
     /// A state this build does not know.
     #[error("offload state {0} is not known")]
     State(u32),
-    /// The ledger's byte range exceeds its compound object.
+    /// The ledger's byte range exceeds the object that it shares with other ledgers.
     #[error("the ledger's byte range exceeds the object that it shares with other ledgers")]
     Part,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredOffload {
-    /// 1 prepared, 2 committed, 3 released; 4, 5 and 6 are the same states for a compound object.
+    /// The offload state: 1 is `Prepared`, 2 `Committed`, 3 `Released`. 4, 5 and 6 are the same states for a
+    /// ledger that shares its object with others.
     #[prost(uint32, tag = "1")]
     state: u32,
     #[prost(fixed64, tag = "2")]
@@ -50,7 +51,8 @@ struct StoredOffload {
     footer_crc: u32,
     #[prost(uint64, tag = "10")]
     committed_ms: u64,
-    /// The first ledger of a compound object. This field and the following ones are unused for other objects.
+    /// The first ledger of an object that holds several. This field and the following ones are unused for
+    /// single-ledger objects.
     #[prost(uint64, tag = "11")]
     first: u64,
     /// Offset of the ledger in the compound object.
@@ -155,7 +157,7 @@ impl OffloadState {
 }
 
 impl Garbage {
-    /// Encodes the garbage record.
+    /// Encodes the metadata record that schedules this object's deletion.
     #[must_use]
     pub fn encode(&self, topic: TopicId, ledger: LedgerId) -> Bytes {
         StoredGarbage {
@@ -170,7 +172,7 @@ impl Garbage {
         .into()
     }
 
-    /// Decodes a garbage record.
+    /// Decodes a metadata record that schedules an object's deletion.
     ///
     /// # Errors
     /// The record is corrupt or of an unknown version.

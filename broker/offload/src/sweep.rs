@@ -15,16 +15,16 @@ const PAGE: usize = 256;
 /// The result of one sweep: a pass over the garbage records, which name the objects to delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SweepReport {
-    /// Garbage records whose object and uploads were deleted.
+    /// Scheduled deletions that were carried out, for both the object and its multipart uploads.
     pub removed: usize,
-    /// Garbage records that are not due yet.
+    /// Scheduled deletions whose earliest time has not come yet.
     pub waiting: usize,
-    /// Garbage records that are unreadable or whose deletion failed. They are kept.
+    /// Scheduled deletions that failed or whose record is unreadable. Their records are kept.
     pub failed: usize,
 }
 
-/// Deletes every object whose garbage record in metadata is due. Any broker may run this: each record is
-/// self-contained, and deletion is idempotent.
+/// Deletes every object that a metadata record schedules for deletion, once the record's time has come. Any
+/// broker may run this: each record is self-contained, and deletion is idempotent.
 ///
 /// # Errors
 /// The garbage records cannot be listed.
@@ -38,7 +38,8 @@ pub async fn sweep(
 ) -> Result<SweepReport, MetaError> {
     let prefix = keys.object_garbage_prefix();
     let (mut swept, mut after) = (SweepReport::default(), None::<String>);
-    // The result of the store identity check, which runs at most once and only if a deletion is due.
+    // Whether the object store is this cluster's. Checked at most once, and only if there is something to
+    // delete.
     let mut usable = None;
     if active(InjectedBug::RemoveUnlisted) {
         remove_unlisted(meta, keys, blobs, cluster).await?;
@@ -66,8 +67,8 @@ pub async fn sweep(
     }
 }
 
-/// Checks the store's identity. In the wrong store a deletion would appear to succeed, and the garbage record
-/// would be dropped while the real object remains.
+/// Returns whether the object store is this cluster's. In the wrong store a deletion would appear to succeed,
+/// and its metadata record would be dropped while the real object remains.
 async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn BlobStore) -> bool {
     match known {
         Some(usable) => *usable,
@@ -81,8 +82,8 @@ async fn store_is_usable(known: &mut Option<bool>, blobs: &dyn BlobStore) -> boo
     }
 }
 
-/// Deletes the object and then its garbage record, so that an interrupted deletion is repeated. The store's
-/// identity is checked in between, because a deletion in the wrong store does not count.
+/// Deletes an object and then the metadata record that schedules its deletion, so that an interrupted
+/// deletion is repeated. In between, checks that the object store is still this cluster's.
 async fn remove(meta: &dyn MetadataStore, blobs: &dyn BlobStore, record: &str, object: &str) -> bool {
     let discarded = async {
         discard(blobs, object).await?;
@@ -107,7 +108,8 @@ async fn remove(meta: &dyn MetadataStore, blobs: &dyn BlobStore, record: &str, o
     }
 }
 
-/// The injected bug [`InjectedBug::RemoveUnlisted`].
+/// Deletes every object that a listing of the metadata does not mention. This is deliberately wrong: it is
+/// the injected bug [`InjectedBug::RemoveUnlisted`].
 async fn remove_unlisted(
     meta: &dyn MetadataStore,
     keys: &Keys,

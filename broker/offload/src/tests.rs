@@ -37,7 +37,8 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
                 return (schedules, Some(format!("{fault:?} at step {step}: {violation}")));
             }
         }
-        // Also inject faults into the takeover, the release, the sweep and the topic deletion.
+        // Also inject faults later: when the next owner takes over, and when bookie copies, unreferenced
+        // objects and the topic are deleted.
         for step in 0..after + steps {
             let world = World::new(part_bytes, ledgers);
             world.owner(Some((steps - 2, Fault::CrashBefore))).await;
@@ -55,7 +56,7 @@ async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
 
 #[tokio::test]
 async fn no_fault_at_any_step_leaks_or_loses_an_object() {
-    // One ledger and a compound object of three, each as a single put and as a multipart upload.
+    // An object with one ledger and an object with three, each as a single put and as a multipart upload.
     for (part_bytes, ledgers) in [(1 << 20, 1), (700, 1), (1 << 20, 3), (3000, 3)] {
         let (schedules, violation) = explore(part_bytes, ledgers).await;
         assert_eq!(violation, None);
@@ -96,7 +97,7 @@ async fn uploads_and_verification_run_on_the_low_priority_pool() {
     let tasks = TaskGroup::new();
     let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();
     let pool_thread = pool.run(async { std::thread::current().id() }).await.unwrap();
-    // A single-ledger object and a compound object.
+    // An object with one ledger, and an object with three.
     for ledgers in [1, 3] {
         let world = World::new(700, ledgers).in_pool(pool.clone());
         world.offload_once().await.unwrap();

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Timeout of the store identity check at startup.
+/// How long startup waits for the check that the object store belongs to this cluster.
 pub const CHECK_MAX: Duration = Duration::from_secs(3);
 
 /// The configured object store cannot be opened.
@@ -37,7 +37,7 @@ pub enum OpenError {
     /// The settings or credentials are invalid.
     #[error(transparent)]
     SetUp(#[from] SetUpError),
-    /// The store is not this cluster's.
+    /// The configured object store does not belong to this cluster.
     #[error(transparent)]
     Wrong(StoreMismatch),
     /// The thread pool cannot be started.
@@ -72,7 +72,7 @@ pub struct Tier {
     pub meters: Meters,
     /// The low-priority thread pool for all object store work.
     pub pool: LowPriorityPool,
-    /// Settings.
+    /// The offload settings.
     pub config: Config,
     /// Name of the cluster: part of every key.
     pub cluster: String,
@@ -148,8 +148,8 @@ impl Tier {
         Ok(Some(Self::assemble(Arc::new(guarded), config.clone(), cluster, clock, rng, running, meters)))
     }
 
-    /// Creates a tier over `blobs` that runs entirely on the caller's runtime, which keeps simulations
-    /// deterministic.
+    /// Creates the tiered storage for the object store `blobs`. It runs entirely on the caller's runtime,
+    /// which keeps simulations deterministic.
     #[must_use]
     pub fn over(
         blobs: Arc<dyn BlobStore>,
@@ -262,8 +262,8 @@ impl Tier {
         ))
     }
 
-    /// Checks that a ledger's object exists before its bookie copies are deleted. Waits if too many checks
-    /// run.
+    /// Checks that a ledger's object exists before its bookie copies are deleted. Waits while
+    /// `CONCURRENT_CHECKS_MAX` object checks are running.
     ///
     /// # Errors
     /// The bookie copies must be kept; see [`release::check_present`].
@@ -272,7 +272,8 @@ impl Tier {
         release::check_present(&*self.blobs, &self.cluster, held).await
     }
 
-    /// Decides whether to commit or abandon a previous owner's upload. Waits if too many checks run.
+    /// Decides whether to commit or abandon an upload that a previous topic owner left unfinished. Waits
+    /// while `CONCURRENT_CHECKS_MAX` object checks are running.
     ///
     /// # Errors
     /// The attempt must stay `Prepared` for now; see [`Unfinished::resolve`].
@@ -285,7 +286,8 @@ impl Tier {
         unfinished.resolve((&self.blobs, &self.pool), &self.cluster, copies, self.clock.wall_ms()).await
     }
 
-    /// Confirms that an object is missing. Waits if too many checks run.
+    /// Confirms that a ledger's object is missing. Waits while `CONCURRENT_CHECKS_MAX` object checks are
+    /// running.
     ///
     /// # Errors
     /// See [`release::confirm_missing`].
@@ -294,7 +296,7 @@ impl Tier {
         release::confirm_missing(&*self.blobs, &self.cluster, held).await
     }
 
-    /// Deletes the unreferenced objects whose deletion is due.
+    /// Deletes the unreferenced objects whose scheduled deletion time has come.
     ///
     /// # Errors
     /// The garbage records cannot be listed.

@@ -17,18 +17,18 @@ use geminga_common::ids::{LedgerId, TopicId};
 use geminga_common::low_priority::LowPriorityPool;
 use std::sync::Arc;
 
-/// An upload attempt that the topic record references but that no broker is running.
+/// An upload attempt that the topic's metadata records as in progress, but that no broker is running.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Unfinished {
-    /// The topic.
+    /// The topic whose ledgers were being uploaded.
     pub topic: TopicId,
-    /// The attempt.
+    /// The unfinished upload attempt, as recorded in the topic's metadata.
     pub attempt: Attempt,
     /// The attempt's ledgers that are still in the topic, with their entry counts and lengths. At least one.
     pub ledgers: Vec<(LedgerId, LedgerTotals)>,
 }
 
-/// Why an attempt can be neither committed nor abandoned yet.
+/// Why an unfinished upload can be neither recorded as complete nor abandoned yet.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnresolvedAttempt {
     /// The object could not be checked.
@@ -40,7 +40,7 @@ pub enum UnresolvedAttempt {
          object will be checked again once the upload can no longer change it"
     )]
     Early {
-        /// The attempt's first ledger.
+        /// The first ledger of the unfinished upload.
         ledger: LedgerId,
         /// The error from reading the bookie copies.
         copies: String,
@@ -48,7 +48,7 @@ pub enum UnresolvedAttempt {
     /// The object is corrupt, and the bookie copies are incomplete.
     #[error("ledger {ledger} is incomplete on bookies ({copies}), and {object}; nothing was deleted")]
     Neither {
-        /// The attempt's first ledger.
+        /// The first ledger of the unfinished upload.
         ledger: LedgerId,
         /// The error from reading the bookie copies.
         copies: String,
@@ -75,8 +75,8 @@ impl Unfinished {
         self.attempt.compound_first.unwrap_or(self.ledgers[0].0)
     }
 
-    /// Returns the changes that commit or abandon the attempt. `copies` reads all its ledgers from bookies;
-    /// it is awaited only if the decision depends on it.
+    /// Returns the offload state changes that record the upload as complete or abandon it. `copies` reads all
+    /// its ledgers from bookies; it is awaited only if the decision depends on it.
     ///
     /// # Errors
     /// The attempt must stay `Prepared` for now; see [`UnresolvedAttempt`].
@@ -138,7 +138,8 @@ impl Unfinished {
     }
 }
 
-/// Returns the object's size, or `None` if it is missing. Checks the store identity before and after.
+/// Returns the object's size, or `None` if it is missing. Checks before and after that the object store is
+/// this cluster's.
 async fn size(blobs: &dyn BlobStore, key: &str) -> Result<Option<u64>, ObjectError> {
     blobs.check_identity().await?;
     let size = match blobs.size(key).await {

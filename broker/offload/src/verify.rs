@@ -14,7 +14,7 @@ use geminga_common::ids::{EntryId, LedgerId, TopicId};
 use geminga_common::low_priority::Stopped;
 use std::ops::Range;
 
-/// Request size for reading a whole object.
+/// Bytes per range request when a whole object is read back for verification.
 pub(crate) const RUN_BYTES: u64 = 8 << 20;
 
 /// An object cannot be read, or is not the expected one.
@@ -189,8 +189,8 @@ pub async fn whole(
     verify_blocks(&blobs, key, ledger, closed, object).await
 }
 
-/// Verifies a compound object in full, including its directory. Reads in large chunks, because the ledgers
-/// are small.
+/// Verifies an object that holds several ledgers in full, including its directory. Reads in large chunks,
+/// because the ledgers are small.
 ///
 /// # Errors
 /// The object is missing, unreadable, corrupt or does not match.
@@ -251,7 +251,7 @@ async fn verify_blocks(
     }
 }
 
-/// Returns the byte range that consecutive rows cover.
+/// Returns the byte range of the consecutive blocks that these index rows describe.
 pub(crate) fn span(rows: &[Row]) -> Range<u64> {
     let start = rows.first().map_or(0, |row| row.offset);
     start..rows.last().map_or(start, |row| row.range().end)

@@ -12,7 +12,7 @@ use geminga_common::ids::{EntryId, MessageIndex};
 /// An entry, with the header fields that the block index needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexedEntry {
-    /// The entry.
+    /// The ledger entry as it is stored in the object.
     pub entry: Entry,
     /// When the broker received the entry, in ms since 1970.
     pub publish_ms: u64,
@@ -37,9 +37,9 @@ pub enum WriteError {
          {length_closed} bytes"
     )]
     End {
-        /// Entries read.
+        /// The number of entries that were read from the ledger.
         entries: u64,
-        /// Bytes read.
+        /// The total bytes of the entries that were read from the ledger.
         length: u64,
         /// Entry count in the ledger metadata.
         entries_closed: u64,
@@ -51,13 +51,13 @@ pub enum WriteError {
 /// Entry count and length of a closed ledger, from its metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LedgerTotals {
-    /// Entries; at least 1.
+    /// The number of entries in the ledger; at least 1.
     pub entries: u64,
-    /// Bytes of headers and payloads.
+    /// The total bytes of the entries' headers and payloads.
     pub length: u64,
 }
 
-/// Writes one object.
+/// Encodes the entries of one ledger as an object, block by block and without I/O.
 #[derive(Debug)]
 pub struct ObjectWriter {
     closed: LedgerTotals,

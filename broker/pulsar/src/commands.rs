@@ -32,7 +32,7 @@ pub(crate) fn handle(cx: &Context, kind: Type, c: BaseCommand) -> Result<(), End
     Ok(())
 }
 
-/// Every command with a request id gets an answer, even if the feature is not supported.
+/// Handles a command that the broker does not support. Every command with a request id gets an answer.
 fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
     let transaction = [
         c.new_txn.as_ref().map(|m| m.request_id),
@@ -44,7 +44,7 @@ fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
         c.end_txn_on_subscription.as_ref().map(|m| m.request_id),
     ];
     if let Some(watch) = &c.watch_topic_list {
-        // CONNECTED does not offer topic watchers either; clients fall back to polling.
+        // The broker does not announce topic list watchers in CONNECTED; clients fall back to polling.
         let request = RequestId(watch.request_id);
         let text = "topic watchers are not supported by this broker";
         return respond::error(&cx.peer, request, ServerError::NotAllowedError, text);
@@ -61,7 +61,7 @@ fn unsupported(cx: &Context, kind: Type, c: &BaseCommand) {
     }
 }
 
-/// A command must have the body that its type announces.
+/// Returns a command's body, or an error that ends the connection if the body for its type is missing.
 fn required<T>(body: Option<T>) -> Result<T, End> {
     body.ok_or(End::Violation("the command's body is missing"))
 }

@@ -119,7 +119,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: TcpStream, address: Socke
     let _closed_either_way = tokio::time::timeout(core.config().keep_alive_interval(), writer_ended).await;
 }
 
-/// The reader's state.
+/// The state of the task that reads and handles one client's frames.
 struct Connection {
     cx: Context,
     sends: SendBuffer,
@@ -169,7 +169,8 @@ impl Connection {
                             return end;
                         }
                         if is_throttled {
-                            // Let the topic count these messages, so that its next pause applies to the next read.
+                            // Let the topic count these messages, so that its rate limit can pause the very
+                            // next read.
                             tokio::task::yield_now().await;
                         }
                     }
@@ -188,7 +189,7 @@ impl Connection {
         self.cx.peer.mark_active();
         self.cx.peer.set_held_back(true); // until the next read
         let result = self.handle_frames().await;
-        // The sends before an invalid frame are still stored.
+        // Pass the parsed sends to their topics even if a later frame was invalid.
         self.sends.flush(&self.cx).await;
         result?;
         if self.cx.peer.handshake().is_none() && self.cx.peer.outbox.queued() > HANDSHAKE_OUTBOX_MAX {

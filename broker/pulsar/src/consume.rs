@@ -28,7 +28,7 @@ const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const UNLOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), UNLOAD_TIMEOUT);
 
-/// SUBSCRIBE.
+/// Handles SUBSCRIBE: attaches a consumer to a subscription.
 pub(crate) fn subscribe(cx: &Context, command: wire::CommandSubscribe) {
     let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
     {
@@ -60,8 +60,8 @@ pub(crate) fn subscribe(cx: &Context, command: wire::CommandSubscribe) {
     });
 }
 
-/// Stores the new consumer and answers its SUBSCRIBE. If the consumer was closed in the meantime, the request
-/// already has its answer.
+/// Adds the new consumer to its connection and answers its SUBSCRIBE. If the consumer was closed in the
+/// meantime, the request already has its answer.
 pub(crate) fn register(
     peer: &Peer,
     id: ConsumerId,
@@ -199,7 +199,8 @@ fn find_or_refuse(cx: &Context, id: ConsumerId, request: RequestId) -> Option<Co
     consumer
 }
 
-/// FLOW. It is ignored for an unknown consumer, which may just have been closed.
+/// Handles FLOW, which gives a consumer more permits. It is ignored for an unknown consumer, which may just
+/// have been closed.
 pub(crate) fn flow(cx: &Context, command: &wire::CommandFlow) -> Result<(), End> {
     if command.message_permits == 0 || command.message_permits > i32::MAX as u32 {
         return Err(End::Violation("FLOW must grant between 1 and 2^31 - 1 permits"));
@@ -210,7 +211,7 @@ pub(crate) fn flow(cx: &Context, command: &wire::CommandFlow) -> Result<(), End>
     Ok(())
 }
 
-/// ACK.
+/// Handles ACK. The client gets a receipt only if the command has a request id.
 pub(crate) fn ack(cx: &Context, command: wire::CommandAck) {
     let id = ConsumerId(command.consumer_id);
     let receipt =
@@ -255,7 +256,7 @@ fn ack_receipt(peer: OpenRequest, id: ConsumerId, request: RequestId) -> Reply<(
     })
 }
 
-/// REDELIVER_UNACKNOWLEDGED_MESSAGES. It is ignored for an unknown consumer.
+/// Handles REDELIVER_UNACKNOWLEDGED_MESSAGES. The command is ignored for an unknown consumer.
 pub(crate) fn redeliver(cx: &Context, command: wire::CommandRedeliverUnacknowledgedMessages) {
     let Some(consumer) = find(cx, ConsumerId(command.consumer_id)) else { return };
     let position = |id: &MessageIdData| Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id));
@@ -263,7 +264,7 @@ pub(crate) fn redeliver(cx: &Context, command: wire::CommandRedeliverUnacknowled
     consumer.redeliver((!positions.is_empty()).then_some(positions), command.consumer_epoch);
 }
 
-/// CLOSE_CONSUMER. It succeeds for an unknown consumer too.
+/// Handles CLOSE_CONSUMER. The command succeeds for an unknown consumer too.
 pub(crate) fn close(cx: &Context, command: &wire::CommandCloseConsumer) {
     let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
     let slot = {
@@ -286,7 +287,7 @@ pub(crate) fn close(cx: &Context, command: &wire::CommandCloseConsumer) {
     }
 }
 
-/// UNSUBSCRIBE.
+/// Handles UNSUBSCRIBE: deletes the consumer's subscription.
 pub(crate) fn unsubscribe(cx: &Context, command: &wire::CommandUnsubscribe) {
     let request = RequestId(command.request_id);
     let id = ConsumerId(command.consumer_id);
@@ -301,7 +302,8 @@ pub(crate) fn unsubscribe(cx: &Context, command: &wire::CommandUnsubscribe) {
     consumer.unsubscribe(command.force(), reply);
 }
 
-/// SEEK. If an earlier SEEK has just closed the consumer, this waits until the client has subscribed it again.
+/// Handles SEEK. If an earlier SEEK has just closed the consumer, waits until the client has subscribed it
+/// again.
 pub(crate) fn seek(cx: &Context, command: wire::CommandSeek) {
     let (id, request) = (ConsumerId(command.consumer_id), RequestId(command.request_id));
     let to = match (&command.message_id, command.message_publish_time) {
@@ -348,7 +350,7 @@ fn start_seek(peer: OpenRequest, request: RequestId, consumer: &Consumer, to: Se
     consumer.seek(to, Reply::new(move |result| respond::outcome(&peer, request, &result)));
 }
 
-/// GET_LAST_MESSAGE_ID.
+/// Handles GET_LAST_MESSAGE_ID: answers with the id of the last message in the consumer's topic.
 pub(crate) fn last_message_id(cx: &Context, command: &wire::CommandGetLastMessageId) {
     let request = RequestId(command.request_id);
     let Some(consumer) = find_or_refuse(cx, ConsumerId(command.consumer_id), request) else { return };
@@ -382,7 +384,7 @@ fn last_message(peer: &Peer, request: RequestId, partition: i32, last: &LastMess
     });
 }
 
-/// CONSUMER_STATS.
+/// Handles CONSUMER_STATS: answers with the statistics of one consumer.
 pub(crate) fn stats(cx: &Context, command: &wire::CommandConsumerStats) {
     let request = command.request_id;
     let answer = move |peer: &Peer, response: wire::CommandConsumerStatsResponse| {

@@ -16,7 +16,7 @@ pub(crate) struct PulsarConsumerSink {
     pub(crate) id: ConsumerId,
     /// The request id of the SUBSCRIBE command that created this consumer.
     pub(crate) request: RequestId,
-    /// The topic's partition index, or -1.
+    /// The topic's partition index, or -1 if the topic is not a partition.
     pub(crate) partition: i32,
 }
 
@@ -26,7 +26,7 @@ impl ConsumerSink for PulsarConsumerSink {
         if info.catching_up {
             push.mark_catching_up();
         }
-        // Allocates only if a partly acknowledged batch is redelivered.
+        // This buffer allocates only if a partly acknowledged batch is redelivered.
         let mut ack_set = Vec::new();
         for entry in entries {
             ack_set.clear();
@@ -52,8 +52,8 @@ impl ConsumerSink for PulsarConsumerSink {
     }
 
     fn is_full(&self, granted: bool) -> bool {
-        // Entries that do not fit must be read from storage again, so allow twice the limit for a consumer
-        // that had reserved space before its read.
+        // Entries that do not fit in the outgoing queue must be read from storage again, so allow twice the
+        // limit for a consumer that had reserved space before its read.
         self.peer.outbox.queued() >= if granted { 2 * FULL_BYTES } else { FULL_BYTES }
     }
 
@@ -78,7 +78,9 @@ impl ConsumerSink for PulsarConsumerSink {
 
     fn closed(&self, reason: ConsumerClosed) {
         let mut slots = self.peer.slots();
-        // A client that seeks subscribes again by itself, and waits for the answer on this connection.
+        // Old clients ignore CLOSE_CONSUMER, so close their connection instead. The exception is the
+        // consumer's own seek: its client subscribes again by itself, and waits for the answer on this
+        // connection.
         if reason != ConsumerClosed::OwnSeek && self.peer.ignores_close_commands() {
             slots.consumers.remove(&self.id);
             return self.peer.close();

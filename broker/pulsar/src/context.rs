@@ -8,7 +8,8 @@ use geminga_proto::decode::DecodeError;
 use geminga_proto::frame::FrameError;
 use std::sync::Arc;
 
-/// One connection's access to the core and to its client. Cheap to clone.
+/// What a command handler needs: the broker's protocol-neutral core and the client's connection. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) core: Arc<Core>,
@@ -25,7 +26,8 @@ impl Context {
         self.core.tasks().spawn(name.into(), OnFailure::Log, handler(self.clone()));
     }
 
-    /// Like [`Self::spawn`], and counts the request against the connection's limit until it is answered.
+    /// Handles a request in its own task. Until it is answered, it counts against the connection's limit on
+    /// requests in progress.
     pub(crate) fn spawn_counted<F>(&self, name: &'static str, handler: impl FnOnce(Self) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

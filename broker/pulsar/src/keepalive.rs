@@ -18,8 +18,9 @@ pub(crate) enum Verdict {
 }
 
 impl Keepalive {
-    /// `active`: a frame has arrived since the last check. `written`: the total bytes written to the client.
-    /// `reading`: the broker is reading the connection.
+    /// Decides once per keep-alive interval whether the client is alive, needs a PING or is dead. `active`: a
+    /// frame has arrived since the last check. `written`: the total bytes written to the client. `reading`:
+    /// the broker is reading the connection.
     pub(crate) fn check(&mut self, active: bool, written: u64, reading: bool) -> Verdict {
         let has_read = std::mem::replace(&mut self.written, written) < written;
         if active || (has_read && !reading) {

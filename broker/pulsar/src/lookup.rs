@@ -12,7 +12,8 @@ use geminga_proto::pulsar::{self as wire, ServerError};
 /// The longest topic pattern that the broker applies. The client applies longer ones, as with Pulsar.
 const PATTERN_MAX: usize = 50;
 
-/// PARTITIONED_METADATA: the number of partitions. It may create a partitioned topic by auto-creation.
+/// Handles PARTITIONED_METADATA: answers with a topic's number of partitions. May auto-create a partitioned
+/// topic.
 pub(crate) fn partitions(cx: &Context, command: wire::CommandPartitionedTopicMetadata) {
     use wire::command_partitioned_topic_metadata_response::LookupType;
     cx.spawn_counted("partition metadata", |cx| async move {
@@ -39,7 +40,7 @@ pub(crate) fn partitions(cx: &Context, command: wire::CommandPartitionedTopicMet
     });
 }
 
-/// LOOKUP: the broker that owns the topic's bundle.
+/// Handles LOOKUP: answers with the broker that owns the topic's bundle.
 pub(crate) fn lookup(cx: &Context, command: wire::CommandLookupTopic) {
     use wire::command_lookup_topic_response::LookupType;
     cx.spawn_counted("lookup", |cx| async move {
@@ -75,7 +76,7 @@ pub(crate) fn lookup(cx: &Context, command: wire::CommandLookupTopic) {
     });
 }
 
-/// GET_TOPICS_OF_NAMESPACE.
+/// Handles GET_TOPICS_OF_NAMESPACE: lists a namespace's topics, optionally filtered by a pattern.
 pub(crate) fn topics(cx: &Context, command: wire::CommandGetTopicsOfNamespace) {
     use wire::command_get_topics_of_namespace::Mode;
     cx.spawn_counted("topics of namespace", |cx| async move {
@@ -93,14 +94,15 @@ pub(crate) fn topics(cx: &Context, command: wire::CommandGetTopicsOfNamespace) {
         };
         let names = match cx.session.topics(&namespace, mode).await {
             Ok(Ok(names)) => names,
-            // Pattern consumers poll, and may start before their namespace exists.
+            // A missing namespace has no topics: pattern consumers poll, and may start before it exists.
             Ok(Err(NamespaceError::NamespaceNotFound(_))) => Vec::new(),
             Ok(Err(error)) => {
                 return respond::error(peer, request, ServerError::MetadataError, error.to_string());
             }
             Err(error) => return respond::refusal(peer, request, &error),
         };
-        // The client also applies patterns whose syntax the broker does not support.
+        // If the pattern is too long or its syntax is unsupported, return all topics; the client filters
+        // them.
         let pattern = command.topics_pattern.as_deref().filter(|text| text.len() <= PATTERN_MAX);
         let pattern = pattern.and_then(|text| Pattern::new(text).ok());
         let names = match &pattern {

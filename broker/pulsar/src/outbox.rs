@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// Payloads from this size on are queued as slices. Smaller ones are cheaper to copy than to write separately.
 const SLICE_MIN: usize = 4096;
-/// Above this many queued bytes, the connection is not read.
+/// When more than this many bytes wait to be written to a client, the broker stops reading its requests.
 pub(crate) const UNREAD_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Default)]
@@ -24,15 +24,16 @@ struct Queue {
     tail: BytesMut,
     bytes: usize,
     catching_up: bool,
-    /// The total number of bytes that the writer has taken.
+    /// The total number of bytes that the connection's writer task has taken from this queue.
     taken: u64,
     closed: bool,
-    /// Dropped when the writer takes the queue or the connection closes. That wakes their receivers.
+    /// One sender per task that waits for the queue to drain. Dropping them wakes those tasks, when the
+    /// writer takes the queued frames or the connection closes.
     drain_waiters: Vec<oneshot::Sender<()>>,
     scheduler: WriteScheduler<Wake>,
 }
 
-/// The contents of the queue, as the writer takes them.
+/// The queued frames that the connection's writer task takes at once to write to the socket.
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) slices: VecDeque<Bytes>,
@@ -51,7 +52,7 @@ pub(crate) struct Outbox {
     pub(crate) written: Arc<AtomicU64>,
 }
 
-/// The locked queue, for adding several frames at once.
+/// Holds the lock on a connection's outgoing queue, for adding several frames at once.
 pub(crate) struct Push<'a> {
     queue: parking_lot::MutexGuard<'a, Queue>,
     was_empty: bool,
@@ -68,8 +69,8 @@ impl WriteGrant for Grant {
         self.reservation.for_read
     }
 
-    /// Queues the consumer for space that it may hold during a storage read. The queue is next served when
-    /// this grant is dropped.
+    /// Puts the consumer in line for outgoing queue space that it may hold while it reads from storage.
+    /// Waiting consumers are next woken when `self`, its current reservation, is dropped.
     fn request_read(&self, wake: Wake) {
         self.outbox.queue.lock().scheduler.enqueue(Reservation { for_read: true, ..self.reservation }, wake);
     }
@@ -83,7 +84,7 @@ impl Drop for Grant {
 }
 
 impl Outbox {
-    /// Locks the queue. Drop the result soon.
+    /// Locks the outgoing queue for adding frames. Drop the returned guard soon.
     pub(crate) fn push(&self) -> Push<'_> {
         let queue = self.queue.lock();
         Push { was_empty: queue.bytes == 0, queue, outbox: self }

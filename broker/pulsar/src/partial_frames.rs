@@ -28,7 +28,7 @@ impl PartialFrameBudget {
     }
 }
 
-/// The frame that is arriving on one connection.
+/// Tracks the size and progress of the frame that is partly received on one connection.
 #[derive(Debug)]
 pub(crate) struct PartialFrame {
     budget: Arc<PartialFrameBudget>,
@@ -51,8 +51,9 @@ impl PartialFrame {
         Self { budget, counted: 0, window: None }
     }
 
-    /// Call before each read, with the bytes received so far and the frame's length. Returns the time after which it
-    /// must be called again even if nothing arrives.
+    /// Counts a large partly received frame against the memory limit, and fails if it arrives too slowly
+    /// while the limit is exceeded. Call before each read, with the bytes received so far and the frame's
+    /// length. Returns the time after which to call again even if nothing arrives.
     pub(crate) fn check(
         &mut self,
         received: usize,
@@ -70,7 +71,8 @@ impl PartialFrame {
         if now >= window.ends {
             let is_slow = received - window.received_at_start < PROGRESS_MIN;
             if is_slow && self.budget.bytes.load(Ordering::Relaxed) > self.budget.limit {
-                // Released at once, so that no further connection is closed for these bytes.
+                // Stop counting this frame at once, so that no further connection is closed because of its
+                // bytes.
                 self.release();
                 return Err(TooSlow);
             }
@@ -79,12 +81,13 @@ impl PartialFrame {
         Ok(Some(window.ends - now))
     }
 
-    /// Call instead of [`Self::check`] while the broker does not read the connection.
+    /// Stops measuring how fast the frame arrives. Call instead of [`Self::check`] while the broker does not
+    /// read the connection.
     pub(crate) fn suspend(&mut self) {
         self.window = None;
     }
 
-    /// Call when the frame is complete.
+    /// Stops counting the frame against the memory limit. Call when the frame is complete.
     pub(crate) fn release(&mut self) {
         if self.counted > 0 {
             self.budget.bytes.fetch_sub(std::mem::take(&mut self.counted), Ordering::Relaxed);
@@ -115,7 +118,7 @@ mod tests {
     fn only_slow_connections_are_closed_and_only_until_the_limit_is_met() {
         let (budget, mut frames) = frames::<4>(3 * SIZE);
         assert!(frames.iter_mut().all(|frame| frame.check(10, SIZE, Duration::ZERO) == Ok(Some(WINDOW))));
-        // The first arrives at the minimum rate, the others not at all.
+        // The first connection's frame arrives at the minimum rate; the other frames make no progress.
         assert_eq!(frames[0].check(10 + PROGRESS_MIN, SIZE, WINDOW), Ok(Some(WINDOW)));
         let closed = frames[1..].iter_mut().filter_map(|frame| frame.check(10, SIZE, WINDOW).err()).count();
         assert_eq!((closed, budget.bytes.load(Ordering::Relaxed)), (1, 3 * SIZE as u64));

@@ -1,9 +1,8 @@
 //! The state of a connection that its reader, its request handlers and its topics share.
 //!
-//! The reader routes SEND, ACK and FLOW through the slots, and a topic clears a slot when it closes a producer or
-//! The reader routes SEND, ACK and FLOW through the slots, which map the client's ids to producers and
-//! consumers. A topic clears a slot when it closes one of them. The slots' lock is never held across an
-//! await.
+//! The connection's reader task routes SEND, ACK and FLOW through the slots, which map the client's ids to
+//! producers and consumers. A topic clears a slot when it closes one of them. The slots' lock is never held
+//! across an await.
 
 use crate::client_library::ClientLibrary;
 use crate::outbox::{Outbox, UNREAD_MAX};
@@ -27,24 +26,24 @@ const REQUESTS_MAX: usize = 2048;
 /// A producer that its topic has accepted.
 #[derive(Clone)]
 pub(crate) struct Attached {
-    /// Identifies the sink that receives this producer's events. The producer id cannot: the client may reuse
-    /// it while the topic still has this producer.
+    /// Identifies the `PulsarProducerSink` that sends this producer's receipts and events to the client. The
+    /// producer id cannot: the client may reuse it while the topic still has this producer.
     pub(crate) sink_id: u64,
     pub(crate) producer: Producer,
 }
 
 pub(crate) enum ProducerSlot {
-    /// Being created for this request.
+    /// The producer is being created for the PRODUCER command with this request id.
     Pending(RequestId),
-    /// Queued for exclusive access.
+    /// The producer is waiting for exclusive access to its topic.
     Waiting(Attached),
     Ready(Attached),
-    /// Closed by the broker at this time. Sends that are still in transit are dropped for a while.
+    /// The broker closed the producer at this time. Sends that are still in transit are dropped for a while.
     ClosedByBroker(Mono),
 }
 
 pub(crate) enum ConsumerSlot {
-    /// Being created for this request.
+    /// The consumer is being created for the SUBSCRIBE command with this request id.
     Pending(RequestId),
     Ready(Consumer),
 }
@@ -52,7 +51,7 @@ pub(crate) enum ConsumerSlot {
 /// The producers and consumers of one connection, by the ids that the client chose.
 #[derive(Default)]
 pub(crate) struct Slots {
-    /// The connection has ended, and nothing may be added.
+    /// Whether the connection has ended. No producer or consumer may be added after that.
     pub(crate) ended: bool,
     pub(crate) producers: HashMap<ProducerId, ProducerSlot>,
     /// Producers whose next PRODUCER command is refused with this text, to make the client fail its pending sends.
@@ -84,14 +83,14 @@ pub(crate) struct Handshake {
     pub(crate) client_version: String,
     /// The library that `client_version` names.
     pub(crate) library: ClientLibrary,
-    /// The lower of the client's and the broker's version.
+    /// The lower of the client's and the broker's Pulsar protocol version.
     pub(crate) protocol_version: i32,
     pub(crate) supports_partial_producer: bool,
 }
 
 pub(crate) struct Peer {
     id: u64,
-    /// In Pulsar's notation: `/127.0.0.1:1234`.
+    /// The client's socket address, in Pulsar's notation: `/127.0.0.1:1234`.
     pub(crate) address: String,
     pub(crate) outbox: Arc<Outbox>,
     /// Notified when a SUBSCRIBE has been answered.
@@ -113,7 +112,7 @@ pub(crate) struct Peer {
     requests_halved: Notify,
 }
 
-/// Counts as a request in progress until it is dropped.
+/// Counts one request against its connection's limit on requests in progress, until it is dropped.
 pub(crate) struct OpenRequest(Arc<Peer>);
 
 impl Deref for OpenRequest {
@@ -172,7 +171,7 @@ impl Peer {
         self.handshake.get_or_init(|| handshake);
     }
 
-    /// `None` before CONNECT.
+    /// Returns what the client announced in CONNECT, or `None` before CONNECT.
     pub(crate) fn handshake(&self) -> Option<&Handshake> {
         self.handshake.get()
     }
@@ -181,7 +180,8 @@ impl Peer {
         self.handshake().map_or(ClientLibrary::Other, |handshake| handshake.library)
     }
 
-    /// Clients of protocol version 12 and older do not act on CLOSE_PRODUCER or CLOSE_CONSUMER.
+    /// Returns whether the client ignores CLOSE_PRODUCER and CLOSE_CONSUMER, as clients of protocol version
+    /// 12 and older do.
     pub(crate) fn ignores_close_commands(&self) -> bool {
         self.handshake().is_some_and(|handshake| handshake.protocol_version <= 12)
     }
@@ -190,12 +190,12 @@ impl Peer {
         self.slots.lock()
     }
 
-    /// Asks the reader to end the connection.
+    /// Asks the connection's reader task to end the connection.
     pub(crate) fn close(&self) {
         self.closing.cancel();
     }
 
-    /// Cancelled by [`Self::close`].
+    /// Returns the token that [`Self::close`] cancels to end the connection.
     pub(crate) fn closing(&self) -> &CancellationToken {
         &self.closing
     }
@@ -235,7 +235,8 @@ impl Peer {
         ((now < until).then(|| until.saturating_sub(now)), nanos > 0)
     }
 
-    /// Records whether the broker has stopped reading for a reason of its own.
+    /// Records whether the broker has stopped reading this connection to apply back-pressure. The client's
+    /// silence then does not count against it.
     pub(crate) fn set_held_back(&self, held_back: bool) {
         self.held_back.store(held_back, Ordering::Relaxed);
     }
@@ -338,7 +339,8 @@ mod tests {
             peer.detached.cancel();
             peer.set_held_back(held_back);
             peer.outbox.frame(|out| out.resize(queued, 0));
-            // `join!` polls the probe first, so the bytes count as written during its wait.
+            // `join!` polls the liveness check first, so these bytes count as written while it waits for a
+            // PONG.
             let reading = async { peer.outbox.written.fetch_add(reads as u64, Ordering::Relaxed) };
             let (probed, _) = tokio::join!(peer.probe(Duration::from_millis(1)), reading);
             assert_eq!(probed, alive, "{queued} queued, reads {reads}, held back: {held_back}");

@@ -10,7 +10,7 @@ use geminga_common::ids::{ProducerId, RequestId};
 use geminga_common::names::SubscriptionName;
 use geminga_proto::pulsar::{self as wire, ServerError};
 
-/// PRODUCER.
+/// Handles PRODUCER: attaches a producer to a topic.
 pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
     let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
     {
@@ -42,7 +42,7 @@ pub(crate) fn producer(cx: &Context, command: wire::CommandProducer) {
     cx.spawn(format!("producer {id} of {}", cx.peer.address), |cx| async move {
         let Err(error) = create(&cx, command).await else { return };
         let mut slots = cx.peer.slots();
-        // If the slot is no longer pending, the client has closed the producer and already has its answer.
+        // If this request is no longer pending, the client has closed the producer and has its answer.
         if slots.is_producer_pending(id, request) {
             slots.producers.remove(&id);
             respond::refusal(&cx.peer, request, &error);
@@ -84,7 +84,8 @@ async fn create(cx: &Context, command: wire::CommandProducer) -> Result<(), Topi
     Ok(())
 }
 
-/// CLOSE_PRODUCER. It is answered after the producer's last send, and succeeds for an unknown producer too.
+/// Handles CLOSE_PRODUCER. The command is answered after the producer's last send, and succeeds for an
+/// unknown producer too.
 pub(crate) fn close(cx: &Context, command: &wire::CommandCloseProducer) {
     let (id, request) = (ProducerId(command.producer_id), RequestId(command.request_id));
     let slot = {

@@ -27,13 +27,13 @@ pub(crate) struct PulsarProducerSink {
     activated_early: OnceLock<Option<u64>>,
 }
 
-/// The state of this sink's producer on its connection.
+/// The state of a producer on its client's connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Unanswered,
     Waiting,
     Ready,
-    /// The client has closed it.
+    /// The client has closed the producer, or the connection no longer has it for another reason.
     Gone,
 }
 
@@ -52,7 +52,8 @@ impl PulsarProducerSink {
         }
     }
 
-    /// Puts the new producer into its slot and answers the client, unless it has been closed in the meantime.
+    /// Adds the new producer to its connection and answers its PRODUCER command, unless the producer has been
+    /// closed in the meantime.
     pub(crate) fn register(&self, mut producer: Producer) {
         let mut slots = self.peer.slots();
         if self.state(&slots) != State::Unanswered {
@@ -84,7 +85,7 @@ impl ProducerSink for PulsarProducerSink {
 
     fn failed(&self, sends: &[SequenceIds], reason: &str) {
         for ids in sends {
-            // For a batch, clients expect the higher of the two ids.
+            // A batch has a first and a highest sequence id. Clients expect the higher one in the receipt.
             let sequence_id = ids.first.max(ids.highest.unwrap_or(0));
             respond::send_error(&self.peer, self.id, sequence_id, ServerError::PersistenceError, reason);
         }
@@ -102,8 +103,8 @@ impl ProducerSink for PulsarProducerSink {
                 (producer.is_waiting, producer.topic_epoch) = (false, topic_epoch);
                 self.answer(&mut slots, producer);
             }
-            // Not registered yet, so keep the epoch for `register`. If the client has closed the producer
-            // instead, the topic is about to remove it.
+            // The producer got exclusive access before `register` ran, so keep the topic epoch for it. Or the
+            // client has closed the producer, and the topic is about to remove it.
             _ => drop(self.activated_early.set(topic_epoch)),
         }
     }

@@ -6,7 +6,7 @@
 
 /// The initial size of a read buffer allocation (a chunk), and the limit before CONNECT.
 pub(crate) const CHUNK_MIN: usize = 8 * 1024;
-/// Largest chunk, unless a frame needs more.
+/// The largest read buffer allocation (chunk) in bytes, unless a frame needs more.
 const CHUNK_MAX: usize = 256 * 1024;
 /// For frames of at least this size, reads end at frame boundaries, so that no frame must be copied.
 const ALIGNED_MIN: usize = 4 * 1024;
@@ -15,21 +15,21 @@ const ALONE_MIN: usize = 32 * 1024;
 /// Extra bytes for a predicted frame: one producer's frames differ slightly in size because of varints.
 const SLACK: usize = 64;
 
-/// The read history of one connection.
+/// Chooses the size of one connection's next socket read, from its recent reads and frames.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     chunk: usize,
     chunk_max: usize,
     /// Size of the last frame, in bytes.
     frame: usize,
-    /// The last read's limit.
+    /// The most bytes that the last socket read was allowed to return.
     limit: usize,
 }
 
-/// What to do before the next read.
+/// How much buffer space to reserve for the next socket read, and how many bytes to read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Plan {
-    /// Reserve this many additional bytes, in a new chunk if necessary.
+    /// Additional bytes to reserve in the read buffer, in a new allocation if necessary.
     pub(crate) room: Option<usize>,
     /// Read this many bytes at most; at least one.
     pub(crate) limit: usize,
@@ -40,7 +40,7 @@ impl ReadAhead {
         Self { chunk: CHUNK_MIN, chunk_max: CHUNK_MIN, frame: 0, limit: CHUNK_MIN }
     }
 
-    /// Call after CONNECT.
+    /// Lets the read buffer grow to `CHUNK_MAX`. Call after CONNECT.
     pub(crate) fn allow_large_chunks(&mut self) {
         self.chunk_max = CHUNK_MAX;
     }
@@ -50,7 +50,8 @@ impl ReadAhead {
         self.frame = frame;
     }
 
-    /// Records a read of `read` bytes. A read that reached its limit doubles the chunk size.
+    /// Records a socket read of `read` bytes. A read that reached its limit doubles the size of later read
+    /// buffer allocations.
     pub(crate) fn read(&mut self, read: usize) {
         if read == self.limit {
             self.chunk = (self.chunk * 2).min(self.chunk_max);
@@ -64,8 +65,8 @@ impl ReadAhead {
         let end = if known { needed } else { self.frame.max(needed) };
         let whole = if known { end } else { end + SLACK };
         let aligned = end >= ALIGNED_MIN;
-        // Replace a chunk when so little is left that a read is not worth its system call, but no earlier: the kernel
-        // must clear the memory of a new one.
+        // Allocate a new read buffer when so little space is left that a read is not worth its system call,
+        // but no earlier: the kernel must clear the memory of a new one.
         let worth = if aligned { 0 } else { self.chunk / 8 };
         let fits = whole <= capacity && worth <= capacity - have;
         let room = (!fits).then(|| whole.max(self.chunk) - have);
@@ -97,7 +98,8 @@ mod tests {
         fresh: usize,
     }
 
-    /// Reads a stream of frames through the plan, at most `arrives` bytes a time.
+    /// Simulates reading frames of the given sizes from a socket that delivers at most `arrives` bytes per
+    /// read.
     fn cost(frames: impl Iterator<Item = usize>, arrives: usize) -> Cost {
         let mut ahead = ReadAhead::new();
         ahead.allow_large_chunks();

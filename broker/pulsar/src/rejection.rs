@@ -23,7 +23,7 @@ pub(crate) enum Reason {
     NotAllowed,
     /// The message is larger than a bookie accepts.
     TooLarge {
-        /// The limit was lowered after this connection was opened.
+        /// Whether the size limit was lowered after CONNECTED announced it to this client.
         stale_limit: bool,
     },
 }
@@ -47,14 +47,15 @@ fn response(reason: Reason, library: ClientLibrary) -> Response {
         (Reason::Checksum, Java | Go(_)) => Response::ErrorAndClose(ServerError::ChecksumError),
         (Reason::Checksum, Cpp(_) | Other) => Response::Error(ServerError::ChecksumError),
         (Reason::TooLarge { stale_limit: true }, Go(_) | Cpp(_)) => Response::Disconnect,
-        // After NotAllowedError, Go ignores the producer permanently and C++ repeats the send forever.
+        // After NotAllowedError, the Go client ignores the producer permanently and the C++ client repeats
+        // the send forever.
         (_, Go(_) | Cpp(_)) => Response::FailPending,
         (Reason::Malformed, Other) => Response::Error(ServerError::MetadataError),
         (_, Java | Other) => Response::Error(ServerError::NotAllowedError),
     }
 }
 
-/// The rejection of a send. For a batch, `sequence_id` is the highest id in it.
+/// Describes a rejected send and how to answer it. For a batch, `sequence_id` is the highest id in the batch.
 pub(crate) fn reject(
     peer: Arc<Peer>,
     id: ProducerId,

@@ -22,14 +22,14 @@ fn encode(out: &mut BytesMut, kind: Type, set: impl FnOnce(&mut BaseCommand)) {
     encode_command(&command, out);
 }
 
-/// SUCCESS.
+/// Answers a request with SUCCESS.
 pub(crate) fn success(peer: &Peer, request: RequestId) {
     command(peer, Type::Success, |c| {
         c.success = Some(Box::new(wire::CommandSuccess { request_id: request.0, schema: None }));
     });
 }
 
-/// ERROR with a code and a message.
+/// Answers a request with an ERROR that has this code and message.
 pub(crate) fn error(peer: &Peer, request: RequestId, code: wire::ServerError, message: impl Into<String>) {
     let message = message.into();
     command(peer, Type::Error, |c| {
@@ -37,12 +37,12 @@ pub(crate) fn error(peer: &Peer, request: RequestId, code: wire::ServerError, me
     });
 }
 
-/// ERROR for a topic's refusal.
+/// Answers a request with an ERROR whose code and message describe a topic error.
 pub(crate) fn refusal(peer: &Peer, request: RequestId, refused: &TopicError) {
     error(peer, request, server_error(refused), refused.to_string());
 }
 
-/// SUCCESS or ERROR.
+/// Answers a request with SUCCESS or ERROR, according to `result`.
 pub(crate) fn outcome(peer: &Peer, request: RequestId, result: &Result<(), TopicError>) {
     match result {
         Ok(()) => success(peer, request),
@@ -50,7 +50,7 @@ pub(crate) fn outcome(peer: &Peer, request: RequestId, result: &Result<(), Topic
     }
 }
 
-/// PRODUCER_SUCCESS.
+/// Answers a PRODUCER command with PRODUCER_SUCCESS.
 pub(crate) fn producer_success(peer: &Peer, request: RequestId, producer: &Producer) {
     command(peer, Type::ProducerSuccess, |c| {
         c.producer_success = Some(Box::new(wire::CommandProducerSuccess {
@@ -64,12 +64,12 @@ pub(crate) fn producer_success(peer: &Peer, request: RequestId, producer: &Produ
     });
 }
 
-/// A schema version on the wire, where empty bytes mean none.
+/// Encodes a schema version for the wire, where empty bytes mean none.
 pub(crate) fn schema_version(version: Option<SchemaVersion>) -> Bytes {
     version.map(|version| version.to_bytes()).unwrap_or_default()
 }
 
-/// SEND_ERROR.
+/// Queues a SEND_ERROR, which tells a producer that one of its sends failed.
 pub(crate) fn send_error(
     peer: &Peer,
     producer: ProducerId,
@@ -88,7 +88,7 @@ pub(crate) fn send_error(
     });
 }
 
-/// CLOSE_PRODUCER from the broker's side.
+/// Queues a CLOSE_PRODUCER, which tells the client that the broker has closed its producer.
 pub(crate) fn close_producer(peer: &Peer, producer: ProducerId) {
     command(peer, Type::CloseProducer, |c| {
         c.close_producer = Some(Box::new(wire::CommandCloseProducer {
@@ -99,7 +99,7 @@ pub(crate) fn close_producer(peer: &Peer, producer: ProducerId) {
     });
 }
 
-/// CLOSE_CONSUMER from the broker's side.
+/// Queues a CLOSE_CONSUMER, which tells the client that the broker has closed its consumer.
 pub(crate) fn close_consumer(peer: &Peer, consumer: ConsumerId) {
     command(peer, Type::CloseConsumer, |c| {
         c.close_consumer = Some(Box::new(wire::CommandCloseConsumer {

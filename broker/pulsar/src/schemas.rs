@@ -19,7 +19,7 @@ pub(crate) fn from_wire(cx: &Context, schema: &wire::Schema) -> SchemaData {
     }
 }
 
-/// GET_SCHEMA: one version, or the latest.
+/// Handles GET_SCHEMA: answers with the requested version of a topic's schema, or with the latest.
 pub(crate) fn get(cx: &Context, command: wire::CommandGetSchema) {
     cx.spawn_counted("get schema", |cx| async move {
         let mut response =
@@ -69,7 +69,7 @@ async fn find(
     }
 }
 
-/// GET_OR_CREATE_SCHEMA.
+/// Handles GET_OR_CREATE_SCHEMA: registers a schema for a topic and answers with its version.
 pub(crate) fn get_or_create(cx: &Context, command: wire::CommandGetOrCreateSchema) {
     cx.spawn_counted("get or create schema", |cx| async move {
         let schema = from_wire(&cx, &command.schema);

@@ -36,7 +36,7 @@ struct Group {
     id: ProducerId,
     producer: Producer,
     entries: Vec<NewEntry>,
-    /// A rejected send ends the group.
+    /// The rejection of the send that follows `entries`, if any. No further sends are added after it.
     rejection: Option<Rejection>,
     bytes: usize,
 }
@@ -66,8 +66,8 @@ impl SendBuffer {
         Ok(())
     }
 
-    /// Returns the group to which a producer's next send is added. `None` means that the send is dropped,
-    /// because the broker has just closed the producer.
+    /// Returns the list that collects a producer's sends from the current socket read. `None` means that the
+    /// send is dropped, because the broker has just closed the producer.
     fn group_of(&mut self, cx: &Context, id: ProducerId) -> Result<Option<&mut Group>, End> {
         if let Some(at) = self.groups.iter().rposition(|group| group.id == id)
             && self.groups[at].rejection.is_none()

@@ -8,8 +8,8 @@ use geminga_common::tasks::OnFailure;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Accepts clients until the core's tasks are stopped. `catch_up` is the low-priority thread pool that writes
-/// to consumers that are far behind.
+/// Accepts clients until the broker's tasks are stopped. `catch_up` is the low-priority thread pool that
+/// writes to consumers that are far behind.
 pub async fn serve(
     core: Arc<Core>,
     listener: TcpListener,

@@ -5,7 +5,7 @@ use geminga_broker_core::namespace::QuotaPolicy;
 use geminga_common::error::Code;
 use geminga_proto::pulsar::ServerError;
 
-/// The code that Pulsar sends in the same situation.
+/// Returns the error code that a Pulsar broker sends for the same failure.
 pub(crate) fn server_error(error: &TopicError) -> ServerError {
     match error {
         TopicError::NotReady | TopicError::Deleting(_) | TopicError::NotOwner(_) => {

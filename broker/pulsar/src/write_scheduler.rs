@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-/// A connection is writable below this many queued bytes.
+/// Consumers may add messages while a connection's outgoing queue holds fewer than this many bytes.
 pub(crate) const WRITABLE_BYTES: usize = 1024 * 1024;
 /// From this many queued bytes on, a consumer must wait even if there was space when its storage read began.
 pub(crate) const FULL_BYTES: usize = 6 * 1024 * 1024;
@@ -24,13 +24,14 @@ pub(crate) struct Reservation {
 
 struct Queue<T> {
     waiting: VecDeque<(usize, T)>,
-    /// The sum of this queue's reservations that are not released.
+    /// Total bytes that are reserved for the consumers woken from this queue and not released yet.
     reserved: usize,
 }
 
 /// Decides which waiting consumer gets outbox space next. `T` is the callback that wakes a consumer.
 pub(crate) struct WriteScheduler<T> {
-    /// Indexed by [`Reservation::for_read`].
+    /// The waiting consumers: index 0 for those ready to send, index 1 for those that must read storage
+    /// first.
     queues: [Queue<T>; 2],
     is_waking: bool,
 }
@@ -46,8 +47,8 @@ impl<T> WriteScheduler<T> {
         self.queues.iter().all(|queue| queue.waiting.is_empty())
     }
 
-    /// Whether a consumer is waiting for space, other than for a storage read. Others must then queue behind
-    /// it.
+    /// Whether a consumer is waiting for space in the outgoing queue, not counting those that must read from
+    /// storage first. New consumers must then wait behind it.
     pub(crate) fn has_writers(&self) -> bool {
         !self.queues[0].waiting.is_empty()
     }

@@ -41,11 +41,12 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 struct Writer {
     socket: OwnedWriteHalf,
     batch: Batch,
-    /// The outbox's count of what was written.
+    /// The total bytes written to the socket. The connection's outgoing queue shares this counter.
     written: Arc<AtomicU64>,
 }
 
-/// Writes a peer's outbox until the connection closes or fails. `catch_up` is the low-priority pool.
+/// Writes a connection's outgoing queue to its socket until the connection closes or fails. `catch_up` is the
+/// low-priority thread pool that writes to consumers that are far behind.
 pub(crate) async fn drain(peer: &Peer, socket: OwnedWriteHalf, catch_up: &LowPriorityPool) {
     let outbox = &peer.outbox;
     let mut writer = Writer { socket, batch: Batch::default(), written: outbox.written.clone() };
@@ -185,7 +186,8 @@ mod tests {
         }
     }
 
-    /// Whether any bytes arrive while the pool is busy. Also checks that all arrive once it is free.
+    /// Returns whether any bytes reach the client while the low-priority pool is blocked. Also checks that
+    /// all arrive once the pool is free.
     async fn bypasses_the_pool(bytes: usize, old: bool, producer: Option<ProducerSlot>) -> bool {
         let tasks = TaskGroup::new();
         let pool = LowPriorityPool::new(&tasks, "lane", 1).unwrap();

@@ -46,7 +46,7 @@ fn command(kind: Type, set: impl FnOnce(&mut BaseCommand)) -> BaseCommand {
     command
 }
 
-/// A SEND frame. The command never states the batch size: only the entry's metadata does.
+/// Encodes a SEND frame. The command never states the batch size: only the entry's metadata does.
 pub(super) fn send_frame(sequence_id: u64, batch: Option<i32>, bytes: usize) -> BytesMut {
     let highest_sequence_id = batch.map(|size| sequence_id + size as u64 - 1);
     let send = wire::CommandSend { sequence_id, highest_sequence_id, ..Default::default() };

@@ -60,8 +60,8 @@ impl Clock for JumpingClock {
     }
 }
 
-/// A store whose reads fail while it is down. Each failure takes 30 s on the broker's clock, which uses up
-/// any retry deadline.
+/// A metadata store whose reads fail while it is down. Each failure takes 30 s on the broker's clock, which
+/// uses up any retry deadline.
 struct FailingStore {
     inner: MemoryStore,
     switches: Arc<Switches>,

@@ -61,13 +61,14 @@ async fn order_holds_when_a_client_repeats_a_send_after_a_checksum_error() {
     }
 }
 
-/// Message 0, a batch 1 to 3 that exceeds the limit set here, and message 4.
+/// Lowers the bookie's entry size limit and returns three SEND frames: message 0, an oversized batch of
+/// messages 1 to 3, and message 4.
 fn sends_around_an_oversized_batch(server: &Server) -> Vec<u8> {
     server.switches.entry_limit.store(200_000, SeqCst);
     [send_frame(0, None, 100), send_frame(1, Some(3), 300_000), send_frame(4, None, 100)].concat()
 }
 
-/// Java acts on the error only if it names the highest id of the oldest pending send.
+/// The Java client acts on a SEND_ERROR only if it names the highest sequence id of the oldest pending send.
 #[tokio::test]
 async fn an_oversized_send_is_rejected_after_the_receipts_before_it() {
     let server = Server::start().await;

@@ -27,7 +27,7 @@ const CREDENTIAL_KEYS: [&str; 9] = [
 /// Looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// A profile's keys and region.
+/// The access keys and the region of an AWS profile.
 #[derive(PartialEq, Eq)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct Profile {
@@ -75,7 +75,8 @@ pub(super) fn read(environment: Environment<'_>) -> Result<Option<Profile>, Stri
     ))
 }
 
-/// Parses one of the files and returns it with its path. A missing file counts as empty.
+/// Parses the shared AWS credentials or config file and returns it with its path. A missing file counts as
+/// empty.
 #[allow(clippy::disallowed_methods)] // a small file outside the data directory
 fn file(environment: Environment<'_>, variable: &str, name: &str) -> Result<(Ini, String), String> {
     let mut sections = Ini::new_from_defaults(of_aws());

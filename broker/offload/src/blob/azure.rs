@@ -33,12 +33,12 @@ use std::sync::Arc;
 /// The header that selects the block blob type.
 const BLOCKS: (&str, &str) = ("x-ms-blob-type", "BlockBlob");
 
-/// The backend for a prefix in an Azure container.
+/// The object store backend that keeps objects under a prefix in an Azure container.
 pub(super) struct Azure {
     store: MicrosoftAzure,
     pub(super) sender: Sender,
     connector: ThrottledConnector,
-    /// Empty, or ends with a slash.
+    /// The prefix of all blob names in the container. It is empty or ends with a slash.
     prefix: String,
 }
 
@@ -79,7 +79,7 @@ fn without_credentials(builder: &MicrosoftAzureBuilder) -> Option<String> {
     })
 }
 
-/// Returns why the settings from the environment cannot be used, if so.
+/// Returns why the Azure account and credentials from the environment cannot be used, or `None` if they can.
 fn refused(builder: &MicrosoftAzureBuilder) -> Option<&'static str> {
     let has = |key: AzureConfigKey| builder.get_config_value(&key).is_some();
     if !has(AzureConfigKey::AccountName) {
@@ -140,7 +140,7 @@ impl Azure {
         let mut call = Call::new(Method::DELETE, key, self.path(key), self.sender.soon_ms());
         call.headers = tag.map(|tag| ("if-match", quoted(tag))).into_iter().collect();
         match self.sender.call(call).await {
-            // The marker is gone, or has been replaced by the object.
+            // The empty blob that marked the upload is gone, or the finished object has replaced it.
             Err(RequestError { status: 412, .. }) if tag.is_some() => Ok(()),
             deleted => ignore_not_found(deleted.map(drop).map_err(BlobError::from)),
         }
@@ -306,7 +306,7 @@ impl BlobStore for Azure {
         after: Option<&'a str>,
         limit: usize,
     ) -> StoreFuture<'a, Vec<ListedObject>> {
-        // Azurite ignores the start offset, so filter here too.
+        // The Azurite emulator ignores a listing's start offset, so filter here too.
         let behind = after.map(|after| self.path(after));
         let is_object = move |found: &ObjectMeta| {
             found.size > 0 && behind.as_ref().is_none_or(|behind| found.location > *behind)

@@ -19,12 +19,12 @@ use object_store::signer::Method;
 use serde::Deserialize;
 use std::ops::Range;
 
-/// The backend for a prefix in a bucket.
+/// The object store backend that keeps objects under a prefix in an S3 or Google bucket.
 pub(super) struct Bucket<S> {
     pub(super) store: S,
     pub(super) sender: Sender,
     pub(super) connector: ThrottledConnector,
-    /// Empty, or ends with a slash.
+    /// The prefix of all object keys in the bucket. It is empty or ends with a slash.
     pub(super) prefix: String,
     /// Signed headers for requests that create an object, such as server-side encryption.
     pub(super) create_headers: Vec<(&'static str, String)>,
@@ -63,7 +63,7 @@ impl<S> Bucket<S> {
         Path::from(format!("{}{key}", self.prefix))
     }
 
-    /// A `PUT` without a deadline of its own.
+    /// Builds a `PUT` request whose signature has the default validity, for callers that have no deadline.
     fn upload<'a>(&self, key: &'a str, bytes: Vec<Bytes>) -> Call<'a> {
         let until_ms = self.sender.now_ms() + checksummed::VALID_MS;
         Call { body: payload(bytes), ..Call::new(Method::PUT, key, self.path(key), until_ms) }

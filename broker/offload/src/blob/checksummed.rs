@@ -12,13 +12,13 @@ use md5::{Digest as _, Md5};
 /// How long a signature is valid if its request has no deadline. S3 tolerates 15 minutes of clock skew.
 pub(super) const VALID_MS: u64 = 15 * 60 * 1000;
 
-/// Adds the checksum of the body.
+/// Adds a `Content-MD5` header with the checksum of the request's body.
 pub(super) fn add_checksum(call: &mut Call<'_>) {
     let digest = call.body.iter().fold(Md5::new(), Md5::chain_update).finalize();
     call.headers.push(("content-md5", base64::engine::general_purpose::STANDARD.encode(digest)));
 }
 
-/// Stores an object unless the key exists. Returns whether it did.
+/// Stores an object unless the key exists. Returns whether this call created the object.
 pub(super) async fn create(sender: &Sender, mut call: Call<'_>) -> Result<bool, BlobError> {
     let key = call.key.to_owned();
     call.headers.push(("if-none-match", "*".to_owned()));

@@ -56,12 +56,12 @@ async fn objects_are_kept(blobs: &dyn BlobStore) {
     assert_eq!(blobs.list("c", None, 10).await, Ok(vec![]));
 }
 
-/// The effect of a second `begin` for the same key.
+/// What a backend does when a multipart upload is started twice for the same key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Second {
-    /// It starts a separate upload, which remains when the first is completed.
+    /// The second start creates a separate upload, which remains when the first is completed.
     Upload,
-    /// It resumes the first upload.
+    /// The second start resumes the first upload.
     Nothing,
 }
 
@@ -248,7 +248,7 @@ async fn late_presigned_requests_are_rejected(blobs: &dyn BlobStore, sender: &Se
     assert_eq!(blobs.uploads("k").await, Ok(vec![]));
 }
 
-/// A connector with its own meters.
+/// Returns an HTTP connector that throttles requests and counts them in metrics of its own.
 fn connector(config: &Config) -> ThrottledConnector {
     let clock = SystemClock::shared();
     let counted =
@@ -310,7 +310,8 @@ async fn real_azure_rejects_late_presigned_requests() {
     late_presigned_requests_are_rejected(&azure, &azure.sender, vec![whole, block]).await;
 }
 
-/// Late requests of an aborted upload never create a blob, even if its blocks still exist.
+/// Requests that reach Azure after their upload was aborted never create a blob, even if the uploaded blocks
+/// still exist.
 #[tokio::test]
 async fn real_azure_completes_an_upload_only_over_its_own_marker() {
     let Some(config) = real("az", "GEMINGA_TEST_AZURE", "mark") else { return };

@@ -35,7 +35,7 @@ type DirectoryId = (u64, u64);
 
 /// The backend for a local directory.
 pub(super) struct Directory {
-    /// Set once the directory is known to exist.
+    /// The `object_store` handle of the root directory. Set once the directory is known to exist.
     files: Mutex<Option<LocalFileSystem>>,
     root: PathBuf,
     /// The directory in which the identity object, which ties the store to this cluster, was last read.
@@ -80,7 +80,8 @@ impl Directory {
         .await
     }
 
-    /// Like `files`, but fails if the directory is no longer the one that held the identity object.
+    /// Opens the root directory. Fails if it is no longer the directory that held the cluster's identity
+    /// object, for example after an unmount.
     async fn verified_files(&self, key: &str) -> Result<LocalFileSystem, BlobError> {
         let (now, found) = (self.directory_id(key).await?, *self.found.lock());
         if found.is_some() && now != found {
@@ -197,7 +198,7 @@ impl BlobStore for Directory {
         async move { requests::range(&self.files(key).await?, Path::from(key), key, range).await }.boxed()
     }
 
-    /// Scans for temporary files, which also finds this process's uploads.
+    /// Lists incomplete multipart uploads, including this process's, by scanning for their temporary files.
     fn uploads<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, Vec<(String, UploadId)>> {
         async move {
             let (root, below) = (self.root.clone(), prefix.to_owned());

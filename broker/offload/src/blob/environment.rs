@@ -20,7 +20,7 @@ const BUCKET_KEY: &str = "AWS_SSE_BUCKET_KEY_ENABLED";
 const PAIRS: [(&str, &str); 3] =
     [(KMS_KEY, ENCRYPTION), (BUCKET_KEY, ENCRYPTION), ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN")];
 
-/// Builds client settings from environment variables.
+/// Builds the settings of the `object_store` S3 client from environment variables.
 ///
 /// # Errors
 /// A variable cannot be honoured. The error says what to do instead.
@@ -49,7 +49,7 @@ pub(super) fn settings(
 /// Returns the `object_store` configuration key for an environment variable, if it has one.
 fn key(variable: &str) -> Option<Key> {
     if variable == "AWS_EC2_METADATA_SERVICE_ENDPOINT" {
-        // The name that AWS's own tools use.
+        // AWS's own tools use this variable name for the instance metadata endpoint.
         return Some(Key::MetadataEndpoint);
     }
     variable.starts_with("AWS_").then(|| variable.to_ascii_lowercase().parse().ok()).flatten()
@@ -84,12 +84,13 @@ fn refused(key: Key, value: &str) -> Option<&'static str> {
     Some(why)
 }
 
-/// Parses a boolean; anything that the client does not read as false counts as true.
+/// Parses a boolean variable. Any value that the `object_store` library does not read as false is true.
 fn on(value: &str) -> bool {
     !["0", "false", "off", "no", "n"].contains(&&*value.to_ascii_lowercase())
 }
 
-/// Returns the server-side encryption headers that the client sends with its own requests.
+/// Returns the server-side encryption headers that the `object_store` library sends, so that presigned
+/// requests can send the same ones.
 pub(super) fn encryption(settings: &AmazonS3Builder) -> Headers {
     let bucket_key = value(settings, BUCKET_KEY).map(|value| on(&value).to_string());
     let headers = [

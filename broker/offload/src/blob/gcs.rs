@@ -26,12 +26,14 @@ pub(super) fn credentials_hint() -> Option<String> {
     )
 }
 
-/// Where the client looks for the file that `gcloud auth application-default login` writes.
+/// Returns the path where the `object_store` library looks for the file that `gcloud auth application-default
+/// login` writes.
 fn gcloud_file() -> Option<PathBuf> {
     Some(PathBuf::from(std::env::var_os("HOME")?).join(".config/gcloud/application_default_credentials.json"))
 }
 
-/// Refuses credentials that cannot sign URLs. The client reports files that are missing or malformed.
+/// Refuses Google credentials that cannot sign URLs. Missing or malformed credential files are left for the
+/// `object_store` library to report.
 #[allow(clippy::disallowed_methods)] // the client reads the same file from the real disk
 fn check_can_sign(builder: &GoogleCloudStorageBuilder, gcloud_file: Option<PathBuf>) -> Result<(), String> {
     use GoogleConfigKey as Key;

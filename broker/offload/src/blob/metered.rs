@@ -32,7 +32,7 @@ pub(super) struct Metered {
     pool: LowPriorityPool,
 }
 
-/// A client whose requests are counted.
+/// An HTTP client that counts its object store requests and their bytes per tenant.
 struct Client {
     to: Metered,
     inner: HttpClient,
@@ -245,7 +245,7 @@ mod tests {
         assert!(!counted("a-b", "", "https://iamcredentials.googleapis.com/v1/projects/-/x"));
     }
 
-    /// Reports the thread on which it is called.
+    /// A fake for tests that reports which thread an HTTP request runs on.
     #[derive(Debug)]
     struct Probe(std::sync::mpsc::SyncSender<std::thread::ThreadId>);
 

@@ -68,10 +68,10 @@ pub enum BlobError {
     Refused {
         /// The object key.
         key: String,
-        /// The store's error.
+        /// The error text that the object store returned.
         reason: String,
     },
-    /// The store is not this cluster's.
+    /// The configured object store does not belong to this cluster.
     #[error("{}: {_0}", _0.code())]
     WrongStore(Box<StoreMismatch>),
     /// Any other failure. A write may or may not have happened, and may still take effect later.
@@ -79,7 +79,7 @@ pub enum BlobError {
     Failed {
         /// The object key.
         key: String,
-        /// The cause.
+        /// A description of why the request failed.
         reason: String,
     },
 }
@@ -110,9 +110,9 @@ pub struct Part(pub String);
 /// An object in a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedObject {
-    /// Its key.
+    /// The object's key.
     pub key: String,
-    /// Its size in bytes.
+    /// The object's size in bytes.
     pub size: u64,
 }
 
@@ -129,7 +129,7 @@ pub trait BlobStore: Send + Sync + 'static {
     fn check_identity(&self) -> StoreFuture<'_, ()> {
         std::future::ready(Ok(())).boxed()
     }
-    /// Returns the throttling statistics.
+    /// Returns statistics on requests that the object store rate-limited (429, 503) and the resulting delays.
     fn throttled(&self) -> ThrottleStats {
         ThrottleStats::default()
     }
@@ -160,8 +160,8 @@ pub trait BlobStore: Send + Sync + 'static {
     fn size<'a>(&'a self, key: &'a str) -> StoreFuture<'a, u64>;
     /// Reads a range, which must lie within the object. A short read is an error.
     fn range<'a>(&'a self, key: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes>;
-    /// Like `range`, but streams the bytes. The stream ends at the end of the range or with an error. The
-    /// default returns one chunk.
+    /// Streams a byte range of an object. The stream ends at the end of the range or with an error. The
+    /// default implementation returns one chunk.
     fn stream_range<'a>(&'a self, key: &'a str, range: Range<u64>) -> ChunkStream<'a> {
         self.range(key, range).into_stream().boxed()
     }
@@ -197,8 +197,8 @@ pub async fn abort_uploads(blobs: &dyn BlobStore, key: &str) -> Result<(), BlobE
     Ok(())
 }
 
-/// Deletes everything under an attempt's key. Aborts uploads first, because one could otherwise complete
-/// after the object is deleted.
+/// Deletes the object and all multipart uploads with this key. Aborts the uploads first, because one could
+/// otherwise complete after the object is deleted.
 ///
 /// # Errors
 /// A request failed, so an upload or the object may remain.

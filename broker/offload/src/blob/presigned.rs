@@ -51,7 +51,7 @@ pub(super) fn retry_config() -> RetryConfig {
 /// Whether the signature covers a request's query and headers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Query {
-    /// They are signed (S3, Google).
+    /// The signature covers the query and the headers (S3, Google).
     Signed,
     /// Only the permission, object and expiry are signed; the query is appended afterwards (Azure).
     Added,
@@ -63,11 +63,11 @@ pub(super) struct Sender {
     http: HttpClient,
     clock: Arc<dyn Clock>,
     query: Query,
-    /// Sent with every request.
+    /// HTTP headers that are sent with every request.
     headers: HeaderMap,
 }
 
-/// One request.
+/// An HTTP request to the object store, before signing. Its signature must expire by `until_ms`.
 pub(super) struct Call<'a> {
     pub(super) key: &'a str,
     pub(super) method: Method,
@@ -144,12 +144,13 @@ impl Sender {
         self
     }
 
-    /// Returns a deadline for a request that creates nothing, in ms since 1970.
+    /// Returns the signature deadline for requests that create no object or upload: now plus the total time
+    /// allowed for retries, in ms since 1970.
     pub(super) fn soon_ms(&self) -> u64 {
         self.clock.wall_ms() + RETRIES.1.as_millis() as u64
     }
 
-    /// The time, ms since 1970.
+    /// Returns the current wall-clock time, in ms since 1970.
     pub(super) fn now_ms(&self) -> u64 {
         self.clock.wall_ms()
     }
@@ -187,7 +188,8 @@ impl Sender {
                 }
                 return Ok(Signed { url, from_ms });
             }
-            // Reserve twice this signing time in the next try, but at most half of the remaining time.
+            // In the next try, shorten the validity by twice the time that signing just took, but by at most
+            // half of the time left until the deadline.
             let took_ms = from_ms - now_ms;
             slack_ms = (took_ms * 2).min(call.until_ms.saturating_sub(from_ms) / 2);
         }

@@ -21,7 +21,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_millis(100);
 /// Reads the profile from disk.
 type Reload = dyn Fn() -> Result<Option<Profile>, String> + Send + Sync;
 
-/// A credential provider that follows changes to a profile.
+/// Provides the keys of an AWS profile, and reloads them when the shared AWS files change.
 pub(super) struct RefreshingCredentials {
     reload: Arc<Reload>,
     current: Arc<Mutex<Current>>,
@@ -38,7 +38,7 @@ struct Current {
 }
 
 impl RefreshingCredentials {
-    /// Starts with keys that were just read.
+    /// Creates a provider whose initial keys the caller has just read from the AWS profile.
     pub(super) fn new(
         keys: AwsCredential,
         reload: Arc<Reload>,
@@ -49,7 +49,7 @@ impl RefreshingCredentials {
         Self { reload, current: Arc::new(Mutex::new(current)), clock, pool }
     }
 
-    /// Returns whether a reload is due. Only one concurrent caller gets `true`.
+    /// Returns whether it is time to read the AWS profile again. Only one concurrent caller gets `true`.
     fn is_due(&self) -> bool {
         let mut current = self.current.lock();
         let due = self.clock.mono() >= current.next;

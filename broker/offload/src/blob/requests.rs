@@ -21,7 +21,8 @@ pub(super) fn blob_error(key: &str, error: object_store::Error) -> BlobError {
             BlobError::Refused { key, reason }
         }
         E::NotFound { .. } => BlobError::NotFound(key),
-        // The store reports a range that starts past the end; the client reports one that ends past it.
+        // The object is too short. The object store reports a range that starts past its end; the
+        // `object_store` library reports a range that ends past it.
         _ if code(&text) == Some("InvalidRange") || text.contains("Requested range was invalid") => {
             BlobError::Truncated(key)
         }

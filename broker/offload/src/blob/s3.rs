@@ -57,7 +57,8 @@ fn with_profile(
     })
 }
 
-/// Refuses to fall back to the machine's role where the environment forbids it or asks for another identity.
+/// Refuses to fall back to the EC2 instance role if the environment forbids that or asks for other
+/// credentials.
 fn check_machine_role(
     settings: &AmazonS3Builder,
     environment: aws_profile::Environment<'_>,
@@ -131,7 +132,7 @@ pub(super) fn open(
     if let Some(place) = place {
         let url = endpoint(&place)?;
         let place = if config.path_style { place } else { with_bucket(url, bucket)? };
-        // This key takes precedence over the generic endpoint in the client.
+        // In the `object_store` library, the S3 endpoint setting overrides the generic AWS endpoint.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, place);
     }
     if !config.region.is_empty() {
@@ -153,8 +154,8 @@ pub(super) fn open(
     Ok(Bucket { store, sender, connector, prefix: below(prefix), create_headers, checksums: true })
 }
 
-/// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the client uses a custom
-/// endpoint unchanged, and the store would take the first path segment as the bucket.
+/// Puts the bucket name in front of the endpoint's host. In virtual-hosted style the `object_store` library
+/// uses a custom endpoint unchanged, so S3 would take the first path segment as the bucket.
 fn with_bucket(mut endpoint: Url, bucket: &str) -> Result<String, SetUpError> {
     let why = ". With offload.path_style = false the host must be a DNS name, not an IP address; \
          use a name or set it to true";

@@ -18,7 +18,7 @@ pub enum SetUpError {
          the environment ({by}) or use a web identity or a role, and set the region in offload.region"
     )]
     CredentialsInUrl {
-        /// The setting.
+        /// The name of the setting that holds the rejected URL.
         key: &'static str,
         /// The URL or endpoint without its user info, query and fragment.
         plain: String,
@@ -28,7 +28,8 @@ pub enum SetUpError {
     /// The endpoint is not a valid HTTP URL, or cannot be used with virtual-hosted-style requests.
     #[error("offload.endpoint '{0}' is invalid; use http://host:port or https://host:port{1}")]
     Endpoint(String, &'static str),
-    /// The client would percent-encode or normalise the prefix, so listed keys would not match it.
+    /// The `object_store` library would percent-encode or normalise the URL's key prefix, so listed keys
+    /// would not match the prefix.
     #[error(
         "offload.url has an invalid prefix '{0}'; use ASCII letters, digits, spaces and -_.,:;=+@&$!'(), \
          with single slashes and no . or .. segments"

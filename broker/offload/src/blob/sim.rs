@@ -41,7 +41,7 @@ struct Plan {
     crash: CancellationToken,
 }
 
-/// Counts the steps of a protocol and selects the one that fails.
+/// Counts a test's object store and metadata operations (steps), and injects a fault into a chosen one.
 #[derive(Clone, Debug, Default)]
 pub struct Faults(Arc<Mutex<Plan>>);
 
@@ -54,20 +54,20 @@ impl Faults {
         plan.crash.clone()
     }
 
-    /// Steps taken since the last plan.
+    /// Returns the number of object store and metadata operations since the last call of `plan`.
     #[must_use]
     pub fn steps(&self) -> usize {
         self.0.lock().step
     }
 
-    /// Counts a step and returns its fault, if any.
+    /// Counts one object store or metadata operation and returns the fault to inject into it, if any.
     pub fn next(&self) -> Option<Fault> {
         let mut plan = self.0.lock();
         plan.step += 1;
         plan.at.filter(|(at, _)| at + 1 == plan.step).map(|(_, fault)| fault)
     }
 
-    /// Simulates a crash: cancels the token and never returns.
+    /// Simulates a crash of the caller: cancels the token that `plan` returned, and never returns.
     pub async fn die(&self) -> ! {
         self.0.lock().crash.cancel();
         std::future::pending().await
@@ -92,7 +92,7 @@ struct Inner {
 
 type Operation = Box<dyn FnOnce(&mut Inner) + Send>;
 
-/// The store. Cloning shares it.
+/// An in-memory object store with fault injection, for tests. Clones share the same objects.
 #[derive(Clone, Default)]
 pub struct SimBlobs {
     inner: Arc<Mutex<Inner>>,
@@ -102,13 +102,13 @@ pub struct SimBlobs {
 }
 
 impl SimBlobs {
-    /// An empty store whose steps are counted by `faults`.
+    /// Creates an empty simulated object store. `faults` counts its operations and chooses which one fails.
     #[must_use]
     pub fn new(faults: Faults) -> Self {
         Self { faults, ..Self::default() }
     }
 
-    /// Returns a view of the same objects that bypasses step counting and faults.
+    /// Returns a view of the same objects whose operations are not counted and never get an injected fault.
     #[must_use]
     pub fn observer(&self) -> Self {
         Self { inner: self.inner.clone(), ..Self::default() }

@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 
 /// Minimum rate, in requests per second.
 const RATE_MIN: f64 = 4.0;
-/// Increase of the rate per second, in requests per second.
+/// How much the request rate limit recovers each second, in requests per second.
 const INCREASE: f64 = 2.0;
 /// Factor applied to the rate after a throttling response.
 const DECREASE: f64 = 0.7;
@@ -32,14 +32,14 @@ const RESET_AFTER: Duration = Duration::from_secs(60);
 /// expire.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(20);
 
-/// Throttling statistics.
+/// Statistics on the object store's rate limiting (429 and 503 responses) and the resulting delays.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct ThrottleStats {
     /// Responses with status 429 or 503.
     pub refused: u64,
-    /// Requests that were delayed.
+    /// Requests that the broker delayed because the object store was throttling.
     pub held: u64,
-    /// Total delay in microseconds.
+    /// Total time for which requests were delayed, in microseconds.
     pub held_us: u64,
     /// Throttling responses with a non-zero `Retry-After`.
     pub retry_afters: u64,
@@ -57,23 +57,25 @@ pub(super) struct Throttle {
     next: Mono,
     /// End of the pause that `Retry-After` asked for.
     paused_until: Mono,
-    /// Time of the last 429 or 503 response. The next two fields are the times at which the rate was last
-    /// decreased and increased.
+    /// Time of the last 429 or 503 response.
     refused: Mono,
+    /// When the rate limit was last decreased.
     cut: Option<Mono>,
+    /// When the rate limit was last increased.
     raised: Mono,
-    /// Start of the current window. `sent` counts the requests in this window and the previous one.
+    /// Start of the current one-second window in which the request rate is measured.
     span: Mono,
+    /// The request counts of the current and the previous one-second window.
     sent: (u64, u64),
-    /// Number of outstanding requests. `silent_since` is the time of the last response, or of the first
-    /// request after an idle period.
+    /// Number of requests that were sent and have not finished.
     waiting: u64,
+    /// Time of the last response, or of the first request after an idle period.
     silent_since: Mono,
     stats: ThrottleStats,
 }
 
 impl Throttle {
-    /// Reserves a slot for a request and returns how long it must wait.
+    /// Reserves a send time for a request under the rate limit, and returns how long the request must wait.
     pub(super) fn reserve(&mut self, now: Mono) -> Duration {
         if now.saturating_sub(self.span) >= WINDOW {
             self.sent = (0, if now.saturating_sub(self.span) < WINDOW * 2 { self.sent.0 } else { 0 });
@@ -155,7 +157,7 @@ struct Service {
 }
 
 impl ThrottledConnector {
-    /// Wraps the connector `to`.
+    /// Wraps the HTTP connector `to`, so that its requests slow down when the object store throttles them.
     pub(super) fn new(clock: Arc<dyn Clock>, to: Arc<dyn HttpConnector>) -> Self {
         Self { to, throttle: Arc::default(), clock }
     }

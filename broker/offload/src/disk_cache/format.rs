@@ -14,7 +14,7 @@ use geminga_common::disk::{ALIGN, AlignedBuf};
 
 /// The format version that this build writes.
 const VERSION: u16 = 1;
-/// Size of the file header, and the alignment of extents.
+/// Size of a cache file's header in bytes. Each group of blocks (extent) starts at a multiple of this size.
 pub(super) const PAGE: usize = ALIGN;
 /// Maximum block bytes in an extent (a group of blocks written together), unless a single block is larger.
 const EXTENT_BYTES: usize = 4 << 20;
@@ -25,7 +25,8 @@ const FILE_MAGIC: [u8; 8] = *b"GMBLOCKS";
 const EXTENT_MAGIC: [u8; 4] = *b"GMEX";
 const FIXED_LEN: usize = 32;
 const ROW_LEN: usize = 8;
-/// Maximum blocks in an extent, so that its header fits in one page.
+/// Maximum blocks that are written together as one group (extent), so that the group's header fits in one
+/// page.
 const ROWS_MAX: usize = (PAGE - FIXED_LEN) / ROW_LEN;
 
 /// The decoded header of an extent: a group of one ledger's blocks in a cache file.
@@ -55,7 +56,7 @@ pub(super) fn is_known(page: &[u8]) -> bool {
     page.get(..16) == head().as_slice().get(..16)
 }
 
-/// Returns how many of the leading blocks fit in one extent.
+/// Returns how many of the leading blocks fit in one extent, a group of blocks that is written together.
 pub(super) fn blocks_in_next_extent(blocks: &[(u32, Bytes)]) -> usize {
     let mut bytes = 0;
     let fits = |(nth, (_, block)): &(usize, &(u32, Bytes))| {
@@ -65,7 +66,8 @@ pub(super) fn blocks_in_next_extent(blocks: &[(u32, Bytes)]) -> usize {
     blocks.iter().enumerate().take_while(fits).count()
 }
 
-/// Encodes `blocks` as one extent. Use [`blocks_in_next_extent`] to choose how many.
+/// Encodes `blocks` as one extent: a header and the blocks, padded to whole pages. Use
+/// [`blocks_in_next_extent`] to choose how many.
 pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent) {
     let begin = FIXED_LEN + ROW_LEN * blocks.len();
     let bytes = begin + blocks.iter().map(|(_, block)| block.len()).sum::<usize>();
@@ -90,7 +92,8 @@ pub(super) fn seal(part: PartId, blocks: &[(u32, Bytes)]) -> (AlignedBuf, Extent
     (buffer, Extent { part, blocks: header, bytes: whole })
 }
 
-/// Decodes the extent header in `page`. Returns `None` if there is none or it is corrupt.
+/// Decodes the header of a group of cached blocks (an extent) from `page`. Returns `None` if there is no
+/// header or it is corrupt.
 pub(super) fn open(page: &[u8]) -> Option<Extent> {
     if page.len() < FIXED_LEN || page[..4] != EXTENT_MAGIC {
         return None;

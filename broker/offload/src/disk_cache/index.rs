@@ -17,7 +17,7 @@ pub(super) type Key = (PartId, u32);
 /// The location of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BlockLocation {
-    /// Number of the file.
+    /// The number in the name of the cache file that holds the block.
     pub(super) file: u64,
     /// Offset in the file.
     pub(super) at: u64,
@@ -31,11 +31,11 @@ struct File {
     keys: Vec<Key>,
     /// Set on a cache hit. Eviction then skips this file once and clears the flag.
     referenced: bool,
-    /// An error in this file has been logged.
+    /// Whether an error in this cache file has been logged. Only the first one is.
     error_logged: bool,
 }
 
-/// The files, and where each block is.
+/// The disk cache's files, and the location of each cached block in them.
 #[derive(Default)]
 pub(super) struct CacheIndex {
     files: BTreeMap<u64, File>,
@@ -46,7 +46,7 @@ pub(super) struct CacheIndex {
 }
 
 impl CacheIndex {
-    /// Bytes of all files.
+    /// Returns the total size of the cache files in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -86,7 +86,8 @@ impl CacheIndex {
         }
     }
 
-    /// Indexes the extent at offset `at` of a file. Blocks that are already indexed keep their location.
+    /// Indexes the group of blocks (extent) at offset `at` of a cache file. Blocks that are already indexed
+    /// keep their location.
     pub(super) fn add_extent(&mut self, number: u64, at: u64, extent: &Extent) {
         let Some(file) = self.files.get_mut(&number) else { return };
         for (nth, begin, length) in &extent.blocks {

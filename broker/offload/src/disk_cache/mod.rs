@@ -56,7 +56,7 @@ pub(crate) const ERROR_PAUSE: Duration = Duration::from_secs(60);
 /// Disk cache settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// A directory that nothing else uses.
+    /// The directory for the cache files. Nothing else may use it.
     pub dir: PathBuf,
     /// Maximum total size of the cache files.
     pub bytes: u64,
@@ -99,13 +99,13 @@ impl CacheErrorKind {
 /// Disk cache statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskCacheStats {
-    /// Blocks and indexes that were read here instead of from the store.
+    /// Blocks and ledger indexes that were read from the disk cache instead of from the object store.
     pub hits: u64,
-    /// Blocks and indexes that were missing or unusable.
+    /// Blocks and ledger indexes that were not in the disk cache, or were unusable there.
     pub misses: u64,
     /// Bytes served from the cache.
     pub read_bytes: u64,
-    /// Bytes written.
+    /// Bytes written to the cache files.
     pub written_bytes: u64,
     /// Blocks and indexes that were not written because the write queue was full or writes were paused.
     pub left_out: u64,
@@ -164,7 +164,7 @@ impl DiskCache {
         let (cache, numbers) = opened.map_err(io::Error::other)??;
         let scan = cache.clone();
         let mut scan = Box::pin(async move { scan.scan_files(numbers).await });
-        // Wait briefly, because many readers arrive right after startup.
+        // Wait briefly for the scan of existing cache files, because many reads arrive right after startup.
         if tokio::time::timeout(SCAN_TIMEOUT, &mut scan).await.is_err() {
             tasks.spawn("disk cache", OnFailure::Log, scan);
         }
@@ -265,7 +265,7 @@ impl DiskCache {
         read
     }
 
-    /// Reads the blocks that the index has located. Returns `None` on timeout or shutdown.
+    /// Reads blocks from their known locations in the cache files. Returns `None` on timeout or shutdown.
     async fn read_located<T: Send + 'static>(
         &self,
         part: PartId,
@@ -346,7 +346,7 @@ impl CacheInner {
         self.counts.errors[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts and logs an error and its consequence.
+    /// Counts a disk cache error, and logs it together with `consequence`: what the cache does as a result.
     fn report(&self, reason: CacheErrorKind, what: &dyn Display, consequence: &str) {
         self.count(reason);
         tracing::warn!(
@@ -379,7 +379,7 @@ impl CacheInner {
         }
     }
 
-    /// Adds the extents of a file to the index.
+    /// Scans a cache file and adds its blocks to the in-memory index.
     fn scan_file(&self, number: u64) {
         let Some((file, bytes)) = self.index.lock().file(number) else { return };
         let mut page = vec![0; format::PAGE];

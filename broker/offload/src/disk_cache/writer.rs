@@ -19,7 +19,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Maximum bytes of memory that queued writes may hold: about two of the largest responses.
+/// Maximum bytes of memory that queued cache writes may hold: about two of the largest object store
+/// responses.
 pub(crate) const QUEUE_MAX: usize = 32 << 20;
 /// The blocks of one object store response, queued for writing to the cache.
 pub(super) struct Offer {
@@ -29,11 +30,11 @@ pub(super) struct Offer {
     held: usize,
 }
 
-/// The write queue.
+/// The blocks that wait to be written to the disk cache.
 pub(super) struct Queue {
     offers: VecDeque<Offer>,
     held: usize,
-    /// The output state. `None` while the writer task is running and owns it.
+    /// The cache file to append to. `None` while the writer task is running and owns this state.
     out: Option<Output>,
     paused_until: Mono,
 }
@@ -69,7 +70,8 @@ impl Queue {
 }
 
 impl Output {
-    /// Always starts a new file, because an existing one may end in a torn write.
+    /// Creates the writer's state with no open file. The first write starts file number `next`, because an
+    /// existing file may end in a torn write.
     pub(super) fn new(next: u64) -> Self {
         Self { next, file: None }
     }
@@ -159,7 +161,7 @@ impl CacheInner {
             None => self.begin(out)?,
         };
         if let Err(error) = file.handle.write_all_at(bytes, file.end) {
-            // Truncate the partial write. If that fails too, readers detect the torn extent.
+            // Truncate the partial write. If that fails too, readers detect it by its checksums.
             let _stays = file.handle.set_len(file.end);
             return Err(fault(error));
         }

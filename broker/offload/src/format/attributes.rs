@@ -15,7 +15,7 @@ pub struct Attributes {
     pub topic: Option<String>,
     /// The topic's id.
     pub topic_id: TopicId,
-    /// The ledger.
+    /// The id of the offloaded ledger.
     pub ledger: LedgerId,
     /// Topic-wide index of the ledger's first message.
     pub first_index: MessageIndex,

@@ -74,7 +74,7 @@ impl Body {
         self.bytes.len()
     }
 
-    /// Whether it holds no entry.
+    /// Returns whether the block being built has no entries yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries == 0
@@ -112,7 +112,7 @@ impl Body {
     }
 }
 
-/// Decodes a block and checks that it is the one that the index row describes.
+/// Decodes a block of entries and checks that it matches `row`, its description in the object's index.
 ///
 /// # Errors
 /// The block is corrupt, or does not match the row.

@@ -16,10 +16,10 @@ const END_MAGIC: [u8; 8] = *b"GMPARTED";
 const FIXED_LEN: usize = 16;
 const ROW_LEN: usize = 40;
 
-/// The directory row of one ledger.
+/// Locates one ledger within an object that holds several ledgers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// The ledger.
+    /// The id of the ledger that this row locates.
     pub ledger: LedgerId,
     /// Offset of the ledger's object within the compound object.
     pub offset: u64,
@@ -27,7 +27,7 @@ pub struct Row {
     pub shape: ObjectLayout,
 }
 
-/// The ledgers of an object, in the order of their ids.
+/// The table of contents of an object that holds several ledgers, in the order of their ids.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Directory {
     /// One row per ledger; at least two.
@@ -39,7 +39,7 @@ pub struct Directory {
 pub struct CompoundTrailer {
     /// Offset of the directory, which follows the last ledger.
     pub offset: u64,
-    /// Bytes of the directory.
+    /// Length of the directory of ledgers, in bytes.
     pub length: u64,
     /// The first ledger, whose id is in the object key.
     pub first: LedgerId,
@@ -183,7 +183,7 @@ impl CompoundTrailer {
         }
     }
 
-    /// Bytes of the whole object.
+    /// Returns the size of the whole object in bytes, including the directory and this trailer.
     #[must_use]
     pub fn object_length(&self) -> u64 {
         self.offset + self.length + TRAILER_LEN as u64

@@ -18,13 +18,13 @@ const ROW_LEN: usize = 40;
 /// The index row of one block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// First entry.
+    /// The id of the block's first entry.
     pub first: EntryId,
     /// When the broker received the first entry, in ms since 1970.
     pub first_publish_ms: u64,
     /// Topic-wide index of the first entry's first message.
     pub first_index: MessageIndex,
-    /// Where the block begins.
+    /// Byte offset of the block, from the start of the ledger's bytes in the object.
     pub offset: u64,
     /// Bytes of the block, its header included.
     pub length: u32,
@@ -40,12 +40,12 @@ impl Row {
     }
 }
 
-/// The index of an object.
+/// The footer of an offloaded ledger: its attributes, its totals and the index of its blocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Footer {
     /// Describes the ledger and its topic.
     pub attributes: Attributes,
-    /// Blocks, in order; never empty.
+    /// One index row per block, in entry order. Never empty.
     pub rows: Vec<Row>,
     /// Number of entries in the ledger.
     pub entries: u64,
@@ -58,7 +58,7 @@ pub struct Footer {
 /// Size, footer offset and footer checksum of a finished object. Together they identify its content.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ObjectLayout {
-    /// Bytes of the object.
+    /// Size of the encoded ledger in bytes, from its header to its trailer.
     pub size: u64,
     /// Offset of the footer.
     pub footer_offset: u64,
@@ -66,12 +66,12 @@ pub struct ObjectLayout {
     pub footer_crc: u32,
 }
 
-/// The decoded trailer.
+/// The fixed-size end of an offloaded ledger, which locates the footer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trailer {
     /// Offset of the footer, which follows the last block.
     pub footer_offset: u64,
-    /// Bytes of the footer.
+    /// Length of the footer in bytes.
     pub footer_length: u64,
     /// The ledger id. Detects an object that is stored under the wrong key.
     pub ledger: LedgerId,
@@ -226,7 +226,7 @@ impl Trailer {
         }
     }
 
-    /// Bytes of the whole object.
+    /// Returns the size of the encoded ledger in bytes, from its header to this trailer.
     #[must_use]
     pub fn object_length(&self) -> u64 {
         self.footer_offset + self.footer_length + TRAILER_LEN as u64

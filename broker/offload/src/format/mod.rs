@@ -23,7 +23,7 @@ use geminga_common::checksum::crc32c;
 
 /// The format version that this build writes.
 pub const VERSION: u16 = 1;
-/// Bytes before the first block.
+/// Length of the header that starts an object and precedes its first block, in bytes.
 pub const HEADER_LEN: usize = 16;
 /// Size of each entry's fixed header. The ledger protocol defines its contents.
 pub const ENTRY_HEADER_LEN: usize = 32;
@@ -38,7 +38,7 @@ pub enum FormatError {
     /// The named section has the wrong magic number.
     #[error("bad magic number in {0}")]
     Magic(&'static str),
-    /// Written by a newer version.
+    /// The object has a format version that this build does not know.
     #[error("unknown object format version {0}")]
     Version(u16),
     /// The named section's checksum does not match.

@@ -77,7 +77,7 @@ fn golden_bytes_never_change() {
     assert_eq!(read, entries.iter().map(|s| s.entry.clone()).collect::<Vec<_>>());
     assert_eq!((footer.entries, footer.length, footer.last_publish_ms), (3, 3 * 32 + 10, 1020));
     assert_eq!(footer.attributes, attributes());
-    // Entry 0 is 45 bytes, with entry 1 the block is full.
+    // Blocks end at 50 bytes. Entry 0 takes 45, so entry 1 fills the first block and entry 2 starts the next.
     let rows: Vec<_> = footer.rows.iter().map(|r| (r.first.0, r.first_publish_ms, r.first_index.0)).collect();
     assert_eq!(rows, [(0, 1000, 70), (2, 1020, 72)]);
 }
@@ -143,7 +143,7 @@ fn an_incomplete_or_unordered_ledger_is_rejected() {
 fn an_entry_leads_to_its_block() {
     let entries: Vec<_> = (0..10).map(|id| sourced(id, &[0; 20])).collect();
     let (footer, _) = open(&object(&entries, 100, Compression::None)).unwrap();
-    // Two entries a block.
+    // Each block holds two entries.
     assert_eq!(footer.rows.len(), 5);
     assert_eq!(footer.block_of(EntryId(0)), Some(0));
     assert_eq!(footer.block_of(EntryId(3)), Some(1));

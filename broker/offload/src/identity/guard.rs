@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// competing brokers may force each to be repeated.
 const STEPS_MAX: usize = 16;
 
-/// The result of a successful identity check.
+/// The result of checking which cluster an object store belongs to, if the check did not refuse the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ownership {
     /// The store belongs to this cluster.
@@ -49,7 +49,7 @@ pub struct StoreLocation {
     pub here: String,
 }
 
-/// An object store whose identity is checked before use.
+/// Wraps an object store and refuses requests unless the store belongs to this cluster.
 pub struct GuardedStore {
     blobs: Arc<dyn BlobStore>,
     meta: Arc<dyn MetadataStore>,
@@ -58,13 +58,14 @@ pub struct GuardedStore {
     place: StoreLocation,
     /// The confirmed store id. Cleared when a check finds a different identity or none.
     confirmed: Mutex<Option<StoreId>>,
-    /// Number of finished checks. A caller that waited while one finished reuses its result.
+    /// Number of finished checks of the store's identity. A caller that waited while another check finished
+    /// reuses that check's result.
     checks_done: AtomicU64,
     last_error: tokio::sync::Mutex<Option<BlobError>>,
 }
 
 impl GuardedStore {
-    /// Guards a store.
+    /// Wraps an object store so that it is used only once it is known to belong to this cluster.
     #[must_use]
     pub fn new(
         blobs: Arc<dyn BlobStore>,
@@ -144,8 +145,8 @@ impl GuardedStore {
         found
     }
 
-    /// Runs the claim protocol until the store is confirmed or refused. Without `claim`, stops before the
-    /// first claiming step.
+    /// Compares the store ids in the bucket and in metadata. With `claim`, an unused bucket is marked as this
+    /// cluster's; without it, an unused bucket is reported as `Unclaimed`.
     async fn resolve(&self, claim: bool) -> Result<Ownership, BlobError> {
         let StoreLocation { cluster, here } = &self.place;
         let record = Keys::new(cluster).object_store();
@@ -157,8 +158,8 @@ impl GuardedStore {
             let step = decide(cluster, here, recorded.as_ref(), &bucket);
             match (step, recorded) {
                 (Step::Refuse(refusal), _) => {
-                    // A broker may have claimed it between our two reads. Refuse only if metadata is
-                    // unchanged.
+                    // Another broker may have claimed the bucket between our reads of the metadata and the
+                    // bucket. Refuse only if the metadata is unchanged.
                     let again = self.meta.get(&record).await.map_err(|error| self.unknown(&error))?;
                     if again == stored {
                         return Err(BlobError::WrongStore(Box::new(refusal)));
@@ -197,7 +198,8 @@ impl GuardedStore {
         self.rng.lock().next_u64()
     }
 
-    /// Compare-and-swaps the record. On a conflict, the caller's next iteration reads it again.
+    /// Writes the metadata record of the store id by compare-and-swap. A conflict is not an error: the caller
+    /// reads the record again.
     async fn record(&self, key: &str, was: Option<Record>, now: IdentityRecord) -> Result<(), BlobError> {
         match self.replace(key, was, now).await {
             // If the write's outcome is unknown, the caller's next iteration finds out by reading the record.
@@ -242,7 +244,7 @@ impl GuardedStore {
     }
 }
 
-/// Runs a store call once the store is confirmed.
+/// Runs an object store call after making sure that the store belongs to this cluster.
 macro_rules! guarded {
     ($self:ident, $call:expr) => {
         async move {

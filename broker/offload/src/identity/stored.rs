@@ -16,13 +16,13 @@ const VERSION: u16 = 1;
 const NAME_MAX: usize = 128;
 const NAME_AT: usize = 36;
 const CHECKSUM_AT: usize = LEN - 4;
-/// Version of the metadata's record.
+/// Format version of the metadata record that holds the store id.
 const RECORD_VERSION: u32 = 1;
 
 /// The object in the bucket that says which cluster the store belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdentityObject {
-    /// The store id.
+    /// The random id of this object store. The owning cluster's metadata holds the same id.
     pub id: StoreId,
     /// Name of the cluster that claimed the store. Only used in messages.
     pub cluster: String,
@@ -87,7 +87,7 @@ impl IdentityObject {
 /// The metadata record that says which object store belongs to this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IdentityRecord {
-    /// The store id.
+    /// The random id of the cluster's object store. The identity object in the bucket holds the same id.
     pub id: StoreId,
     /// Whether the bucket holds the id. Nothing else is written to the bucket until then.
     pub confirmed: bool,

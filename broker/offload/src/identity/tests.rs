@@ -36,7 +36,7 @@ impl World {
         Self { meta: Arc::new(FaultyMeta::new(inner, faults.clone())), faults, buckets, seed }
     }
 
-    /// A new process with this bucket configured.
+    /// Simulates a newly started broker that is configured with bucket number `bucket`.
     fn process(&mut self, bucket: usize) -> GuardedStore {
         self.seed += 1;
         let place = StoreLocation { cluster: CLUSTER.to_owned(), here: format!("s3://b{bucket}") };
@@ -302,7 +302,8 @@ async fn an_interrupted_claim_does_not_bind_the_cluster() {
 
 #[tokio::test]
 async fn concurrent_claims_confirm_exactly_one_store() {
-    // The first claimant pauses after each of its steps in turn, while the second runs to completion.
+    // Two brokers claim a bucket. The first pauses after each of its operations in turn, while the second
+    // runs to completion.
     for other in [0, 1] {
         for pause in 0..12 {
             let mut world = World::new();

@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = size_of::<Entry>();
 
 /// Identifies a block: the offloaded ledger and the block's number in it.
 pub(super) type BlockKey = (PartId, usize);
-/// Entries of a block.
+/// The decoded entries of one block of an offloaded ledger.
 pub(super) type Block = Arc<Vec<Entry>>;
 /// Copies the payloads in `taken` out of their block if the requested range ends inside the block and covers
 /// less than a quarter of it. A payload pins its whole block until the consumer has received it, so scattered
@@ -30,7 +30,7 @@ pub(super) fn copy_if_sparse(block: &[Entry], last: EntryId, taken: &mut [Entry]
     }
 }
 
-/// A pending result that all interested readers can await.
+/// The future result of an object store read, which several readers can await.
 pub(super) type SharedFetch<T> = Shared<BoxFuture<'static, Result<T, ObjectError>>>;
 
 enum Slot {
@@ -41,11 +41,12 @@ enum Slot {
 /// The eviction priority of a cached block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Priority {
-    /// Fetched but not read yet. Survives this many eviction passes.
+    /// The block was fetched but has not been read yet. It survives this many eviction passes.
     Unread(u8),
-    /// Read once, as in a scan, or unread for too many passes. Evicted on the next pass.
+    /// The block was read once, as in a scan, or stayed unread for too long. The next eviction pass removes
+    /// it.
     Cold,
-    /// Read more than once. Survives one eviction pass.
+    /// The block was read more than once. It survives one eviction pass.
     Hot,
 }
 
@@ -65,7 +66,7 @@ pub(super) enum Found {
     Pending(SharedFetch<Block>),
 }
 
-/// The cache.
+/// The in-memory cache of offloaded blocks. It also tracks the blocks that are being fetched.
 pub(super) struct Cache {
     limit: usize,
     bytes: usize,
@@ -109,7 +110,7 @@ impl Cache {
         self.slots.contains_key(&key)
     }
 
-    /// Returns the cached bytes and the pending bytes.
+    /// Returns the bytes of cached blocks, and the bytes of blocks that are being fetched.
     pub(super) fn bytes(&self) -> (usize, usize) {
         (self.bytes, self.pending_bytes)
     }
@@ -126,7 +127,8 @@ impl Cache {
         self.next_flight
     }
 
-    /// Marks a block as pending in fetch `id`. Replaces a copy that arrived after the caller's lookup.
+    /// Records that fetch `id` will deliver a block. Replaces a cached copy that arrived after the caller's
+    /// lookup.
     pub(super) fn mark_pending(&mut self, key: BlockKey, bytes: usize, id: u64, flight: SharedFetch<Block>) {
         self.pending_bytes += bytes;
         let replaced = self.slots.insert(key, Slot::Pending(id, flight));
@@ -144,8 +146,8 @@ impl Cache {
         }
     }
 
-    /// Completes a pending block; `None` means that the fetch failed. Ignores the block if a newer fetch has
-    /// replaced this one.
+    /// Stores a block that was being fetched; `None` means that the fetch failed. Does nothing if a newer
+    /// fetch of the same block has replaced this one.
     pub(super) fn complete(&mut self, key: BlockKey, bytes: usize, id: u64, block: Option<Block>) {
         self.pending_bytes -= bytes;
         if !matches!(self.slots.get(&key), Some(Slot::Pending(other, _)) if *other == id) {
@@ -157,7 +159,7 @@ impl Cache {
         }
     }
 
-    /// Inserts a block that was not marked as pending, unless it is already cached or pending.
+    /// Caches a block that was not announced by `mark_pending`, unless it is already cached or being fetched.
     pub(super) fn add(&mut self, key: BlockKey, block: Block) {
         if !self.contains(key) {
             self.put(key, block);

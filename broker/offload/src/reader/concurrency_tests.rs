@@ -5,7 +5,7 @@ use super::*;
 use crate::blob::BlobStore as _;
 use crate::key::AttemptId;
 
-/// Stores `count` copies of the rig's ledger, and adds latency to the store.
+/// Stores `count` copies of the test fixture's ledger, and adds latency to the simulated object store.
 async fn copies(rig: &Rig, count: u64) -> Vec<Target> {
     let key = |target: &Target| target.object.key("c", target.topic, target.ledger);
     let whole = rig.blobs.range(&key(&rig.target), 0..rig.target.object.shape.size).await.unwrap();

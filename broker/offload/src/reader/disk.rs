@@ -31,7 +31,7 @@ impl ReaderInner {
         disk.read(part, wanted, move |at, bytes| block::open_at(bytes, &rows[at]).ok().map(Arc::new)).await
     }
 
-    /// Reads a ledger's index from the disk cache and verifies it against the topic record.
+    /// Reads a ledger's block index from the disk cache and verifies it against the topic's metadata.
     pub(super) async fn index_on_disk(&self, target: &Target) -> Option<Footer> {
         let disk = self.disk.as_ref()?;
         let (ledger, shape) = (target.ledger, target.object.shape);
@@ -40,14 +40,15 @@ impl ReaderInner {
         disk.read(target.object.id(), vec![(INDEX, length)], open).await.pop().flatten()
     }
 
-    /// Offers verified consecutive blocks, numbered from `first`, to the disk cache.
+    /// Queues verified consecutive blocks, numbered from `first`, for writing to the disk cache.
     pub(super) fn offer_blocks_to_disk(&self, part: PartId, first: usize, blocks: Vec<Bytes>) {
         let Some(disk) = &self.disk else { return };
         let held = blocks.iter().map(Bytes::len).sum();
         disk.offer(part, (first as u32..).zip(blocks).collect(), held);
     }
 
-    /// Offers a verified index and verified blocks to the disk cache. `bytes` starts at the first of `rows`.
+    /// Queues a ledger's verified index and blocks for writing to the disk cache. `bytes` starts with the
+    /// block of the first of `rows`.
     pub(super) fn offer_to_disk(
         &self,
         part: PartId,

@@ -19,7 +19,7 @@ const ENTRIES: u64 = 640;
 const SIZE: usize = 16 << 10;
 const MIB: u64 = 1 << 20;
 
-/// A reader with a disk cache, as one process has it.
+/// One simulated broker process: a reader of offloaded ledgers, its disk cache and its clock.
 struct Process {
     reader: Reader,
     cache: DiskCache,
@@ -128,7 +128,7 @@ async fn a_flipped_bit_costs_a_request_and_is_written_anew() {
     let (rig, disk) = filled().await;
     for path in files(&disk) {
         let length = disk.bytes(&path).unwrap().len() as u64;
-        // Corrupt block data but not the extent headers.
+        // Corrupt the cached blocks, but not the headers that locate them in the cache files.
         for byte in (0..length).filter(|byte| byte % (48 << 10) == (20 << 10) + 2000) {
             disk.flip(&path, byte, 3);
         }
@@ -355,7 +355,7 @@ async fn the_size_and_free_space_limits_are_enforced() {
     );
 }
 
-/// Copies the object to the key of another attempt.
+/// Copies the ledger's object to the key of `target`, as if it had been uploaded again.
 async fn copied(rig: &Rig, target: Target) {
     let keys = [rig.target, target].map(|target| target.object.key("c", target.topic, target.ledger));
     let whole = rig.blobs.range(&keys[0], 0..rig.target.object.shape.size).await.unwrap();
@@ -365,13 +365,13 @@ async fn copied(rig: &Rig, target: Target) {
 #[tokio::test]
 async fn bytes_of_another_object_are_never_served() {
     let (rig, disk) = filled().await;
-    // Another attempt for the same ledger must not hit the first attempt's blocks.
+    // A second upload of the same ledger must not be served from the first upload's cached blocks.
     let other = Target { object: ObjectRef { attempt: AttemptId(4), ..rig.target.object }, ..rig.target };
     copied(&rig, other).await;
     let process = process(&rig.blobs, disk.fork(), 64 * MIB).await;
     assert!(process.read_all(other, ENTRIES, SIZE).await > 0);
     assert_eq!((process.disk().hits, process.disk().errors), (0, [0; 4]));
-    // Even a reused attempt id, with the same lengths but other bytes, is detected.
+    // Stale cached blocks are detected even if an object with other bytes reuses the upload id and lengths.
     let blobs = SimBlobs::new(Faults::default());
     let other = |id| Entry { payload: vec![0xee; SIZE].into(), ..entry(id, 0) };
     let impostor = stored(&blobs, ENTRIES, 64 << 10, other).await;

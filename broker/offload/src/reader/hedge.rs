@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A request is slow when it takes this multiple of the median.
+/// An object store request is slow when it takes this multiple of the median time of recent requests.
 const SLOW_FACTOR: u32 = 3;
 /// A request never counts as slow before this time has passed.
 const THRESHOLD_MIN: Duration = Duration::from_millis(50);
@@ -43,12 +43,12 @@ impl Median {
     }
 }
 
-/// How far a request has got.
+/// How much of a GET response has arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Progress {
-    /// Bytes received.
+    /// Bytes of the GET response that have arrived.
     pub(super) received: u64,
-    /// Bytes outstanding.
+    /// Bytes of the GET response that have not arrived yet.
     pub(super) left: u64,
 }
 
@@ -56,7 +56,8 @@ pub(super) struct Progress {
 #[derive(Debug)]
 pub(super) struct Hedge {
     first_byte: Median,
-    /// Time to transfer [`STEP`] bytes after the first byte.
+    /// The median time that recent responses took per [`STEP`] bytes, not counting the wait for the first
+    /// byte.
     step: Median,
     budget: u32,
 }
@@ -68,12 +69,12 @@ impl Default for Hedge {
 }
 
 impl Hedge {
-    /// Records that a request was sent.
+    /// Records that a request was sent, which adds to the allowance for duplicating slow requests.
     pub(super) fn sent(&mut self) {
         self.budget = (self.budget + BUDGET_PER_REQUEST).min(BUDGET_MAX);
     }
 
-    /// Records a time to first byte.
+    /// Records how long a request waited for the first byte of its response.
     pub(super) fn answered(&mut self, took: Duration) {
         self.first_byte.add(took);
     }
@@ -97,8 +98,9 @@ impl Hedge {
         Some((median * SLOW_FACTOR).max(THRESHOLD_MIN))
     }
 
-    /// Decides whether to hedge a request, and charges the budget if so. `took` counts as for
-    /// [`Self::threshold`]. A request is not hedged if it would finish about as soon as a new one.
+    /// Decides whether to send a duplicate of a slow request, and deducts it from the allowance if so. `took`
+    /// counts as for [`Self::threshold`]. A request that would finish about as soon as a new one is not
+    /// duplicated.
     pub(super) fn should_hedge(&mut self, progress: Progress, took: Duration) -> bool {
         let Progress { received, left } = progress;
         let is_late = self.threshold(received).is_some_and(|threshold| took >= threshold);

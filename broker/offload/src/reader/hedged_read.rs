@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// One request.
+/// One GET request for a byte range: the original, or the duplicate that is sent if the original is slow.
 struct Request<'a> {
     pieces: ChunkStream<'a>,
     /// Object offset of this request's next chunk.
@@ -28,12 +28,12 @@ struct Request<'a> {
 
 /// The next event of a read.
 enum Next {
-    /// A chunk or the end of a stream. The flag is `true` for the hedged request.
+    /// A chunk or the end of a response. The flag is `true` if it comes from the duplicate (hedged) request.
     Piece(bool, Option<Result<Bytes, BlobError>>),
     Late,
 }
 
-/// A range read in progress.
+/// A read of one byte range of an object. It sends a duplicate request if the first one is slow.
 pub(super) struct HedgedRead<'a> {
     shared: &'a ReaderInner,
     topic: TopicId,
@@ -47,7 +47,7 @@ pub(super) struct HedgedRead<'a> {
 }
 
 impl<'a> HedgedRead<'a> {
-    /// Sends the request.
+    /// Starts the read by sending its first GET request.
     pub(super) fn new(shared: &'a ReaderInner, topic: TopicId, key: &'a str, range: Range<u64>) -> Self {
         let first = Request::send(shared, key, range.clone());
         Self { shared, topic, key, begun: first.sent, at: range.start, range, first, second: None }
@@ -93,15 +93,16 @@ impl<'a> HedgedRead<'a> {
         }
     }
 
-    /// Returns the time until the first request counts as slow, or `None` if hedging is not possible. While
-    /// the store is throttled, a request without a first byte is not hedged: the second would be delayed too.
+    /// Returns the time until the first request counts as slow, or `None` if no duplicate may be sent. While
+    /// the object store is throttling, a request with no response yet is not duplicated: the duplicate would
+    /// wait too.
     fn late_in(&self) -> Option<Duration> {
         let is_throttled = || self.shared.blobs.throttled().rate.is_some();
         if self.second.is_some() || (self.first.first_byte.is_none() && is_throttled()) {
             return None;
         }
         let threshold = self.shared.hedge.lock().threshold(self.first.at - self.first.from)?;
-        // If the request is already slow but was not hedged, check again after a short delay.
+        // If the request is already slow but no duplicate was sent, check again after a short delay.
         Some(
             threshold
                 .saturating_sub(self.first.elapsed(self.shared.meters.now()))
@@ -118,7 +119,8 @@ impl<'a> HedgedRead<'a> {
         }
     }
 
-    /// Returns the new bytes of a chunk. If the hedged request gets ahead, it replaces the first.
+    /// Returns the bytes of a response chunk that the caller has not seen yet. If the duplicate request gets
+    /// ahead, it replaces the first.
     fn accept(&mut self, by_second: bool, mut piece: Bytes) -> Option<Bytes> {
         let now = self.shared.meters.now();
         let request = if by_second { self.second.as_mut()? } else { &mut self.first };
@@ -192,7 +194,7 @@ pub(super) struct BlockAssembler<'a> {
 }
 
 impl<'a> BlockAssembler<'a> {
-    /// The first chunk must start at the first of `rows`.
+    /// Creates an assembler for the blocks in `rows`. The response must start with the first of those blocks.
     pub(super) fn new(rows: &'a [Row]) -> Self {
         let mut rows = rows.iter();
         Self { row: rows.next(), rows, block: BytesMut::new() }

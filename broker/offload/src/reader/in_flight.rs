@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Bytes per semaphore permit.
 const UNIT: u64 = 1 << 10;
-/// Maximum size of a small request.
+/// The largest object store request, in bytes, that may use the share reserved for small requests.
 const SMALL_MAX: u64 = 2 << 20;
 /// `1 / SMALL_SHARE` of the limit is reserved for small requests.
 const SMALL_SHARE: u32 = 8;
@@ -61,7 +61,7 @@ pub(super) struct Permit {
     _units: Option<OwnedSemaphorePermit>,
 }
 
-/// Counts a request as waiting until dropped.
+/// Counts a topic's request as waiting for the limit on bytes in flight, until this guard is dropped.
 struct WaitGuard<'a>(&'a InFlight, TopicId);
 
 impl<'a> WaitGuard<'a> {
@@ -97,12 +97,12 @@ impl InFlight {
         u64::from(self.large.units / CONCURRENT_LARGE) * UNIT
     }
 
-    /// Waits until `bytes` can be reserved.
+    /// Waits until `bytes` more fit within the limit on bytes in flight, and reserves them.
     pub(super) async fn acquire(&self, topic: TopicId, bytes: u64) -> Permit {
         self.acquire_from(if bytes <= SMALL_MAX { &self.small } else { &self.large }, topic, bytes).await
     }
 
-    /// Like [`Self::acquire`], for read-ahead. Never uses the pool for small requests.
+    /// Waits to reserve `bytes` for read-ahead. Never uses the share that is reserved for small requests.
     pub(super) async fn acquire_ahead(&self, topic: TopicId, bytes: u64) -> Permit {
         self.acquire_from(&self.large, topic, bytes).await
     }
@@ -136,7 +136,7 @@ impl InFlight {
         (u64::from(self.large.units) + u64::from(self.small.units)) * UNIT
     }
 
-    /// Returns whether a read of this topic is waiting.
+    /// Returns whether a read of this topic is waiting for the limit on bytes in flight.
     pub(super) fn waits(&self, topic: TopicId) -> bool {
         self.waiting.lock().contains_key(&topic)
     }

@@ -52,12 +52,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Cached indexes may use `1 / FOOTER_SHARE` of the cache size, in addition to the blocks.
 const FOOTER_SHARE: usize = 8;
 
-/// An offloaded ledger.
+/// Identifies an offloaded ledger to read, and where it is in the object store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Target {
-    /// Its topic.
+    /// The topic that the ledger belongs to.
     pub topic: TopicId,
-    /// The ledger.
+    /// The id of the offloaded ledger.
     pub ledger: LedgerId,
     /// Number of entries in the ledger.
     pub entries: u64,
@@ -65,12 +65,12 @@ pub struct Target {
     pub object: ObjectRef,
 }
 
-/// Reader statistics.
+/// Statistics of this broker's reads of offloaded ledgers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReaderStats {
     /// Requests to the store.
     pub requests: u64,
-    /// Bytes received.
+    /// Bytes received from the object store.
     pub bytes: u64,
     /// Failed requests. A request and its retries count as one.
     pub failed: u64,
@@ -82,11 +82,11 @@ pub struct ReaderStats {
     pub cached_bytes: u64,
     /// Bytes requested and not yet received.
     pub in_flight_bytes: u64,
-    /// Requests now waiting for the in-flight limit.
+    /// Requests that are now waiting for the limit on bytes in flight (`read_in_flight_max`).
     pub waiting: u64,
-    /// Total requests that have had to wait for the in-flight limit.
+    /// Total requests that have had to wait for the limit on bytes in flight (`read_in_flight_max`).
     pub waited: u64,
-    /// The disk cache, if there is one.
+    /// Statistics of the disk cache, if one is configured.
     pub disk: Option<disk_cache::DiskCacheStats>,
 }
 
@@ -200,7 +200,7 @@ impl Reader {
         }
     }
 
-    /// Returns the in-flight limit in bytes if a read of this topic is waiting for it.
+    /// If a read of this topic is waiting for the limit on bytes in flight, returns that limit.
     #[must_use]
     pub fn waits_for(&self, topic: TopicId) -> Option<u64> {
         self.0.in_flight.waits(topic).then(|| self.0.in_flight.limit())
@@ -300,7 +300,7 @@ impl Reader {
         self.0.pool.run(async move { reader.index(&target, None).await }).await?
     }
 
-    /// Returns the index. On a cache miss, also fetches the blocks that `prefetch` describes.
+    /// Returns a ledger's block index. On a cache miss, also fetches the blocks that `prefetch` describes.
     async fn index(&self, target: &Target, prefetch: Option<Prefetch>) -> Result<Arc<Footer>, ObjectError> {
         let id = target.object.id();
         let flight = {

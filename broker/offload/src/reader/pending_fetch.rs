@@ -26,8 +26,8 @@ pub(super) struct PendingFetch {
 }
 
 impl PendingFetch {
-    /// Marks blocks as pending in the cache, numbered from `first`. Also returns the future of the first
-    /// block.
+    /// Marks blocks, numbered from `first`, in the cache as being fetched. Also returns the future of the
+    /// first block.
     pub(super) fn new(
         shared: &Arc<ReaderInner>,
         object: PartId,
@@ -53,7 +53,7 @@ impl PendingFetch {
         (pending_fetch, flight.unwrap_or_else(gone))
     }
 
-    /// Delivers the next block, or its error.
+    /// Passes the request's next block, or its error, to the cache and to the readers that wait for it.
     pub(super) fn deliver(&mut self, block: Result<Block, ObjectError>) {
         let Some((bytes, promise)) = self.promised.pop_front() else { return };
         let key = (self.object, self.next);

@@ -20,7 +20,7 @@ pub const WINDOW_MAX: u64 = 64 << 20;
 /// Maximum bytes returned by one read. This keeps a new reader's first entry fast. It also keeps old entries
 /// that no consumer can take yet from displacing new messages in the broker's memory.
 pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
-/// Growth factor of the window per sequential read.
+/// The factor by which a reader's read-ahead grows with each sequential read.
 const GROWTH: u64 = 4;
 /// A reader that is idle this long no longer gets a share of the read-ahead budget.
 const IDLE: Duration = Duration::from_secs(2);
@@ -31,11 +31,11 @@ const READERS_MAX: usize = 1024;
 struct Position {
     window: u64,
     seen: Mono,
-    /// Insertion sequence number.
+    /// This position's key in `ReadAhead::order`. Older positions have lower numbers and are forgotten first.
     number: u64,
 }
 
-/// The expected next block and the window of each reader.
+/// Tracks sequential readers: the block that each is expected to read next, and how far to read ahead for it.
 pub(super) struct ReadAhead {
     positions: HashMap<BlockKey, Position>,
     /// The keys of `positions` by sequence number, oldest first.
@@ -50,7 +50,7 @@ pub(super) struct ReadAhead {
 /// The read-ahead allowed for one read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Window {
-    /// Window size in bytes; 0 for a reader at a new position.
+    /// Bytes to read ahead; 0 for a read that does not continue an earlier one.
     pub(super) bytes: u64,
     /// Maximum request size in bytes.
     pub(super) run: u64,
@@ -71,8 +71,8 @@ impl ReadAhead {
         Self { positions: HashMap::new(), order: BTreeMap::new(), entered: 0, budget, run_max }
     }
 
-    /// Returns the window for a read of `asked` bytes at block `from`, and forgets the reader's position.
-    /// Call [`Self::expect`] afterwards to record the new one.
+    /// Returns how far to read ahead for a read of `asked` bytes at block `from`, and forgets the reader's
+    /// position. Call [`Self::expect`] afterwards to record the new one.
     pub(super) fn take(&mut self, from: BlockKey, asked: u64, now: Mono) -> Window {
         let mut expected = |nth| self.remove((from.0, nth));
         // If a reader is expected one block later, this may be a second reader that starts at the same place,
@@ -104,7 +104,7 @@ impl ReadAhead {
         }
     }
 
-    /// Records that a reader with this window is expected at block `at`.
+    /// Records that a reader with `window` bytes of read-ahead is expected to read block `at` next.
     pub(super) fn expect(&mut self, at: BlockKey, window: u64, now: Mono) {
         self.remove(at);
         self.entered += 1;
@@ -161,7 +161,7 @@ mod tests {
         let sizes = [(1, 1), (10, 10), (11, 6), (20, 10), (21, 7), (1001, 10)];
         assert_eq!(sizes.map(|(left, _)| window.run_of(left, 1)), sizes.map(|(_, run)| run));
         assert_eq!(window.run_of(0, 1), 0);
-        // 7 blocks of 3 bytes take 3 requests. Without the extra block they would take 4.
+        // 7 blocks of 3 bytes take 3 requests. They would take 4 if `run_of` did not add room for rounding.
         assert_eq!(window.run_of(21, 3) / 3, 3);
     }
 

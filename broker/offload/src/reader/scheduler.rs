@@ -69,7 +69,8 @@ impl Reader {
         let left = verify::span(&rows[first..end]);
         let longest = rows[first..end].iter().map(|row| u64::from(row.length)).max().unwrap_or(0);
         let run_bytes = window.run_of(left.end - left.start, longest);
-        // A request that must be sent anyway is filled to its full size.
+        // If the reader needs the first missing block now, a request is sent anyway, so give it its full
+        // size.
         let reach = if Some(first) == needed { window.bytes.max(run_bytes) } else { window.bytes };
         let soon = blocks.start..within(rows, blocks, reach);
         for run in grouped(rows, &self.missing(target.object.id(), soon), run_bytes) {
@@ -122,7 +123,8 @@ impl Reader {
         }
     }
 
-    /// Fetches a ledger's index and first blocks in the background, then the rest of the window.
+    /// Fetches the index and first blocks of a following ledger in the background, then more of its blocks,
+    /// up to the read-ahead size in `window`.
     fn begin_ahead(&self, next: Target, window: Window) {
         let reader = self.clone();
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {
@@ -150,7 +152,7 @@ impl Reader {
         self.0.tasks.spawn("offloaded read", OnFailure::Log, async move {
             let rows = &footer.rows[blocks.clone()];
             let span = verify::span(rows);
-            // Held until the last block has been copied out of the response.
+            // The bytes count against the in-flight limit until the last block is copied out of the response.
             let _permit = match permit {
                 Some(permit) => permit,
                 None => shared.in_flight.acquire(target.topic, span.end - span.start).await,
@@ -163,7 +165,8 @@ impl Reader {
     }
 }
 
-/// Returns the end of the leading `blocks` that cover `bytes` bytes: at least one block, unless `bytes` is 0.
+/// Returns the block number after the shortest prefix of `blocks` that covers `bytes` bytes. The prefix has
+/// at least one block, unless `bytes` is 0.
 fn within(rows: &[Row], blocks: Range<usize>, bytes: u64) -> usize {
     let Some(first) = rows.get(blocks.start).filter(|_| bytes > 0) else { return blocks.start };
     let inside = |row: &Row| row.offset < first.offset.saturating_add(bytes);

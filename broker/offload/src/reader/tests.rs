@@ -190,7 +190,8 @@ fn a_block_fetched_again_while_cached_is_counted_once() {
 async fn a_failure_is_an_error_of_its_read_alone() {
     for fault in [Fault::FailBefore, Fault::FailAfter] {
         let rig = rig(3000, 1000, 10_000, 16 << 20).await;
-        // The index, then a block.
+        // The fault hits the request for the index in the first round, and a request for a block in the
+        // second.
         for first in [1, 2500] {
             rig.faults.plan(Some((0, fault)));
             let failed = rig.tried(first, 2999, 1).await;
@@ -229,7 +230,7 @@ async fn a_first_read_anywhere_takes_one_round_trip() {
         let bytes: u64 = reads.iter().map(|(_, range)| range.end - range.start).sum();
         assert!(reads.len() == 2 && bytes < 3 << 19, "entry {first}: {reads:?}");
     }
-    // Both requests were in flight at the same time.
+    // The requests for the index and for the entry's block were in flight at the same time.
     let index = whole.target.object.shape.size - whole.target.object.shape.footer_offset;
     assert!(whole.blobs.peak_in_flight() > (704 << 11) + index / 2, "{}", whole.blobs.peak_in_flight());
 }
@@ -253,7 +254,7 @@ fn an_unread_block_survives_faster_readers_for_a_limited_time() {
 
 #[tokio::test]
 async fn read_ahead_extends_into_the_next_ledger() {
-    // A copy of the object under another attempt serves as the next ledger.
+    // A copy of the object under another upload's key serves as the next ledger.
     let rig = rig(1024, 16 << 10, 64 << 10, 256 << 20).await;
     let object = ObjectRef { attempt: AttemptId(4), ..rig.target.object };
     let next = Target { object, ..rig.target };
@@ -353,7 +354,7 @@ async fn reads_run_on_the_low_priority_pool() {
 #[tokio::test]
 async fn slow_requests_are_hedged_without_duplicating_entries() {
     let rig = rig(4096, 16 << 10, 64 << 10, 256 << 20).await;
-    // A slow request would take 14 s.
+    // One request in 12 is slow, and would take 14 s unless the reader sends a duplicate.
     rig.blobs.trickle(12);
     let tasks = TaskGroup::new();
     let limits = ReaderLimits { cache_bytes: 16 << 20, in_flight_bytes: 16 << 20 };

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An object key that a transaction schedules for deletion, with the ledger id that is in the key.
 pub type LedgerGarbage = (LedgerId, Garbage);
 
-/// The combined result of a set of changes.
+/// The result of changing the offload states of several ledgers in one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     /// The new state of each changed ledger.
@@ -27,7 +27,7 @@ pub struct Plan {
     pub tombstones: Vec<LedgerId>,
 }
 
-/// Applies changes to a topic's closed ledgers.
+/// Computes the result of offload state changes to a topic's closed ledgers.
 ///
 /// # Errors
 /// See [`Refused`]. If one change is refused, none is applied.
@@ -62,8 +62,8 @@ pub fn plan<'a>(
     if chain.clone().any(is_omitted) { Err(Refused::OtherLedgers) } else { Ok(plan) }
 }
 
-/// Keeps only the garbage that no ledger references, one item per attempt. `left` must yield the state of
-/// every ledger of the topic after the transaction.
+/// Keeps only the objects to delete that no ledger still references, each once. `left` must yield the state
+/// of every ledger of the topic after the transaction.
 #[must_use]
 pub fn unreferenced<'a>(
     candidates: Vec<LedgerGarbage>,

@@ -48,7 +48,8 @@ async fn a_missing_object_is_uploaded_again_despite_faults() {
     }
 }
 
-/// Deletes the object of a released ledger. Returns a violation if the reference is dropped.
+/// Deletes the object of a ledger that is no longer on bookies. Returns a violation if the topic then drops
+/// its reference to the object.
 async fn released() -> Option<String> {
     let world = offloaded(1 << 20, 1, true).await;
     let object = world.state().object().copied();

@@ -12,8 +12,8 @@ async fn restored_metadata(part_bytes: u64, ledgers: u64) -> World {
     world
 }
 
-/// Injects each fault at each step of the takeover, and lets a second owner finish. Returns the number of
-/// schedules run and the first violation.
+/// Injects each fault into each operation of a new topic owner that resolves the unfinished upload, and lets
+/// a second owner finish. Returns the number of runs and the first invariant violation.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, Option<String>) {
     let steps = restored_metadata(part_bytes, ledgers).await.take_over(None).await;
     let mut schedules = 0;

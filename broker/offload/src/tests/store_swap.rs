@@ -89,7 +89,8 @@ impl BlobStore for SwappableStore {
     }
 }
 
-/// A world with a swappable store that is already claimed.
+/// Creates a simulated topic whose object store already belongs to the cluster and can be swapped for an
+/// empty one.
 async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<SwappableStore>) {
     let mut swappable = None;
     let world = World::over(part_bytes, ledgers, |right, meta| {
@@ -105,8 +106,9 @@ async fn world(part_bytes: u64, ledgers: u64) -> (World, Arc<SwappableStore>) {
     (world, swappable)
 }
 
-/// Runs an offload and a release with the store swapped for each range of requests. Returns the number of
-/// schedules, how many of them released the ledger on the first try, and the first data loss.
+/// Offloads and then deletes the bookie copies, once for each range of requests during which the object store
+/// is swapped. Returns the number of runs, how many deleted the copies on the first try, and the first data
+/// loss.
 async fn explore(part_bytes: u64, ledgers: u64) -> (usize, usize, Option<String>) {
     let (fault_free, swappable) = world(part_bytes, ledgers).await;
     fault_free.offload_and_release().await;

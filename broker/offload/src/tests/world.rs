@@ -35,14 +35,14 @@ use std::thread::ThreadId;
 use std::time::Duration;
 
 const LEDGER: LedgerId = LedgerId(7);
-/// Entries of a ledger.
+/// The number of entries in each test ledger.
 const ENTRIES: u64 = 20;
 const TOPIC: TopicId = TopicId(3);
 const RECORD: &str = "/geminga/c/v1/t/topic";
 /// How far the store's clock is behind ours: the largest skew that S3 accepts.
 const BEHIND_MS: u64 = 900_000;
-/// Size and number of clock steps, each followed by a sweep. Together they exceed every timeout, grace period
-/// and lag.
+/// Size and number of the clock advances, each followed by a deletion of unreferenced objects. Together they
+/// exceed every timeout, grace period and lag.
 const STEPS: (Duration, usize) = (Duration::from_secs(300), 30);
 
 /// A metadata store that injects the same faults as the object store, and returns stale listings.
@@ -291,7 +291,7 @@ pub(super) struct World {
     closed: LedgerTotals,
     ledgers: u64,
     epoch: AtomicU64,
-    /// Bookies deleted their copies before the metadata was restored.
+    /// Whether the bookies have deleted their copies although the restored metadata says that they have them.
     bookies_lack: AtomicBool,
     violation: Mutex<Option<String>>,
 }
@@ -409,7 +409,8 @@ impl World {
         steps
     }
 
-    /// Runs one owner's offload with a fault. Returns the number of steps.
+    /// Runs one topic owner's offload with a fault. Returns the number of object store and metadata
+    /// operations.
     pub(super) async fn owner(&self, fault: Option<(usize, Fault)>) -> usize {
         self.run_with_fault(fault, async { drop(self.offload_once().await) }).await
     }
@@ -440,7 +441,7 @@ impl World {
             let again = Change::Commit(object.attempt, object.shape, object.part, self.clock.wall_ms());
             let _refused = handle.change_one(ledger, again).await;
         }
-        // A shared attempt cannot be abandoned or committed for only one of its ledgers.
+        // An upload of several ledgers cannot be abandoned or committed for only one of them.
         if let OffloadState::Prepared(attempt) = state
             && let Some(first) = attempt.compound_first
         {
@@ -496,7 +497,7 @@ impl World {
         self.bookies_lack.store(true, Ordering::Relaxed);
     }
 
-    /// A new owner resolves an unfinished attempt, with a fault.
+    /// Simulates a new topic owner that commits or abandons an unfinished upload, with a fault.
     pub(super) async fn take_over(&self, fault: Option<(usize, Fault)>) -> usize {
         self.run_with_fault(fault, async {
             let handle = Handle::open(&self.meta, &self.keys).await;
@@ -505,7 +506,7 @@ impl World {
         .await
     }
 
-    /// Lets all sweeps run, then returns whether the object is still in the store.
+    /// Lets all scheduled deletions run, then returns whether the object is still in the store.
     pub(super) async fn has_every_object(&self) -> bool {
         self.pass_time().await;
         self.blobs.keys().len() == 1
@@ -582,7 +583,7 @@ impl World {
         .await
     }
 
-    /// Checks the store identity, claiming the store if necessary.
+    /// Checks that the object store is this cluster's, and marks it as such if it is unused.
     pub(super) async fn use_store(&self) -> Result<(), BlobError> {
         self.store.check_identity().await
     }
@@ -612,8 +613,8 @@ impl World {
         gone.then(|| format!("{when}: neither bookies nor the store have the ledger"))
     }
 
-    /// Advances the clock and sweeps. Delayed requests apply first. Stalled requests arrive at the worst
-    /// moment: when no garbage is left to sweep.
+    /// Advances the clock and runs the scheduled deletions. Delayed requests apply first. Stalled requests
+    /// arrive at the worst moment: when no scheduled deletion is left.
     async fn pass_time(&self) {
         self.blobs.land();
         self.meta.land().await;
@@ -634,7 +635,7 @@ impl World {
         Meters::new(self.clock.clone())
     }
 
-    /// Sweeps and returns the number of garbage records that are not due yet, or `None` if the sweep failed.
+    /// Runs the scheduled deletions and returns how many must still wait, or `None` if the run failed.
     async fn sweep(&self) -> Option<usize> {
         let now = self.clock.wall_ms();
         let swept =
@@ -642,7 +643,7 @@ impl World {
         (swept.failed == 0).then_some(swept.waiting)
     }
 
-    /// The first ledger leaves the topic.
+    /// Trims the topic's first ledger.
     async fn trim(&self) {
         self.leave(1).await;
     }
@@ -719,7 +720,7 @@ impl World {
         }
         if let Some(object) = state.object() {
             let key = object.key("c", TOPIC, ledger);
-            // The observer's reads do not count as protocol steps.
+            // Read through a view of the object store that neither counts operations nor injects faults.
             let observer = self.blobs.observer();
             let whole = verify::whole(&observer, &key, ledger, self.closed, object);
             let mut whole = Box::pin(whole);

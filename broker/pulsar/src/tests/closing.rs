@@ -127,7 +127,7 @@ enum Answer {
     Other(Type),
 }
 
-/// All commands that have been queued for a peer.
+/// Returns all commands that the broker has queued for a connection.
 async fn answers(peer: &Arc<Peer>) -> Vec<Answer> {
     peer.outbox.finish();
     let ((mut client, _writer), mut answers) = (TestClient::of(peer).await, Vec::new());
@@ -202,7 +202,7 @@ async fn a_producer_that_is_activated_before_its_first_answer_is_ready() {
     assert_eq!(refused, Some(TopicError::ProducerExclusive));
 }
 
-/// A connection that a publish rate has paused cannot answer a PING.
+/// A client whose connection a publish rate limit has paused counts as alive, although its PONG is not read.
 #[tokio::test]
 async fn a_producer_whose_connection_is_paused_keeps_its_name() {
     let config = Config { liveness_timeout_ms: 200, ..Config::default() };

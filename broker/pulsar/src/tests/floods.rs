@@ -25,7 +25,7 @@ use tokio::sync::watch;
 /// The total size of the PINGs that the flooding client sends, in bytes.
 const FLOOD: usize = 24 << 20;
 
-/// A store whose reads wait while `stalls` is set.
+/// A metadata store whose reads wait while `stalls` is set.
 struct Stalling {
     inner: MemoryStore,
     stalls: watch::Sender<bool>,
@@ -89,7 +89,7 @@ fn partitions_of(topic: &str) -> BaseCommand {
 async fn a_flood_of_pings_whose_answers_nobody_reads_is_not_kept_in_memory() {
     let address = broker().await;
     for connected in [false, true] {
-        // Small buffers on this side too.
+        // Give the client small socket buffers too, so that the kernel holds little of the flood.
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(16 << 10).unwrap();
         socket.set_send_buffer_size(16 << 10).unwrap();
@@ -102,13 +102,13 @@ async fn a_flood_of_pings_whose_answers_nobody_reads_is_not_kept_in_memory() {
         }
         out.clear();
         (0..80_000).for_each(|_| ping(&mut out));
-        // Far more than the sockets' own buffers and what the broker may keep.
+        // Send far more PINGs than the socket buffers and the broker's outgoing queue can hold.
         let mut written = 0;
         while written < FLOOD {
             let rest = &out[written % out.len()..];
             match tokio::time::timeout(Duration::from_millis(500), socket.write(rest)).await {
                 Ok(Ok(n)) => written += n,
-                // Before CONNECT the broker disconnects instead.
+                // Before CONNECT, the broker closes a flooding connection instead of pausing its reads.
                 Ok(Err(_closed)) if !connected => break,
                 Ok(Err(error)) => panic!("after {written} bytes: {error}"),
                 Err(_stopped) => break,
@@ -175,7 +175,7 @@ async fn a_flood_of_requests_that_are_slow_is_not_kept_in_memory() {
     drop(writing.await.unwrap());
 }
 
-/// Before CONNECT, other parts of a command are not decoded, so they may be malformed.
+/// Before CONNECT, the broker skips the fields of a command that it does not need, even malformed ones.
 #[tokio::test]
 async fn only_connect_is_decoded_before_connect() {
     let address = broker().await;

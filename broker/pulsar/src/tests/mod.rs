@@ -54,7 +54,7 @@ struct TestClient {
 }
 
 impl TestClient {
-    /// Starts the writer of a peer that has no reader, and returns the other end of its socket.
+    /// Starts only the writer task of a connection, and returns the client's end of its socket.
     async fn of(peer: &Arc<Peer>) -> (Self, JoinHandle<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (ours, theirs) =

@@ -28,7 +28,7 @@ fn of(chain: &Chain) -> impl Iterator<Item = (LedgerId, &OffloadState)> + Clone 
     chain.iter().map(|(ledger, state)| (*ledger, state))
 }
 
-/// Applies the changes and returns the attempts that became garbage.
+/// Applies the changes and returns the upload attempts whose objects are now to be deleted.
 fn change(chain: &mut Chain, changes: &[(u64, Change)]) -> Result<Vec<AttemptId>, Refused> {
     let changes: Vec<_> = changes.iter().map(|(id, change)| (LedgerId(*id), change.clone())).collect();
     let plan = plan(of(chain), &changes)?;
@@ -179,7 +179,7 @@ proptest! {
                 },
                 Err(_) => prop_assert_eq!(&chain, &before),
             }
-            // Every attempt that was ever recorded is either referenced or garbage, never both.
+            // Every upload attempt ever recorded is either referenced or scheduled for deletion, never both.
             let named: BTreeSet<_> = chain.values().filter_map(OffloadState::attempt).collect();
             prop_assert!(named.is_disjoint(&thrown));
             let before: BTreeSet<_> = before.values().filter_map(OffloadState::attempt).collect();
