@@ -35,7 +35,7 @@ fn pulsar(out: &PathBuf) -> Result<(), Box<dyn Error>> {
         .find(|message| message.name() == "BaseCommand")
         .ok_or("the schema has no BaseCommand")?;
     for field in &envelope.field {
-        // The type is the only scalar; every other field is a sub-command.
+        // Box every field of `BaseCommand` except `type`: all the others are sub-commands.
         if field.name() != "type" {
             config.boxed(format!(".pulsar.proto.BaseCommand.{}", field.name()));
         }
@@ -49,7 +49,8 @@ fn bookie(out: &PathBuf) -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile([BOOKIE], ["."])?;
     prost_build::Config::new()
         .bytes(["."])
-        // Implemented by hand, so that payloads are not first copied into one buffer.
+        // Use the hand-written `Packed` type, which sends payloads without first copying them into one
+        // buffer.
         .extern_path(".geminga.bookie.v1.Packed", "crate::packed::Packed")
         .service_generator(Box::new(tonic_prost_build::Services {
             codec: "crate::codec::Codec",

@@ -47,14 +47,14 @@ pub struct Permit {
 }
 
 impl Budget {
-    /// A budget of `limit` bytes.
+    /// Creates a budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
         let (used, waiting) = (AtomicU64::new(0), AtomicUsize::new(0));
         Self(Arc::new(Inner { limit, used, waiting, queue: Mutex::default() }))
     }
 
-    /// The limit in bytes.
+    /// The most bytes that the budget grants at a time, except to a single oversized request.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.0.limit
@@ -66,7 +66,7 @@ impl Budget {
         self.0.used.load(Ordering::Relaxed)
     }
 
-    /// Number of waiting requests.
+    /// Number of callers that are waiting for a permit.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.0.waiting.load(Ordering::Relaxed)
@@ -99,7 +99,8 @@ impl Budget {
     }
 }
 
-/// Removes a cancelled waiter from the queue, so that the waiters behind it can be served.
+/// A waiter's place in the queue. Dropping it removes a cancelled waiter, so that the waiters behind it can
+/// be served.
 struct QueueSlot<'b> {
     budget: &'b Arc<Inner>,
     granted: Option<oneshot::Receiver<Permit>>,
@@ -134,11 +135,11 @@ impl Inner {
             let Waiter { bytes, grant } = queue.pop_front().expect("the queue is not empty");
             self.waiting.store(queue.len(), Ordering::SeqCst);
             if cancelled {
-                continue; // nothing was acquired for it
+                continue; // no bytes were acquired for a cancelled waiter
             }
             if let Err(mut refused) = grant.send(Permit { budget: self.clone(), bytes }) {
-                // The waiter was cancelled just now. Dropping a non-empty permit would deadlock on the queue
-                // lock.
+                // The waiter was cancelled just now, so take its bytes back here. Dropping a non-empty permit
+                // would deadlock on the queue lock.
                 self.used.fetch_sub(std::mem::take(&mut refused.bytes), Ordering::SeqCst);
             }
         }

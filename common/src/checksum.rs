@@ -2,7 +2,7 @@
 
 /// The CRC32C polynomial in reflected form (lowest power in the highest bit).
 const POLYNOMIAL: u32 = 0x82F6_3B78;
-/// The polynomial 1.
+/// The constant polynomial 1 in reflected form: the identity of `multiply`.
 const ONE: u32 = 1 << 31;
 /// `POWERS[i][n]` is x^(8 * n * 256^i), the factor that shifts a checksum past n * 256^i bytes.
 const POWERS: [[u32; 256]; 4] = powers();
@@ -33,8 +33,9 @@ impl Crc32c {
         Self(digest.finalize() as u32)
     }
 
-    /// Adds `len` bytes whose checksum `sum` is already known, without reading them. The cost is constant,
-    /// about that of checksumming 4 KiB; the library's own combine function costs as much as 256 KiB.
+    /// Extends the checksum by `len` bytes whose checksum `sum` is already known, without reading them. The
+    /// cost is constant, about that of checksumming 4 KiB; `crc-fast`'s own combine function costs as much as
+    /// checksumming 256 KiB.
     #[must_use]
     pub fn append(self, sum: u32, len: u32) -> Self {
         Self(self.followed_by(len) ^ sum)
@@ -47,7 +48,8 @@ impl Crc32c {
         self.followed_by(len) ^ both
     }
 
-    /// Shifts this checksum past `len` following bytes.
+    /// Multiplies this checksum by x^(8 * len). XORing the result with the checksum of the next `len` bytes
+    /// gives the checksum of both parts together.
     fn followed_by(self, len: u32) -> u32 {
         let steps = len.to_le_bytes().into_iter().zip(&POWERS).filter(|(n, _)| *n != 0);
         steps.fold(self.0, |sum, (n, powers)| multiply(sum, powers[usize::from(n)]))

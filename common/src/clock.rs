@@ -16,14 +16,14 @@ pub trait Clock: Send + Sync + 'static {
     fn wall_ms(&self) -> u64;
 }
 
-/// The system clocks.
+/// The `Clock` that reads the operating system's monotonic and wall clocks.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
-    /// A clock that starts now.
+    /// Creates a clock whose monotonic time is zero now.
     #[must_use]
     #[allow(clippy::disallowed_methods)] // only this file may read the system clocks
     pub fn new() -> Self {
@@ -70,7 +70,7 @@ impl ManualClock {
         Self { now: std::sync::Mutex::default(), wall_start_ms }
     }
 
-    /// Moves both clocks forward.
+    /// Moves the monotonic time and the wall time forward.
     pub fn advance(&self, by: Duration) {
         *self.now.lock().expect("no holder of this lock panics") += by;
     }

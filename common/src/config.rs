@@ -66,17 +66,17 @@ pub enum ConfigError {
     /// A value has the wrong type or is out of range.
     #[error("invalid value for '{key}' in {source_of}: {reason}")]
     Value {
-        /// The key.
+        /// The key whose value is invalid.
         key: String,
         /// Why the value is invalid.
         reason: String,
         /// Where the value was set.
         source_of: Source,
     },
-    /// The merged table is invalid as a whole.
+    /// A role's table is invalid as a whole, after the file, the environment and the flags were merged.
     #[error("invalid table [{table}]: {reason}")]
     Table {
-        /// The table.
+        /// The name of the TOML table, such as `broker`.
         table: String,
         /// Why the table is invalid.
         reason: String,
@@ -94,7 +94,7 @@ impl Coded for ConfigError {
 }
 
 impl ConfigError {
-    /// Prefixes the key with the name of its table.
+    /// Prefixes the key that this error names with `table`, so that `port` becomes `table.port`.
     fn within(self, table: &str) -> Self {
         let from_top = |key: String| format!("{table}.{key}");
         match self {
@@ -139,8 +139,8 @@ pub fn check_tables(file: &str, tables: &[&str]) -> Result<(), ConfigError> {
     }
 }
 
-/// Validates another role's table. Without this check, a typo there would show only when that role starts,
-/// perhaps on another machine.
+/// Validates the file's table for a role (broker, bookie and so on) that this process does not run. Otherwise
+/// a typo there would show only when that role starts, perhaps on another machine.
 ///
 /// # Errors
 /// As [`load`].
@@ -193,7 +193,8 @@ pub fn load<T: DeserializeOwned + Serialize + Default>(
     merged.try_into().map_err(|e: toml::de::Error| reject(e.message().to_owned()))
 }
 
-/// The path of keys from the role's table to a value.
+/// The location of a setting: the nested TOML keys that lead to it from the table of its role, such as
+/// `[broker]`.
 type Path = Vec<String>;
 
 fn kind(value: &Value) -> &'static str {
@@ -213,7 +214,7 @@ fn siblings(table: &Table, path: &[String]) -> Vec<String> {
     inner.map(|inner| inner.keys().map(name_of).collect()).unwrap_or_default()
 }
 
-/// All paths to values that are not tables.
+/// The key paths of all settings in `table`, including those in nested tables.
 fn paths(table: &Table) -> Vec<Path> {
     let mut found = Vec::new();
     for (key, value) in table {
@@ -233,8 +234,8 @@ fn at<'t>(table: &'t Table, path: &[String]) -> Option<&'t Value> {
     inner.get(last)
 }
 
-/// Sets one value if the result still deserialises. Values are applied one at a time so that an error can
-/// name its key.
+/// Stores `value` at `path` in `merged`, if `merged` then still deserialises as `T`. Settings are applied one
+/// at a time so that an error can name its key.
 fn set<T: DeserializeOwned>(merged: &mut Table, path: &[String], value: Value) -> Result<(), String> {
     let mut tried = merged.clone();
     let (last, tables) = path.split_last().expect("a path has a key");
@@ -285,7 +286,8 @@ fn overlay<T: DeserializeOwned>(
     Ok(())
 }
 
-/// Parses `text` as the type of the key's current value. Lists are comma-separated.
+/// Parses `text` as a TOML value of the same type as `now`, the setting's current value. Lists are
+/// comma-separated.
 fn parse_like(now: &Value, text: &str) -> Result<Value, String> {
     let text = text.trim();
     let bad = |kind: &str| format!("'{text}' is not {kind}");
@@ -340,7 +342,8 @@ fn number_and_unit(text: &str) -> Option<(u128, &str)> {
     Some((number, text[digits..].trim()))
 }
 
-/// Converts `text` to the base unit. Returns `None` if it is malformed, and an error if it overflows.
+/// Multiplies the number in `text`, such as `30s`, by the factor that `unit` returns for its suffix. Returns
+/// `None` if `text` is malformed, and an error if the product overflows.
 fn scaled(text: &str, unit: impl Fn(&str) -> Option<u64>) -> Option<Result<u64, UnitError>> {
     let (number, name) = number_and_unit(text)?;
     let small = number.checked_mul(u128::from(unit(name)?)).and_then(|n| u64::try_from(n).ok());
@@ -350,10 +353,10 @@ fn scaled(text: &str, unit: impl Fn(&str) -> Option<u64>) -> Option<Result<u64, 
 /// A string that is not a valid size or duration.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnitError {
-    /// Not a size.
+    /// The string is not a valid byte size.
     #[error("'{0}' is not a size; it should look like 512M, 8MiB, 0.5GiB or 4096 (bytes)")]
     Size(String),
-    /// Not a duration.
+    /// The string is not a valid duration.
     #[error("'{0}' is not a duration; it should look like 500ms, 30s, 10m, 12h or 7d")]
     Duration(String),
     /// The value overflows 64 bits.

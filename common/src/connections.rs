@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// File descriptors reserved for storage files and for outgoing connections, if the open-file limit allows
-/// that many.
+/// The fewest file descriptors to reserve for storage files and outgoing connections, if the open-file limit
+/// allows that many.
 const RESERVE_MIN: usize = 128;
 /// Connections that every port allows, however low the open-file limit is.
 const CONNECTIONS_MIN: usize = 4;
@@ -26,9 +26,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of concurrent connections for each port of a broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// The Pulsar port.
+    /// The connection limit of the Pulsar port.
     pub pulsar: usize,
-    /// The HTTP port.
+    /// The connection limit of the HTTP port.
     pub http: usize,
 }
 
@@ -70,14 +70,14 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// The counters of one port.
+/// The connection counts of one listening port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionStats {
     /// The port's name, such as `pulsar`.
     pub port: &'static str,
     /// Open connections.
     pub open: usize,
-    /// The limit.
+    /// The most connections that the port allows at a time.
     pub max: usize,
     /// Connections closed because the limit was reached.
     pub refused: u64,
@@ -111,7 +111,8 @@ impl ConnectionLimiter {
                     }
                 }
                 Err(error) => {
-                    // Out of file descriptors or a peer that vanished: neither ends the listener.
+                    // A failed `accept` (no file descriptors left, or the peer disconnected) must not end the
+                    // listener.
                     if let Some(suppressed) = self.failure_log.admit(clock.mono()) {
                         tracing::warn!(port = self.port, %error, suppressed, "a connection could not be accepted");
                     }
@@ -142,7 +143,7 @@ impl ConnectionLimiter {
         None
     }
 
-    /// The current counters.
+    /// Returns the port's current connection counts.
     #[must_use]
     pub fn stats(&self) -> ConnectionStats {
         ConnectionStats {
@@ -154,12 +155,12 @@ impl ConnectionLimiter {
     }
 }
 
-/// The limiters of a broker's ports.
+/// The connection limiters of a broker's ports.
 #[derive(Clone, Debug)]
 pub struct PortLimiters {
-    /// The Pulsar port.
+    /// Limits the connections to the Pulsar port.
     pub pulsar: Arc<ConnectionLimiter>,
-    /// The HTTP port.
+    /// Limits the connections to the HTTP port.
     pub http: Arc<ConnectionLimiter>,
 }
 

@@ -14,7 +14,7 @@ pub fn note(bytes: usize) {
 #[cfg(any(test, feature = "test-util"))]
 static TOTAL: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
-/// Bytes copied by this process so far.
+/// The payload bytes that this process has copied so far, as reported to `note`.
 #[cfg(any(test, feature = "test-util"))]
 #[must_use]
 pub fn total() -> u64 {

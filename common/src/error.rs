@@ -21,9 +21,9 @@ pub struct Code(u16);
 /// A code's entry in the catalogue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CatalogueEntry {
-    /// The code.
+    /// The `GM-nnnn` code that this entry describes.
     pub code: Code,
-    /// The name of its constant.
+    /// The name of the Rust constant for the code.
     pub name: &'static str,
     /// A short summary of the error.
     pub text: &'static str,
@@ -41,7 +41,7 @@ pub struct CatalogueEntry {
 
 /// An error that has a code.
 pub trait Coded: std::error::Error {
-    /// Its code.
+    /// The `GM-nnnn` code of this error.
     fn code(&self) -> Code;
 
     /// Whether the same request may succeed if it is retried.
@@ -51,13 +51,13 @@ pub trait Coded: std::error::Error {
 }
 
 impl Code {
-    /// The number, as in `GM-nnnn`.
+    /// The code's number: the `nnnn` of `GM-nnnn`.
     #[must_use]
     pub fn number(self) -> u16 {
         self.0
     }
 
-    /// The code of a number, if the catalogue has it.
+    /// The error code with this number, or `None` if the catalogue has no such code.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
         CATALOGUE.binary_search_by_key(&number, |m| m.code.0).ok().map(|at| CATALOGUE[at].code)
@@ -152,7 +152,7 @@ mod tests {
             assert!(!m.text.is_empty() && !m.text.ends_with('.'), "{m:?}");
             assert_eq!(Code::of_number(m.code.number()), Some(m.code));
             assert_eq!(m.code.catalogue_entry(), m);
-            // Clients do not retry these statuses.
+            // A retryable error must not map to an HTTP status that clients never retry.
             assert!(!(m.retryable && matches!(m.http_status, 401 | 403 | 405 | 412)), "{m:?}");
             assert!(m.advice.ends_with('.'), "{m:?}");
         }

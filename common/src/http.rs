@@ -74,7 +74,8 @@ mod tests {
     use axum::routing::get;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// While clients with incomplete requests use all connections, others are refused until those time out.
+    /// While clients with incomplete requests use up the connection limit, new clients are refused. They are
+    /// served again once the incomplete requests time out.
     #[tokio::test]
     async fn a_request_that_never_arrives_frees_its_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

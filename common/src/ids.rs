@@ -107,7 +107,8 @@ impl EntryId {
 pub struct BookieId(std::sync::Arc<str>);
 
 impl BookieId {
-    /// Accepts 1 to 255 bytes without white space, control characters or `/`.
+    /// Creates a bookie id. Returns `None` unless the text has 1 to 255 bytes and no white space, control
+    /// character or `/`.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         let bad = |c: char| c.is_whitespace() || c.is_control() || c == '/';
@@ -131,9 +132,9 @@ impl fmt::Display for BookieId {
 /// The position of an entry. Positions sort in topic order because a topic's ledger ids increase.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position {
-    /// The ledger.
+    /// The ledger that holds the entry.
     pub ledger: LedgerId,
-    /// The entry within it.
+    /// The entry's id within its ledger.
     pub entry: EntryId,
 }
 

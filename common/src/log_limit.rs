@@ -4,7 +4,7 @@ use crate::clock::Mono;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// Minimum time between two lines.
+/// Minimum time between two log lines for the same kind of event.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]

@@ -16,12 +16,12 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The nice increment of pool threads over the creating thread. At 10, a busy pool gets about a tenth of a
-/// contended core and all idle time.
+/// How much higher the nice value of the pool's threads is than that of the thread that creates the pool. At
+/// 10, a busy pool gets about a tenth of a contended core and all idle time.
 pub const NICE_INCREMENT: i32 = 10;
 /// The highest nice value.
 const NICE_MAX: i32 = 19;
-/// How long running work may continue after the task group stops.
+/// How long the pool's running jobs may continue after shutdown begins.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// The pool's threads have exited because the process is stopping.
@@ -139,14 +139,15 @@ fn joined<T>(outcome: Result<T, tokio::task::JoinError>) -> Result<T, Stopped> {
     }
 }
 
-/// Runs until `until` completes. Does not wait for blocking reads, so that they cannot delay the exit.
+/// Drives `runtime` until `until` completes, then shuts it down without waiting for blocking jobs, so that a
+/// slow file read cannot delay the process's exit.
 fn serve(runtime: Runtime, until: impl Future<Output = ()>) {
     runtime.block_on(until);
     runtime.shutdown_background();
 }
 
-/// The nice value for a pool created by this thread. It is absolute because threads inherit their parent's
-/// value, so an increment would accumulate.
+/// The nice value for the threads of a pool that this thread creates. It is an absolute value because threads
+/// inherit their parent's, so applying an increment in each thread would accumulate.
 #[cfg(target_os = "linux")]
 fn pool_nice() -> i32 {
     let now = rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap_or(0);
@@ -168,7 +169,7 @@ fn set_nice(nice: i32) {
     }
 }
 
-/// Does nothing, because other systems have one priority for the whole process.
+/// Does nothing: systems other than Linux have one nice value for the whole process.
 #[cfg(not(target_os = "linux"))]
 fn pool_nice() -> i32 {
     0
@@ -223,7 +224,8 @@ mod tests {
         let (go, gone) = std::sync::mpsc::sync_channel(1);
         let (blocking, free) = (pool.clone(), pool.clone());
         let both = async move {
-            // The pool's only worker stays free, so it can run the job that ends the wait.
+            // The blocking job must leave the pool's only async worker free, because that worker runs the job
+            // that unblocks it.
             let waits = blocking.blocking(move || gone.recv().map(|()| this()));
             tokio::join!(waits, free.run(async move { go.send(()).unwrap() }))
         };

@@ -19,7 +19,7 @@ mod switch {
         static ACTIVE: RefCell<Option<Box<dyn Any>>> = const { RefCell::new(None) };
     }
 
-    /// Whether the bug is injected on this thread.
+    /// Whether a test has switched on this deliberate bug for the current thread.
     #[must_use]
     pub fn active<E: Injectable>(bug: E) -> bool {
         ACTIVE.with_borrow(|back| back.as_ref().and_then(|back| back.downcast_ref()) == Some(&bug))

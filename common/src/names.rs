@@ -43,16 +43,17 @@ pub enum NameError {
     /// A tenant or namespace name is too long.
     #[error("a tenant or namespace name of {0} bytes is longer than the {ENTITY_BYTES_MAX} bytes allowed")]
     EntityTooLong(usize),
-    /// Not `tenant/namespace`.
+    /// A namespace name does not have the form `tenant/namespace`.
     #[error("'{0}' is not a namespace name; it should look like tenant/namespace")]
     NamespaceShape(String),
-    /// Neither `[domain://]tenant/namespace/topic` nor a bare topic name.
+    /// A topic name is neither `[domain://]tenant/namespace/topic` nor a bare name such as `orders`.
     #[error("'{0}' is not a topic name; it should look like [persistent://]tenant/namespace/topic or topic")]
     TopicShape(String),
     /// The domain is neither `persistent` nor `non-persistent`.
     #[error("unknown topic domain '{0}'; expected persistent or non-persistent")]
     UnknownDomain(String),
-    /// `tenant/cluster/namespace/topic`, which Pulsar dropped in 4.2; also a topic name with a `/` in it.
+    /// A topic name has the form `tenant/cluster/namespace/topic`, which Pulsar dropped in 4.2. A `/` inside
+    /// the topic's own name looks the same.
     #[error(
         "'{0}' has more than three parts; names of the form tenant/cluster/namespace/topic are no longer supported"
     )]
@@ -100,7 +101,8 @@ pub fn deserialize_cluster<'de, D: serde::Deserializer<'de>>(from: D) -> Result<
     }
 }
 
-/// Pulsar's rule for named entities, `[-=:.\w]+`.
+/// Checks a tenant, namespace or cluster name against Pulsar's rule, `[-=:.\w]+`. Returns the error `empty`
+/// for an empty name.
 fn check_entity(text: &str, empty: NameError) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(empty);
@@ -108,7 +110,7 @@ fn check_entity(text: &str, empty: NameError) -> Result<(), NameError> {
     if text.len() > ENTITY_BYTES_MAX {
         return Err(NameError::EntityTooLong(text.len()));
     }
-    // These cannot appear in a URL, because clients and proxies resolve them as relative path segments.
+    // Reject `.` and `..`: clients and proxies resolve them as relative path segments in a REST URL.
     if matches!(text, "." | "..") {
         return Err(NameError::PathStep(text.to_owned()));
     }
@@ -234,7 +236,7 @@ impl NamespaceName {
         }
     }
 
-    /// The namespace `local` of a tenant.
+    /// Creates the namespace name `tenant/local`.
     ///
     /// # Errors
     /// If `local` is empty, too long, `.` or `..`, or has a character that Pulsar does not allow.
@@ -244,25 +246,25 @@ impl NamespaceName {
         Ok(Self(Arc::new(NamespaceInner { tenant, full })))
     }
 
-    /// The namespace of bare topic names, `public/default`.
+    /// The namespace `public/default`, which a topic name without a namespace refers to.
     #[must_use]
     pub fn public_default() -> Self {
         Self::parse("public/default").expect("the literal is a namespace name")
     }
 
-    /// The tenant.
+    /// The tenant that the namespace belongs to.
     #[must_use]
     pub fn tenant(&self) -> &TenantName {
         &self.0.tenant
     }
 
-    /// The part after the tenant.
+    /// The namespace's name without the tenant: `default` for `public/default`.
     #[must_use]
     pub fn local(&self) -> &str {
         &self.0.full[self.0.tenant.as_str().len() + 1..]
     }
 
-    /// `tenant/local`.
+    /// The full name as text: `tenant/namespace`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0.full
@@ -272,9 +274,9 @@ impl NamespaceName {
 /// Whether a topic's messages are stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Domain {
-    /// Stored on bookies before they are acknowledged.
+    /// Messages are stored on bookies before they are acknowledged.
     Persistent,
-    /// Delivered to the connected consumers without being stored.
+    /// Messages are delivered to the connected consumers without being stored.
     NonPersistent,
 }
 
@@ -349,7 +351,7 @@ impl TopicName {
         Self::new(domain, NamespaceName::new(TenantName::parse(tenant)?, namespace)?, local)
     }
 
-    /// The topic `local` (not percent-encoded) of a namespace.
+    /// Creates the topic name `domain://tenant/namespace/local`. `local` is not percent-encoded.
     ///
     /// # Errors
     /// If `local` is empty, too long, or contains `/` or NUL.
@@ -377,44 +379,45 @@ impl TopicName {
         Ok(Self(Arc::new(TopicInner { domain, namespace, full, local_at, partition })))
     }
 
-    /// The domain.
+    /// The topic's domain: persistent or non-persistent.
     #[must_use]
     pub fn domain(&self) -> Domain {
         self.0.domain
     }
 
-    /// Whether its messages are stored.
+    /// Whether the topic is in the `persistent` domain, so that its messages are stored.
     #[must_use]
     pub fn is_persistent(&self) -> bool {
         self.0.domain == Domain::Persistent
     }
 
-    /// The namespace.
+    /// The namespace that the topic belongs to.
     #[must_use]
     pub fn namespace(&self) -> &NamespaceName {
         &self.0.namespace
     }
 
-    /// The tenant.
+    /// The tenant that the topic belongs to.
     #[must_use]
     pub fn tenant(&self) -> &TenantName {
         self.0.namespace.tenant()
     }
 
-    /// The part after the namespace, not percent-encoded, with the partition suffix if there is one.
+    /// The topic's name without domain, tenant and namespace, such as `orders-partition-0`. It is not
+    /// percent-encoded.
     #[must_use]
     pub fn local(&self) -> &str {
         &self.0.full[self.0.local_at..]
     }
 
-    /// `domain://tenant/namespace/local`.
+    /// The full name as text: `domain://tenant/namespace/topic`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0.full
     }
 
-    /// The local part percent-encoded for REST paths and keys: letters, digits and `- _ .` stay, all else
-    /// becomes `%XX`.
+    /// The last segment of the topic's name, percent-encoded for REST paths and metadata keys: letters,
+    /// digits and `- _ .` stay, and every other byte becomes `%XX`.
     #[must_use]
     pub fn local_encoded(&self) -> String {
         percent_encode(self.local())
@@ -448,14 +451,14 @@ impl TopicName {
             .expect("a valid name without its suffix is valid")
     }
 
-    /// The local part without a partition suffix.
+    /// The last segment of the topic's name without a partition suffix: `orders` for `orders-partition-0`.
     #[must_use]
     pub fn base_local(&self) -> &str {
         split_partition(self.local()).map_or(self.local(), |(base, _)| base)
     }
 }
 
-/// `x-partition-7` → `(x, 7)`.
+/// Splits `orders-partition-7` into `orders` and 7. Returns `None` if the name has no valid partition suffix.
 fn split_partition(local: &str) -> Option<(&str, u32)> {
     let (base, digits) = local.rsplit_once(PARTITION_SUFFIX)?;
     let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());

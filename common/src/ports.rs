@@ -9,14 +9,14 @@ use std::net::TcpListener;
 
 /// The lowest port considered. System services use lower ones.
 const FIRST: u16 = 10_000;
-/// Minimum number of ports between `FIRST` and the ephemeral range.
+/// The fewest ports that must lie between `FIRST` and the ephemeral range for a port to be picked from there.
 const RANGE_MIN: u16 = 1_000;
-/// Random ports to try before falling back to port 0.
+/// How many random ports to try before letting the kernel choose one by binding to port 0.
 const TRIES: usize = 200;
 
 /// The start of the ephemeral port range.
 fn ephemeral_start() -> u16 {
-    // Linux's default, used if the setting cannot be read.
+    // Linux's default start of the ephemeral range, used if `ip_local_port_range` cannot be read.
     const DEFAULT: u16 = 32_768;
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     range.split_whitespace().next().and_then(|first| first.parse().ok()).unwrap_or(DEFAULT)

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub struct Backoff {
     /// Upper bound of the wait after the first failure.
     pub first: Duration,
-    /// The bound doubles with each failure, up to this maximum.
+    /// The longest wait between attempts. The wait doubles with each failure until it reaches this value.
     pub max: Duration,
     /// Total attempts, including the first. `None` is unlimited.
     pub attempts_max: Option<u32>,
@@ -33,7 +33,7 @@ impl Backoff {
         self.first.saturating_mul(2_u32.checked_pow(failure).unwrap_or(u32::MAX)).min(self.max)
     }
 
-    /// Starts counting failures, for a retry loop that needs no jitter.
+    /// Returns the failure counter for one retry loop. Its waits follow this backoff, without jitter.
     #[must_use]
     pub const fn start(self) -> Retries {
         Retries { backoff: self, failures: 0 }
@@ -71,7 +71,7 @@ impl Retries {
         delay
     }
 
-    /// Records a success.
+    /// Resets the failure count after a success, so that the next wait is the shortest again.
     pub fn reset(&mut self) {
         self.failures = 0;
     }
@@ -109,10 +109,11 @@ pub struct Reminders {
 }
 
 impl Reminders {
-    /// Maximum interval between two log lines.
+    /// Maximum interval between two log lines about the same problem.
     pub const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-    /// Whether to log now, given the time `since` the problem began.
+    /// Whether to log the problem now. `since` is how long it has lasted. A `true` result schedules the next
+    /// log line.
     pub fn due(&mut self, since: Duration) -> bool {
         if since < self.next {
             return false;
@@ -149,7 +150,7 @@ mod tests {
     fn reminders_start_at_once_and_back_off() {
         let mut reminders = Reminders::default();
         assert!(!reminders.has_logged());
-        // Asked five times a second, for five minutes.
+        // Call `due` five times a second, for five minutes.
         let asked = (0..1500).map(|n| Duration::from_millis(n * 200));
         let logged_at: Vec<u64> =
             asked.filter(|since| reminders.due(*since)).map(|at| at.as_secs()).collect();

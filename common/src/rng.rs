@@ -9,7 +9,7 @@ use rand::{Rng as _, SeedableRng};
 pub struct Rng(StdRng);
 
 impl Rng {
-    /// A deterministic generator.
+    /// Creates a generator whose output depends only on the seed.
     #[must_use]
     pub fn seeded(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
@@ -27,7 +27,7 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// A number below `bound`; 0 for bound 0.
+    /// Returns a random number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         // The modulo bias is below 2^-32 for the bounds in use, and a plain remainder is deterministic.
         if bound == 0 { 0 } else { self.next_u64() % bound }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// What to do when a task panics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnFailure {
-    /// Log the panic. For tasks that serve a single peer.
+    /// Only log the panic. For tasks that serve a single client or connection.
     Log,
     /// Abort the process. For tasks that own state on which others rely.
     StopProcess,
@@ -89,8 +89,8 @@ impl TaskGroup {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let registration = self.register(name.into(), on_failure);
-        // `map` instead of an async block, which would store the future twice: as a capture and while
-        // awaiting it.
+        // Drop `registration` when the task ends. This uses `map` because an async block would store the
+        // future twice: as a capture and while awaiting it.
         let _detached = tokio::spawn(task.map(move |()| drop(registration)));
     }
 

@@ -2,11 +2,11 @@
 
 use tokio::sync::watch;
 
-/// The writing side of a watermark.
+/// The writing side of a watermark: a value that only increases and that other tasks can watch.
 #[derive(Debug)]
 pub struct Watermark<T>(watch::Sender<T>);
 
-/// The reading side of a watermark.
+/// The reading side of a `Watermark`, which can wait for the value to increase.
 pub type Watcher<T> = watch::Receiver<T>;
 
 impl<T: Ord + Copy + std::fmt::Debug> Watermark<T> {
@@ -15,7 +15,7 @@ impl<T: Ord + Copy + std::fmt::Debug> Watermark<T> {
         Self(watch::Sender::new(start))
     }
 
-    /// Advances to `to`, which may equal the current value.
+    /// Raises the watermark to `to`, which may equal the current value.
     ///
     /// # Panics
     /// If `to` is lower than the current value, which is a bug in the caller.

@@ -53,8 +53,8 @@ impl BatchIter {
     }
 }
 
-/// Whether the header has a `payload_size`. The generated decoder reads a missing one as 0, which would make
-/// the payload parse as the next header.
+/// Whether the encoded `SingleMessageMetadata` has a `payload_size`. prost's decoder reads a missing one as
+/// 0, so the payload would be parsed as the next message's header.
 fn has_payload_size(header: &[u8]) -> Result<bool, DecodeError> {
     let mut reader = Reader::new(header);
     let mut found = false;

@@ -13,20 +13,20 @@ use crate::{
     wire::{Reader, put_small_field, small_field_len},
 };
 
-/// Maximum size of the block in bytes: magic number, size and two varint fields.
+/// Maximum size in bytes of encoded broker entry metadata: magic number, size and two varint fields.
 pub const MAX_ENCODED: usize = 2 + 4 + 11 + 11;
 
-/// Broker entry metadata.
+/// Pulsar's broker entry metadata: the optional timestamp and index that a broker puts before a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BrokerEntry {
-    /// Arrival at the broker, milliseconds since the epoch.
+    /// When the entry arrived at the broker, in milliseconds since the Unix epoch.
     pub broker_timestamp: Option<u64>,
     /// Index of the entry's last message. Counts messages, not entries, from 0 over the life of the topic.
     pub index: Option<u64>,
 }
 
 impl BrokerEntry {
-    /// Appends the whole block, including its magic number and size.
+    /// Appends the encoded broker entry metadata to `out`, including its magic number and size field.
     pub fn encode(&self, out: &mut BytesMut) {
         let size = self.broker_timestamp.map_or(0, small_field_len) + self.index.map_or(0, small_field_len);
         out.reserve(MAX_ENCODED);

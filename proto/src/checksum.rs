@@ -14,7 +14,7 @@ mod tests {
 
     #[test]
     fn published_vectors() {
-        // The check value of the CRC catalogue and three vectors of RFC 3720, B.4.
+        // Test vectors: the standard CRC check value, and three from RFC 3720, appendix B.4.
         assert_eq!(crc32c(b"123456789"), 0xE306_9283);
         assert_eq!(crc32c(&[0; 32]), 0x8A91_36AA);
         assert_eq!(crc32c(&[0xff; 32]), 0x62A8_AB43);

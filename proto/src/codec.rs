@@ -7,7 +7,7 @@ use tonic::Status;
 use tonic::codec::{EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
-/// Sends `T`, receives `U`.
+/// A gRPC codec that encodes protobuf messages of type `T` and decodes messages of type `U`.
 #[derive(Clone, Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -32,7 +32,7 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> tonic::
     }
 }
 
-/// An encoder that reserves the message's size before it encodes.
+/// A protobuf encoder that reserves buffer space for the whole message before it encodes.
 #[derive(Clone, Debug)]
 pub struct Reserving<T>(PhantomData<T>);
 

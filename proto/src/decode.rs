@@ -1,4 +1,4 @@
-//! Decodes commands.
+//! Decodes the commands of the Pulsar binary protocol.
 //!
 //! SEND, FLOW and ACK are on the hot path, so hand-written decoders read them directly from the frame without
 //! building a `BaseCommand`. CONNECT has its own decoder to bound memory use. Everything else goes through
@@ -25,10 +25,11 @@ pub enum DecodeError {
     /// A varint is longer than 64 bits.
     #[error("protobuf varint is longer than 64 bits")]
     BadVarint,
-    /// A key has field number 0, an undefined wire type, or is too large.
+    /// A protobuf field's key (its tag) has field number 0, has an undefined wire type, or is too large.
     #[error("protobuf field has an invalid field number or wire type")]
     BadKey,
-    /// A group is unbalanced or nested too deeply.
+    /// A protobuf group (a deprecated form of nesting) has unmatched start and end tags, or is nested too
+    /// deeply.
     #[error("protobuf group is unbalanced or nested too deeply")]
     BadGroup,
     /// A known field has the wrong wire type.
@@ -46,12 +47,12 @@ pub enum DecodeError {
     /// The command's type does not match the decoder that was called.
     #[error("Pulsar command has type {found}, expected {expected}")]
     WrongCommand {
-        /// Type the decoder reads.
+        /// The Pulsar command type that the called decoder handles.
         expected: i32,
-        /// Type the command has.
+        /// The Pulsar command type found in the input.
         found: i32,
     },
-    /// An error of the generated decoder.
+    /// The decoder that prost generated rejected the input.
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
 }
@@ -89,13 +90,13 @@ pub struct Send {
     pub highest_sequence_id: Option<u64>,
     /// The entry is one chunk of a larger message.
     pub is_chunk: bool,
-    /// The entry is an internal marker.
+    /// Whether the entry is a marker: an internal Pulsar control message that no application sees.
     pub marker: bool,
     /// Lower half of the transaction id.
     pub txnid_least_bits: Option<u64>,
     /// Upper half of the transaction id.
     pub txnid_most_bits: Option<u64>,
-    /// Whether a source message id is present. Only shadow topic replication may send one.
+    /// Whether the SEND has a `message_id`. In Pulsar, only replication to a shadow topic sets that field.
     pub has_message_id: bool,
 }
 
@@ -125,8 +126,8 @@ pub fn peek_type(command: &[u8]) -> Option<i32> {
     None
 }
 
-/// Calls `body` for each occurrence of the sub-command `expected` (protobuf merges repeated occurrences), and
-/// checks the command's type.
+/// Calls `body` with the bytes of each occurrence of the sub-command `expected` in an encoded `BaseCommand`
+/// (protobuf merges repeated occurrences). Fails if the command has another type.
 fn sub_command<'a>(
     command: &'a [u8],
     expected: Type,
@@ -293,7 +294,7 @@ fn check_message_id(body: &[u8]) -> Result<(), DecodeError> {
     }
 }
 
-/// Reads any command with the generated decoder. `bytes` fields share the frame's memory.
+/// Decodes any Pulsar command with the decoder that prost generated. `bytes` fields share the frame's memory.
 ///
 /// The caller must check that the sub-command for the type and its required fields are present.
 ///
@@ -301,8 +302,8 @@ fn check_message_id(body: &[u8]) -> Result<(), DecodeError> {
 /// Malformed protobuf or no type.
 pub fn decode_command(command: Bytes) -> Result<BaseCommand, DecodeError> {
     if peek_type(&command).is_none() {
-        // No type was found. Decode only to report malformed input: the generated decoder would substitute
-        // the default type for a missing one.
+        // The command has no type field. Run prost's decoder only to report malformed input, and discard its
+        // result: it would substitute the default type for the missing one.
         BaseCommand::decode(command)?;
         return Err(DecodeError::Missing("type"));
     }

@@ -1,4 +1,4 @@
-//! Encodes frames.
+//! Encodes the frames of the Pulsar binary protocol.
 //!
 //! [`encode_command`] encodes any command. The commands that a broker sends for every message have
 //! hand-written encoders, which write directly into the connection's output buffer without building a
@@ -31,7 +31,7 @@ pub fn encode_command(command: &BaseCommand, out: &mut BytesMut) {
     encode_head(command, 0, out);
 }
 
-/// Appends the size fields and command of a frame that has `rest_len` more bytes.
+/// Appends the start of a frame: its size fields and `command`. The caller must append `rest_len` more bytes.
 fn encode_head(command: &BaseCommand, rest_len: usize, out: &mut BytesMut) {
     let size = command.encoded_len();
     out.reserve(8 + size);
@@ -70,8 +70,9 @@ fn envelope_len(command: Type, body: usize) -> usize {
     2 + varint_len(key) + varint_len(body as u64) + body
 }
 
-/// Appends everything that precedes a sub-command of `body` bytes: the frame's size fields, the type, and the
-/// sub-command's key and length. `rest_len` bytes follow the command.
+/// Appends the start of a frame, up to the body of the sub-command (such as `CommandMessage`): the size
+/// fields, the command type, and the sub-command's protobuf key and length. The caller must append the `body`
+/// bytes of the sub-command, and then `rest_len` bytes.
 fn put_envelope(command: Type, body: usize, rest_len: usize, out: &mut BytesMut) {
     let size = envelope_len(command, body);
     out.reserve(8 + size);
@@ -123,11 +124,11 @@ pub struct MessageHeader<'a> {
     pub partition: i32,
     /// Number of earlier deliveries. Not encoded if 0.
     pub redelivery_count: u32,
-    /// For a partly acknowledged batch: set bits mark the messages that are still unacknowledged. Empty means
-    /// all.
+    /// For a partly acknowledged batch: set bits mark the messages that are still unacknowledged. Empty if
+    /// the whole entry is unacknowledged.
     pub ack_set: &'a [i64],
-    /// The epoch of the consumer's last subscribe or redelivery request, so that it can drop older
-    /// deliveries.
+    /// Pulsar's consumer epoch, from the consumer's last subscribe or redelivery request. The client drops
+    /// messages that carry an older epoch.
     pub consumer_epoch: Option<u64>,
 }
 

@@ -6,7 +6,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// `max_message_size` announced to clients unless configured otherwise, in bytes.
+/// The maximum message size in bytes that the broker announces to clients, unless another is configured.
 pub const DEFAULT_MAX_MESSAGE_SIZE: usize = 5 * 1024 * 1024;
 
 /// Bytes allowed in a frame beyond the maximum message size, for the command, metadata and size fields.
@@ -14,10 +14,10 @@ pub const FRAME_PADDING: usize = 10 * 1024;
 
 /// Bytes of the length field that opens a frame.
 const TOTAL_FIELD: usize = 4;
-/// Bytes of the total size and the command size together.
+/// Length in bytes of the two fields that open a frame: the total size and the command size.
 const HEAD: usize = 8;
 
-/// Bounds on what a peer may send.
+/// The size limit on the frames that a peer may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameLimits {
     /// Largest whole frame in bytes, its length field included.
@@ -55,7 +55,7 @@ pub enum FrameError {
     /// The total size is too small for a command.
     #[error("frame of {total} bytes is too short to hold a command")]
     TooShort {
-        /// Total size as sent.
+        /// The value of the frame's total size field.
         total: usize,
     },
     /// The frame is larger than the limit.
@@ -63,25 +63,25 @@ pub enum FrameError {
     TooLarge {
         /// Size of the whole frame in bytes.
         frame: usize,
-        /// The limit in bytes.
+        /// The maximum frame size in bytes.
         limit: usize,
     },
     /// The command is empty or reaches past the end of its frame.
     #[error("command of {command} bytes is empty or exceeds the {room} bytes left in its frame")]
     BadCommandSize {
-        /// Command size as sent.
+        /// The value of the frame's command size field.
         command: usize,
-        /// Bytes left in the frame.
+        /// The bytes of the frame that follow the command size field.
         room: usize,
     },
-    /// The part after the command is truncated.
+    /// The message that follows the command in a SEND or MESSAGE frame is truncated.
     #[error("message ends inside its {field}: {needed} bytes needed, {found} available")]
     PayloadTruncated {
-        /// The truncated field.
+        /// The name of the field in which the message ends.
         field: &'static str,
-        /// Bytes needed.
+        /// The size of the truncated field in bytes.
         needed: usize,
-        /// Bytes available.
+        /// How many bytes of the truncated field are present.
         found: usize,
     },
     /// The checksum does not match the bytes it covers.
@@ -89,7 +89,7 @@ pub enum FrameError {
     ChecksumMismatch {
         /// Checksum carried by the message.
         stored: u32,
-        /// Checksum of its bytes.
+        /// The checksum computed from the message's bytes.
         computed: u32,
     },
 }
@@ -132,7 +132,7 @@ pub fn needed(buf: &[u8]) -> usize {
 /// unchanged, and the connection must be closed.
 pub fn next_frame(buf: &mut BytesMut, limits: FrameLimits) -> Result<Option<Frame>, FrameError> {
     let Some(total) = size_at(buf, 0) else { return Ok(None) };
-    // Only the command's size field must fit here. The command size itself is checked below.
+    // The total size must at least cover the command size field. That field's value is checked below.
     let Some(room) = total.checked_sub(HEAD - TOTAL_FIELD) else {
         return Err(FrameError::TooShort { total });
     };

@@ -25,7 +25,7 @@ pub struct MetadataView<'a> {
     pub replicate_to: usize,
     /// Key of the message, base64 if [`MetadataView::partition_key_b64_encoded`].
     pub partition_key: Option<&'a str>,
-    /// The partition key is base64 of the real one.
+    /// Whether `partition_key` holds the message's key in base64.
     pub partition_key_b64_encoded: bool,
     /// Key that overrides the partition key for ordered dispatch.
     pub ordering_key: Option<&'a [u8]>,
@@ -35,7 +35,7 @@ pub struct MetadataView<'a> {
     pub uncompressed_size: u32,
     /// Messages in the batch. Its presence, not its value, marks a batch.
     pub num_messages_in_batch: Option<i32>,
-    /// Application time, milliseconds since the epoch.
+    /// The event time that the application set on the message, in milliseconds since the Unix epoch.
     pub event_time: Option<u64>,
     /// Number of encryption keys in the metadata; more than 0 marks an encrypted message.
     pub encryption_keys: usize,
@@ -73,7 +73,7 @@ impl<'a> MetadataView<'a> {
     pub fn parse(metadata: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(metadata);
         let mut view = Self::default();
-        // One bit per required field: 1, 2 and 3.
+        // Tracks which required fields were seen, one bit each: producer name, sequence id and publish time.
         let mut required = 0u8;
         while let Some(key) = reader.next_key()? {
             match key.field {
@@ -122,7 +122,7 @@ impl<'a> MetadataView<'a> {
         Ok(view)
     }
 
-    /// The payload is a batch (of one or more).
+    /// Whether the payload is a batch, which may hold just one message.
     #[must_use]
     pub const fn is_batch(&self) -> bool {
         self.num_messages_in_batch.is_some()
@@ -133,7 +133,8 @@ impl<'a> MetadataView<'a> {
     /// possible ratio (zstd can encode 128 KiB in 4 bytes).
     #[must_use]
     pub fn members_max(&self, payload_bytes: usize) -> u32 {
-        /// The smallest batch member: the size field, the one required metadata field and an empty payload.
+        /// The smallest size of a message in a batch: its size field, the one required metadata field and an
+        /// empty payload.
         const MEMBER_BYTES_MIN: usize = 6;
         const RATIO_MAX: usize = 1 << 15;
         if !self.is_batch() {
@@ -147,13 +148,13 @@ impl<'a> MetadataView<'a> {
         u32::try_from(plain / MEMBER_BYTES_MIN).unwrap_or(u32::MAX).max(1)
     }
 
-    /// The message is an internal marker, which no application sees.
+    /// Whether the message is a marker: an internal Pulsar control message that no application sees.
     #[must_use]
     pub const fn is_marker(&self) -> bool {
         self.marker_type.is_some()
     }
 
-    /// The message is one chunk of a larger one.
+    /// Whether the message is one chunk of a larger message.
     #[must_use]
     pub fn is_chunk(&self) -> bool {
         self.num_chunks_from_msg.is_some_and(|chunks| chunks > 1)

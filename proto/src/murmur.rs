@@ -10,7 +10,7 @@ fn scramble(word: u32) -> u32 {
     word.wrapping_mul(C1).rotate_left(15).wrapping_mul(C2)
 }
 
-/// The plain 32-bit hash with seed 0.
+/// The 32-bit Murmur3 hash of `bytes` with seed 0, including the sign bit that `key_hash` drops.
 #[must_use]
 pub fn murmur3_32(bytes: &[u8]) -> u32 {
     let mut hash = 0u32;

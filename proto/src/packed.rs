@@ -16,20 +16,20 @@ const DATA: u32 = 2;
 /// A batch of entries on the wire: a fixed-layout table that describes the entries, and their data.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Packed {
-    /// The table.
+    /// The encoded table that describes the entries in `data`.
     pub table: Bytes,
-    /// The data, in pieces; on the wire they are one blob.
+    /// The entries' bytes, in any number of buffers. On the wire they are concatenated into one field.
     pub data: Vec<Bytes>,
 }
 
 impl Packed {
-    /// Bytes of data.
+    /// The total length in bytes of all buffers in `data`.
     #[must_use]
     pub fn data_len(&self) -> usize {
         self.data.iter().map(Bytes::len).sum()
     }
 
-    /// Returns the table and the data as one buffer. Copies the data if it has several pieces.
+    /// Returns `table`, and `data` joined into one buffer. Copies only if `data` has several buffers.
     #[must_use]
     pub fn into_blob(mut self) -> (Bytes, Bytes) {
         let data = match self.data.len() {
@@ -87,7 +87,8 @@ impl Message for Packed {
 fn pieces(buf: &mut impl Buf, context: DecodeContext) -> Result<Vec<Bytes>, DecodeError> {
     let len = decode_varint(buf)?;
     if len > buf.remaining() as u64 {
-        // Only prost can construct its "buffer underflow" error, so give it a truncated field.
+        // The length exceeds the remaining input. Only prost can construct its "buffer underflow" error, so
+        // make it decode a truncated field.
         field::merge(WireType::LengthDelimited, &mut Bytes::new(), &mut &[1_u8][..], context)?;
     }
     let (mut left, mut out) = (len as usize, Vec::with_capacity(1));
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The same message with prost's derived codec.
+    /// `Packed` with the codec that prost derives, for comparison with the hand-written one.
     #[derive(Clone, PartialEq, Message)]
     struct Plain {
         #[prost(bytes = "bytes", tag = "1")]

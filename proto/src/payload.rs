@@ -16,7 +16,8 @@ pub const MAGIC_CHECKSUM: u16 = 0x0e01;
 /// The magic number that precedes broker entry metadata.
 pub const MAGIC_BROKER_ENTRY: u16 = 0x0e02;
 
-/// A message and the offsets of its parts.
+/// The bytes of a Pulsar message, with the offsets of its parts: broker entry metadata, checksum, metadata
+/// and payload.
 ///
 /// Offsets are cheaper than slices: each `Bytes` slice costs an atomic increment, and most callers need only
 /// one part.
@@ -25,16 +26,16 @@ pub struct MessageParts {
     bytes: Bytes,
     /// Start and end offsets of the contents of the broker entry metadata block.
     broker_entry: Option<(usize, usize)>,
-    /// First byte after the broker entry block.
+    /// The offset of the first byte after the broker entry metadata; 0 if there is none.
     message_at: usize,
     checksum: Option<u32>,
     /// Offset of the metadata size field, where the bytes that the checksum covers begin.
     covered_at: usize,
-    /// End of the metadata, start of the payload.
+    /// The offset at which the message metadata ends and the payload starts.
     payload_at: usize,
 }
 
-/// Takes `n` bytes of `bytes` at `at`.
+/// Returns the `n` bytes at offset `at`, or an error that names `field` if `bytes` is too short.
 fn take<'a>(bytes: &'a [u8], at: usize, n: usize, field: &'static str) -> Result<&'a [u8], FrameError> {
     let rest = bytes.get(at..).unwrap_or_default();
     rest.get(..n).ok_or(FrameError::PayloadTruncated { field, needed: n, found: rest.len() })
@@ -91,7 +92,7 @@ impl MessageParts {
         self.broker_entry.and_then(|(start, end)| self.bytes.get(start..end))
     }
 
-    /// The checksum carried, if any.
+    /// The CRC32C checksum that the sender put in the message, if any.
     #[must_use]
     pub const fn checksum(&self) -> Option<u32> {
         self.checksum
@@ -103,7 +104,7 @@ impl MessageParts {
         self.bytes.get(self.covered_at + 4..self.payload_at).unwrap_or_default()
     }
 
-    /// The encoded `MessageMetadata`, sharing memory.
+    /// The encoded `MessageMetadata`, as `Bytes` that share the message's buffer.
     #[must_use]
     pub fn metadata_bytes(&self) -> Bytes {
         self.bytes.slice(self.covered_at + 4..self.payload_at)
@@ -115,13 +116,13 @@ impl MessageParts {
         self.bytes.get(self.payload_at..).unwrap_or_default()
     }
 
-    /// The payload, sharing memory.
+    /// The payload, as `Bytes` that share the message's buffer.
     #[must_use]
     pub fn payload_bytes(&self) -> Bytes {
         self.bytes.slice(self.payload_at..)
     }
 
-    /// All bytes, broker entry included: the entry as stored.
+    /// All bytes of the message, including any broker entry metadata. This is what an entry stores.
     #[must_use]
     pub const fn entry(&self) -> &Bytes {
         &self.bytes

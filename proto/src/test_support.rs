@@ -105,7 +105,7 @@ fn check_payload(rest: Bytes) {
     assert!(read <= size, "a batch gave more bytes than it has");
 }
 
-/// Runs the metadata scanner and compares it with the generated decoder.
+/// Parses message metadata with `MetadataView` and compares the result with that of prost's decoder.
 fn check_metadata(metadata: &[u8]) {
     let Ok(view) = MetadataView::parse(metadata) else { return };
     let Ok(full) = MessageMetadata::decode(metadata) else { return };

@@ -8,10 +8,10 @@ use bytes::BufMut;
 
 use crate::decode::DecodeError;
 
-/// Nesting allowed when an unknown group is skipped.
+/// The deepest nesting of protobuf groups that is accepted while an unknown field is skipped.
 const MAX_GROUP_DEPTH: u32 = 100;
 
-/// How a field's value is laid out.
+/// A protobuf wire type, which says how a field's value is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WireType {
     Varint,
@@ -22,14 +22,14 @@ pub(crate) enum WireType {
     Fixed32,
 }
 
-/// Number and layout of the field that follows.
+/// The key (tag) that precedes a protobuf field's value: the field number and the wire type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Key {
     pub(crate) field: u32,
     pub(crate) wire: WireType,
 }
 
-/// A cursor over the bytes of one message.
+/// Reads the fields of one encoded protobuf message in order.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// The next key, or `None` at the end of the message.
+    /// Reads the next field's number and wire type. Returns `None` at the end of the message.
     #[inline]
     pub(crate) fn next_key(&mut self) -> Result<Option<Key>, DecodeError> {
         if self.rest.is_empty() { Ok(None) } else { self.key().map(Some) }
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
 /// Encoded size of a varint in bytes.
 #[inline]
 pub(crate) const fn varint_len(value: u64) -> usize {
-    // Seven bits per byte, and zero still takes one.
+    // A varint holds seven bits per byte, and the value 0 takes one byte.
     ((63 - (value | 1).leading_zeros()) / 7 + 1) as usize
 }
 

@@ -114,7 +114,8 @@ enum Step {
     Split(usize, u64),
 }
 
-/// Requests above the limit have a test of their own.
+/// The budget's limit in the property test, and its largest request. Requests above the limit have a test of
+/// their own.
 const LIMIT: u64 = 20;
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {

@@ -37,8 +37,8 @@ fn lead(buf: &[u8]) -> usize {
 }
 
 impl<'a> DirectAppend<'a> {
-    /// Prepares a file at `path`, which must not exist. `capacity` is the expected number of bytes between
-    /// writes.
+    /// Creates a writer for a new file at `path`, which must not exist. `capacity` is the number of bytes
+    /// that the caller expects to append between two calls of `write`.
     #[must_use]
     pub fn new(disk: &'a dyn Disk, path: PathBuf, capacity: usize) -> Self {
         let mut buf = Vec::with_capacity(capacity + 2 * ALIGN);
@@ -70,13 +70,13 @@ impl<'a> DirectAppend<'a> {
         self.len() == 0
     }
 
-    /// Number of unwritten bytes.
+    /// Number of bytes that are in the buffer and not yet written to the file.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.buf.len() - self.lead
     }
 
-    /// Writes all whole pages.
+    /// Writes all whole pages of the buffer to the file. A final partial page stays in the buffer.
     ///
     /// # Errors
     /// On a disk error. The caller must then discard the file.
@@ -113,7 +113,8 @@ impl<'a> DirectAppend<'a> {
         Ok(tail)
     }
 
-    /// Realigns the data after the buffer was reallocated.
+    /// Moves the buffered data to an address that is aligned for direct I/O, if a reallocation has misaligned
+    /// it.
     fn align(&mut self) {
         if lead(&self.buf) == self.lead % ALIGN {
             return;

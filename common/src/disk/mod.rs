@@ -95,7 +95,7 @@ pub trait Disk: Send + Sync + 'static {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes names created, renamed or removed in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Space on the file system of `dir`.
+    /// The total and available space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
     /// Takes an exclusive lock on `path` until the returned guard is dropped. Fails with `WouldBlock` if
     /// another process holds it.
@@ -149,13 +149,13 @@ impl AlignedBuf {
         Self { raw, start, len }
     }
 
-    /// The bytes.
+    /// The contents of the aligned buffer.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.raw[self.start..self.start + self.len]
     }
 
-    /// The bytes, writable.
+    /// The contents of the aligned buffer, for writing.
     #[must_use]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.raw[self.start..self.start + self.len]
@@ -167,7 +167,7 @@ impl AlignedBuf {
         self.len
     }
 
-    /// Whether it holds no bytes.
+    /// Whether the buffer's length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0

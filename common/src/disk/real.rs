@@ -14,8 +14,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// `O_DSYNC`. rustix's constant of that name is `O_SYNC` on Linux, which would also make every write wait for
-/// the file's timestamps.
+/// The `O_DSYNC` open flag. rustix's constant of that name is `O_SYNC` on Linux, which would also make every
+/// write wait for the file's timestamps.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64"))]
 const DSYNC: u32 = 0o10000;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64")))]
@@ -23,7 +23,7 @@ const DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
 const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 
-/// The machine's file systems.
+/// The `Disk` that uses the operating system's file systems.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -67,7 +67,7 @@ fn is_file(path: &Path) -> io::Result<()> {
             io::ErrorKind::InvalidInput,
             "it is a device, pipe or socket, not a regular file",
         )),
-        // Any other problem is reported by the open call.
+        // Accept a regular file. If the path cannot be inspected, the `open` that follows reports why.
         _ => Ok(()),
     }
 }
@@ -253,7 +253,7 @@ mod tests {
     fn passes_the_conformance_suite_without_direct_io() {
         let shm = Path::new("/dev/shm");
         if !shm.is_dir() {
-            return; // no tmpfs here
+            return; // skip the test: this machine has no tmpfs
         }
         let dir = tempfile::tempdir_in(shm).unwrap();
         super::super::conformance::run(&RealDisk, dir.path());

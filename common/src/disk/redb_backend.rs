@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 /// Size of the header page, which redb overwrites in place.
 const HEADER_BYTES: u64 = 4096;
-/// Maximum number of bytes rewritten in one call.
+/// The most bytes that one read or write covers when cached data is checked or rewritten after a failed sync.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A redb storage backend over a file of a [`Disk`].
@@ -43,12 +43,12 @@ pub struct WriteTracker {
 
 #[derive(Debug, Default)]
 struct Unsynced {
-    /// Ranges written since the last successful sync, as start to end. Overlapping and adjacent ranges are
-    /// merged.
+    /// The file's byte ranges written since the last successful sync, as a map from start offset to end
+    /// offset. Overlapping and adjacent ranges are merged.
     written: BTreeMap<u64, u64>,
-    /// Whether the length changed since that sync.
+    /// Whether the file's length has changed since the last successful sync.
     resized: bool,
-    /// The first error since the last `take_failure`.
+    /// The first I/O error on the file since the last `take_failure`.
     failure: Option<io::Error>,
     /// Whether a read failed with a media error.
     unreadable: bool,
@@ -93,7 +93,8 @@ impl WriteTracker {
         })
     }
 
-    /// Rewrites all unsynced ranges and syncs. On failure they all stay tracked.
+    /// Writes every byte range that is not yet synced to the file again, then syncs. On failure all ranges
+    /// stay tracked.
     fn rewrite_and_sync(&self, file: &dyn DiskFile) -> io::Result<()> {
         let mut unsynced = self.shared.lock();
         let len = file.len()?;
@@ -160,8 +161,8 @@ impl RedbFile {
         unfinished.push(".new");
         let unfinished = PathBuf::from(unfinished);
         match disk.remove(&unfinished) {
-            // Make the removal durable before the name is reused, or after a crash the rename could apply to
-            // the old file.
+            // Make the removal of the leftover temporary file durable before its name is reused. Otherwise,
+            // after a crash, the rename below could apply to the leftover file.
             Ok(()) => disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -190,7 +191,8 @@ fn rewrite_cache_only_pages(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -
     let longest = len.min(CHUNK_BYTES) as usize;
     let (mut seen, mut stored) = (AlignedBuf::zeroed(longest), AlignedBuf::zeroed(longest));
     let mut written = false;
-    // A chunk that differs or cannot be read is checked page by page.
+    // The file ranges still to compare between page cache and disk, as (offset, length). A range that differs
+    // or cannot be read is split into pages and compared again.
     let mut parts: Vec<(u64, u64)> =
         (0..len).step_by(CHUNK_BYTES as usize).map(|at| (at, CHUNK_BYTES)).collect();
     while let Some((at, most)) = parts.pop() {

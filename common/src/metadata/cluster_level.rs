@@ -38,7 +38,7 @@ impl Level {
     /// The highest level that this build can read.
     pub const SUPPORTED: Self = Self(1);
 
-    /// The stored form.
+    /// Encodes the level as the metadata store holds it: decimal text.
     #[must_use]
     pub fn encode(self) -> Bytes {
         self.0.to_string().into()
@@ -60,7 +60,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// Why the level could not be read, or why this build must not run at it.
+/// Why the cluster level could not be read, or why this build must not run at that level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LevelError {
     /// The cluster may hold data that this build cannot read.
@@ -73,7 +73,7 @@ pub enum LevelError {
     /// The stored level is not a number.
     #[error("the cluster level in the metadata key {key} is not a number. Restore the key from a backup")]
     Unreadable {
-        /// The key.
+        /// The metadata key that holds the invalid value.
         key: String,
     },
     /// The metadata store failed.
@@ -116,15 +116,15 @@ pub async fn check(store: &dyn MetadataStore, keys: &Keys) -> Result<(), LevelEr
 /// The store fails. The call may be repeated.
 pub async fn initialize(store: &dyn MetadataStore, keys: &Keys) -> Result<(), MetaError> {
     if store.list(keys.root(), None, 1).await?.is_empty() {
-        // A cluster id without a level means that a bookie of level 0 has created the cluster in the
-        // meantime.
+        // Write only if the cluster id is still absent too. An id without a level means that a bookie of
+        // level 0 has created the cluster since the listing above.
         let compares = vec![Compare::Absent(keys.cluster_level()), Compare::Absent(keys.cluster_id())];
         store.txn(Txn { compares, ops: vec![set_to_supported(keys)] }).await?;
     }
     Ok(())
 }
 
-/// The write that sets the level of a new cluster.
+/// The metadata write that sets a new cluster's level to the highest one that this build supports.
 #[must_use]
 pub fn set_to_supported(keys: &Keys) -> Op {
     Op::put(keys.cluster_level(), Level::SUPPORTED.encode())
@@ -137,8 +137,9 @@ pub fn announce_bookie(keys: &Keys, id: &BookieId) -> Op {
     Op::put(keys.bookie_level(id), Level::SUPPORTED.encode())
 }
 
-/// Makes any concurrent [`raise`] that has not seen this node fail, then checks the level again. A node calls
-/// it after it has written its membership key and before it serves. The call may be repeated.
+/// Tells a concurrent [`raise`] that this node has joined, so that the raise fails if it has not seen the
+/// node. Then checks again that this build supports the cluster level. A node calls this after it has
+/// registered in the metadata store and before it serves. The call may be repeated.
 ///
 /// # Errors
 /// As [`check`].
@@ -148,7 +149,7 @@ pub async fn confirm(store: &dyn MetadataStore, keys: &Keys) -> Result<(), Level
     check(store, keys).await
 }
 
-/// A live broker or a registered bookie.
+/// A live broker or a registered bookie, and the highest cluster level that it supports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeLevel {
     /// `broker` or `bookie`.
@@ -157,7 +158,7 @@ pub struct NodeLevel {
     pub name: String,
     /// Whether the node holds its lease.
     pub running: bool,
-    /// The highest level that its current or last run supports.
+    /// The highest cluster level that the node supports, as announced when it last started.
     pub level: Level,
 }
 
@@ -168,8 +169,8 @@ pub struct Survey {
     pub level: Level,
     /// Brokers, then bookies, each in key order.
     pub nodes: Vec<NodeLevel>,
-    /// Transaction conditions that fail if the level or a node has changed since this survey, most important
-    /// first.
+    /// Transaction conditions that fail if the cluster level or a node's registration has changed since they
+    /// were read. The most important come first, because a transaction may not have room for all.
     unchanged: Vec<Compare>,
 }
 
@@ -187,8 +188,8 @@ fn unchanged(key: String, stored: Option<&Record>) -> Compare {
     }
 }
 
-/// Lists the nodes with their levels. `is_removed` says whether a bookie's stored record marks it as removed
-/// from the cluster; such a bookie is left out.
+/// Reads the cluster level and the highest level that each node supports. `is_removed` says whether a
+/// bookie's stored record marks it as removed from the cluster; such a bookie is left out.
 ///
 /// # Errors
 /// As [`read`].
@@ -221,7 +222,7 @@ pub async fn survey(
         survey.nodes.push(NodeLevel { role, name, running, level });
         survey.unchanged.push(unchanged(member.key.clone(), Some(member)));
     };
-    // A member whose key cannot be parsed is listed under that key, at level 0.
+    // A broker or bookie whose metadata key cannot be parsed is listed with that key as its name, at level 0.
     for member in &brokers {
         let id = keys.live_broker_of_key(&member.key);
         let key = id.as_ref().map(|id| keys.broker_level(id));
@@ -242,11 +243,11 @@ pub async fn survey(
 pub enum Raise {
     /// The cluster is now at the target level.
     Raised,
-    /// The cluster was at the target level or above.
+    /// The cluster was already at the target level or above.
     NotNeeded,
     /// Some nodes do not support the target level; see [`Survey::below`].
     Blocked,
-    /// The membership or the level has changed since the survey. Take a new survey and try again.
+    /// A node or the cluster level has changed since `survey` read them. Call `survey` again and retry.
     Outdated,
 }
 

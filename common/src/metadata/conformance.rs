@@ -16,7 +16,8 @@ pub struct Fixture {
     pub store: Arc<dyn MetadataStore>,
     /// Advances the store's clock.
     pub advance: Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync>,
-    /// The suite's unit of time: one second with a manual clock, less with a real server.
+    /// The duration that the tests use as one second: a full second with a manual clock, less with a real
+    /// etcd.
     pub second: Duration,
     /// How long after its deadline a lease may still exist.
     pub late: Duration,
@@ -29,7 +30,7 @@ impl std::fmt::Debug for Fixture {
 }
 
 impl Fixture {
-    /// A store whose time is a manual clock.
+    /// Creates the fixture for a store that runs on a manual clock, so that leases expire exactly on time.
     pub fn manual(
         store: Arc<dyn MetadataStore>,
         advance: impl Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync + 'static,
@@ -71,7 +72,7 @@ impl Fixture {
     }
 }
 
-/// Runs every case, each on a store of its own.
+/// Runs every conformance test, each on a new store from `make`.
 ///
 /// # Panics
 /// If the store fails a check.
@@ -138,7 +139,7 @@ async fn compares(f: Fixture) {
 }
 
 async fn compares_see_earlier_transactions_only(f: Fixture) {
-    // A transaction's own writes do not count for its conditions.
+    // A transaction's conditions are evaluated before its own writes are applied.
     f.commit(vec![Compare::Absent("k".into())], vec![Op::put("k", "1")]).await;
     let again = Txn { compares: vec![Compare::Absent("k".into())], ops: vec![Op::put("k", "2")] };
     assert_eq!(f.store.txn(again).await, Ok(TxnOutcome::CompareFailed));

@@ -56,16 +56,16 @@ pub struct Keys {
 /// which [`TopicRange::contains`] is false.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TopicRange {
-    /// The prefix to list.
+    /// The key prefix of all topics of the bundle's namespace.
     pub prefix: String,
-    /// The exclusive lower bound.
+    /// The exclusive lower bound of the bundle's topic keys.
     pub after: String,
     /// The exclusive upper bound, or `None` if the range extends to the end of the prefix.
     end: Option<String>,
 }
 
 impl TopicRange {
-    /// Whether a listed record is below the upper bound.
+    /// Whether the record's key is below the end of the bundle's key range. The lower bound is not checked.
     #[must_use]
     pub fn contains(&self, record: &Record) -> bool {
         self.end.as_ref().is_none_or(|end| record.key < *end)
@@ -95,7 +95,7 @@ fn number_of(digits: &str) -> Option<u64> {
 }
 
 impl Keys {
-    /// The keys of a cluster.
+    /// Creates the key builder for the cluster with this name.
     #[must_use]
     pub fn new(cluster: &str) -> Self {
         Self { root: format!("{ALL_CLUSTERS}{}/v1/", percent_encode(cluster)).into() }
@@ -123,201 +123,201 @@ impl Keys {
         rest.split('/').collect::<Vec<_>>().try_into().ok()
     }
 
-    /// The id that distinguishes the cluster from others with the same name.
+    /// The key of the random id that distinguishes the cluster from others with the same name.
     #[must_use]
     pub fn cluster_id(&self) -> String {
         self.at(format_args!("id"))
     }
 
-    /// A bookie's record.
+    /// The key of a bookie's registration record, which stays while the bookie is down.
     #[must_use]
     pub fn bookie(&self, id: &BookieId) -> String {
         self.at(format_args!("b/{id}"))
     }
 
-    /// All bookies' records.
+    /// The key prefix of all bookies' registration records.
     #[must_use]
     pub fn bookies_prefix(&self) -> String {
         self.at(format_args!("b/"))
     }
 
-    /// The bookie of a [`Self::bookie`] key.
+    /// Parses the bookie id from a [`Self::bookie`] key.
     #[must_use]
     pub fn bookie_of_key(&self, key: &str) -> Option<BookieId> {
         let [id] = self.segments("b", key)?;
         BookieId::new(id)
     }
 
-    /// A counter that a bookie also keeps on its disk, to detect that older metadata was restored (a
-    /// rollback).
+    /// The key of a counter that a bookie also keeps on its disk. Comparing the two shows whether older
+    /// metadata was restored (a rollback).
     #[must_use]
     pub fn seen(&self, id: &BookieId) -> String {
         self.at(format_args!("seen/{id}"))
     }
 
-    /// The rollback detection counters of all bookies; see [`Self::seen`].
+    /// The key prefix of all bookies' counters for detecting restored metadata; see [`Self::seen`].
     #[must_use]
     pub fn seen_prefix(&self) -> String {
         self.at(format_args!("seen/"))
     }
 
-    /// The bookie of a [`Self::seen`] key.
+    /// Parses the bookie id from a [`Self::seen`] key.
     #[must_use]
     pub fn bookie_of_seen_key(&self, key: &str) -> Option<BookieId> {
         let [id] = self.segments("seen", key)?;
         BookieId::new(id)
     }
 
-    /// Liveness of a bookie.
+    /// The key that exists while a bookie is running and holds its lease.
     #[must_use]
     pub fn live_bookie(&self, id: &BookieId) -> String {
         self.at(format_args!("live/b/{id}"))
     }
 
-    /// Liveness of all bookies.
+    /// The prefix of the leased keys that show which bookies are running.
     #[must_use]
     pub fn live_bookies_prefix(&self) -> String {
         self.at(format_args!("live/b/"))
     }
 
-    /// The bookie of a [`Self::live_bookie`] key.
+    /// Parses the bookie id from a [`Self::live_bookie`] key.
     #[must_use]
     pub fn live_bookie_of_key(&self, key: &str) -> Option<BookieId> {
         let [id] = self.segments("live/b", key)?;
         BookieId::new(id)
     }
 
-    /// Liveness of a broker, by its `host:port`.
+    /// The key that exists while a broker is running and holds its lease. `broker` is its `host:port`.
     #[must_use]
     pub fn live_broker(&self, broker: &str) -> String {
         self.at(format_args!("live/r/{}", percent_encode(broker)))
     }
 
-    /// Liveness of all brokers.
+    /// The prefix of the leased keys that show which brokers are running.
     #[must_use]
     pub fn live_brokers_prefix(&self) -> String {
         self.at(format_args!("live/r/"))
     }
 
-    /// The broker of a [`Self::live_broker`] key.
+    /// Parses the broker's `host:port` from a [`Self::live_broker`] key.
     #[must_use]
     pub fn live_broker_of_key(&self, key: &str) -> Option<String> {
         let [broker] = self.segments("live/r", key)?;
         percent_decode(broker)
     }
 
-    /// The owner of a bundle.
+    /// The leased key that names the broker that owns a bundle.
     #[must_use]
     pub fn owner(&self, bundle: &Bundle) -> String {
         self.at(format_args!("owner/{bundle}"))
     }
 
-    /// The owners of a namespace's bundles.
+    /// The key prefix of the owner records of a namespace's bundles.
     #[must_use]
     pub fn owners_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("owner/{namespace}/"))
     }
 
-    /// The owners of all bundles.
+    /// The key prefix of the owner records of all bundles.
     #[must_use]
     pub fn all_owners_prefix(&self) -> String {
         self.at(format_args!("owner/"))
     }
 
-    /// The bundle of an [`Self::owner`] key.
+    /// Parses the bundle from an [`Self::owner`] key.
     #[must_use]
     pub fn bundle_of_owner_key(&self, key: &str) -> Option<Bundle> {
         Bundle::parse(key.strip_prefix(&*self.root)?.strip_prefix("owner/")?).ok()
     }
 
-    /// A bundle's epoch counter.
+    /// The key of a bundle's epoch counter.
     #[must_use]
     pub fn bundle(&self, bundle: &Bundle) -> String {
         self.at(format_args!("bd/{bundle}"))
     }
 
-    /// The epoch counters of all bundles that ever had an owner.
+    /// The key prefix of the epoch counters of all bundles that ever had an owner.
     #[must_use]
     pub fn all_bundles_prefix(&self) -> String {
         self.at(format_args!("bd/"))
     }
 
-    /// The bundle of a [`Self::bundle`] key.
+    /// Parses the bundle from a [`Self::bundle`] key.
     #[must_use]
     pub fn bundle_of_key(&self, key: &str) -> Option<Bundle> {
         Bundle::parse(key.strip_prefix(&*self.root)?.strip_prefix("bd/")?).ok()
     }
 
-    /// The epoch counters of a namespace's bundles.
+    /// The key prefix of the epoch counters of a namespace's bundles.
     #[must_use]
     pub fn bundles_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("bd/{namespace}/"))
     }
 
-    /// A tenant.
+    /// The key of a tenant's record.
     #[must_use]
     pub fn tenant(&self, tenant: &TenantName) -> String {
         self.at(format_args!("tn/{tenant}"))
     }
 
-    /// All tenants.
+    /// The key prefix of all tenants' records.
     #[must_use]
     pub fn tenants_prefix(&self) -> String {
         self.at(format_args!("tn/"))
     }
 
-    /// The tenant of a [`Self::tenant`] key.
+    /// Parses the tenant name from a [`Self::tenant`] key.
     #[must_use]
     pub fn tenant_of_key(&self, key: &str) -> Option<TenantName> {
         let [tenant] = self.segments("tn", key)?;
         TenantName::parse(tenant).ok()
     }
 
-    /// A namespace.
+    /// The key of a namespace's record.
     #[must_use]
     pub fn namespace(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("ns/{namespace}"))
     }
 
-    /// The namespaces of a tenant.
+    /// The key prefix of the records of a tenant's namespaces.
     #[must_use]
     pub fn namespaces_prefix(&self, tenant: &TenantName) -> String {
         self.at(format_args!("ns/{tenant}/"))
     }
 
-    /// The namespaces of all tenants.
+    /// The key prefix of the namespace records of all tenants.
     #[must_use]
     pub fn all_namespaces_prefix(&self) -> String {
         self.at(format_args!("ns/"))
     }
 
-    /// The namespace of a [`Self::namespace`] key.
+    /// Parses the namespace name from a [`Self::namespace`] key.
     #[must_use]
     pub fn namespace_of_key(&self, key: &str) -> Option<NamespaceName> {
         let [tenant, local] = self.segments("ns", key)?;
         NamespaceName::new(TenantName::parse(tenant).ok()?, local).ok()
     }
 
-    /// The partition count of the partitioned topic with exactly this name.
+    /// The key of a partitioned topic's partition count. A partition suffix in `topic` is not removed.
     #[must_use]
     pub fn partitioned(&self, topic: &TopicName) -> String {
         self.at(format_args!("pt/{}/{}", topic.namespace(), topic_segment(topic.domain(), topic.local())))
     }
 
-    /// The partitioned topics of a namespace.
+    /// The key prefix of the partition counts of a namespace's partitioned topics.
     #[must_use]
     pub fn partitioned_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("pt/{namespace}/"))
     }
 
-    /// The topic of a [`Self::partitioned`] key.
+    /// Parses the topic name from a [`Self::partitioned`] key.
     #[must_use]
     pub fn partitioned_of_key(&self, key: &str) -> Option<TopicName> {
         let [tenant, namespace, topic] = self.segments("pt", key)?;
         topic_of_segments(tenant, namespace, topic)
     }
 
-    /// The policies and properties of a topic; its partitions share them.
+    /// The key of a topic's policies and properties. All partitions of a topic share this key.
     #[must_use]
     pub fn topic_settings(&self, topic: &TopicName) -> String {
         self.at(format_args!(
@@ -327,50 +327,50 @@ impl Keys {
         ))
     }
 
-    /// The policies and properties of all topics that have any.
+    /// The key prefix of the policies and properties of all topics.
     #[must_use]
     pub fn all_topic_settings_prefix(&self) -> String {
         self.at(format_args!("tp/"))
     }
 
-    /// The partitioned topics of all namespaces.
+    /// The key prefix of the partition counts of all partitioned topics.
     #[must_use]
     pub fn all_partitioned_prefix(&self) -> String {
         self.at(format_args!("pt/"))
     }
 
-    /// The cursor log of a bundle.
+    /// The key of the record that lists the ledgers of a bundle's cursor log.
     #[must_use]
     pub fn cursor_log(&self, bundle: &Bundle) -> String {
         self.at(format_args!("cl/{bundle}"))
     }
 
-    /// The cursor logs of a namespace's bundles.
+    /// The key prefix of the cursor log records of a namespace's bundles.
     #[must_use]
     pub fn cursor_logs_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("cl/{namespace}/"))
     }
 
-    /// The bundle of a [`Self::cursor_log`] key.
+    /// Parses the bundle from a [`Self::cursor_log`] key.
     #[must_use]
     pub fn bundle_of_cursor_log_key(&self, key: &str) -> Option<Bundle> {
         Bundle::parse(key.strip_prefix(&*self.root)?.strip_prefix("cl/")?).ok()
     }
 
-    /// A topic; a partition has its own record.
+    /// The key of a topic's record. Each partition has its own record.
     #[must_use]
     pub fn topic(&self, topic: &TopicName) -> String {
         let segment = topic_segment(topic.domain(), topic.local());
         self.at(format_args!("t/{}/{:08x}/{segment}", topic.namespace(), topic_hash(topic)))
     }
 
-    /// The topics of a namespace, in the order of their hashes.
+    /// The key prefix of a namespace's topic records, which sort by the hash of the topic name.
     #[must_use]
     pub fn topics_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("t/{namespace}/"))
     }
 
-    /// The topics of one bundle.
+    /// The key range of the topic records of one bundle.
     #[must_use]
     pub fn topics_of_bundle(&self, bundle: &Bundle) -> TopicRange {
         let prefix = self.topics_prefix(&bundle.namespace);
@@ -379,7 +379,7 @@ impl Keys {
         TopicRange { prefix, after, end }
     }
 
-    /// The topic of a [`Self::topic`] key.
+    /// Parses the topic name from a [`Self::topic`] key.
     #[must_use]
     pub fn topic_of_key(&self, key: &str) -> Option<TopicName> {
         let [tenant, namespace, hash, topic] = self.segments("t", key)?;
@@ -387,198 +387,201 @@ impl Keys {
         (format!("{:08x}", topic_hash(&topic)) == hash).then_some(topic)
     }
 
-    /// A chunk of a topic's ledger list that does not fit in the topic's record.
+    /// The key of one chunk of a topic's ledger list, for a list that does not fit in the topic's record.
     #[must_use]
     pub fn topic_segments(&self, topic: TopicId, chunk: u64) -> String {
         self.at(format_args!("ts/{:020}/{chunk:020}", topic.0))
     }
 
-    /// All overflow chunks of a topic's ledger list, in order.
+    /// The key prefix of the chunks of a topic's ledger list that are stored outside the topic's record.
     #[must_use]
     pub fn topic_segments_prefix(&self, topic: TopicId) -> String {
         self.at(format_args!("ts/{:020}/", topic.0))
     }
 
-    /// A ledger.
+    /// The key of a ledger's record, which exists while the ledger is open, in recovery or under-replicated.
     #[must_use]
     pub fn ledger(&self, ledger: LedgerId) -> String {
         self.at(format_args!("l/{:020}", ledger.0))
     }
 
-    /// All ledgers that have a record, by id.
+    /// The key prefix of all ledger records, which sort by ledger id.
     #[must_use]
     pub fn ledgers_prefix(&self) -> String {
         self.at(format_args!("l/"))
     }
 
-    /// The ledger of a [`Self::ledger`] key.
+    /// Parses the ledger id from a [`Self::ledger`] key.
     #[must_use]
     pub fn ledger_of_key(&self, key: &str) -> Option<LedgerId> {
         let [id] = self.segments("l", key)?;
         number_of(id).map(LedgerId)
     }
 
-    /// The tombstone of a ledger.
+    /// The key of a ledger's tombstone.
     #[must_use]
     pub fn tombstone(&self, ledger: LedgerId) -> String {
         self.at(format_args!("del/{:020}", ledger.0))
     }
 
-    /// All tombstones, by ledger id.
+    /// The key prefix of all tombstones, which sort by ledger id.
     #[must_use]
     pub fn tombstones_prefix(&self) -> String {
         self.at(format_args!("del/"))
     }
 
-    /// The ledger of a [`Self::tombstone`] key.
+    /// Parses the ledger id from a [`Self::tombstone`] key.
     #[must_use]
     pub fn tombstone_of_key(&self, key: &str) -> Option<LedgerId> {
         let [id] = self.segments("del", key)?;
         number_of(id).map(LedgerId)
     }
 
-    /// All cursor logs.
+    /// The key prefix of the cursor log records of all bundles.
     #[must_use]
     pub fn all_cursor_logs_prefix(&self) -> String {
         self.at(format_args!("cl/"))
     }
 
-    /// All topics.
+    /// The key prefix of the topic records of all namespaces.
     #[must_use]
     pub fn all_topics_prefix(&self) -> String {
         self.at(format_args!("t/"))
     }
 
-    /// The broker that runs repair; leased.
+    /// The leased key that names the broker that runs repair.
     #[must_use]
     pub fn repair_leader(&self) -> String {
         self.at(format_args!("leader/repair"))
     }
 
-    /// Marks the object that an offload attempt wrote for deletion from the object store.
+    /// The key of the record that schedules the object of one offload attempt for deletion from the object
+    /// store.
     #[must_use]
     pub fn object_garbage(&self, attempt: u64) -> String {
         self.at(format_args!("dob/{attempt:020}"))
     }
 
-    /// The identity of the cluster's object store.
+    /// The key of the record that identifies the cluster's object store.
     #[must_use]
     pub fn object_store(&self) -> String {
         self.at(format_args!("store"))
     }
 
-    /// All deletion records for objects.
+    /// The key prefix of all records that schedule an object for deletion from the object store.
     #[must_use]
     pub fn object_garbage_prefix(&self) -> String {
         self.at(format_args!("dob/"))
     }
 
-    /// Records that a bookie held copies of a ledger before repair replaced it.
+    /// The key of the record that a bookie held copies of a ledger before repair replaced the bookie.
     #[must_use]
     pub fn former_holder(&self, ledger: LedgerId, bookie: &BookieId) -> String {
         self.at(format_args!("was/{:020}/{bookie}", ledger.0))
     }
 
-    /// All bookies that held copies of a ledger before repair replaced them.
+    /// The key prefix of the records of all bookies that held copies of a ledger before repair replaced them.
     #[must_use]
     pub fn former_holders_prefix(&self, ledger: LedgerId) -> String {
         self.at(format_args!("was/{:020}/", ledger.0))
     }
 
-    /// Ledger and bookie of a [`Self::former_holder`] key.
+    /// Parses the ledger id and the bookie id from a [`Self::former_holder`] key.
     #[must_use]
     pub fn former_holder_of_key(&self, key: &str) -> Option<(LedgerId, BookieId)> {
         let [ledger, bookie] = self.segments("was", key)?;
         Some((LedgerId(number_of(ledger)?), BookieId::new(bookie)?))
     }
 
-    /// The highest ledger id that may have been in use before an operator accepted a restore of older
-    /// metadata.
+    /// The key of the highest ledger id that may have been in use before an operator accepted a restore of
+    /// older metadata.
     #[must_use]
     pub fn rollback_boundary(&self) -> String {
         self.at(format_args!("older"))
     }
 
-    /// The counter from which brokers reserve ledger ids, a block at a time.
+    /// The key of the counter from which brokers reserve ledger ids, a block at a time.
     #[must_use]
     pub fn ids(&self) -> String {
         self.at(format_args!("ids"))
     }
 
-    /// The counter from which brokers reserve topic ids, a block at a time.
+    /// The key of the counter from which brokers reserve topic ids, a block at a time.
     #[must_use]
     pub fn topic_ids(&self) -> String {
         self.at(format_args!("tids"))
     }
 
-    /// The dead-id watermark for creation: no ledger can be created with an id at or below this value.
+    /// The key of a ledger id watermark: no ledger can be created with an id at or below the stored value.
     #[must_use]
     pub fn wm_create(&self) -> String {
         self.at(format_args!("wm_create"))
     }
 
-    /// The dead-id watermark for bookies: they reject adds to ledgers with an id at or below this value.
+    /// The key of a ledger id watermark: bookies reject adds to ledgers with an id at or below the stored
+    /// value.
     #[must_use]
     pub fn wm(&self) -> String {
         self.at(format_args!("wm"))
     }
 
-    /// The cluster level.
+    /// The key of the cluster level.
     #[must_use]
     pub fn cluster_level(&self) -> String {
         self.at(format_args!("level/cluster"))
     }
 
-    /// The highest level that a bookie supports.
+    /// The key of the highest cluster level that a bookie supports.
     #[must_use]
     pub fn bookie_level(&self, id: &BookieId) -> String {
         self.at(format_args!("level/b/{id}"))
     }
 
-    /// The highest level that a broker supports, by its `host:port`.
+    /// The key of the highest cluster level that a broker supports. `broker` is its `host:port`.
     #[must_use]
     pub fn broker_level(&self, broker: &str) -> String {
         self.at(format_args!("level/r/{}", percent_encode(broker)))
     }
 
-    /// The key whose revision shows when a node last joined.
+    /// The key that every node rewrites when it starts, so that a concurrent raise of the cluster level
+    /// fails.
     #[must_use]
     pub fn level_joined(&self) -> String {
         self.at(format_args!("level/joined"))
     }
 
-    /// The cluster level and the levels that the nodes support.
+    /// The key prefix of the cluster level and of the levels that the nodes support.
     #[must_use]
     pub fn levels_prefix(&self) -> String {
         self.at(format_args!("level/"))
     }
 
-    /// A cluster-wide setting.
+    /// The key of one cluster-wide setting.
     #[must_use]
     pub fn cfg(&self, name: &str) -> String {
         self.at(format_args!("cfg/{}", percent_encode(name)))
     }
 
-    /// All cluster-wide settings.
+    /// The key prefix of all cluster-wide settings.
     #[must_use]
     pub fn cfg_prefix(&self) -> String {
         self.at(format_args!("cfg/"))
     }
 
-    /// The setting of a [`Self::cfg`] key.
+    /// Parses the setting's name from a [`Self::cfg`] key.
     #[must_use]
     pub fn cfg_of_key(&self, key: &str) -> Option<String> {
         let [name] = self.segments("cfg", key)?;
         percent_decode(name)
     }
 
-    /// The schemas of a topic; its partitions share them.
+    /// The key of a topic's schemas. All partitions of a topic share this key.
     #[must_use]
     pub fn schema(&self, topic: &TopicName) -> String {
         self.at(format_args!("sch/{}/{}", topic.namespace(), percent_encode(topic.base_local())))
     }
 
-    /// The schemas of a namespace's topics.
+    /// The key prefix of the schemas of a namespace's topics.
     #[must_use]
     pub fn schemas_prefix(&self, namespace: &NamespaceName) -> String {
         self.at(format_args!("sch/{namespace}/"))

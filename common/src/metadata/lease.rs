@@ -74,7 +74,7 @@ impl Leases {
         self.by_id.iter().filter(|(_, lease)| lease.deadline <= now).map(|(id, _)| *id).collect()
     }
 
-    /// The earliest deadline.
+    /// When the next lease expires, or `None` if there are no leases.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         self.by_id.values().map(|lease| lease.deadline).min()
     }

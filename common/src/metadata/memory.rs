@@ -26,7 +26,7 @@ struct State {
     watches: Watches,
 }
 
-/// The store.
+/// A `MetadataStore` that keeps its records and leases in memory only.
 pub struct MemoryStore {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -127,7 +127,8 @@ impl State {
         self.notify(revision, &changes);
     }
 
-    /// If there are changes, advances to `revision` and notifies the watches. Returns the current revision.
+    /// If `changes` is not empty, sets the store's revision to `revision` and sends the changes to the
+    /// watches. Returns the store's revision afterwards.
     fn notify(&mut self, revision: Revision, changes: &[WatchEvent]) -> Revision {
         if !changes.is_empty() {
             self.revision = revision;

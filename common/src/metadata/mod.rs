@@ -40,14 +40,14 @@ impl fmt::Display for Revision {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeaseId(pub u64);
 
-/// A stored record.
+/// A key and its value in the metadata store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// Its key.
+    /// The record's full key.
     pub key: String,
-    /// Its value.
+    /// The bytes stored under the key.
     pub value: Bytes,
-    /// Revision of the transaction that last wrote it.
+    /// The revision of the transaction that last wrote the key.
     pub mod_revision: Revision,
 }
 
@@ -95,28 +95,28 @@ impl Compare {
 pub enum Op {
     /// Stores a value.
     Put {
-        /// Key.
+        /// The key to write.
         key: String,
-        /// Value.
+        /// The value to store under the key.
         value: Bytes,
         /// If set, the key is deleted when this lease ends.
         lease: Option<LeaseId>,
     },
     /// Deletes a key. It is not an error if the key is absent.
     Delete {
-        /// Key.
+        /// The key to delete.
         key: String,
     },
 }
 
 impl Op {
-    /// A put of a key that is not attached to a lease.
+    /// Creates an operation that stores `value` under `key`, without a lease.
     #[must_use]
     pub fn put(key: impl Into<String>, value: impl Into<Bytes>) -> Self {
         Op::Put { key: key.into(), value: value.into(), lease: None }
     }
 
-    /// A delete.
+    /// Creates an operation that deletes `key`.
     #[must_use]
     pub fn delete(key: impl Into<String>) -> Self {
         Op::Delete { key: key.into() }
@@ -128,9 +128,9 @@ impl Op {
 /// the current revision without incrementing it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Txn {
-    /// Conditions.
+    /// The conditions that must all hold for `ops` to be applied.
     pub compares: Vec<Compare>,
-    /// Writes. At most [`TXN_OPS_MAX`].
+    /// The puts and deletes to apply, at most [`TXN_OPS_MAX`].
     pub ops: Vec<Op>,
 }
 
@@ -178,7 +178,7 @@ impl Txn {
         Ok(())
     }
 
-    /// The leases that its writes use.
+    /// The leases that the transaction's puts attach keys to.
     pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> + '_ {
         self.ops.iter().filter_map(|op| match op {
             Op::Put { lease, .. } => *lease,
@@ -204,12 +204,13 @@ pub enum WatchEvent {
     Put(Record),
     /// A key was removed at this revision.
     Deleted(String, Revision),
-    /// Events were lost (slow reader, compaction): list again.
+    /// Events were lost, because the receiver was slow or etcd compacted its history. The receiver must list
+    /// the watched prefix again.
     Resync,
 }
 
 impl WatchEvent {
-    /// Revision of the change.
+    /// The revision at which the key changed, or `None` for `Resync`.
     #[must_use]
     pub fn revision(&self) -> Option<Revision> {
         match self {
@@ -251,7 +252,7 @@ pub type MetaFuture<'a, T> = BoxFuture<'a, Result<T, MetaError>>;
 
 /// A metadata store, shared as `Arc<dyn MetadataStore>`. Reads are linearizable.
 pub trait MetadataStore: Send + Sync + 'static {
-    /// The record of a key.
+    /// Reads the record stored under `key`, or `None` if there is none.
     fn get<'a>(&'a self, key: &'a str) -> MetaFuture<'a, Option<Record>>;
     /// Lists at most `limit` records whose keys start with `prefix` and are greater than `after`, in key
     /// order. All come from one revision.
@@ -263,7 +264,7 @@ pub trait MetadataStore: Send + Sync + 'static {
     ) -> MetaFuture<'a, Vec<Record>>;
     /// Runs a transaction.
     fn txn(&self, txn: Txn) -> MetaFuture<'_, TxnOutcome>;
-    /// Watches a prefix from now on.
+    /// Returns a stream of the changes, from now on, to all keys that start with `prefix`.
     fn watch<'a>(&'a self, prefix: &'a str) -> MetaFuture<'a, WatchStream>;
     /// Grants a lease.
     fn lease_grant(&self, ttl: std::time::Duration) -> MetaFuture<'_, LeaseId>;

@@ -14,7 +14,7 @@ pub struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    /// Starts before the first key under `prefix`, without calling the store.
+    /// Creates a listing of the keys under `prefix`. The store is not called until `next`.
     #[must_use]
     pub fn new(store: &'a dyn MetadataStore, prefix: &'a str) -> Self {
         Self { store, prefix, after: None }

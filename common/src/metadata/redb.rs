@@ -50,7 +50,7 @@ mod worker;
 
 const FORMAT_VERSION: u64 = 1;
 
-/// Capacity of the request queue.
+/// The most requests that can wait for the thread that owns the database.
 const QUEUE: usize = 1024;
 /// Maximum number of requests per commit.
 const BATCH: usize = 256;
@@ -66,7 +66,7 @@ pub enum OpenError {
     /// The file is corrupt or is not a redb database.
     #[error("the metadata store is corrupt: {0}")]
     Database(redb::Error),
-    /// A newer version wrote the file. It was left unchanged.
+    /// A newer Geminga release wrote the file, in the format with this number. The file was left unchanged.
     #[error("the metadata store has format {0}, but this build reads up to {FORMAT_VERSION}; upgrade it")]
     FormatTooNew(u64),
 }
@@ -98,7 +98,8 @@ enum Request {
     Revoke(LeaseId, Answer<()>),
 }
 
-/// A handle to the store. The store's thread stops with the task group, or when the last handle is dropped.
+/// The `MetadataStore` of a standalone server: a handle to the thread that owns the redb database. The thread
+/// stops with its `TaskGroup`, or when the last handle is dropped.
 #[derive(Debug)]
 pub struct RedbStore {
     requests: mpsc::Sender<Request>,
@@ -131,7 +132,8 @@ impl RedbStore {
         let stopped = || MetaError::Unavailable("shutting down".to_owned());
         let (answer, answered) = oneshot::channel();
         self.requests.send(request(answer)).await.map_err(|_| stopped())?;
-        // The thread answers every request that it dequeues, so a dropped request was never run.
+        // The database thread answers every request that it dequeues, so a request without an answer was
+        // never run.
         answered.await.unwrap_or_else(|_| Err(stopped()))
     }
 }

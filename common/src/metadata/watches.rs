@@ -7,7 +7,7 @@
 use super::{WatchEvent, WatchStream};
 use tokio::sync::mpsc;
 
-/// Capacity of a watch's channel.
+/// The most events that can wait for the receiver of one watch.
 const WATCH_QUEUE: usize = 1024;
 
 /// The sending side of a watch.
@@ -51,7 +51,8 @@ impl Watch {
             if !key_of(event).is_none_or(|key| key.starts_with(&self.prefix)) {
                 continue;
             }
-            // Only this side sends, so a slot that is free now stays free.
+            // Only this watch sends on the channel, so a slot that is free now stays free until it is used
+            // below.
             let event = match self.events.capacity() {
                 0 => break,
                 1 => WatchEvent::Resync,

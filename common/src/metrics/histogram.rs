@@ -31,7 +31,7 @@ impl HistogramSnapshot {
 #[derive(Debug)]
 struct Buckets<const N: usize> {
     counts: [AtomicU64; N],
-    /// Counts the values above the last bound.
+    /// Number of recorded values that exceed the upper bound of the last bucket.
     overflow: AtomicU64,
     sum: AtomicU64,
 }
@@ -49,7 +49,8 @@ impl<const N: usize> Buckets<N> {
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    /// Bounds and sum are divided by `scale`. The sum may miss values that are being recorded right now.
+    /// Reads the bucket counts and the sum, dividing `bounds` and the sum by `scale` to get the exported
+    /// unit. The sum may miss values that are being recorded right now.
     fn snapshot(&self, bounds: &[u64; N], scale: f64) -> HistogramSnapshot {
         let bounds = bounds.iter().map(|bound| *bound as f64 / scale).chain([f64::INFINITY]);
         let counts = self.counts.iter().chain([&self.overflow]).map(|count| count.load(Ordering::Relaxed));
@@ -68,7 +69,7 @@ impl LatencyHistogram {
         self.0.observe(&LATENCY_BOUNDS, u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// Reads the current state.
+    /// Reads the histogram's bucket counts and sum, in seconds.
     #[must_use]
     pub fn snapshot(&self) -> HistogramSnapshot {
         self.0.snapshot(&LATENCY_BOUNDS, 1e6)
@@ -85,7 +86,7 @@ impl SizeHistogram {
         self.0.observe(&SIZE_BOUNDS, bytes);
     }
 
-    /// Reads the current state.
+    /// Reads the histogram's bucket counts and sum, in bytes.
     #[must_use]
     pub fn snapshot(&self) -> HistogramSnapshot {
         self.0.snapshot(&SIZE_BOUNDS, 1.0)

@@ -17,13 +17,13 @@ use std::sync::Arc;
 pub struct Labels(Arc<Vec<(&'static str, String)>>);
 
 impl Labels {
-    /// The `cluster` label, which every sample has.
+    /// Creates a label set with only the `cluster` label, which every sample has.
     #[must_use]
     pub fn cluster(name: &str) -> Self {
         Self(Arc::new(vec![("cluster", name.to_owned())]))
     }
 
-    /// These labels and one more.
+    /// Returns a copy of this label set with one label appended.
     #[must_use]
     pub fn with(&self, name: &'static str, value: impl fmt::Display) -> Self {
         Self(Arc::new(self.0.iter().cloned().chain([(name, value.to_string())]).collect()))
@@ -66,7 +66,7 @@ struct Family {
     samples: Vec<(Labels, Value)>,
 }
 
-/// The samples of one scrape. They may be added in any order and are grouped by family.
+/// The Prometheus samples of one scrape. They may be added in any order and are grouped by metric name.
 #[derive(Debug, Default)]
 pub struct Page {
     families: BTreeMap<&'static str, Family>,

@@ -14,14 +14,14 @@ const CONNECTIONS: &[Metric<ConnectionStats>] = &[
     }),
 ];
 
-/// Adds the connection counts of one port.
+/// Adds the connection counts of one listening port to the metrics page.
 pub fn add_connections(page: &mut Page, labels: &Labels, limiter: &ConnectionLimiter) {
     let stats = limiter.stats();
     page.add_all(CONNECTIONS, &labels.with("port", stats.port), &stats);
 }
 
-/// Adds CPU time and memory. They come from procfs, so the call waits for no disk; without procfs it adds
-/// nothing.
+/// Adds the process's CPU time and memory use to the metrics page. They come from procfs, so the call waits
+/// for no disk; without procfs it adds nothing.
 pub fn add_process(page: &mut Page, labels: &Labels) {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     if let Some(ticks) = cpu_ticks(&stat) {

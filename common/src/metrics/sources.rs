@@ -11,7 +11,7 @@ type Source = dyn Fn(&mut Page) + Send + Sync;
 
 static SOURCES: Mutex<Vec<Weak<Source>>> = Mutex::new(Vec::new());
 
-/// Keeps a source registered until it is dropped.
+/// Keeps a function that adds metric samples registered until this guard is dropped.
 #[must_use = "the source is unregistered when this is dropped"]
 pub struct Registration {
     _source: Arc<Source>,

@@ -26,13 +26,13 @@ pub enum BundleError {
     /// A bundle count outside 1..=4096.
     #[error("invalid bundle count {0}; a namespace has 1 to {BUNDLES_MAX} bundles")]
     Count(u32),
-    /// Bounds that do not ascend from 0x00000000 to 0xffffffff.
+    /// The bundle boundaries do not ascend from 0x00000000 to 0xffffffff.
     #[error("bundle boundaries must ascend from 0x00000000 to 0xffffffff")]
     Bounds,
-    /// Not of the form `0x00000000_0x40000000`.
+    /// A bundle's hash range is not of the form `0x00000000_0x40000000`.
     #[error("'{0}' is not a bundle range; it should look like 0x00000000_0x40000000")]
     RangeShape(String),
-    /// Not of the form `tenant/namespace/0x00000000_0x40000000`.
+    /// A bundle's name is not of the form `tenant/namespace/0x00000000_0x40000000`.
     #[error("'{0}' is not a bundle; it should look like tenant/namespace/0x00000000_0x40000000")]
     BundleShape(String),
     /// The namespace in a bundle name is invalid.
@@ -57,7 +57,7 @@ impl BundleRange {
         (lower < upper).then_some(Self { lower, upper })
     }
 
-    /// First hash.
+    /// The lowest topic hash in the range.
     #[must_use]
     pub fn lower(self) -> u32 {
         self.lower
@@ -69,7 +69,7 @@ impl BundleRange {
         self.upper
     }
 
-    /// Whether a hash lies inside.
+    /// Whether a topic hash lies in this range.
     #[must_use]
     pub fn contains(self, hash: u32) -> bool {
         hash >= self.lower && (hash < self.upper || self.upper == HASH_MAX)
@@ -109,9 +109,9 @@ impl FromStr for BundleRange {
 /// A bundle of a namespace; prints as `tenant/namespace/0x00000000_0x40000000`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Bundle {
-    /// The namespace.
+    /// The namespace that the bundle is a part of.
     pub namespace: NamespaceName,
-    /// Its range of hashes.
+    /// The topic hashes that the bundle covers.
     pub range: BundleRange,
 }
 
@@ -127,7 +127,7 @@ impl Bundle {
         Ok(Self { namespace: NamespaceName::parse(namespace)?, range: BundleRange::parse(range)? })
     }
 
-    /// Whether a topic belongs to it.
+    /// Whether the topic belongs to this bundle.
     #[must_use]
     pub fn contains(&self, topic: &TopicName) -> bool {
         *topic.namespace() == self.namespace && self.range.contains(topic_hash(topic))
@@ -143,7 +143,7 @@ impl fmt::Display for Bundle {
 /// The bundle boundaries of a namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bundles {
-    /// Ascending; first 0, last [`HASH_MAX`].
+    /// The hashes at which bundles start and end, ascending. The first is 0 and the last is [`HASH_MAX`].
     bounds: Vec<u32>,
 }
 
@@ -170,7 +170,7 @@ impl Bundles {
         Self::new(count).expect("a default bundle count is 1 to 4096")
     }
 
-    /// Bundles between the given bounds.
+    /// Creates one bundle between each pair of adjacent hashes in `bounds`.
     ///
     /// # Errors
     /// When the bounds do not ascend from 0x00000000 to 0xffffffff, or are too many.
@@ -189,7 +189,7 @@ impl Bundles {
         &self.bounds
     }
 
-    /// The ranges, ascending.
+    /// The hash range of each bundle, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = BundleRange> + '_ {
         self.bounds.windows(2).map(|pair| BundleRange { lower: pair[0], upper: pair[1] })
     }
@@ -197,7 +197,7 @@ impl Bundles {
     /// The range that contains `hash`.
     #[must_use]
     pub fn range_of(&self, hash: u32) -> BundleRange {
-        // The last boundary does not start a range.
+        // Every boundary starts a bundle, except the last one (0xffffffff).
         let starts = &self.bounds[..self.bounds.len() - 1];
         let at = starts.partition_point(|&lower| lower <= hash) - 1;
         BundleRange { lower: self.bounds[at], upper: self.bounds[at + 1] }

@@ -173,7 +173,8 @@ proptest! {
         let base = topic(&local).base();
         let partition = base.partition(index);
         prop_assert_eq!(partition.partition_index(), Some(index));
-        // If the base itself looks like a partition, `partition` replaces its suffix instead of adding one.
+        // Skip names that already end in `-partition-N`: `partition` replaces that suffix instead of adding
+        // one.
         if base.partition_index().is_none() {
             prop_assert_eq!(partition.base(), base);
         }

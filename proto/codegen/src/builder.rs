@@ -4,11 +4,11 @@ use crate::Services;
 use std::io;
 use std::path::Path;
 
-/// Options of one compilation.
+/// Options for generating Rust code from `.proto` files.
 #[derive(Debug)]
 pub struct Builder(Services);
 
-/// Returns the default options: clients and servers, with prost's codec.
+/// Returns the default options, which generate both gRPC clients and servers and use prost's codec.
 #[must_use]
 pub fn configure() -> Builder {
     Builder(Services { codec: "tonic_prost::ProstCodec", servers: true })

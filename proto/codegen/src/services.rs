@@ -6,7 +6,7 @@ use tonic_build::manual::{Method, Service};
 /// A service generator for `prost_build::Config`.
 #[derive(Debug)]
 pub struct Services {
-    /// The Rust path of the codec.
+    /// The Rust path of the gRPC codec type that the generated code uses.
     pub codec: &'static str,
     /// Whether servers are generated as well as clients.
     pub servers: bool,
@@ -75,7 +75,8 @@ impl tonic_build::Service for NamedService {
     }
 }
 
-/// Clients and servers are generated one module below the messages.
+/// Prefixes a relative path to a message type with `super::`, because clients and servers are generated one
+/// module below the messages.
 fn from_submodule(path: &str) -> String {
     if path.starts_with("crate::") || path.starts_with("::") {
         path.to_owned()

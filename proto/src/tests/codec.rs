@@ -16,7 +16,8 @@ use crate::{
     pulsar::{BaseCommand, CommandPing, CommandSend, MessageMetadata, base_command::Type},
 };
 
-/// A SEND {producer 1, sequence 2} with `more` bytes in its body.
+/// Encodes a SEND command with producer id 1 and sequence id 2, and with the bytes `more` appended to its
+/// body.
 fn send(more: &[u8]) -> Bytes {
     let size = u8::try_from(4 + more.len()).unwrap();
     bytes(&[&[0x08, 6, 0x32, size, 0x08, 1, 0x10, 2], more])
@@ -24,14 +25,15 @@ fn send(more: &[u8]) -> Bytes {
 
 #[test]
 fn the_envelope_is_small_by_value() {
-    // One word for the type and one pointer for each of the 58 sub-commands. An unboxed one would add to the
-    // size.
+    // `BaseCommand` takes one word for the type and one pointer for each of the 58 sub-commands. An unboxed
+    // sub-command would make it larger.
     assert_eq!(size_of::<BaseCommand>(), size_of::<usize>() * (1 + 58));
 }
 
 #[test]
 fn a_sub_commands_number_is_its_type() {
-    // Spot checks. A field's key is `number << 3 | 2`.
+    // Check for a few commands that the sub-command's field number equals the command type. On the wire, a
+    // field's key is `number << 3 | 2`.
     let mut command = BaseCommand { r#type: Type::TopicMigrated as i32, ..BaseCommand::default() };
     command.topic_migrated = Some(Box::default());
     let mut out = BytesMut::new();

@@ -14,9 +14,9 @@ use crate::{
     pulsar::MessageMetadata,
 };
 
-/// Metadata size 3, metadata `abc`, payload `payload`.
+/// The checksummed part of a test message: metadata size 3, metadata `abc`, payload `payload`.
 const COVERED: &[u8] = b"\x00\x00\x00\x03abcpayload";
-/// A broker entry block {timestamp 5, index 300}.
+/// Encoded broker entry metadata with timestamp 5 and index 300.
 const ENTRY_BLOCK: &[u8] = &[0x0e, 0x02, 0, 0, 0, 5, 0x08, 5, 0x10, 0xac, 0x02];
 
 fn checksum_block(crc: u32) -> Vec<u8> {
@@ -55,7 +55,7 @@ fn the_checksum_covers_metadata_size_to_end_and_not_the_broker_entry() {
         let verdict = parse_payload(Bytes::from(bad)).unwrap().verify_checksum();
         assert!(matches!(verdict, Err(FrameError::ChecksumMismatch { .. })), "flip at {at}");
     }
-    // The size itself is covered: move a byte from the payload to the metadata.
+    // The checksum also covers the metadata size field: change it so that one payload byte becomes metadata.
     let mut shifted = good.clone();
     shifted[covered_at + 3] = 4;
     assert!(parse_payload(Bytes::from(shifted)).unwrap().verify_checksum().is_err());
@@ -72,7 +72,7 @@ fn a_cut_inside_any_size_or_block_is_an_error() {
         let verdict = parse_payload(Bytes::copy_from_slice(&good[..cut]));
         assert!(matches!(verdict, Err(FrameError::PayloadTruncated { .. })), "cut at {cut}");
     }
-    // Any longer prefix is a valid message with a shorter payload.
+    // A message that is cut anywhere after its metadata still parses, with a shorter payload.
     assert_eq!(parse_payload(Bytes::copy_from_slice(&good[..payload_at])).unwrap().payload(), b"");
 }
 
@@ -82,7 +82,8 @@ fn sizes_beyond_the_end_are_errors() {
     assert_eq!(huge, Err(FrameError::PayloadTruncated { field: "metadata", needed: 0xffff_ffff, found: 2 }));
     let entry = parse_payload(bytes(&[&[0x0e, 0x02, 0xff, 0xff, 0xff, 0xff], COVERED]));
     assert!(matches!(entry, Err(FrameError::PayloadTruncated { field: "broker entry", .. })));
-    // Blocks in the wrong order: the second magic number is read as a metadata size of 224 MiB.
+    // If the checksum precedes the broker entry metadata, the latter's magic number is read as a metadata
+    // size of 224 MiB.
     let swapped = parse_payload(bytes(&[&checksum_block(1), ENTRY_BLOCK, COVERED]));
     assert!(matches!(swapped, Err(FrameError::PayloadTruncated { field: "metadata", .. })));
 }
@@ -147,7 +148,8 @@ fn a_payload_bounds_how_many_messages_it_can_hold() {
     let batch = MetadataView { num_messages_in_batch: Some(1 << 30), ..MetadataView::default() };
     assert_eq!(MetadataView::default().members_max(1 << 20), 1, "no batch, one message");
     assert_eq!((batch.members_max(0), batch.members_max(17), batch.members_max(18)), (1, 2, 3));
-    // Empty members are the smallest possible, and the bound allows them.
+    // Messages with empty payloads are the smallest that a batch can hold, and `members_max` must allow for
+    // them.
     let empty: Vec<u8> = (0..1000).flat_map(|_| member(b"")).collect();
     assert_eq!(batch.members_max(empty.len()), 1000);
     let packed = MetadataView { compression: 3, uncompressed_size: 60_000, ..batch };
@@ -181,7 +183,7 @@ fn malformed_metadata_is_refused() {
     assert_eq!(MetadataView::parse(b""), Err(DecodeError::Missing("producer_name")));
 }
 
-/// A member whose header is {payload_size n} for a payload of `payload`.
+/// Encodes one message of a batch, with a header that holds only `payload_size`.
 fn member(payload: &[u8]) -> Vec<u8> {
     [&[0, 0, 0, 2, 0x18, payload.len() as u8], payload].concat()
 }

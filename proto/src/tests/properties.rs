@@ -19,7 +19,7 @@ use crate::{
     test_support::{assert_view, fuzz_frames},
 };
 
-/// Numbers of every varint length, the edges included.
+/// Generates numbers of every varint length, including boundary values.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0..200u64, any::<u64>(), Just(u64::MAX), Just(1 << 63), (0..64u32).prop_map(|bit| 1 << bit)]
 }
@@ -127,7 +127,7 @@ fn send_command(send: CommandSend) -> BaseCommand {
     BaseCommand { r#type: Type::Send as i32, send: Some(Box::new(send)), ..BaseCommand::default() }
 }
 
-/// The only frame in `out`, decoded by prost.
+/// Decodes the only frame in `out` with prost. Returns its command and the number of bytes after the command.
 fn only_command(mut out: BytesMut) -> (BaseCommand, usize) {
     let frame = next_frame(&mut out, FrameLimits::default()).unwrap().unwrap();
     assert!(out.is_empty());

@@ -132,7 +132,7 @@ pub(super) enum Change {
     SyncDir {
         dir: PathBuf,
     },
-    /// Written and durable in one call.
+    /// A journal write (`O_DIRECT | O_DSYNC`), which is durable when it returns.
     DirectWrite {
         file: Inode,
         offset: u64,
@@ -206,7 +206,7 @@ impl Image {
         }
     }
 
-    /// Applies the chosen sectors of a write.
+    /// Simulates a torn write: applies only those sectors of `change` whose index `keep` accepts.
     fn apply_sectors(&mut self, change: &Change, mut keep: impl FnMut(usize) -> bool) {
         let (Change::Write { file, offset, bytes } | Change::DirectWrite { file, offset, bytes }) = change
         else {
@@ -230,7 +230,7 @@ impl Image {
     }
 }
 
-/// The durable image and the changes that are not yet durable.
+/// The simulated storage medium: the durable disk contents and the changes that are not yet durable.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Medium {
     pub(super) durable: Image,

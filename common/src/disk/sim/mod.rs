@@ -28,22 +28,22 @@ use std::sync::Arc;
 /// The granularity of torn writes, in bytes.
 pub const SECTOR: usize = 512;
 
-/// Which pending changes survive a crash.
+/// Which of the changes that are not yet durable survive a simulated crash.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Crash {
-    /// Nothing.
+    /// No unsynced change survives.
     Lost,
-    /// Everything.
+    /// All unsynced changes survive.
     Kept,
-    /// All except the change with this index.
+    /// All unsynced changes survive except the one with this index.
     AllBut(usize),
-    /// Only the change with this index.
+    /// Only the unsynced change with this index survives.
     Only(usize),
-    /// All changes, but the last one is torn: only its sectors before this index survive.
+    /// All unsynced changes survive, but the last one is torn: it keeps only its sectors before this index.
     TornAfter(usize),
-    /// All changes, but the last one is torn: only its sectors from this index on survive.
+    /// All unsynced changes survive, but the last one is torn: it keeps only its sectors from this index on.
     TornBefore(usize),
-    /// A random subset of the sectors of all changes, chosen with this seed.
+    /// A random subset of the sectors of all unsynced changes survives, chosen with this seed.
     Random(u64),
 }
 
@@ -51,9 +51,9 @@ pub enum Crash {
 struct Faults {
     /// Number of syncs or direct writes that succeed before one fails.
     sync_error_in: Option<u64>,
-    /// If set, only syncs of files with this extension are counted.
+    /// If set, `sync_error_in` counts and fails only the syncs of files with this extension.
     sync_error_of: Option<&'static str>,
-    /// Whether the failing sync reports a full disk.
+    /// Whether the injected sync failure is a "disk full" error instead of an I/O error.
     sync_reports_full: bool,
     lying_sync: bool,
     bytes_left: Option<u64>,
@@ -62,7 +62,7 @@ struct Faults {
     read_only: bool,
     /// Every open fails with `EMFILE`.
     no_files: bool,
-    /// Number of file descriptors left.
+    /// How many more files can be open at the same time. `None` is unlimited.
     files_left: Option<u64>,
     /// Pages that are unreadable until they are overwritten.
     bad_pages: BTreeSet<(Inode, u64)>,
@@ -116,20 +116,21 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Records changes from now on, for [`SimDisk::history`].
+    /// Starts recording every change to the disk, so that [`SimDisk::history`] can replay them.
     pub fn record(&self) {
         let mut state = self.state.lock();
         state.log = Some(Vec::new());
     }
 
-    /// Number of changes recorded so far, for placing an event in the history.
+    /// Number of disk changes since `record` was called. A test uses it to note at which point of the
+    /// recorded history an event happened.
     #[must_use]
     pub fn position(&self) -> usize {
         self.state.lock().log.as_ref().map_or(0, Vec::len)
     }
 
-    /// The recorded changes, as a sequence of crash points. `start` is the disk as it was when recording
-    /// began.
+    /// Returns the disk changes since `record` was called, for simulating a crash after each of them. `start`
+    /// is a copy of the disk from when recording began.
     #[must_use]
     pub fn history(&self, start: &SimDisk) -> History {
         let medium = start.state.lock().medium.clone();
@@ -164,8 +165,8 @@ impl SimDisk {
         self.fail_sync(n, Some(extension), false);
     }
 
-    /// Like [`SimDisk::fail_sync_of`], but reports a full disk. Many file systems allocate space only at
-    /// write-back.
+    /// Like [`SimDisk::fail_sync_of`], but the sync fails with "disk full". Real syncs can do that, because
+    /// many file systems allocate space only at write-back.
     pub fn fail_sync_as_full(&self, extension: &'static str, n: u64) {
         self.fail_sync(n, Some(extension), true);
     }
@@ -181,7 +182,7 @@ impl SimDisk {
         self.state.lock().faults.sync_error_in = None;
     }
 
-    /// Whether a scheduled sync failure has not happened yet.
+    /// Whether an injected sync failure, as set by `fail_sync_in`, is still to happen.
     #[must_use]
     pub fn armed(&self) -> bool {
         self.state.lock().faults.sync_error_in.is_some()
@@ -203,7 +204,7 @@ impl SimDisk {
         self.state.lock().faults.capacity = bytes;
     }
 
-    /// Bytes allocated to files that have a name.
+    /// The used disk space in bytes. Files that were removed do not count, even if they are still open.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.state.lock().used()
@@ -260,8 +261,8 @@ impl SimDisk {
         }
     }
 
-    /// Makes the page that contains `byte` unreadable until it is overwritten. Forks and crash images do not
-    /// inherit this.
+    /// Makes the page that contains `byte` unreadable until it is overwritten. Copies of the disk made by
+    /// `fork` or `crash` can still read the page.
     pub fn make_unreadable(&self, path: &Path, byte: u64) {
         let mut state = self.state.lock();
         if let Some(file) = state.live.names.get(path).copied() {
@@ -269,7 +270,7 @@ impl SimDisk {
         }
     }
 
-    /// Number of modifying and syncing calls so far.
+    /// Number of calls so far that modified or synced this disk.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.state.lock().calls
@@ -301,7 +302,8 @@ fn crash_image(medium: &Medium, crash: &Crash) -> Image {
     }
 }
 
-/// A recorded run that is replayed one change at a time.
+/// The recorded changes of a simulated disk. A test replays them one at a time and simulates crashes in
+/// between.
 #[derive(Clone, Debug)]
 pub struct History {
     medium: Medium,
@@ -324,8 +326,8 @@ impl History {
         true
     }
 
-    /// The crash variants to try at this point, including `random` random ones. If the next change is a
-    /// direct write, it counts as in progress.
+    /// The crash outcomes to test at the current point of the replay, including `random` random ones. If the
+    /// next change is a direct write, it counts as in progress.
     #[must_use]
     pub fn crashes(&self, random: u64, seed: u64) -> Vec<Crash> {
         let medium = self.with_next();
@@ -346,7 +348,7 @@ impl History {
         out
     }
 
-    /// The disk after a crash at this point.
+    /// The disk as it would be after `crash` at the current point of the replay.
     #[must_use]
     pub fn disk(&self, crash: &Crash) -> SimDisk {
         SimDisk::of(crash_image(&self.with_next(), crash))
@@ -392,7 +394,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether a sync of this file counts towards the scheduled failure.
+    /// Whether a sync of this file counts towards the injected sync failure, which may be limited to one file
+    /// extension.
     fn counts_for_failure(&self, file: Option<Inode>) -> bool {
         let Some(extension) = self.faults.sync_error_of else { return true };
         let named = |(path, inode): (&PathBuf, &Inode)| {
@@ -406,7 +409,8 @@ impl State {
         match self.faults.sync_error_in.filter(|_| self.counts_for_failure(file)) {
             Some(0) => {
                 self.faults.sync_error_in = None;
-                // The pages are now marked clean, so no later sync writes them.
+                // Like Linux after a failed sync, treat the file's dirty pages as clean: no later sync writes
+                // them.
                 self.dropped.extend(file);
                 self.change(Change::Dropped { file, dir: dir.map(Path::to_owned) });
                 let disk_full = self.faults.sync_reports_full;

@@ -1,4 +1,4 @@
-//! Upgrades, rollbacks and races over the in-memory store.
+//! Tests of the cluster level on the in-memory metadata store: upgrades, rollbacks and races.
 
 use super::*;
 use crate::clock::ManualClock;
@@ -22,7 +22,8 @@ impl Cluster {
         self.store.txn(Txn { compares: Vec::new(), ops }).await.unwrap();
     }
 
-    /// Starts a node of a release that supports `level`. A name with a colon is a broker's.
+    /// Starts a node of a release that supports `level`: a broker if `name` contains a colon, otherwise a
+    /// bookie.
     async fn start(&self, name: &str, level: Level) -> Result<(), LevelError> {
         let (member, announcement) = match BookieId::new(name).filter(|_| !name.contains(':')) {
             Some(id) => (self.keys.bookie(&id), self.keys.bookie_level(&id)),

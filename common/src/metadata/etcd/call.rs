@@ -41,7 +41,8 @@ impl Calls {
         outcome
     }
 
-    /// Repeats a failed call while `again` allows it.
+    /// Makes an etcd call, and retries it with backoff while `again` accepts the failure, up to `ATTEMPTS`
+    /// attempts in all.
     async fn attempts<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: impl Fn(&Client) -> F,
@@ -66,7 +67,8 @@ impl Calls {
             .await
     }
 
-    /// A call that must not happen twice. It is repeated only if the last attempt never left this process.
+    /// Makes an etcd call that must not be applied twice. It is retried only if the last attempt was never
+    /// sent.
     pub(super) async fn at_most_once<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: impl Fn(&Client) -> F,
@@ -74,7 +76,7 @@ impl Calls {
         self.attempts(call, |failure| matches!(failure, Failure::NotSent(_))).await
     }
 
-    /// An idempotent call whose failures are all [`MetaError::Unavailable`].
+    /// Makes an etcd call that is safe to retry, and reports every failure as [`MetaError::Unavailable`].
     pub(super) async fn read<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: impl Fn(&Client) -> F,
@@ -82,7 +84,7 @@ impl Calls {
         self.idempotent(call).await.map_err(Failure::of_read)
     }
 
-    /// The newest revision, by a linearizable read.
+    /// Fetches etcd's newest revision with a linearizable read.
     pub(super) async fn revision(&self) -> Result<Revision, MetaError> {
         let response = self.read(|client| read_header(client, &self.members.prefix)).await?;
         let missing = || MetaError::Unavailable("etcd's response has no header".to_owned());

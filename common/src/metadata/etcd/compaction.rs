@@ -41,7 +41,7 @@ pub enum Obstacle {
     /// Recent versions of etcd let only the root role compact.
     #[error("the etcd user lacks the permission to compact")]
     NotPermitted,
-    /// A call failed; the next step tries again.
+    /// An etcd call failed. The next `Compactor::step` tries again.
     #[error(transparent)]
     Unavailable(#[from] MetaError),
 }
@@ -62,13 +62,13 @@ impl Compactor {
         Self { mode, history, samples: VecDeque::new() }
     }
 
-    /// Time between steps: five minutes for an hour of history.
+    /// How often to call `step`: a twelfth of the history to keep, so five minutes for one hour.
     #[must_use]
     pub fn interval(&self) -> Duration {
         self.history / 12
     }
 
-    /// Checks that the mode allows compacting this etcd.
+    /// Checks that etcd may be compacted: in `Auto` mode it must hold no keys of other applications.
     ///
     /// # Errors
     /// The reason why it does not.
@@ -93,8 +93,8 @@ impl Compactor {
         Ok(())
     }
 
-    /// Takes a sample and, if this broker is the repair leader, compacts if a sample is old enough. Returns
-    /// the revision compacted to.
+    /// Notes etcd's current revision. If `leader` is set (this broker runs repair), also compacts the
+    /// revisions that are older than the history to keep. Returns the revision compacted to, if any.
     ///
     /// # Errors
     /// The reason why a compaction that was due did not happen.
@@ -117,7 +117,8 @@ impl Compactor {
         }
     }
 
-    /// Records a sample. Returns the newest revision that is older than the history to keep.
+    /// Notes that etcd was at revision `newest` at time `now`. Removes the noted revisions that are older
+    /// than the history to keep, and returns the newest of them.
     fn sample(&mut self, now: Mono, newest: Revision) -> Option<Revision> {
         if self.samples.back().is_some_and(|(_, last)| *last > newest) {
             // etcd was restored from a snapshot and will reuse revision numbers.

@@ -15,14 +15,14 @@ pub struct Config {
     /// Client URLs of members, `http://host:port` or `https://host:port`. List all of them: calls fail over
     /// between them.
     pub endpoints: Vec<String>,
-    /// The key prefix that the user may read and write. Health probes read this key.
+    /// The key prefix that the etcd user may read and write. Health probes of etcd members read it as a key.
     pub prefix: String,
     /// User name and password, if etcd has authentication enabled.
     pub user: Option<(String, String)>,
-    /// Needed for `https`.
+    /// The TLS certificates, required for `https` endpoints.
     pub tls: Option<Tls>,
-    /// Timeout of one call. Default 2 s; from 100 ms to a third of the lease's TTL, so that three renewal
-    /// attempts fit into the TTL.
+    /// Timeout of one etcd call. Default 2 s; from 100 ms to a third of the TTL of the process's lease, so
+    /// that three renewal attempts fit into the TTL.
     pub call_timeout: Duration,
     /// How long to wait for etcd at start-up. Default 30 s.
     pub start_timeout: Duration,
@@ -82,7 +82,8 @@ impl Config {
         Ok(())
     }
 
-    /// The options of a connection. They hold no user: each member logs in on first use.
+    /// The connection options for `etcd-client`. They omit the credentials, because `Member` logs in to each
+    /// etcd member on first use.
     pub(super) fn options(&self) -> ConnectOptions {
         // Pings detect a silently dead peer. `require_leader` makes a member without a leader fail calls at
         // once.

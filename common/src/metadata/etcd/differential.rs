@@ -49,7 +49,7 @@ impl Pair {
             0 => same(Compare::Absent(key)),
             1 => same(Compare::Exists(key)),
             2 | 3 => {
-                // One of the last eight revisions, or 0.
+                // Compare against one of the last eight revisions, or against 0.
                 let back = self.rng.below(8);
                 let revision = Revision(newest.saturating_sub(back));
                 (
@@ -105,7 +105,7 @@ impl Pair {
             (Ok(TxnOutcome::Committed(in_memory)), Ok(TxnOutcome::Committed(in_etcd))) => {
                 in_memory.0 + self.base == in_etcd.0
             }
-            // With several leases, etcd does not report which one is gone.
+            // If a transaction uses several leases, etcd does not report which one is gone, so ignore the id.
             (Err(MetaError::LeaseGone(_)), Err(MetaError::LeaseGone(_))) => true,
             (in_memory, in_etcd) => in_memory == in_etcd,
         };
@@ -169,7 +169,8 @@ impl Pair {
             let event = tokio::time::timeout(Duration::from_secs(20), self.watches.1.recv()).await;
             match event.expect("an event").expect("the watch goes on") {
                 WatchEvent::Resync => {
-                    // After a `Resync` the events cannot be compared; the final listings still are.
+                    // After a `Resync` the two watches' events cannot be compared, so start a new etcd
+                    // watch. The stores' contents are still compared at the end.
                     self.watches.1 = self.etcd.watch("a").await.unwrap();
                     return;
                 }

@@ -21,9 +21,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// Time between probes while calls succeed. It bounds how long a watch stays on a frozen member.
+/// Time between health probes of the etcd member in use while calls succeed. It bounds how long a watch stays
+/// on a frozen member.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum time between two probes of one member.
+/// Minimum time between two health probes of one etcd member.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum time between probes after etcd has rejected the login or the request, because each login attempt
 /// costs etcd a password hash.
@@ -34,28 +35,28 @@ const SLOW_DIVISOR: u32 = 8;
 /// The etcd member that receives the calls, and the Raft term in which it was last probed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Route {
-    /// Index into the endpoints.
+    /// The etcd member's index in the configured list of endpoints.
     member: usize,
-    /// Raft term of the member's last probe.
+    /// The Raft term that the member reported in its last health probe.
     term: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct State {
     route: Route,
-    /// When this route became suspect, after a slow or failed call or probe. Cleared once any member passes a
-    /// probe.
+    /// When a slow or failed call or health probe first suggested that the etcd member in use is unhealthy.
+    /// Cleared once any member passes a probe.
     suspect_since: Option<Instant>,
 }
 
 /// The configured etcd members, and which of them receives the calls.
 pub(super) struct Members {
     members: Vec<Member>,
-    /// The last failure of each member since it passed a probe.
+    /// For each etcd member, why its last health probe failed; `None` once a probe succeeds.
     failures: Mutex<Vec<Option<Failure>>>,
     state: watch::Sender<State>,
     probe_now: Notify,
-    /// The key that probes read.
+    /// The cluster's key prefix, which health probes read as a key.
     pub(super) prefix: String,
     pub(super) call_timeout: Duration,
 }
@@ -121,7 +122,7 @@ impl Members {
         self.members.iter().zip(failures.iter()).map(describe).collect::<Vec<_>>().join("; ")
     }
 
-    /// The current route, healthy or not.
+    /// The etcd member that currently receives the calls, whether or not it is healthy.
     pub(super) fn route(&self) -> Route {
         self.state.borrow().route
     }
@@ -130,8 +131,9 @@ impl Members {
         &self.members[route.member]
     }
 
-    /// The route for a new call. While the member is suspect, waits up to one call timeout for a healthy one.
-    /// An outage of two call timeouts is too long for an election, so calls then fail without waiting.
+    /// Returns the etcd member for a new call. If the current member may be unhealthy, waits up to one call
+    /// timeout for a healthy one. Once an outage has lasted two call timeouts, which is longer than a leader
+    /// election, it fails without waiting.
     pub(super) async fn healthy_route(&self) -> Result<Route, Failure> {
         let state = *self.state.borrow();
         let Some(since) = state.suspect_since else { return Ok(state.route) };
@@ -144,7 +146,8 @@ impl Members {
         }
     }
 
-    /// Reports that a call got no usable response on this route.
+    /// Reports that a call got no usable response from the etcd member of `route`. New calls then wait until
+    /// some member passes a health probe.
     pub(super) fn suspect(&self, route: Route) {
         if self.members.len() == 1 {
             return;
@@ -159,8 +162,8 @@ impl Members {
         });
     }
 
-    /// Polled concurrently with a call. Resolves once the call is slow and the member or the leader has
-    /// changed.
+    /// Resolves when a call sent on `route` should be abandoned: it is slow, and calls now go to another etcd
+    /// member or the Raft term has changed. Poll it concurrently with the call.
     pub(super) async fn outdated(&self, route: Route) {
         sleep(self.slow()).await;
         loop {
@@ -171,13 +174,13 @@ impl Members {
         }
     }
 
-    /// Resolves when calls go to another member.
+    /// Resolves when calls go to an etcd member other than that of `route`.
     pub(super) async fn moved_from(&self, route: Route) {
         self.until(|state| state.route.member != route.member).await;
     }
 
     async fn until(&self, holds: impl FnMut(&State) -> bool) {
-        // Cannot fail: `self` owns the sender.
+        // `wait_for` fails only if the channel's sender is dropped, and `self` owns the sender.
         let _ = self.state.subscribe().wait_for(holds).await;
     }
 
@@ -185,7 +188,8 @@ impl Members {
         self.call_timeout / SLOW_DIVISOR
     }
 
-    /// Keeps the route on a healthy member. Never returns.
+    /// Probes the health of the etcd member in use, and switches to another when it is slow or fails. Never
+    /// returns.
     pub(super) async fn monitor(&self) {
         if self.members.len() == 1 {
             return std::future::pending().await;
@@ -203,7 +207,8 @@ impl Members {
         }
     }
 
-    /// Probes the current member, and the others too once it is suspect.
+    /// Returns the first etcd member that passes a health probe. It probes the member in use, and all others
+    /// too once that member is slow or a call to it has failed.
     async fn next_route(&self, old: Route) -> Route {
         let other = async {
             let _slow = timeout(self.slow(), self.until(|state| state.suspect_since.is_some())).await;
@@ -218,7 +223,7 @@ impl Members {
         }
     }
 
-    /// Probes a member until it passes.
+    /// Sends health probes to one etcd member until one succeeds.
     async fn until_healthy(&self, member: usize) -> Route {
         let read = |client: &etcd_client::Client| read_header(client, &self.prefix);
         loop {

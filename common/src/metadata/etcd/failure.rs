@@ -8,7 +8,8 @@
 use super::super::{LeaseId, MetaError};
 use etcd_client::Error;
 
-/// gRPC status codes. etcd-client exposes tonic's status but does not re-export tonic.
+/// This and the following constants are gRPC status codes. etcd-client exposes tonic's status but does not
+/// re-export tonic.
 const INVALID_ARGUMENT: i32 = 3;
 const NOT_FOUND: i32 = 5;
 const PERMISSION_DENIED: i32 = 7;
@@ -18,8 +19,8 @@ pub(super) const OUT_OF_RANGE: i32 = 11;
 const UNIMPLEMENTED: i32 = 12;
 const UNAUTHENTICATED: i32 = 16;
 
-/// Messages for a token that has expired or is older than a change to users or roles. Some calls of etcd 3.4
-/// return the internal wording, with status `Unknown`.
+/// etcd's error messages for an auth token that has expired or predates a change to users or roles. Some
+/// calls of etcd 3.4 return etcd's internal wording, with status `Unknown`.
 const STALE_TOKEN: [&str; 3] =
     ["invalid auth token", "revision of auth store is old", "revision in header is old"];
 
@@ -45,7 +46,7 @@ pub(super) enum Failure {
     LeaseGone,
     /// The response is too large, or the requested revision is compacted.
     OutOfRange,
-    /// No response, or one that leaves the outcome open.
+    /// etcd sent no response, or one that does not say whether the request was applied.
     Indeterminate(String),
 }
 
@@ -62,13 +63,14 @@ impl std::fmt::Display for Failure {
 }
 
 impl Failure {
-    /// Converts this failure to the error of a call that changes nothing.
+    /// Converts this failure to `MetaError::Unavailable`, for calls such as reads that change nothing in
+    /// etcd.
     pub(super) fn of_read(self) -> MetaError {
         MetaError::Unavailable(self.to_string())
     }
 
-    /// Converts this failure to the error of a call about one lease. Without a response the lease may still
-    /// be alive.
+    /// Converts the failure of a call about `lease` to a `MetaError`. A missing response becomes `Unknown`,
+    /// because the lease may still be alive.
     pub(super) fn of_lease(self, lease: LeaseId) -> MetaError {
         match self {
             Failure::LeaseGone => MetaError::LeaseGone(lease),
@@ -110,7 +112,8 @@ impl From<Error> for Failure {
     }
 }
 
-/// Whether the connection attempt failed. Errors of an established connection have other kinds.
+/// Whether the error says that no connection to etcd was made, so the request was not sent. Errors on an
+/// established connection have other I/O error kinds.
 fn never_connected(status: &(dyn std::error::Error + 'static)) -> bool {
     use std::io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable};
     let mut source = status.source();

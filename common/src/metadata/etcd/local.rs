@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// TLS flags, with paths relative to etcd's directory. Clients must present a certificate too.
 const TLS_FLAGS: &[&str] =
     &["--cert-file=certificate.pem", "--key-file=key.pem", "--trusted-ca-file=ca.pem", "--client-cert-auth"];
-/// How long to wait for etcd to listen.
+/// How long to wait for a newly started etcd to listen on its port.
 const START: Duration = Duration::from_secs(30);
 
 /// Paths of etcd binaries to try: `GEMINGA_ETCD` (a list as in PATH), what `tests/etcd` installed, and PATH.
@@ -62,7 +62,7 @@ pub struct LocalEtcd {
     dir: PathBuf,
     ports: (u16, u16),
     tls: bool,
-    /// Extra flags, which override the defaults.
+    /// Extra command-line flags for etcd, which override the defaults.
     flags: Vec<String>,
     child: Option<Child>,
 }
@@ -139,12 +139,12 @@ impl LocalEtcd {
         format!("member-{}", self.ports.0)
     }
 
-    /// Its entry in `--initial-cluster`.
+    /// This member's entry in etcd's `--initial-cluster` flag.
     fn peer(&self) -> String {
         format!("{}=http://127.0.0.1:{}", self.name(), self.ports.1)
     }
 
-    /// Its client URL.
+    /// The URL on which this etcd member serves clients.
     #[must_use]
     pub fn url(&self) -> String {
         format!("{}://127.0.0.1:{}", if self.tls { "https" } else { "http" }, self.ports.0)
@@ -174,7 +174,7 @@ impl LocalEtcd {
         std::fs::read(self.dir.join(format!("{what}.pem"))).expect("generated at start-up")
     }
 
-    /// Sends a signal as [`signal`] does.
+    /// Sends a signal, such as `-STOP`, to the etcd process; see [`signal`].
     ///
     /// # Panics
     /// If etcd is not running or the signal cannot be sent.

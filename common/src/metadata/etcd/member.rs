@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// such changes come in bursts.
 const LOGINS_MAX: usize = 3;
 
-/// One endpoint. It connects and logs in on first use.
+/// The client for one etcd member. It connects and logs in on first use.
 pub(super) struct Member {
     pub(super) url: String,
     pub(super) client: Client,
     user: Option<(String, String)>,
-    /// Number of successful logins.
+    /// Number of successful logins. A call compares it to see whether another call has already replaced a
+    /// rejected token.
     logins: AtomicU64,
     /// Held during a login, so that calls that fail together log in once.
     logging_in: tokio::sync::Mutex<()>,
@@ -56,7 +57,7 @@ impl Member {
         if self.logins.load(Ordering::Acquire) != stale {
             return Ok(());
         }
-        // Clones of a client share its token.
+        // Logging in on a clone also updates `self.client`, because clones share the auth token.
         match self.client.clone().update_user(Some(user.clone())).await.map_err(Failure::from) {
             Ok(()) => {
                 self.logins.fetch_add(1, Ordering::Release);
@@ -69,7 +70,8 @@ impl Member {
     }
 }
 
-/// A linearizable read that returns no value. Its header holds the newest revision and the Raft term.
+/// Makes a linearizable read only for its response header, which holds etcd's newest revision and the Raft
+/// term.
 pub(super) fn read_header(
     client: &Client,
     key: &str,

@@ -59,7 +59,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Records per request. Halved when the response exceeds the client's limit of 4 MiB.
+/// The most records that one request of a listing asks etcd for. A listing halves the number when a response
+/// exceeds the gRPC client's limit of 4 MiB.
 const PAGE: usize = 512;
 /// Attempts per listing: enough to halve the page size down to one record and to restart after compactions.
 const LIST_ATTEMPTS: usize = 24;
@@ -75,7 +76,7 @@ pub enum ConnectError {
     NoAnswer {
         /// The configured endpoints.
         endpoints: String,
-        /// The last failure.
+        /// The last error from trying to reach a member.
         error: String,
     },
     /// etcd rejected the login or the first read.
@@ -93,15 +94,15 @@ pub enum ConnectError {
     },
 }
 
-/// A handle to the store.
+/// The `MetadataStore` of a cluster, which keeps its records in etcd.
 pub struct EtcdStore {
     calls: Calls,
     quota: Quota,
     tasks: TaskGroup,
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
-    /// Keys of `ValueBelow` conditions that were absent when last seen. Only a hint for choosing the etcd
-    /// comparison; see `txn.rs`.
+    /// The keys of `Compare::ValueBelow` conditions that did not exist when last seen. etcd needs a different
+    /// comparison for an absent key, and this set predicts which to send; see `txn.rs`.
     absent_bounds: Mutex<HashSet<String>>,
 }
 
@@ -161,13 +162,13 @@ impl EtcdStore {
             async move { kv.compact(revision.0 as i64, None).await.map(drop) }
         };
         match self.calls.idempotent(call).await {
-            // Already compacted that far.
+            // etcd has already compacted this revision, which counts as success.
             Err(Failure::OutOfRange) => Ok(()),
             outcome => outcome,
         }
     }
 
-    /// The client of the member that receives the calls.
+    /// The `etcd-client` handle of the etcd member that currently receives the calls.
     #[cfg(test)]
     fn client(&self) -> &Client {
         &self.calls.members.member(self.calls.members.route()).client
@@ -181,7 +182,7 @@ impl EtcdStore {
         }
     }
 
-    /// The newest revision.
+    /// Fetches etcd's newest revision.
     async fn revision(&self) -> Result<Revision, MetaError> {
         self.calls.revision().await
     }
@@ -198,8 +199,8 @@ impl EtcdStore {
         self.calls.read(call).await?.kvs().first().map(record).transpose()
     }
 
-    /// Lists at one revision. Restarts with half the page size if a response is too large or the revision was
-    /// compacted.
+    /// Lists up to `limit` records under `prefix` from the key `start` on, all at one revision. Restarts with
+    /// half the page size if a response is too large or that revision was compacted.
     async fn list_from(&self, prefix: &str, start: Vec<u8>, limit: usize) -> Result<Vec<Record>, MetaError> {
         let mut page = PAGE;
         for _ in 0..LIST_ATTEMPTS {
@@ -231,8 +232,8 @@ impl EtcdStore {
                 async move { kv.get(from, Some(options)).await }
             };
             let mut answer = self.calls.idempotent(call).await?;
-            // The header has the newest revision, which equals the revision that was read only for the first
-            // page.
+            // Read all later pages at the first page's revision. A response header holds etcd's newest
+            // revision, which is the revision that was read only for the first page.
             if revision == 0 {
                 revision = answer.header().map_or(0, |header| header.revision());
             }
@@ -315,7 +316,7 @@ impl MetadataStore for EtcdStore {
             let from = self.revision().await?;
             let (sender, stream) = super::watches::Watch::new(prefix);
             let run = watch::run(self.calls.clone(), sender, from, self.stop.clone());
-            // Spawn the watch on the store's thread, not on the caller's.
+            // Spawn the watch's task on the etcd client's dedicated runtime, not on the caller's.
             let _here = self.runtime.enter();
             self.tasks.spawn(format!("watch {prefix}"), OnFailure::StopProcess, run);
             Ok(stream)

@@ -12,10 +12,11 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long puts fail locally after a NOSPACE.
+/// How long transactions with puts are rejected without being sent after etcd reports that it is full
+/// (NOSPACE).
 const HOLD: Duration = Duration::from_secs(1);
 
-/// Whether etcd was recently full.
+/// Remembers when etcd reported that its storage quota is reached, so that writes can be rejected locally.
 #[derive(Default)]
 pub(super) struct Quota(Mutex<Option<Exceeded>>);
 
@@ -36,7 +37,8 @@ impl Quota {
         Ok(())
     }
 
-    /// Records and logs a NOSPACE. Returns the error of the transaction that got it.
+    /// Records and logs that etcd answered a transaction with NOSPACE (quota reached). Returns the error for
+    /// that transaction's caller.
     pub(super) fn exceeded(&self) -> MetaError {
         let (now, mut state) = (Instant::now(), self.0.lock());
         let exceeded =

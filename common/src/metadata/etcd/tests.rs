@@ -18,7 +18,8 @@ fn wait(by: Duration) -> BoxFuture<'static, ()> {
     tokio::time::sleep(by).boxed()
 }
 
-/// Deletes all keys and returns a new store. The cases share one server and run sequentially.
+/// Deletes all keys in etcd and connects a new store. The conformance tests share one etcd and run
+/// sequentially.
 fn emptied(etcd: &LocalEtcd, tasks: &TaskGroup) -> EtcdStore {
     let empty = async || {
         let store = connect(etcd, tasks).await;

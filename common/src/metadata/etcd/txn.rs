@@ -13,11 +13,12 @@ use etcd_client as etcd;
 use etcd_client::{CompareOp, GetOptions, PutOptions, TxnOp, TxnOpResponse};
 use std::collections::BTreeMap;
 
-/// Attempts per transaction. A retry is needed when a guess was stale or a `ValueBelow` key was created or
-/// deleted concurrently.
+/// The most times that one transaction is sent to etcd. It is resent when the store guessed wrongly whether
+/// the key of a `Compare::ValueBelow` condition exists.
 const ATTEMPTS: usize = 16;
 
-/// The etcd comparison used for a `ValueBelow` key.
+/// Which half of a `Compare::ValueBelow` condition ("absent, or below this value") is sent to etcd, which
+/// cannot express OR.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Guess {
     Absent,
@@ -69,8 +70,8 @@ fn request(txn: &Txn, guesses: &Guesses, readable: &str) -> etcd::Txn {
     etcd::Txn::new().when(compares).and_then(ops).or_else(otherwise)
 }
 
-/// Corrects the guesses of whether each `ValueBelow` key exists, using the reads of a failed transaction.
-/// Returns whether any guess was wrong.
+/// Updates `guesses`, which predict whether the key of each `Compare::ValueBelow` condition exists, from the
+/// reads of a failed transaction. Returns whether any prediction was wrong.
 fn correct_guesses(guesses: &mut Guesses, seen: &[TxnOpResponse]) -> bool {
     let mut corrected = false;
     for (guess, answer) in guesses.values_mut().zip(seen) {

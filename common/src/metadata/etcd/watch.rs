@@ -24,7 +24,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Why one stream of events ended.
 enum End {
-    /// The receiver was dropped.
+    /// The caller dropped the channel that receives the watch's events.
     Closed,
     /// The stream failed; resume after the last event.
     Broken,
@@ -50,7 +50,8 @@ pub(super) async fn run(calls: Calls, sender: Watch, from: Revision, stop: Cance
         match end {
             End::Closed => return,
             End::Broken => {
-                // The read replaces a stale token and finds a healthy member; opening a watch does neither.
+                // Make a read before reopening the watch: a read replaces a stale auth token and finds a
+                // healthy etcd member, and opening a watch does neither.
                 let read = stop.run_until_cancelled(calls.revision()).await;
                 tracing::debug!(prefix = sender.prefix(), %last, ?read, "etcd watch broke; resuming");
             }
@@ -106,7 +107,7 @@ async fn follow(client: &Client, sender: &Watch, last: &mut Revision) -> End {
 
 fn broken(error: &etcd_client::Error) -> End {
     match error {
-        // A response that is too large would be too large again after resuming.
+        // Treat an oversized response as lost events: resuming at the same revision would fail again.
         etcd_client::Error::GRpcStatus(status) if status.code() as i32 == OUT_OF_RANGE => End::Gap,
         _ => End::Broken,
     }

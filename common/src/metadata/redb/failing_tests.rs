@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which calls fail.
+/// The kind of disk call that a test makes fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Call {
     Read,
@@ -45,7 +45,7 @@ impl Plan {
 #[derive(Clone)]
 struct Failing {
     sim: SimDisk,
-    /// Plans run in sequence: each starts when the previous one is exhausted.
+    /// The disk failures to inject. Each plan starts when the previous one is exhausted.
     plans: Arc<Mutex<Vec<Plan>>>,
 }
 
@@ -74,7 +74,8 @@ impl Failing {
         Some(call)
     }
 
-    /// Cancels all remaining failures. Returns whether every plan had started to fail calls.
+    /// Cancels all remaining injected failures. Returns whether every `Plan` had failed at least one disk
+    /// call.
     fn heal(&self) -> bool {
         let left = std::mem::take(&mut *self.plans.lock());
         left.iter().all(|plan| plan.begun)
@@ -200,10 +201,11 @@ impl Model {
     }
 }
 
-/// The first byte of the values of leased keys.
+/// Marks leased keys in these tests: their values start with this byte.
 const LEASED: u8 = b'L';
 
-/// Mirrors the store from its watch events, and lists only after a `Resync`.
+/// Keeps a copy of the store's contents from its watch events alone. It lists the store only after a
+/// `Resync`.
 struct Reader {
     events: WatchStream,
     known: Content,
@@ -247,11 +249,11 @@ struct World {
 struct Counts {
     /// Transactions that returned `Unknown`.
     unknown: usize,
-    /// Runs in which such a transaction was in fact committed.
+    /// Test runs in which a transaction that returned `Unknown` was in fact committed.
     happened: usize,
     /// Transactions that returned `Unavailable`.
     refused: usize,
-    /// Number of failure points that were tested.
+    /// Number of different disk calls at which a failure was injected.
     points: u64,
 }
 
@@ -361,7 +363,8 @@ fn start(disk: &Failing, clock: &Arc<ManualClock>) -> Running {
     Running { store, tasks }
 }
 
-/// Runs the script repeatedly, failing call number 0, 1, 2 and so on of this kind until there are no more.
+/// Runs random transactions repeatedly. Run n lets n disk calls of the kind `call` succeed and fails the next
+/// `bad`, until a run makes too few calls to fail. Checks each time that the store recovers.
 async fn fails_at_every(call: Call, bad: u64) -> Counts {
     let mut sum = Counts::default();
     for good in 0.. {
@@ -418,7 +421,7 @@ async fn a_file_that_cannot_grow() {
     }
 }
 
-/// Fails each call of the recovery as well.
+/// After a failed sync, also fails each disk call in turn that the store makes to reopen its database.
 #[tokio::test]
 async fn a_reopening_that_fails() {
     for again in [Call::Open, Call::Read, Call::Write, Call::Sync, Call::SetLen] {
@@ -445,7 +448,7 @@ async fn a_reopening_that_fails() {
 #[tokio::test]
 async fn a_full_disk_allows_reads_and_the_error_says_what_to_do() {
     let mut world = World::new(1).await;
-    // Overwriting in place needs no space, as on a real disk.
+    // Make the simulated disk almost full. As on a real disk, overwriting in place still needs no space.
     world.disk.sim.capacity(Some(world.disk.sim.used() + 50_000));
     while world.counts.refused == 0 {
         world.script(1).await;

@@ -67,7 +67,8 @@ impl File {
         Reason { what: format!("opening {} failed: {error}", self.path.display()), remedy }
     }
 
-    /// Describes and classifies an error that occurred while `doing` something.
+    /// Turns a redb error into the cause of an outage: a message and a remedy. `doing` names the failed
+    /// operation for the message.
     pub(super) fn reason(&self, doing: &str, error: redb::Error) -> Reason {
         // After the first I/O error redb reports only that there was one, so prefer the recorded error.
         let error = match (self.doubts.take_failure(), error) {
@@ -81,7 +82,8 @@ impl File {
         Reason { what: format!("{doing} {} failed: {error}", self.path.display()), remedy }
     }
 
-    /// Returns false if the failure was a full disk and there is still too little free space.
+    /// Whether there is enough disk space to retry writing. False only if `reason` is a full disk and there
+    /// is still too little free space.
     pub(super) fn has_space(&self, reason: Option<&Reason>) -> bool {
         let full = reason.is_some_and(|reason| reason.remedy == Remedy::FreeSpace);
         let dir = self.path.parent().unwrap_or(Path::new("."));

@@ -1,5 +1,5 @@
-//! The state machine for recovering from disk errors. It does no I/O: it takes the time and returns what is
-//! due.
+//! The state machine for recovering the redb metadata store from disk errors. It does no I/O: given the
+//! current time, it returns the recovery step to run.
 //!
 //! ```text
 //!            a read, draft or commit failed            reopened
@@ -20,38 +20,39 @@ use crate::clock::Mono;
 use crate::retry::Backoff;
 use std::time::Duration;
 
-/// Backoff from the second failure on. Its maximum bounds how long a repaired disk goes unnoticed.
+/// The waits between attempts to recover from a disk error, from the second failure on. The maximum bounds
+/// how long a repaired disk goes unnoticed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// The backoff resets after this long without a failure.
+/// The backoff between recovery attempts resets after this long without a disk error.
 const STEADY: Duration = Duration::from_secs(60);
 
 /// Which requests the store accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// Reads and writes.
+    /// The store accepts reads and writes.
     Serving,
-    /// Reads only.
+    /// The store accepts only reads: the database was reopened, but no commit has succeeded since.
     Reading,
-    /// None: the database is closed.
+    /// The store accepts neither reads nor writes, because the database is closed.
     Closed,
 }
 
-/// The remedy for an outage.
+/// What is needed to end an outage that a disk error caused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Remedy {
-    /// Free disk space.
+    /// The disk is full, so space must be freed.
     FreeSpace,
-    /// A working disk.
+    /// The disk returns errors and must start working again.
     Disk,
-    /// An operator, because the file is corrupt or was replaced.
+    /// An operator must act, because the database file is corrupt or was replaced.
     Operator,
 }
 
 /// The cause of an outage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reason {
-    /// The operation, the file and the system's error message.
+    /// The error text, which names the failed operation, the file and the system's error message.
     pub(super) what: String,
     /// How the outage can be ended.
     pub(super) remedy: Remedy,
@@ -71,7 +72,7 @@ impl std::fmt::Display for Reason {
     }
 }
 
-/// The outage state of the store.
+/// Tracks whether a disk error has put the metadata store out of service, and when to try to recover.
 #[derive(Debug)]
 pub(super) struct Outage {
     phase: Phase,
@@ -91,18 +92,18 @@ pub(super) struct Outage {
 pub(super) enum Due {
     /// Reopen the database.
     Reopen,
-    /// Test the disk with a trial commit.
+    /// Commit a write that changes no record, to test whether the disk works again.
     Trial,
 }
 
-/// What to log for an event.
+/// What the caller should log after it has reported a disk failure to `Outage`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LogAction {
-    /// Nothing: it was already logged.
+    /// Log nothing, because this outage was already logged.
     Nothing,
-    /// The start of an outage.
+    /// Log that an outage has started.
     Failed,
-    /// That an operator is needed.
+    /// Log that only an operator can end the outage.
     AlertOperator,
 }
 
@@ -126,12 +127,12 @@ impl Outage {
         self.phase
     }
 
-    /// Why requests are refused now.
+    /// The cause of the current outage, or `None` if there is no outage.
     pub(super) fn reason(&self) -> Option<&Reason> {
         self.reason.as_ref().filter(|_| self.phase != Phase::Serving)
     }
 
-    /// When the next action is due, or `None` if there is no outage.
+    /// When to next reopen the database or test the disk with a commit, or `None` if there is no outage.
     pub(super) fn next(&self) -> Option<Mono> {
         match self.phase {
             Phase::Serving => None,
@@ -140,7 +141,7 @@ impl Outage {
         }
     }
 
-    /// The action that is due at `now`.
+    /// The recovery step to run at `now`, or `None` if there is no outage or the backoff has not elapsed.
     pub(super) fn due(&self, now: Mono) -> Option<Due> {
         let due = if self.phase == Phase::Closed { Due::Reopen } else { Due::Trial };
         self.next().filter(|at| *at <= now).map(|_| due)
@@ -174,13 +175,14 @@ impl Outage {
         self.phase = Phase::Reading;
     }
 
-    /// Records that the trial commit was skipped because the disk is still full.
+    /// Records that the disk is still full, so the commit that tests the disk is postponed.
     pub(super) fn still_full(&mut self, now: Mono) {
         self.failures = self.failures.saturating_add(1);
         self.trial_at = now + pause(self.failures);
     }
 
-    /// Records a successful trial commit. Returns the duration of the outage.
+    /// Ends the outage, after a commit that tested the disk has succeeded. Returns how long the outage
+    /// lasted.
     pub(super) fn recovered(&mut self, now: Mono) -> Duration {
         self.phase = Phase::Serving;
         self.ended = Some(now);

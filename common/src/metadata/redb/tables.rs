@@ -93,8 +93,8 @@ pub(super) fn prepare(database: &Database) -> Result<Revision, OpenFailure> {
     Ok(Revision(revision))
 }
 
-/// Reads the revision of a prepared database. Unlike [`prepare`] it keeps leased keys, because their leases
-/// are still alive.
+/// Reads the store's revision from a database whose tables exist. Unlike [`prepare`] it does not delete
+/// leased keys, because this process still holds their leases.
 pub(super) fn revision(database: &Database) -> Result<Revision, OpenFailure> {
     let store = database.begin_read()?.open_table(STORE)?;
     match store.get(FORMAT)?.map(|v| v.value()) {
@@ -129,7 +129,7 @@ fn decode(stored: &[u8]) -> Result<(Revision, &[u8]), redb::Error> {
 pub(super) struct Draft {
     /// The store's revision after the batch.
     pub(super) revision: Revision,
-    /// One list per transaction that changed something.
+    /// The watch events of the batch: one list for each transaction that changed something.
     pub(super) changes: Vec<Vec<WatchEvent>>,
     /// The lease table after the batch.
     pub(super) leases: Arc<Leases>,
@@ -215,14 +215,15 @@ impl<'t> Tables<'t> {
 }
 
 impl Draft {
-    /// Updates the key's lease. The lease table is copied only if it changes, which is rare.
+    /// Attaches `key` to `lease`, or to none, in this batch's lease table. The shared table is copied only if
+    /// it changes, which is rare.
     fn attach(&mut self, key: &str, lease: Option<LeaseId>) {
         if lease.is_some() || self.leases.is_attached(key) {
             Arc::make_mut(&mut self.leases).attach(key, lease);
         }
     }
 
-    /// Stores the new revision if the draft changed anything.
+    /// Writes the store's new revision into `txn`, if the batch of requests changed anything.
     pub(super) fn seal(&self, txn: &WriteTransaction) -> Result<(), redb::Error> {
         if !self.changes.is_empty() {
             txn.open_table(STORE)?.insert(REVISION, self.revision.0)?;

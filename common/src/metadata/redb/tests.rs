@@ -133,8 +133,8 @@ async fn corruption_after_a_crash_never_rolls_back_a_commit() {
     let (mut refused, mut whole) = (0, 0);
     for (page, (now, then)) in written {
         let mut damaged = killed.clone();
-        // The first bytes select the current commit and have no checksum, so a bit flip there would select
-        // the previous one.
+        // Do not corrupt the first 64 bytes of the file. They select redb's current commit and have no
+        // checksum, so a bit flip there would select the previous commit.
         let from = if page == 0 { 64 } else { 0 };
         let Some(byte) = (from..now.len()).find(|byte| now[*byte] != then[*byte]) else { continue };
         damaged[page * 4096 + byte] ^= 1;
@@ -166,7 +166,7 @@ async fn an_interrupted_creation_is_restarted() {
     assert_eq!(RealDisk.list(dir.path()).unwrap(), ["meta.redb"]);
 }
 
-/// Counts syncs and writes of the real disk.
+/// A wrapper around the real disk that counts syncs and writes.
 #[derive(Clone, Default)]
 struct Watched {
     syncs: Arc<AtomicU64>,

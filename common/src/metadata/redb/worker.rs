@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// A response that is held back until the commit.
+/// The response to a write request, held back until the request's batch is committed.
 enum Held {
     Txn(Answer<TxnOutcome>, Result<TxnOutcome, MetaError>),
     Revoke(Answer<()>, Result<(), MetaError>),
@@ -49,12 +49,12 @@ struct UncertainCommit {
 /// Owns the database and all in-memory state of the store.
 pub(super) struct Worker {
     file: File,
-    /// `None` while the database is closed.
+    /// The redb database, or `None` while it is closed after a disk error.
     database: Option<Database>,
     clock: Arc<dyn Clock>,
     /// Revision of the last commit that is known to have happened.
     revision: Revision,
-    /// The lease table as of that commit.
+    /// The lease table as of the last commit that is known to have happened.
     leases: Arc<Leases>,
     watches: Watches,
     outage: Outage,
@@ -113,7 +113,8 @@ impl Worker {
         }
     }
 
-    /// Fails if the store cannot serve a request that needs the phase `needs`.
+    /// Fails if a disk error currently prevents a request. `needs` is `Serving` for a write and `Reading` for
+    /// a read.
     fn check(&self, needs: Phase) -> Result<(), MetaError> {
         let phase = self.outage.phase();
         match self.outage.reason() {
@@ -128,7 +129,8 @@ impl Worker {
         self.outage.reason().map(Reason::to_string).unwrap_or_default()
     }
 
-    /// Runs the recovery actions that are due.
+    /// Recovers from a disk error: reopens the database and tests it with a commit, once the backoff for each
+    /// step has elapsed.
     fn recover(&mut self) {
         while let Some(due) = self.outage.due(self.clock.mono()) {
             match due {
@@ -263,7 +265,8 @@ impl Worker {
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
-            // The draft was not committed, so it has no effect even if parts of it reached the disk.
+            // The redb transaction was not committed, so it has no effect even if parts of it reached the
+            // disk.
             self.fail("preparing a commit", error);
             let why = self.why();
             return held.into_iter().for_each(|held| held.fail(MetaError::Unavailable(why.clone())));
@@ -276,7 +279,8 @@ impl Worker {
     }
 }
 
-/// Applies the batch to one uncommitted transaction. Every request ends up in `held`, even on failure.
+/// Applies a batch of write requests to one uncommitted redb transaction. Each request's response is added to
+/// `held`, even on failure.
 fn draft_on(
     database: &Database,
     expired: Vec<LeaseId>,

@@ -1,4 +1,5 @@
-//! A process's metadata session: one lease that is kept alive, and the keys that announce the process.
+//! A process's session with the metadata store: one lease that is kept alive, and the leased keys that show
+//! other nodes that the process is running.
 //!
 //! A dedicated thread renews the lease, so that a busy runtime cannot let it expire. The lease status is
 //! computed from the clock on every query, so a stalled renewal thread is detected too. When the lease is
@@ -27,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub struct Settings {
     /// The lease's TTL: 10 s in a cluster, and at least three times the store's call timeout.
     pub ttl: Duration,
-    /// Keys and values that exist as long as the session does.
+    /// The keys and values to write under the session's lease, again after each new lease.
     pub keys: Vec<(String, Bytes)>,
 }
 
@@ -40,7 +41,7 @@ struct Shared {
     ended: CancellationToken,
 }
 
-/// A handle to the session. Cheap to clone.
+/// A handle to the process's lease in the metadata store, which a background thread renews. Cheap to clone.
 #[derive(Clone)]
 pub struct Session {
     shared: Arc<Shared>,

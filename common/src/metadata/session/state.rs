@@ -12,7 +12,7 @@ use std::time::Duration;
 pub enum LeaseStatus {
     /// The lease is alive.
     Held,
-    /// Not renewed for two thirds of its TTL. Start nothing that depends on the lease.
+    /// The lease was not renewed for two thirds of its TTL and may expire. Start nothing that depends on it.
     Doubtful,
     /// The lease and all its keys are gone.
     Lost,
@@ -55,13 +55,13 @@ impl State {
         }
     }
 
-    /// The lease, even if its renewal is overdue.
+    /// The id of the current lease, even if its renewal is overdue. `None` if there is no lease.
     #[must_use]
     pub fn lease(&self) -> Option<LeaseId> {
         self.lease
     }
 
-    /// Number of leases granted so far. A new generation invalidates everything tied to the previous lease.
+    /// Number of leases granted so far. When it changes, everything tied to the previous lease is invalid.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
@@ -77,7 +77,8 @@ impl State {
         }
     }
 
-    /// When to renew next: early enough to retry before the lease becomes doubtful.
+    /// When to renew the lease next: after a quarter of its TTL, which leaves time for retries before its
+    /// status becomes `Doubtful`.
     #[must_use]
     pub fn renew_at(&self) -> Mono {
         self.renewed + self.ttl / 4

@@ -3,10 +3,10 @@
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, ConnectOptions, GetOptions, Permission};
 use std::time::Duration;
 
-/// The password of every user.
+/// The password of every etcd user that the tests create.
 pub const PASSWORD: &str = "secret";
 
-/// A connection to one member, as root once authentication is on.
+/// An administrative connection to one etcd member. It logs in as root once authentication is on.
 pub struct Admin {
     url: String,
     client: Client,
@@ -38,7 +38,8 @@ impl Admin {
         self.log_in().await;
     }
 
-    /// Adds a role, which raises the revision of the auth store.
+    /// Adds an etcd role. This raises the revision of etcd's auth store, which invalidates existing JWT
+    /// tokens.
     pub async fn add_role(&mut self, name: &str) {
         self.client.role_add(name).await.expect("a new role");
         self.log_in().await;
@@ -60,7 +61,7 @@ impl Admin {
         self.client.delete(key, None).await.expect("a delete");
     }
 
-    /// Whether the history at `revision` is gone.
+    /// Whether etcd has compacted `revision`, so that it can no longer be read.
     pub async fn is_compacted(&mut self, revision: u64) -> bool {
         match self.client.get("any", Some(GetOptions::new().with_revision(revision as i64))).await {
             Ok(_) => false,

@@ -1,4 +1,4 @@
-//! etcd with authentication: a user limited to the cluster's prefix, and tokens that go stale.
+//! Tests against etcd with authentication: a user limited to the cluster's prefix, and tokens that go stale.
 
 use super::super::compaction::{Compactor, Mode, Obstacle};
 use super::super::local::{Admin, PASSWORD};

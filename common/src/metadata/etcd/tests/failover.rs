@@ -1,9 +1,10 @@
-//! Three members, of which one is frozen or killed.
+//! Tests of failover in an etcd cluster of three members, of which one is frozen or killed.
 
 use super::super::local::Admin;
 use super::*;
 
-/// Long enough that a call which waits for it fails the test. A call is slow after an eighth of it.
+/// The timeout of one etcd call. The tests fail if a call reaches it instead of failing over to another
+/// member. A call counts as slow after an eighth of it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 struct Three {
@@ -23,7 +24,8 @@ impl Three {
         None
     }
 
-    /// A store that knows only the followers, so that the test controls the role of the member in use.
+    /// Connects a store to the Raft followers only, so that the test knows that the etcd member in use is not
+    /// the leader.
     async fn connect_to_followers(&self, call_timeout: Duration) -> EtcdStore {
         let followers = (0..3).filter(|member| *member != self.leader);
         let endpoints = followers.map(|member| self.members[member].url()).collect();
@@ -36,8 +38,8 @@ impl Three {
     }
 }
 
-/// Makes calls of every kind. None may wait for our timeout or etcd's. A write may be abandoned, with an
-/// unknown outcome.
+/// Makes store calls of every kind and checks that none ends in a timeout, whether the store's or etcd's. A
+/// write may be abandoned, with an unknown outcome.
 async fn keeps_working(store: &EtcdStore, lease: LeaseId, watch: &mut WatchStream) {
     let put = |n: usize| store.txn(Txn { compares: vec![], ops: vec![Op::put(format!("w/{n}"), "x")] });
     let timed_out = |why: &str| why.contains("no answer within") || why.contains("request timed out");

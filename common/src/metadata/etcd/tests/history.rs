@@ -1,4 +1,5 @@
-//! Revisions: listings at one revision, compaction, and a full etcd.
+//! Tests of etcd's revision history: listings at one revision, compaction, and an etcd that has reached its
+//! quota.
 
 use super::super::compaction::{Compactor, Mode, Obstacle};
 use super::super::local::Admin;
