@@ -20,9 +20,9 @@ pub enum ApiError {
     /// No such subscription (404).
     #[error("Subscription {subscription} not found for topic {topic}")]
     SubscriptionNotFound {
-        /// The topic.
+        /// The topic that lacks the subscription.
         topic: TopicName,
-        /// The subscription.
+        /// The name of the missing subscription.
         subscription: SubscriptionName,
     },
     /// No such message (404).
@@ -70,9 +70,9 @@ pub type ApiFuture<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 /// topic that never had a ledger. REST returns a missing part as -1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PartialPosition {
-    /// The ledger.
+    /// The ledger id; `None` if the topic never had a ledger.
     pub ledger: Option<LedgerId>,
-    /// The entry.
+    /// The entry id; `None` if the ledger is empty.
     pub entry: Option<EntryId>,
 }
 
@@ -91,11 +91,11 @@ pub enum Target {
     Latest,
     /// At a message, or after it if `exclusive`. In a batch, messages before `batch_index` are skipped.
     At {
-        /// The entry, clamped to the range that the topic stores.
+        /// The position of the message's entry, clamped to the range that the topic stores.
         position: Position,
         /// The index of the message within its batch, if given.
         batch_index: Option<u32>,
-        /// Whether the message itself is excluded.
+        /// Whether the cursor starts after the message instead of at it.
         exclusive: bool,
     },
     /// At the first message published at or after this time, in milliseconds since 1970.
@@ -112,7 +112,8 @@ pub struct StoredEntry {
     pub bytes: Bytes,
 }
 
-/// What to include in stats. Backlogs are always counted exactly, so `getPreciseBacklog` needs no option.
+/// What to include in a topic's stats. Backlogs are always counted exactly, so Pulsar's `getPreciseBacklog`
+/// query parameter needs no option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StatsOptions {
     /// Leave the list of publishers empty.
@@ -131,26 +132,26 @@ pub enum OffloadState {
     /// No offload was requested.
     #[default]
     NotRun,
-    /// In progress.
+    /// The manual offload is in progress.
     Running,
-    /// Finished. Holds the first ledger that is not offloaded, if there is one.
+    /// The manual offload finished. Holds the first ledger that is not offloaded, if there is one.
     Success(Option<LedgerId>),
-    /// Failed, with the error message.
+    /// The manual offload failed. Holds the error message.
     Error(String),
 }
 
 /// The state and progress of a manual offload.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffloadStatus {
-    /// The state.
+    /// Whether the manual offload was requested, is running, finished or failed.
     pub state: OffloadState,
-    /// Ledgers that needed offloading when the request was made.
+    /// The number of ledgers that needed offloading when the manual offload was requested.
     pub ledgers: u64,
-    /// Size of those ledgers.
+    /// The size of the ledgers that needed offloading when the manual offload was requested.
     pub bytes: u64,
-    /// How many of those ledgers have been offloaded.
+    /// How many of the requested ledgers have been offloaded so far.
     pub ledgers_done: u64,
-    /// Size of the offloaded ledgers.
+    /// The size of the requested ledgers that have been offloaded so far.
     pub bytes_done: u64,
     /// Why uploads are delayed or failing.
     pub wait: Option<String>,
@@ -159,13 +160,13 @@ pub struct OffloadStatus {
 /// The result of scanning a backlog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BacklogAnalysis {
-    /// Entries not fully acknowledged.
+    /// The number of scanned entries that are not fully acknowledged.
     pub entries: u64,
-    /// Messages in those entries.
+    /// The number of messages in the backlog entries that were scanned.
     pub messages: u64,
-    /// Marker messages in those entries.
+    /// The number of Pulsar marker messages (internal control messages) in the scanned backlog.
     pub markers: u64,
-    /// Whether the scan stopped at its entry limit, so that the counts are incomplete.
+    /// Whether the backlog scan stopped at its entry limit, so that the counts are incomplete.
     pub aborted: bool,
     /// First and last entry of the backlog.
     pub span: Option<(Position, Position)>,
@@ -176,13 +177,13 @@ pub struct BacklogAnalysis {
 pub struct BrokerAddresses {
     /// The broker's id, `host:port` of its HTTP address.
     pub broker_id: String,
-    /// `pulsar://…`.
+    /// The broker's URL for the binary protocol, `pulsar://…`.
     pub broker_url: String,
-    /// `pulsar+ssl://…`, when there is one.
+    /// The broker's URL for the binary protocol over TLS, `pulsar+ssl://…`, if it has one.
     pub broker_url_tls: Option<String>,
-    /// `http://…`.
+    /// The broker's URL for the admin API, `http://…`.
     pub http_url: String,
-    /// `https://…`, when there is one.
+    /// The broker's URL for the admin API over TLS, `https://…`, if it has one.
     pub http_url_tls: Option<String>,
 }
 
@@ -191,7 +192,7 @@ pub struct BrokerAddresses {
 pub struct OffloadStore {
     /// Pulsar's name of the driver: `aws-s3`, `google-cloud-storage`, `azureblob` or `filesystem`.
     pub driver: &'static str,
-    /// Bucket or container; empty for a directory.
+    /// The name of the bucket or container; empty if the object store is a local directory.
     pub bucket: String,
     /// The service endpoint; empty if none is configured.
     pub endpoint: String,
@@ -234,8 +235,8 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn repair_stats(&self) -> Option<geminga_broker_storage::repair::RepairStats> {
         None
     }
-    /// The repair stats, confirmed by querying the bookies and the metadata store now. Costs one call per
-    /// replica of each open ledger.
+    /// The ledger repair stats, confirmed by querying the bookies and the metadata store now. Costs one
+    /// bookie RPC per replica of each open ledger.
     fn audit_repairs(&self) -> BoxFuture<'_, Option<geminga_broker_storage::repair::RepairStats>> {
         Box::pin(std::future::ready(None))
     }
@@ -296,8 +297,8 @@ pub trait BrokerApi: Send + Sync + 'static {
     fn find_by_time<'a>(&'a self, topic: &'a TopicName, since_ms: u64) -> ApiFuture<'a, PartialPosition>;
     /// Reads an entry. Fails with [`ApiError::MessageNotFound`] past the end or in an unknown ledger.
     fn read_entry<'a>(&'a self, topic: &'a TopicName, at: Position) -> ApiFuture<'a, StoredEntry>;
-    /// The n-th entry (from 1) from the start or the end, clamped to the stored range; `None` in an empty
-    /// topic.
+    /// Reads the topic's n-th entry (from 1) from the start or the end, clamped to the stored range. Returns
+    /// `None` for an empty topic.
     fn examine<'a>(
         &'a self,
         topic: &'a TopicName,
@@ -365,7 +366,7 @@ pub trait BrokerApi: Send + Sync + 'static {
         subscription: &'a SubscriptionName,
         nth: u64,
     ) -> ApiFuture<'a, StoredEntry>;
-    /// Counts a backlog by reading it.
+    /// Counts the entries and messages in a subscription's backlog by reading them.
     fn analyze_backlog<'a>(
         &'a self,
         topic: &'a TopicName,

@@ -1,7 +1,7 @@
 //! The policies that the broker enforces. Setting any other answers 501, so that no policy is stored and
 //! ignored. Reading or removing one succeeds. When you make the broker enforce a policy, add its path here.
 
-/// Namespace policies by path.
+/// The enforced namespace policies, each named by the last segment of its REST path.
 pub(super) const NAMESPACE: &[&str] = &[
     "autoSubscriptionCreation",
     "autoTopicCreation",
@@ -27,7 +27,7 @@ pub(super) const NAMESPACE: &[&str] = &[
     "schemaValidationEnforced",
 ];
 
-/// Topic policies by path.
+/// The enforced topic policies, each named by the last segment of its REST path.
 pub(super) const TOPIC: &[&str] = &[
     "backlogQuota",
     "maxConsumers",

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use geminga_common::ids::{EntryId, LedgerId, Position};
 use geminga_common::names::Domain;
 
-/// Renders a stored entry as peek and examine do, including decompression. Returns whether that succeeded.
+/// Renders a stored entry as the REST calls that peek at or examine a message do, including decompression.
+/// Returns whether that succeeded.
 #[must_use]
 pub fn show(entry: Bytes) -> bool {
     let position = Position::new(LedgerId(1), EntryId(0));

@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::io::Cursor;
 
-/// Maximum number of headers that keep their case; the rest are sent in lower case. Bounds the size of the
-/// in-memory request.
+/// Maximum number of response headers that keep their letter case; the rest are sent in lower case. Bounds
+/// the size of the dummy request that is parsed to make hyper record the case.
 const NAMES_MAX: usize = 1000;
 
 /// A response extension: the header names as they must appear on the wire, one per header line.
 #[derive(Clone)]
 pub(super) struct HeaderSpellings(pub(super) Vec<&'static str>);
 
-/// Makes hyper use the response's [`HeaderSpellings`], if it has any.
+/// Makes hyper send the response's header names in the letter case of its [`HeaderSpellings`], if it has any.
 pub(super) async fn apply(mut response: Response<Body>) -> Response<Body> {
     let Some(HeaderSpellings(names)) = response.extensions_mut().remove() else { return response };
     let mut head = "GET / HTTP/1.0\r\n".to_owned();

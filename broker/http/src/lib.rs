@@ -5,7 +5,7 @@
 //! | `server` | the HTTP server |
 //! | `routing` | the ordered route table, dispatch with authorization, OpenAPI, gzip |
 //! | `resources` | routes and handlers, one file per resource |
-//! | `route`, `pattern`, `query` | the route type and its builder, path patterns, query parameters |
+//! | `route`, `path_pattern`, `query` | the route type and its builder, path patterns, query parameters |
 //! | `request`, `extract`, `position` | the parsed request, handler arguments, message ids in bodies |
 //! | `response`, `record_schemas` | typed responses and errors; JSON schemas of stored records |
 //! | `state` | the broker access that a handler receives after authorization |

@@ -14,10 +14,11 @@ use std::io::Read as _;
 
 /// Maximum size of a decompressed payload. The size declared in the metadata is not trusted.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
-/// An 8 MiB window, which the zstd specification recommends that every decoder support.
+/// The zstd window size that is always accepted, as a power of two: 8 MiB, which the zstd specification
+/// recommends that every decoder support.
 const ZSTD_WINDOW_LOG_MIN: u32 = 23;
 
-/// Builds the response for an entry. An encrypted payload is returned unchanged.
+/// Builds the HTTP response that shows a stored entry. An encrypted payload is returned unchanged.
 pub(super) fn show(entry: &StoredEntry) -> RestResult<Payload> {
     let corrupt = |what: &str| {
         RestError::new(

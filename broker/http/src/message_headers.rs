@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 struct Headers(Vec<(&'static str, Vec<u8>)>);
 
 impl Headers {
-    /// Adds one header per value, so none for an absent field.
+    /// Adds one `name` header for each of `values`. An absent metadata field has no values and adds no
+    /// header.
     fn text(&mut self, name: &'static str, values: impl IntoIterator<Item = impl ToString>) {
         self.0.extend(values.into_iter().map(|value| (name, encode_text(&value.to_string()))));
     }
@@ -25,8 +26,8 @@ impl Headers {
         );
     }
 
-    /// Pulsar reads the unsigned 64-bit fields of the protocol as signed, and its clients parse them as
-    /// signed.
+    /// Adds a header with `value` printed as a signed number, because Pulsar and its clients treat the
+    /// protocol's unsigned 64-bit fields as signed.
     fn signed(&mut self, name: &'static str, value: Option<u64>) {
         self.text(name, value.map(|value| value as i64));
     }

@@ -10,7 +10,7 @@ use crate::state::Rest;
 use geminga_common::metrics::{self, Labels, Page};
 use geminga_common::names::TopicName;
 
-/// Renders the page for a snapshot of the loaded topics.
+/// Renders the `/metrics` page from the stats of the loaded topics.
 pub(super) fn render(rest: &Rest, stats: &[(TopicName, TopicStats)]) -> String {
     let (mut page, labels) = (Page::default(), Labels::cluster(&rest.namespaces.defaults().cluster));
     topics::add(&mut page, &labels, stats);

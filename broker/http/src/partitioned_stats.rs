@@ -67,9 +67,9 @@ impl TopicStats {
     }
 }
 
-/// Merges producers that have the same name. A client without partial-producer support may use a different
-/// name on each partition, so producers whose names do not match are merged by their order in the list, as in
-/// Pulsar.
+/// Merges a partition's producer stats into those of the whole topic, by producer name. A client may use a
+/// different name on each partition, so producers whose names do not match are merged by their order in the
+/// list, as in Pulsar.
 fn add_publishers(whole: &mut Vec<PublisherStats>, part: &[PublisherStats]) {
     let known = whole.len();
     let has_no_match = |other: &PublisherStats| {
@@ -87,8 +87,8 @@ fn add_publishers(whole: &mut Vec<PublisherStats>, part: &[PublisherStats]) {
     }
 }
 
-/// Merges consumers of the same name. Names need not be unique, so each is merged with at most one consumer
-/// per partition.
+/// Merges a partition's consumer stats into those of the whole topic, by consumer name. Names need not be
+/// unique, so each consumer is merged with at most one consumer per partition.
 fn add_consumers(whole: &mut Vec<ConsumerStats>, part: &[ConsumerStats]) {
     let mut merged = vec![false; whole.len()];
     for consumer in part {

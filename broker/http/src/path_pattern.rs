@@ -1,4 +1,4 @@
-//! Path patterns.
+//! The patterns with which REST routes match URL paths.
 //!
 //! | Segment | Matches |
 //! |---|---|

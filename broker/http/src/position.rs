@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// A parsed message id.
+/// A message id parsed from a request body.
 pub(super) struct PositionBody {
     ledger: i64,
     entry: i64,
@@ -32,8 +32,8 @@ impl JsonSchema for PositionBody {
         "Position".into()
     }
 
-    /// The schema accepts `"earliest"`, `"latest"`, or a [`MessageId`] whose fields are optional and which
-    /// may have two extra fields.
+    /// The JSON schema of a position in a request body: `"earliest"`, `"latest"`, or a [`MessageId`] whose
+    /// fields are optional and which may have two extra fields.
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let mut id = MessageId::json_schema(generator);
         id.remove("required");
@@ -114,7 +114,7 @@ impl PositionBody {
         })
     }
 
-    /// The position at which a cursor that is set to this id starts reading.
+    /// The position at which a cursor starts reading when it is set to this message id.
     pub(super) fn start(&self) -> Target {
         let Ok(ledger) = u64::try_from(self.ledger).map(LedgerId) else { return Target::Earliest };
         match u64::try_from(self.entry).map(EntryId) {
@@ -132,7 +132,7 @@ impl PositionBody {
         }
     }
 
-    /// The last message to expire. Refuses the id of a message in another partition.
+    /// Converts this message id to the end of the range to expire. Refuses an id of another partition.
     pub(super) fn expiry_end(&self, topic: &TopicName) -> Result<Target, RestError> {
         if let Some(partition) = self.partition.filter(|index| Some(*index) != topic.partition_index()) {
             return Err(RestError::precondition(format!(

@@ -22,7 +22,7 @@ impl Query {
         Self { name, kind, description }
     }
 
-    /// A boolean that is false by default.
+    /// Declares a boolean query parameter that is false by default.
     pub(crate) const fn flag(name: &'static str, description: &'static str) -> Self {
         Self::new(name, QueryKind::Flag { default: false }, description)
     }

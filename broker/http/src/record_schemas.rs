@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Actions by role.
+/// The actions, such as produce and consume, that are granted to each role.
 pub(super) type Grants = BTreeMap<String, BTreeSet<AuthAction>>;
 /// Backlog quotas by type.
 pub(super) type BacklogQuotas = BTreeMap<BacklogQuotaType, BacklogQuota>;
@@ -25,7 +25,7 @@ pub(super) type BacklogQuotas = BTreeMap<BacklogQuotaType, BacklogQuota>;
 #[serde(transparent)]
 pub(super) struct Stored<T>(pub(super) T);
 
-/// Provides the schema of [`Stored<Self>`].
+/// Provides the JSON schema of a metadata record that is used as a REST body, [`Stored<Self>`].
 pub(super) trait StoredSchema {
     const NAME: &'static str;
 

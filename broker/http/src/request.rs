@@ -24,7 +24,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const PARTITIONED_METADATA: &str = "application/vnd.partitioned-topic-metadata+json";
 
 pub(super) struct Request {
-    /// The pattern of the matched route, which names the path parameters. Set by dispatch.
+    /// The pattern of the matched route, which names the path parameters. `None` until the request is routed.
     pub(super) pattern: Option<&'static Pattern>,
     pub(super) segments: Vec<String>,
     pub(super) trailing_slash: bool,
@@ -84,7 +84,8 @@ impl Request {
         namespace_of(self.param("tenant"), self.param("namespace"))
     }
 
-    /// The topic domain. Paths without one, such as those of schemas, name persistent topics.
+    /// Whether the path names a persistent or a non-persistent topic. Paths that do not say, such as those of
+    /// schemas, name persistent topics.
     pub(super) fn domain(&self) -> Result<Domain, RestError> {
         let Some(text) = self.find_param("domain") else { return Ok(Domain::Persistent) };
         Domain::parse(text).map_err(|_| RestError::precondition(format!("unknown topic domain '{text}'")))

@@ -27,7 +27,7 @@ const JSON: &str = "application/json";
 pub(crate) struct RestError {
     /// Status code.
     pub status: StatusCode,
-    /// What failed, for a person to read.
+    /// The error message for a person to read, sent as `reason` in the response body.
     pub reason: String,
     /// HTTP service URL of the broker to ask instead; the path stays the same.
     pub redirect_to: Option<String>,
@@ -72,7 +72,7 @@ impl RestError {
         Self::new(StatusCode::NOT_IMPLEMENTED, format!("not supported: {what}"))
     }
 
-    /// A metadata store error, with its error code.
+    /// Converts a metadata store error to an error response that includes its `GM-` error code.
     fn metadata(error: &MetaError) -> Self {
         let status = match error {
             MetaError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
@@ -184,7 +184,7 @@ impl Reply for Text {
     }
 }
 
-/// 204.
+/// A 204 No Content response.
 pub(super) struct NoContent;
 
 impl Reply for NoContent {
@@ -324,7 +324,7 @@ impl From<SchemaError> for RestError {
     fn from(error: SchemaError) -> Self {
         let status = match &error {
             SchemaError::NotFound => StatusCode::NOT_FOUND,
-            // The status is Pulsar's, but Pulsar sends an HTML page as the body.
+            // Pulsar also answers 409 for these errors, but with an HTML page instead of a JSON body.
             SchemaError::Incompatible(
                 Incompatibility::AutoUpdateOff | Incompatibility::AlwaysIncompatible,
             )

@@ -15,7 +15,7 @@ pub(crate) const GET: Option<Method> = Some(Method::GET);
 pub(crate) const PUT: Option<Method> = Some(Method::PUT);
 pub(crate) const POST: Option<Method> = Some(Method::POST);
 pub(crate) const DELETE: Option<Method> = Some(Method::DELETE);
-/// Every method that no earlier route matches.
+/// As a route's method, matches every HTTP method that no earlier route of the path matches.
 pub(crate) const ANY: Option<Method> = None;
 
 type Handler =
@@ -23,7 +23,7 @@ type Handler =
 
 /// A method and path, the permission that they require, and their handler.
 pub(crate) struct Route {
-    /// `None` matches every method.
+    /// The HTTP method that this route serves. `None` matches every method.
     pub(crate) method: Option<Method>,
     pub(crate) pattern: Pattern,
     pub(crate) permission: Permission,
@@ -34,7 +34,7 @@ pub(crate) struct Route {
 /// The OpenAPI description of a route.
 #[derive(Default)]
 pub(crate) struct RouteSchema {
-    /// `None` leaves the route out of the document.
+    /// The route's one-line summary. `None` leaves the route out of the OpenAPI document.
     pub(crate) summary: Option<String>,
     pub(crate) query: Vec<Query>,
     pub(crate) body: Option<RequestBody>,
@@ -42,7 +42,7 @@ pub(crate) struct RouteSchema {
     pub(crate) responses: Vec<ResponseSpec>,
 }
 
-/// A JSON request body.
+/// The OpenAPI description of a JSON request body.
 pub(crate) struct RequestBody {
     pub(crate) schema: SchemaFn,
     pub(crate) required: bool,
@@ -69,7 +69,8 @@ where
 }
 
 impl Route {
-    /// A route that extracts `A` from the request and calls `handler`. `R` gives the response schema.
+    /// A route that parses the handler's argument `A` from the request and calls `handler`. The result type
+    /// `R` supplies the OpenAPI response schema.
     pub(crate) fn new<A: Extract, R: Reply>(
         method: Option<Method>,
         pattern: impl AsRef<str>,
@@ -102,12 +103,14 @@ impl Route {
         Self { method, pattern: Pattern::parse(pattern.as_ref()), permission, handler, schema }
     }
 
-    /// Answers 405 to the remaining methods of a path, after extracting `A`.
+    /// A route that answers 405 to every method that earlier routes of the path do not serve. An error from
+    /// parsing `A` out of the request takes precedence.
     pub(crate) fn other_methods<A: Extract>(pattern: impl AsRef<str>, permission: Permission) -> Self {
         Self::refuse::<A>(ANY, pattern, permission, RestError::wrong_method())
     }
 
-    /// Answers 501, after extracting `A`.
+    /// A route that answers 501 Not Implemented. An error from parsing `A` out of the request takes
+    /// precedence.
     pub(crate) fn unsupported<A: Extract>(
         method: Option<Method>,
         pattern: impl AsRef<str>,
@@ -144,7 +147,8 @@ impl Route {
         self
     }
 
-    /// Sets the response schema of a handler that serves several types.
+    /// Overrides the OpenAPI response schema, for a handler that returns different JSON types on different
+    /// routes.
     pub(crate) fn response_schema(mut self, schema: SchemaFn) -> Self {
         for content in self.schema.responses.iter_mut().filter_map(|response| response.content.as_mut()) {
             content.1 = schema;
@@ -152,7 +156,7 @@ impl Route {
         self
     }
 
-    /// Whether the route can succeed.
+    /// Whether the route can succeed, unlike routes that exist only to return an error such as 405 or 501.
     pub(crate) fn is_served(&self) -> bool {
         !self.schema.responses.is_empty()
     }

@@ -14,10 +14,10 @@ pub(crate) struct Rest {
     pub(crate) schemas: SchemaRegistry,
     pub(crate) broker: Arc<dyn BrokerApi>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// Shown by `/admin/v2/brokers/version` and `pulsar_version_info`.
+    /// The broker's version, shown by `/admin/v2/brokers/version` and the `pulsar_version_info` metric.
     pub(crate) version: Arc<str>,
-    /// Shown by `/admin/v2/brokers/internal-configuration`.
+    /// The URL of the metadata store, shown by `/admin/v2/brokers/internal-configuration`.
     pub(crate) metadata_url: Arc<str>,
-    /// For the connection metrics.
+    /// The connection limiters of the broker's ports, read for the connection metrics.
     pub(crate) limiters: PortLimiters,
 }

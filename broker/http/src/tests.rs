@@ -251,7 +251,7 @@ async fn new_partitions_get_the_subscriptions_of_the_others() {
     .await;
     let created = s.fake.calls.lock().iter().filter(|call| *call == "create a Earliest").count();
     assert_eq!(created, 2, "new subscriptions start at the earliest message");
-    // Simulate an interrupted update. Repeating it with the same count completes it.
+    // Simulate an interrupted increase of the partition count. Repeating the request completes it.
     s.table(&[
         ("DELETE", &p("g-partition-3/subscription/a"), "", 204, "="),
         ("POST", &p("g/partitions"), "4", 204, "="),

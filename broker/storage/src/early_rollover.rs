@@ -10,9 +10,9 @@ use geminga_common::retry::Backoff;
 use geminga_common::rng::Rng;
 use std::time::Duration;
 
-/// The delay before the close. Random jitter makes it up to twice as long.
+/// The delay before an under-replicated open ledger is closed. Random jitter makes it up to twice as long.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
-/// The delay resets after this long without a rollover for repair.
+/// The backoff of early rollovers resets after this long without one.
 const QUIET: Duration = Duration::from_secs(1200);
 
 /// Schedules the early close of the open ledger of one topic or cursor log.
@@ -39,17 +39,17 @@ impl RepairRoll {
         }
     }
 
-    /// When the ledger is to be closed.
+    /// When the under-replicated open ledger is to be closed; `None` if no early close is scheduled.
     pub(crate) fn due(&self) -> Option<Mono> {
         self.due
     }
 
-    /// Whether the ledger is to be closed now.
+    /// Whether the under-replicated open ledger is to be closed now.
     pub(crate) fn is_due(&self, now: Mono) -> bool {
         self.due.is_some_and(|due| due <= now)
     }
 
-    /// Records that the ledger is being closed.
+    /// Records that the under-replicated ledger is being closed early.
     pub(crate) fn rolled(&mut self, now: Mono) {
         *self = Self { due: None, rolled: Some(now), times: self.times + 1 };
     }
@@ -76,7 +76,7 @@ mod tests {
         }
         assert!((3.0..=6.0).contains(&delays[0]) && (6.0..=12.0).contains(&delays[1]), "{delays:?}");
         assert!(delays[8] <= 600.0, "{delays:?}");
-        // Losing another bookie restarts the wait.
+        // Losing another bookie restarts the delay before the early close.
         roll.observe(true, now, &mut rng);
         roll.observe(false, now, &mut rng);
         assert_eq!(roll.due(), None);

@@ -275,7 +275,7 @@ impl BrokerApi for Backend {
             let size = |ledger: &geminga_broker_storage::managed_ledger::LedgerStats| {
                 let skipped = if ledger.id == first { from.entry.map_or(0, |entry| entry.0) } else { 0 };
                 let left = ledger.entries.saturating_sub(skipped);
-                // Estimated from the ledger's average entry size.
+                // Estimate the size of the remaining entries from the ledger's average entry size.
                 ledger.bytes.checked_div(ledger.entries).unwrap_or(0) * left
             };
             Ok(ledgers.iter().filter(|ledger| ledger.id >= first).map(size).sum())

@@ -15,8 +15,8 @@ pub(super) fn entry_target(to: &Target) -> SeekTarget {
     }
 }
 
-/// The message at `index` (or the next one if `exclusive`) in an entry of `batch_size` messages. An index
-/// outside the batch selects the whole entry, as in Pulsar.
+/// The seek target for the message at `index` (or the next one if `exclusive`) in an entry of `batch_size`
+/// messages. An index outside the batch selects the whole entry, as in Pulsar.
 pub(super) fn batch_target(position: Position, index: u32, exclusive: bool, batch_size: u32) -> SeekTarget {
     let skipped = index.saturating_add(u32::from(exclusive));
     if skipped >= batch_size && exclusive {

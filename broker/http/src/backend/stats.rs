@@ -16,7 +16,7 @@ fn ratio(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { part / whole } else { 0.0 }
 }
 
-/// Stats of a topic.
+/// Converts a topic's snapshot to Pulsar's topic stats.
 pub(super) fn topic_stats(broker: &Admin, topic: &Snapshot) -> TopicStats {
     let now = broker.clock().wall_ms();
     let subscriptions: Vec<_> = topic.subscriptions.iter().collect();
@@ -197,7 +197,7 @@ fn consumer(c: &ConsumerSnapshot, sub: &SubscriptionSnapshot) -> ConsumerStats {
     }
 }
 
-/// Ledgers and cursors of a topic.
+/// Converts a topic's snapshot to Pulsar's internal stats, which list its ledgers and cursors.
 pub(super) fn internal_stats(topic: &Snapshot) -> InternalStats {
     let ledger = &topic.ledger;
     InternalStats {

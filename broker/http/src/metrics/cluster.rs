@@ -4,7 +4,8 @@ use geminga_bookie_client::placement::{Degraded, PlacementStats};
 use geminga_broker_storage::repair::RepairStats;
 use geminga_common::metrics::Metric;
 
-/// Only the repair leader knows how many ledgers are under-replicated.
+/// The ledger repair metrics. Only the broker elected to run repair knows how many ledgers are
+/// under-replicated.
 pub(super) const REPAIR: &[Metric<RepairStats>] = &[
     Metric::gauge("geminga_repair_leader", "1 on the broker that leads repairs.", |s| f64::from(s.leader)),
     Metric::gauge("geminga_repair_ledgers_due", "Under-replicated closed ledgers.", |s| s.due as f64),

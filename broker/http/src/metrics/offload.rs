@@ -11,8 +11,8 @@ use geminga_offload::meters::OffloadStats;
 use geminga_offload::reader::ReaderStats as ReadStats;
 use std::collections::BTreeMap;
 
-/// Pulsar exports the latencies as summaries. The encoder has no summaries, so `_count` and `_sum` are
-/// separate.
+/// The offload metrics of each topic. Pulsar exports the latencies as Prometheus summaries. Our encoder has
+/// no summary type, so `_count` and `_sum` are separate metrics.
 const TOPIC: &[Metric<OffloadStats>] = &[
     Metric::counter("geminga_offload_objects_written_total", "Objects written.", |s| s.objects as f64),
     Metric::counter("geminga_offload_ledgers_written_total", "Ledgers offloaded.", |s| s.ledgers as f64),
@@ -151,7 +151,7 @@ pub(super) fn add_topic(page: &mut Page, labels: &Labels, topic: &TopicStats) {
     }
 }
 
-/// As in Pulsar, a topic without offload activity has no samples.
+/// Adds a topic's offload counters to the page. As in Pulsar, adds none if it has had no offload activity.
 fn add_activity(page: &mut Page, labels: &Labels, stats: &OffloadStats) {
     if *stats == OffloadStats::default() {
         return;
@@ -168,7 +168,7 @@ fn add_activity(page: &mut Page, labels: &Labels, stats: &OffloadStats) {
     }
 }
 
-/// Counts the topics whose offload is waiting, by the error code in the reason.
+/// Adds the number of topics whose offload is delayed, grouped by the error code in their wait reason.
 pub(super) fn add_waiting<'a>(page: &mut Page, cluster: &Labels, reasons: impl Iterator<Item = &'a str>) {
     let mut topics: BTreeMap<String, u32> = BTreeMap::new();
     reasons.for_each(|reason| *topics.entry(code_of(reason)).or_default() += 1);
@@ -178,14 +178,14 @@ pub(super) fn add_waiting<'a>(page: &mut Page, cluster: &Labels, reasons: impl I
     }
 }
 
-/// The first error code in `reason`, or `none`. Unknown codes are ignored, which bounds the label's
-/// values.
+/// The first `GM-` error code in a wait reason, or `none`, for use as a metric label. Unknown codes are
+/// ignored, which bounds the number of label values.
 fn code_of(reason: &str) -> String {
     let codes = reason.split("GM-").skip(1).filter_map(|text| text.get(..4)?.parse().ok());
     codes.filter_map(Code::of_number).next().map_or_else(|| "none".to_owned(), |code| code.to_string())
 }
 
-/// Adds the metrics that belong to no loaded topic.
+/// Adds the broker-wide offload metrics, which belong to no loaded topic.
 pub(super) fn add_broker(page: &mut Page, cluster: &Labels, rest: &Rest) {
     if let Some(stats) = rest.broker.offload_stats_of_unloaded_topics() {
         add_activity(page, &cluster.with("namespace", "unknown").with("topic", "unknown"), &stats);

@@ -151,7 +151,7 @@ fn checked_quota(req: &Request, owner: &str) -> Result<Option<BacklogQuota>, Res
     };
     let known = |policy: &Value| serde_json::from_value::<QuotaPolicy>(policy.clone()).is_ok();
     if !value.get("policy").is_some_and(known) {
-        // Pulsar reads an unknown policy name as null, so both get the same error.
+        // Pulsar reads an unknown policy name as null, so unknown and missing names get the same error.
         return Err(RestError::bad_request(format!(
             "Set {owner} backlog quota failed because the data validation failed. the attribute policy cannot be null"
         )));
@@ -159,7 +159,7 @@ fn checked_quota(req: &Request, owner: &str) -> Result<Option<BacklogQuota>, Res
     typed(value).map(Some)
 }
 
-/// Refuses a quota that is not below the retention limits, as Pulsar does.
+/// Refuses a backlog quota that is not below the retention limits, as Pulsar does.
 fn check_retention(quota: &BacklogQuota, retention: Option<Retention>) -> Result<(), NamespaceError> {
     let Some(retention) = retention else {
         return Ok(());

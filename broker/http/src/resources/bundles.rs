@@ -116,7 +116,8 @@ async fn hash_positions(rest: &Rest, req: &Request, scope: &Scope) -> RestResult
     }))
 }
 
-/// Clears the backlog of one subscription, or of all, on every topic that has it.
+/// Clears the backlog of the subscription named in the path, or else of all subscriptions, on every
+/// persistent topic of the namespace or bundle.
 async fn clear(rest: &Rest, req: &Request, scope: &Scope) -> RestResult {
     let only = req.has_param("subscription").then(|| req.subscription()).transpose()?;
     for topic in persistent_topics(rest, scope).await? {

@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Proof that the path names this broker's cluster.
+/// A handler argument that can be extracted only if the path names this broker's cluster.
 struct OwnCluster;
 
 impl Extract for OwnCluster {

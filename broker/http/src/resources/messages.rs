@@ -1,4 +1,4 @@
-//! Single messages and message ids of a non-partitioned topic or one partition.
+//! REST routes that read single messages and message ids of a non-partitioned topic or one partition.
 
 use super::topic_path;
 use super::topics::{hide_partitioned, or_unused, refuse_partitioned};

@@ -57,7 +57,8 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// As in Pulsar, one unknown segment below a namespace answers 405, and a longer unknown path answers 404.
+/// Fallback routes for unknown paths below a namespace. As in Pulsar, one unknown segment answers 405, and a
+/// longer unknown path answers 404.
 pub(crate) fn unknown_paths() -> Vec<Route> {
     let permission = Permission::Authenticated;
     vec![
@@ -169,7 +170,7 @@ async fn list_topics(rest: &Rest, req: &Request, name: &NamespaceName) -> RestRe
     Ok(names(all_topics(rest, name, mode).await?))
 }
 
-/// Stored topics, partitions, and the non-persistent topics that this broker has loaded.
+/// Lists a namespace's stored topics and partitions, and its non-persistent topics loaded on this broker.
 pub(super) async fn all_topics(
     rest: &Rest,
     name: &NamespaceName,

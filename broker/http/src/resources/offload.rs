@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// A non-partitioned topic or a single partition.
+/// The topic of an offload request, checked to be a non-partitioned topic or a single partition.
 struct OffloadTopic(TopicName);
 
 impl Extract for OffloadTopic {

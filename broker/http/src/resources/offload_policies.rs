@@ -9,11 +9,11 @@ use crate::state::Rest;
 use geminga_broker_core::namespace::Policies;
 use serde_json::{Value, json};
 
-/// The 501 reason for requests that need an object store.
+/// The error text of the 501 response to an offload request when no object store is configured.
 pub(super) const NO_STORE: &str =
     "offloading, because no object store is configured. Set offload.url in the broker's configuration.";
 
-/// Refuses an offload policy if there is no object store, or if it names another one.
+/// Refuses an offload policy if no object store is configured, or if the policy names a different store.
 pub(super) fn check_object_store(
     rest: &Rest,
     path: &str,
@@ -37,7 +37,8 @@ pub(super) fn check_object_store(
     }
 }
 
-/// Whether a field is a policy, has its default value, or matches the configuration.
+/// Whether a field of a submitted offload policy is accepted: it is one that users may choose, such as a
+/// threshold, or it has its default value, or it matches the configured object store.
 fn is_acceptable(store: &OffloadStore, name: &str, value: &Value) -> bool {
     let text = value.as_str().unwrap_or_default();
     match name {
@@ -48,11 +49,11 @@ fn is_acceptable(store: &OffloadStore, name: &str, value: &Value) -> bool {
         "managedLedgerOffloadDriver" => {
             text.eq_ignore_ascii_case(store.driver) || (text == "S3" && store.driver == "aws-s3")
         }
-        // Derived from the driver.
+        // Clients derive these flags from the driver name, so either value is accepted.
         "s3Driver" | "gcsDriver" | "fileSystemDriver" => value.is_boolean(),
         "managedLedgerOffloadedReadPriority" => ["tiered-storage-first", "bookkeeper-first"]
             .contains(&text.to_ascii_lowercase().replace('_', "-").as_str()),
-        // The bucket determines the region.
+        // Any region is accepted, because the bucket determines the region.
         _ if name.ends_with("OffloadRegion") => value.is_string(),
         _ if name.ends_with("OffloadBucket") => text == store.bucket,
         _ if name.ends_with("OffloadServiceEndpoint") => text.trim_end_matches('/') == store.endpoint,
@@ -113,7 +114,7 @@ mod tests {
 
     #[test]
     fn client_defaults_are_accepted_and_another_store_is_refused() {
-        // The Java client of 4.2.4, with a driver, a bucket, an endpoint and one threshold set.
+        // What Pulsar's Java client 4.2.4 sends with a driver, a bucket, an endpoint and one threshold set.
         let sent = json!({
             "offloadersDirectory": "./offloaders", "managedLedgerOffloadDriver": "aws-s3",
             "managedLedgerOffloadMaxThreads": 2, "managedLedgerOffloadReadThreads": 2,

@@ -154,7 +154,8 @@ async fn metadata(
     Ok(Json(PartitionedTopicMetadata { partitions, ..Default::default() }))
 }
 
-/// The body is a number, a quoted number or, with its own content type, an object with properties.
+/// Creates a partitioned topic. The body is the partition count as a number or a quoted number or, with
+/// Pulsar's content type for partition metadata, an object with the count and properties.
 async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     rest.namespaces.live_policies(topic.namespace())?;
     let value = req.json_or_plain_text()?;
@@ -180,8 +181,9 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     Ok(NoContent)
 }
 
-/// Deletes the partitions first and the metadata last, so that an interrupted deletion can be repeated. The
-/// topic is marked as deleted beforehand; otherwise a reconnecting producer would recreate a partition.
+/// Deletes a partitioned topic: the partitions first and the metadata last, so that an interrupted deletion
+/// can be repeated. The topic is marked as deleted beforehand; otherwise a reconnecting producer would
+/// recreate a partition.
 async fn delete(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
     let deletion = match rest.namespaces.begin_deletion(topic).await {
         Ok(deletion) => deletion,

@@ -51,7 +51,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Parses the body of a grant. An unknown action is refused, whereas Pulsar stores null for it.
+/// Parses the actions that a request grants to a role. An unknown action is refused; Pulsar stores null.
 fn actions(req: &Request) -> RestResult<BTreeSet<AuthAction>> {
     let value = req.json_required()?;
     serde_json::from_value(value)

@@ -107,7 +107,7 @@ fn object(record: &impl Serialize) -> Map<String, Value> {
     }
 }
 
-/// Returns the record with one JSON field set or removed.
+/// Returns a copy of a policies record with one JSON field set or removed.
 fn with_field<T: Serialize + DeserializeOwned>(
     record: &T,
     field: &str,
@@ -146,7 +146,7 @@ fn unknown_fields<'g>(given: &'g Map<String, Value>, taken: &Map<String, Value>)
     (!known && !names.is_empty()).then_some(names)
 }
 
-/// Refuses a value of the wrong type.
+/// Refuses a policy value whose JSON type is wrong for that policy.
 fn check_type(policies: &Policies, row: &Row, value: &Value) -> Result<(), RestError> {
     if row.per_cluster {
         return Ok(());
@@ -322,7 +322,7 @@ async fn clear_topic(rest: &Rest, _: &Request, topic: &TopicName) -> RestResult 
     Ok(NoContent)
 }
 
-/// The value that a topic inherits: its namespace's, or else the broker's default.
+/// The value of a policy that a topic inherits: its namespace's, or else the broker's default.
 fn applied(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Value> {
     let policies = rest.namespaces.policies(topic.namespace())?;
     let cluster = &rest.namespaces.defaults().cluster;
@@ -356,7 +356,8 @@ fn applied(rest: &Rest, topic: &TopicName, row: &Row) -> Option<Value> {
     }
 }
 
-/// Fields of a namespace's record that are not in the policy table but may be set at creation.
+/// Fields of a namespace's policies record that `policy_table` does not list, but that may be set when the
+/// namespace is created.
 const OTHERS: &[&str] = &[
     "auth_policies",        // stored, as in Pulsar with authorization off
     "backlog_quota_map",    // enforced

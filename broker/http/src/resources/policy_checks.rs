@@ -4,15 +4,15 @@ use crate::response::RestError;
 use geminga_broker_core::namespace::{TopicType, lenient_json};
 use serde_json::Value;
 
-/// The validation rule for a new value.
+/// The validation rule for a new value of a policy.
 #[derive(Clone, Copy)]
 pub(super) enum Check {
     Any,
     /// A number of at least 0. Holds the name that Pulsar's error message uses.
     NotNegative(&'static str),
-    /// A number of at least -1, which means off. Pulsar accepts any negative number.
+    /// A number of at least -1, where -1 turns the policy off. Pulsar accepts any negative number.
     OffOrMore(&'static str),
-    /// Offload thresholds and deletion lag.
+    /// Validates the thresholds and the deletion lag of an offload policy.
     Offload,
     Ttl,
     Retention,
@@ -20,7 +20,7 @@ pub(super) enum Check {
     AutoTopicCreation,
 }
 
-/// Validates a new value.
+/// Validates a new value of a policy against the policy's rule.
 pub(super) fn check(rule: Check, value: &Value) -> Result<(), RestError> {
     let number = |value: &Value| {
         lenient_json::integer(value)

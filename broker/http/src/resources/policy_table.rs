@@ -11,18 +11,18 @@ use geminga_broker_core::namespace::{
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
-/// One policy.
+/// Describes one namespace or topic policy: its REST path, where it is stored and how it is validated.
 pub(super) struct Row {
     /// The last segment of the policy's path.
     pub(super) path: &'static str,
-    /// The JSON field of the stored record.
+    /// The JSON field that holds this policy in the stored policies record.
     pub(super) field: &'static str,
     pub(super) check: Check,
-    /// The schema of the value.
+    /// Generates the JSON schema of the policy's value.
     pub(super) schema: SchemaFn,
-    /// The value is stored per cluster.
+    /// Whether the policy's value is stored in a map keyed by cluster name.
     pub(super) per_cluster: bool,
-    /// Set by PUT instead of POST.
+    /// Whether the policy is set with PUT instead of POST.
     pub(super) put: bool,
     pub(super) deletable: bool,
 }
@@ -192,7 +192,7 @@ pub(super) const TOPIC: &[Row] = &[
         "auto_subscription_creation",
         Check::Any,
     ),
-    // A row with an empty field is not stored: it reads as unset, and setting it is refused.
+    // A policy whose field name is empty is not stored: it reads as unset, and setting it is refused.
     row::<i32>("deduplicationSnapshotInterval", "", Check::Any),
     row::<Stored<DispatchRate>>("replicatorDispatchRate", "", Check::Any),
     row::<Vec<String>>("replication", "", Check::Any),
@@ -206,8 +206,8 @@ pub(super) const TOPIC: &[Row] = &[
 impl StoredSchema for Policies {
     const NAME: &'static str = "Policies";
 
-    /// Takes the schemas of policies from the policy table. They cannot be inferred from a default record,
-    /// which omits unset policies.
+    /// Builds the JSON schema of a policies record from the policy table. It cannot be inferred from a
+    /// default record, which omits unset policies.
     fn schema(generator: &mut SchemaGenerator) -> Schema {
         let mut schema = infer::<Self>(json!({}));
         if let Some(Value::Object(fields)) = schema.get_mut("properties") {

@@ -144,7 +144,8 @@ async fn upload(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult<Jso
     Ok(Json(UploadedSchema { version: version.into() }))
 }
 
-/// Reports an incompatible schema in the body, whereas Pulsar answers 500.
+/// Checks whether the posted schema is compatible with the topic's. An incompatible schema is reported in the
+/// response body, whereas Pulsar answers 500.
 async fn compatibility(
     rest: &Rest,
     req: &Request,
@@ -153,7 +154,7 @@ async fn compatibility(
     let (schema, strategy) = (posted_schema(rest, req)?, strategy(rest, topic));
     let fits = match rest.schemas.check_consumer(topic, &schema, strategy).await {
         Ok(_) | Err(SchemaError::NotFound) => true,
-        // Compatibility is unknown, so neither answer would be correct.
+        // The broker cannot check this schema evolution, so neither true nor false would be correct.
         Err(SchemaError::Incompatible(refusal @ Incompatibility::NotChecked)) => {
             return Err(RestError::not_implemented(format!("this compatibility check ({refusal})")));
         }
@@ -205,8 +206,8 @@ struct KeyValue<'a> {
     value: &'a RawValue,
 }
 
-/// Stored form of a key-value schema: each part after its length, 4 bytes big-endian. A quoted part is
-/// unquoted.
+/// Converts a key-value schema to its stored form: the key schema, then the value schema, each preceded by
+/// its length as 4 big-endian bytes. A part that is a JSON string is stored without its quotes.
 fn key_value_bytes(text: &str) -> Option<Bytes> {
     let parts: KeyValue = serde_json::from_str(text).ok()?;
     let mut out = BytesMut::new();

@@ -56,7 +56,8 @@ async fn scrape(rest: &Rest, req: &Request, _: &()) -> RestResult<Metrics> {
     Ok(Metrics::Page(metrics::render(rest, &rest.broker.snapshot().await)))
 }
 
-/// Unlike the health check, this contacts neither the metadata store nor the bookies.
+/// Answers a liveness probe with `OK`. Unlike the broker health check, it contacts neither the metadata store
+/// nor the bookies.
 async fn liveness(_: &Rest, _: &Request, _: &()) -> RestResult<Text> {
     Ok(Text("OK".into()))
 }

@@ -67,7 +67,8 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// A subscription of a [`LiveTopic`]. Neither needs to exist.
+/// The topic and subscription that a request path names. The namespace exists, as for a [`LiveTopic`], but
+/// the topic and the subscription need not.
 struct Subscription {
     topic: TopicName,
     name: SubscriptionName,
@@ -137,7 +138,8 @@ fn missing(topic: &TopicName, name: &SubscriptionName) -> RestError {
     ApiError::SubscriptionNotFound { topic: topic.clone(), subscription: name.clone() }.into()
 }
 
-/// Reports a missing subscription, not a missing topic, for a partition that was never used.
+/// Converts the broker's result to a REST result. For a partition that was never used, "topic not found"
+/// becomes "subscription not found".
 fn found<T>(
     rest: &Rest,
     topic: &TopicName,

@@ -1,4 +1,4 @@
-//! Tenants.
+//! REST routes that list, read, create, update and delete tenants.
 
 use crate::query::Query;
 use crate::record_schemas::Stored;

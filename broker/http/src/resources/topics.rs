@@ -46,7 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// As in Pulsar, an unknown path below a topic answers 404.
+/// Fallback routes that answer 404 for an unknown path below a topic, as in Pulsar.
 pub(crate) fn unknown_paths() -> Vec<Route> {
     vec![Route::refuse::<TopicName>(
         ANY,
@@ -107,7 +107,8 @@ async fn create(rest: &Rest, req: &Request, topic: &TopicName) -> RestResult {
         (None, None) => {}
     }
     match rest.namespaces.reserve_topics(topic.namespace(), 1).await {
-        // Pulsar answers 409 here, but 412 for a partitioned topic. Creation checks the limit again.
+        // At the namespace's topic limit Pulsar answers 409 here, but 412 for a partitioned topic. The
+        // creation itself checks the limit again.
         Err(error @ NamespaceError::TooManyTopics(_)) => return Err(RestError::conflict(error.to_string())),
         other => drop(other?),
     }
@@ -197,7 +198,8 @@ pub(super) async fn terminate(rest: &Rest, topic: &TopicName) -> Result<PartialP
     }
 }
 
-/// Replaces "not found" with `unused()` for a partition that is within the count but was never used.
+/// Replaces a "topic not found" error with `unused()` if the topic is a partition of an existing partitioned
+/// topic. Such a partition is not stored until its first use.
 pub(super) fn or_unused<T>(
     rest: &Rest,
     topic: &TopicName,
@@ -229,7 +231,7 @@ pub(super) fn targets(rest: &Rest, topic: &TopicName) -> Vec<TopicName> {
     }
 }
 
-/// Refuses a partitioned topic with 405, as Pulsar does for these operations.
+/// Fails with 405 if the topic is partitioned. For operations that Pulsar refuses with that status.
 pub(super) fn refuse_partitioned(rest: &Rest, topic: &TopicName, refusal: &str) -> Result<(), RestError> {
     match partitions_of(rest, topic) {
         Some(_) => Err(RestError::not_allowed(refusal)),
@@ -237,7 +239,7 @@ pub(super) fn refuse_partitioned(rest: &Rest, topic: &TopicName, refusal: &str) 
     }
 }
 
-/// Refuses a partitioned topic with 404, as Pulsar does for these operations.
+/// Fails with 404 if the topic is partitioned. For operations that Pulsar refuses with that status.
 pub(super) fn hide_partitioned(rest: &Rest, topic: &TopicName) -> RestResult<()> {
     match partitions_of(rest, topic) {
         Some(_) => Err(RestError::not_found(format!("Topic {topic} not found"))),

@@ -23,7 +23,7 @@ struct Dispatcher {
     failure_log: LogLimiter,
 }
 
-/// Passes every request to the route table.
+/// Builds an axum router that looks up every request in this crate's route table.
 pub(crate) fn router(authorize: Authorize, clock: Arc<dyn Clock>) -> Router {
     let dispatcher = Dispatcher { authorize, clock, failure_log: LogLimiter::default() };
     Router::new().fallback(handle).with_state(Arc::new(dispatcher))
@@ -59,7 +59,8 @@ async fn dispatch(
     (route.handler)(&rest, &req).await
 }
 
-/// Parses the resource from the path. Fails with 412 if a name is invalid, and reads no metadata.
+/// Parses the resource to authorize, such as a namespace or topic, from the path. Fails with 412 if a name is
+/// invalid, and reads no metadata.
 fn resource(permission: Permission, req: &Request) -> Result<Resource, RestError> {
     Ok(match permission {
         Permission::Public | Permission::Authenticated | Permission::SuperUser => Resource::Cluster,
@@ -84,8 +85,8 @@ fn options(path: &[String]) -> Option<HttpResponse> {
     Some(response)
 }
 
-/// The value of the `Allow` header. A handler may refuse its own method for one resource, so `refused` is
-/// left out.
+/// The value of the `Allow` header for a path with the `served` methods. It omits `refused`, a method that
+/// the path's handler has just rejected with 405 for this particular resource.
 fn allow(served: &[Method], refused: Option<&Method>) -> String {
     let mut names = Vec::new();
     for method in served.iter().filter(|method| Some(*method) != refused) {

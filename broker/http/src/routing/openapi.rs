@@ -53,7 +53,7 @@ pub(crate) fn document(routes: &[Route], version: &str) -> Value {
     })
 }
 
-/// For example `get_tenants_tenant` for `GET /admin/v2/tenants/{tenant}`.
+/// Builds an OpenAPI operation id, for example `get_tenants_tenant` for `GET /admin/v2/tenants/{tenant}`.
 fn operation_id(method: &str, path: &str) -> String {
     let path = path.strip_prefix("/admin/v2").unwrap_or(path);
     let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());

@@ -52,7 +52,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     groups.into_iter().flatten().collect()
 });
 
-/// The methods that a route can serve. `HEAD` and `OPTIONS` are handled by dispatch.
+/// The methods that a route can serve. `HEAD` and `OPTIONS` are handled in `dispatch.rs`.
 pub(crate) const METHODS: [Method; 4] = [Method::GET, Method::PUT, Method::POST, Method::DELETE];
 
 /// The first route that matches.
@@ -67,7 +67,7 @@ pub(crate) fn served_methods(path: &[String]) -> Vec<Method> {
     METHODS.into_iter().filter(|method| find(method, path).is_some_and(Route::is_served)).collect()
 }
 
-/// These routes are not in `resources` because their handler reads the table.
+/// The routes of `/openapi.json`. They are here and not in `resources` because their handler reads `ROUTES`.
 fn openapi_routes() -> Vec<Route> {
     vec![
         Route::new(GET, "/openapi.json", Permission::Public, document).doc("Get this document"),

@@ -28,7 +28,7 @@ pub(super) struct Fake {
     pub(super) calls: Mutex<Vec<String>>,
     pub(super) namespaces: Namespaces,
     pub(super) driver: Mutex<Option<&'static str>>,
-    /// A topic that another broker serves.
+    /// A topic for which the fake broker reports that another broker is the owner.
     pub(super) remote_topic: Mutex<Option<TopicName>>,
 }
 

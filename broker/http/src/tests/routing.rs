@@ -39,8 +39,8 @@ fn request_for(route: &Route, template: &str) -> Option<(Method, String)> {
     })
 }
 
-/// No handler may run. One that did would replace the authorizer's reason with its own response, or change
-/// the broker.
+/// A handler that ran despite the failed authorization would be detected: it would replace the authorizer's
+/// error text with its own response, or change the fake broker's state.
 #[tokio::test]
 async fn every_route_answers_403_without_running_its_handler_when_authorization_fails() {
     let checked = Arc::new(Mutex::new(Vec::new()));
@@ -169,7 +169,7 @@ fn openapi_describes_bodies_and_permissions_and_omits_missing_features() {
     assert!(topic("backlog").is_null());
 }
 
-/// Also runs every handler with its own pattern, which fails if it reads a parameter that is not there.
+/// This test also runs every handler, so it catches one that reads a path parameter that its route lacks.
 #[tokio::test]
 async fn documented_operations_answer_with_a_documented_status_or_a_client_error() {
     let s = server().await;
@@ -181,7 +181,7 @@ async fn documented_operations_answer_with_a_documented_status_or_a_client_error
     for (method, template, operation) in all {
         let path = format!("/{}", fill(template).join("/"));
         let (status, _, body) = s.ask(&method.to_uppercase(), &path, "", "").await;
-        // These need a cluster or an object store, which the fake broker lacks.
+        // The repair and offload routes need a cluster or an object store, which the fake broker lacks.
         let needs_more = status == 501 && (path.ends_with("/repair") || path.ends_with("/offload"));
         let documented = operation["responses"][status.to_string()].is_object();
         assert!(documented || needs_more || (400..500).contains(&status), "{method} {path}: {status} {body}");

@@ -10,16 +10,16 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 
-/// Why an entry cannot be decoded.
+/// Why an entry of a cursor log cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a newer version.
+    /// The entry has a format version that this build does not know.
     #[error("unsupported cursor log entry version {0}")]
     Version(u8),
-    /// Of a kind this version does not know.
+    /// The entry holds a record of a kind that this build does not know.
     #[error("unsupported cursor log record kind {0}")]
     Kind(u8),
-    /// Ends too early, is too long, or holds an impossible value.
+    /// A record ends too early, is too long, or holds an impossible value.
     #[error("cursor log record is corrupt: {0}")]
     Damaged(&'static str),
 }
@@ -121,7 +121,7 @@ pub(super) fn put_batches<'a>(
     }
 }
 
-/// Reads values from the front of some bytes.
+/// Decodes the values of a cursor log record one after another from a byte slice.
 #[derive(Debug)]
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 

@@ -24,7 +24,7 @@ pub struct Holes {
 impl Eq for Holes {}
 
 impl Holes {
-    /// How many entries are in the set.
+    /// The number of individually acked entries.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.total
@@ -43,7 +43,8 @@ impl Holes {
         self.total > 0 && self.ledgers.get(&p.ledger).is_some_and(|bitmap| bitmap.contains(entry))
     }
 
-    /// Adds `p` and returns whether it is new. Ids at or above [`ENTRY_LIMIT`] are ignored.
+    /// Marks the entry `p` as acked and returns whether it was unacked before. Entry ids at or above
+    /// [`ENTRY_LIMIT`] are ignored.
     pub fn insert(&mut self, p: Position) -> bool {
         let Some(entry) = narrow(p.entry) else { return false };
         let new = self.ledgers.entry(p.ledger).or_default().insert(entry);
@@ -51,7 +52,7 @@ impl Holes {
         new
     }
 
-    /// Adds all of `bitmap`; [`ENTRY_LIMIT`] itself is dropped, because ids end below it.
+    /// Marks the entry ids in `bitmap` as acked in `ledger`. The out-of-range id [`ENTRY_LIMIT`] is ignored.
     pub fn add(&mut self, ledger: LedgerId, mut bitmap: RoaringBitmap) {
         bitmap.remove(u32::MAX);
         if bitmap.is_empty() {
@@ -63,7 +64,7 @@ impl Holes {
         self.total += mine.len() - before;
     }
 
-    /// Adds all of `other`.
+    /// Adds all individually acked entries of `other` to this set.
     pub fn merge(&mut self, other: &Holes) {
         for (ledger, bitmap) in &other.ledgers {
             self.add(*ledger, bitmap.clone());
@@ -84,7 +85,8 @@ impl Holes {
         }
     }
 
-    /// Removes the consecutive entries that start at `p`. Returns the same as [`Self::run_end`].
+    /// Removes the consecutive acked entries that start at `p`. Returns the entry id after them, or `p`'s
+    /// entry id if `p` is not in the set.
     pub fn take_run(&mut self, p: Position) -> EntryId {
         let end = self.run_end(p);
         if end > p.entry {
@@ -104,7 +106,7 @@ impl Holes {
         }
         let mut end = first;
         let mut iter = bitmap.range(first..);
-        // One run comes in several pieces when it spans containers of the bitmap.
+        // The bitmap yields one range of consecutive ids in pieces when it spans roaring containers.
         while let Some(piece) = iter.next_range() {
             if *piece.start() != end {
                 break;
@@ -122,7 +124,7 @@ impl Holes {
         bitmap.range(first..).next().map(|entry| EntryId(u64::from(entry)))
     }
 
-    /// The number of entries in `from..to`.
+    /// The number of individually acked entries in `from..to`.
     #[must_use]
     pub fn count_between(&self, from: Position, to: Position) -> u64 {
         if from >= to {
@@ -136,7 +138,7 @@ impl Holes {
         self.ledgers.range(from.ledger..=to.ledger).map(count).sum()
     }
 
-    /// The bitmaps, in ascending ledger order.
+    /// Each ledger with the bitmap of its individually acked entry ids, in ascending ledger order.
     pub fn ledgers(&self) -> impl Iterator<Item = (LedgerId, &RoaringBitmap)> {
         self.ledgers.iter().map(|(ledger, bitmap)| (*ledger, bitmap))
     }
@@ -150,14 +152,14 @@ impl Holes {
         })
     }
 
-    /// The last entry of the set.
+    /// The position of the last individually acked entry.
     #[must_use]
     pub fn last(&self) -> Option<Position> {
         let (ledger, bitmap) = self.ledgers.last_key_value()?;
         bitmap.max().map(|entry| Position::new(*ledger, EntryId(u64::from(entry))))
     }
 
-    /// Approximate size in bytes.
+    /// The approximate size of the ack bitmaps in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.ledgers.values().map(|bitmap| 64 + bitmap.serialized_size()).sum()

@@ -21,16 +21,16 @@ use prost::Message;
 
 const VERSION: u32 = 1;
 
-/// A record that cannot be read.
+/// Why the metadata record that lists a cursor log's ledgers cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChainError {
     /// Invalid protobuf.
     #[error("cursor log record is corrupt: {0}")]
     Damaged(#[from] prost::DecodeError),
-    /// Written by a newer version.
+    /// The record has a format version that this build does not know.
     #[error("unsupported cursor log record version {0}")]
     Version(u32),
-    /// A closed ledger in it cannot be read.
+    /// One of the closed ledgers in the record cannot be decoded.
     #[error("cannot decode a ledger in the cursor log record: {0}")]
     Ledger(#[from] geminga_bookie_client::record::DecodeError),
     /// Ledger ids are not in ascending order.
@@ -57,16 +57,16 @@ struct Stored {
 /// The ledgers of a cursor log.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Chain {
-    /// A random id of the write that produced this version. If a transaction's response is lost, reading this
-    /// id back shows whether it committed.
+    /// A random id of the metadata write that produced this version of the record. If a transaction's
+    /// response is lost, reading this id back shows whether it committed.
     pub op_id: u64,
     /// The log's id, as stored in its ledgers' attributes. It equals the id of its first ledger.
     pub log_id: TopicId,
     /// The next ledger's sequence number within this log.
     pub next_ordinal: u64,
-    /// Ledgers to be replayed, in order.
+    /// The cursor log's closed ledgers, in the order in which they are replayed.
     pub closed: Vec<ClosedLedger>,
-    /// The ledger being written, which comes after them.
+    /// The ledger being written, if any. It follows the closed ledgers.
     pub open: Option<LedgerId>,
 }
 
@@ -130,7 +130,7 @@ impl Chain {
         true
     }
 
-    /// The stored form.
+    /// Encodes this ledger list as the value of its metadata record.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         Stored {
@@ -145,7 +145,7 @@ impl Chain {
         .into()
     }
 
-    /// Reads the stored form.
+    /// Decodes a ledger list from the value of its metadata record.
     ///
     /// # Errors
     /// The record is corrupt or has an unknown version.

@@ -12,10 +12,10 @@ use geminga_common::ids::TopicId;
 use geminga_common::names::SubscriptionName;
 use std::collections::BTreeMap;
 
-/// Why a log cannot be replayed. No part of it may be used then, because acks would be lost silently.
+/// Why a cursor log cannot be replayed. No part of it may be used then, because acks would be lost silently.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// An entry cannot be read.
+    /// A cursor log entry cannot be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// A record refers to a cursor that does not exist.
@@ -38,7 +38,7 @@ pub struct Cursors {
 }
 
 impl Cursors {
-    /// An empty set whose first free id is `next_id`.
+    /// An empty set of cursors whose first free cursor id is `next_id`.
     #[must_use]
     pub(super) fn starting_at(next_id: u64) -> Self {
         Self { next_id, ..Self::default() }
@@ -81,7 +81,7 @@ impl Cursors {
         names.iter().map(|(name, id)| (name.clone(), *id, self.cursors[id].image.clone())).collect()
     }
 
-    /// Applies a record. [`Replay`] handles the start and end of snapshots.
+    /// Applies a cursor log record to the cursors. [`Replay`] handles the start and end of snapshots.
     ///
     /// # Errors
     /// The record is invalid in the current state.
@@ -148,7 +148,7 @@ impl Cursors {
     }
 }
 
-/// Replays a log.
+/// Rebuilds a bundle's cursors from the entries of its cursor log.
 #[derive(Debug, Default)]
 pub struct Replay {
     cursors: Cursors,
@@ -157,7 +157,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Call it before replaying the entries of each ledger.
+    /// Discards any incomplete snapshot of the previous ledger. Call it before replaying each ledger.
     pub fn begin_ledger(&mut self) {
         self.snapshot = None; // discard a partial snapshot; earlier ledgers hold the same state
     }
@@ -170,7 +170,7 @@ impl Replay {
         record::decode(payload)?.iter().try_for_each(|record| self.record(record))
     }
 
-    /// Whether the entries so far end inside a snapshot.
+    /// Whether the entries replayed so far end in the middle of a snapshot.
     pub(super) fn is_cut(&self) -> bool {
         self.snapshot.is_some()
     }

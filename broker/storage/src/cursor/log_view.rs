@@ -11,9 +11,9 @@ use geminga_common::ids::{EntryId, LedgerId, Position};
 /// A ledger and how many entries it holds now.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Span {
-    /// The ledger.
+    /// The ledger's id.
     pub ledger: LedgerId,
-    /// The number of entries, at least 1.
+    /// The number of entries in the ledger, at least 1.
     pub entries: u64,
 }
 
@@ -26,8 +26,8 @@ pub trait Log {
     /// The position that the next entry will get. It is above every existing entry.
     fn end(&self) -> Position;
 
-    /// The first position at or after `p` that holds an entry or will hold the next one (a slot). Positions
-    /// at or above [`Log::end`] come back unchanged.
+    /// The first position at or after `p` that holds an entry or will hold the next one. Positions at or
+    /// above [`Log::end`] are returned unchanged.
     fn settle(&self, p: Position) -> Position {
         match self.span_from(p.ledger) {
             Some(span) if span.ledger > p.ledger => start_of(span),

@@ -42,9 +42,9 @@ use geminga_common::ids::{Position, TopicId};
 use geminga_common::names::SubscriptionName;
 use std::fmt;
 
-/// Maximum payload size of an entry.
+/// Maximum payload size of a cursor log entry, in bytes.
 pub const ENTRY_MAX: usize = 1 << 20;
-/// Records are split at about this size, so that each fits into an entry.
+/// Cursor log records are split at about this many bytes, so that each fits into an entry.
 const CUT_AT: usize = 256 << 10;
 /// Maximum size of a cursor's properties, in bytes.
 pub const PROPERTIES_MAX: usize = 256 << 10;
@@ -66,28 +66,28 @@ impl fmt::Display for CursorId {
 /// A durable cursor as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CursorImage {
-    /// Its acknowledgements.
+    /// The entries that the subscription has acknowledged.
     pub acked: Acked,
     /// Properties of the last cumulative ack that carried some.
     pub ack_properties: Vec<(String, u64)>,
     /// Properties of the subscription.
     pub properties: Properties,
-    /// When it was created, ms since 1970.
+    /// When the cursor was created, in ms since 1970.
     pub created_ms: u64,
-    /// Whether its state is replicated to other clusters.
+    /// Whether the subscription's state is replicated to other clusters.
     pub replicated: bool,
 }
 
-/// A cursor with its identity.
+/// A cursor's stored state, with its id, topic and subscription name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// Its id in the log.
+    /// The cursor's id within its cursor log.
     pub id: CursorId,
-    /// Its topic.
+    /// The id of the topic that the cursor belongs to.
     pub topic: TopicId,
-    /// Its subscription.
+    /// The name of the cursor's subscription.
     pub subscription: SubscriptionName,
-    /// Its stored state.
+    /// The cursor's stored acknowledgements and properties.
     pub image: CursorImage,
 }
 
@@ -98,7 +98,7 @@ pub enum Record {
     Create(Box<Cursor>),
     /// Acknowledgements added since the cursor's previous record.
     Delta(CursorId, Delta),
-    /// A seek: replaces what is acked.
+    /// A seek: replaces the cursor's whole acknowledgement state.
     Reset(CursorId, Acked),
     /// Deletes a cursor.
     Delete(CursorId),
@@ -106,9 +106,9 @@ pub enum Record {
     DeleteTopic(TopicId),
     /// Replaces the subscription's properties.
     Properties(CursorId, Properties),
-    /// Starts a snapshot. Once complete, the snapshot replaces all earlier records.
+    /// Starts a snapshot of all cursors. Once complete, the snapshot replaces all earlier records.
     SnapshotBegin,
-    /// A cursor of the snapshot.
+    /// The complete state of one cursor, inside a snapshot.
     State(Box<Cursor>),
     /// Ends a snapshot. Holds the number of cursors in it.
     SnapshotEnd(u64),
@@ -219,7 +219,8 @@ fn delta(r: &mut Reader<'_>) -> Result<Delta, DecodeError> {
     Ok(Delta { floor, holes, batches, ack_properties })
 }
 
-/// Packs records into entries. An oversized record is split into a smaller one and deltas.
+/// Packs cursor log records into entries. An oversized record is split into a smaller one, followed by
+/// `Delta` records with the remaining acks.
 #[derive(Debug, Default)]
 pub struct Packer {
     full: Vec<Bytes>,
@@ -228,7 +229,7 @@ pub struct Packer {
 }
 
 impl Packer {
-    /// Adds a record.
+    /// Encodes a record and adds it to the entries being built.
     pub fn push(&mut self, record: &Record) {
         match record {
             Record::Create(cursor) if cursor.image.acked.size() > CUT_AT => {
@@ -323,7 +324,7 @@ impl Packer {
     }
 }
 
-/// The records of an entry's payload.
+/// Decodes the records in the payload of a cursor log entry.
 ///
 /// # Errors
 /// The payload is corrupt, or has an unknown version or record kind.

@@ -75,7 +75,7 @@ impl Acked {
         }
     }
 
-    /// Approximate size in bytes.
+    /// The approximate size of these acknowledgements in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let batches = |batch: &Batch| 48 + batch.remaining.len() * 8;
@@ -96,7 +96,7 @@ impl Acked {
 /// New acknowledgements. Deltas only add acks, so they can be merged or applied twice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delta {
-    /// The current floor.
+    /// The cursor's floor after these acks: every entry below it is acked.
     pub floor: Position,
     /// Newly acked entries at or above the floor.
     pub holes: Holes,
@@ -107,7 +107,7 @@ pub struct Delta {
 }
 
 impl Delta {
-    /// Approximate size in bytes.
+    /// The approximate size of these new acknowledgements in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let batches = |(_, batch): &(Position, Batch)| 48 + batch.remaining.len() * 8;
@@ -122,25 +122,25 @@ impl Delta {
 pub enum Ack {
     /// The entry is fully acked now and was not before.
     Entry,
-    /// The entry is acked in part, and something changed.
+    /// More messages of a batched entry are acked now, but some remain unacked.
     Part,
-    /// Everything was already acked.
+    /// All messages that the ack covers were already acked.
     Duplicate,
-    /// The entry does not exist, or the bitmap is too long. Nothing changed.
+    /// The entry does not exist, or the ack's batch bitmap is too long. Nothing changed.
     NotFound,
 }
 
 /// Consecutive unacked entries of one ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Run {
-    /// The first entry.
+    /// The position of the first of the consecutive unacked entries.
     pub first: Position,
-    /// The number of entries, at least 1.
+    /// The number of consecutive unacked entries, at least 1.
     pub entries: u64,
 }
 
 impl Run {
-    /// The last entry of the run.
+    /// The position of the last of the consecutive unacked entries.
     #[must_use]
     pub fn last(&self) -> Position {
         Position::new(self.first.ledger, EntryId(self.first.entry.0 + self.entries - 1))
@@ -151,8 +151,8 @@ impl Run {
     }
 }
 
-/// Changes that have not been taken for persisting yet. It may hold entries that have since fallen below the
-/// floor; they are removed when the delta is taken.
+/// Acks that `take_delta` has not yet returned for persisting. They may include entries that have since
+/// fallen below the floor, which `take_delta` removes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Dirty {
     floor: bool,
@@ -189,7 +189,7 @@ impl AckState {
         self.acked.floor
     }
 
-    /// The complete state, for a snapshot.
+    /// All of the subscription's acknowledgements, for a cursor log snapshot.
     #[must_use]
     pub fn acked(&self) -> &Acked {
         &self.acked
@@ -201,8 +201,8 @@ impl AckState {
         self.acked.holes.last().max(self.acked.batches.last_key_value().map(|(p, _)| *p))
     }
 
-    /// Approximate size in bytes. Above 4 MiB the subscription stops reading ahead and reports why; acks are
-    /// never dropped.
+    /// The approximate size of the ack state in bytes. Above 4 MiB the subscription stops reading ahead and
+    /// reports a wait reason; acks are never dropped.
     #[must_use]
     pub fn size(&self) -> usize {
         self.acked.size()
@@ -265,8 +265,8 @@ impl AckState {
         Ack::Part
     }
 
-    /// Fits the state of a partly acked entry to the entry's real size, and returns how many of its messages
-    /// are unacked. With none left, the caller must [`Self::ack`] the entry.
+    /// Trims the ack bitmap of a partly acked entry to `size`, the entry's real message count, and returns
+    /// how many of its messages are unacked. With none left, the caller must [`Self::ack`] the entry.
     pub fn fit_batch(&mut self, p: Position, size: u32) -> u32 {
         let Some(batch) = self.acked.batches.get_mut(&p) else { return size };
         let fitted = Batch { size, remaining: narrow(&all_of(size), &batch.remaining) };
@@ -347,7 +347,7 @@ impl AckState {
         }
     }
 
-    /// Whether all of the entry is acked.
+    /// Whether all messages of the entry are acked.
     #[must_use]
     pub fn is_acked(&self, p: Position) -> bool {
         p < self.acked.floor || self.acked.holes.contains(p)
@@ -462,7 +462,7 @@ impl AckState {
         self.dirty.as_ref().is_some_and(|dirty| *dirty != Dirty::default())
     }
 
-    /// Takes the changes made since the previous call, for persisting.
+    /// Takes the acks made since the previous call, for writing to the cursor log.
     pub fn take_delta(&mut self) -> Option<Delta> {
         if !self.is_dirty() {
             return None;
@@ -478,7 +478,7 @@ impl AckState {
         })
     }
 
-    /// Marks the changes of a delta as dirty again, after it could not be queued.
+    /// Puts back acks from `take_delta` that the cursor log could not queue, so that they are written later.
     pub fn restore_delta(&mut self, delta: Delta) {
         let Some(dirty) = &mut self.dirty else { return };
         dirty.floor = true;

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 struct Floors {
     durable: Position,
     memory: Position,
-    /// The target of a seek that is not durable yet. Ack writes queued before the seek become durable before
-    /// it.
+    /// The target of a seek that is not durable yet. Acks queued before the seek become durable before the
+    /// seek does.
     resetting: Option<Position>,
 }
 
@@ -36,7 +36,7 @@ impl DurableFloor {
         self.floors.remove(&cursor);
     }
 
-    /// Records that the floor moved in memory. This does not allow more trimming yet.
+    /// Records that a cursor's floor moved in memory. Trimming does not follow until the move is durable.
     pub fn moved(&mut self, cursor: CursorId, floor: Position) {
         if let Some(floors) = self.floors.get_mut(&cursor) {
             floors.memory = floor;

@@ -22,21 +22,21 @@ struct Queued {
 /// Entries that were accepted and are not yet durable.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
-    /// Not yet given to a ledger writer.
+    /// Accepted entries that are not yet given to a ledger writer.
     queue: VecDeque<Queued>,
-    /// Given to the writer, and waiting for the ack quorum.
+    /// Entries that were given to the ledger writer and are waiting for the ack quorum.
     sent: VecDeque<Entry>,
-    /// Header and payload bytes in both queues.
+    /// Total header and payload bytes of the entries in `queue` and `sent`.
     bytes: usize,
 }
 
 impl Appends {
-    /// Number of entries that are not yet sent.
+    /// Number of entries that are not yet sent to bookies.
     pub(super) fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// Number of entries that are sent and unacknowledged.
+    /// Number of entries that are sent to bookies and not yet acknowledged by the ack quorum.
     pub(super) fn in_flight(&self) -> usize {
         self.sent.len()
     }
@@ -45,7 +45,7 @@ impl Appends {
         self.bytes
     }
 
-    /// Checks `entries` against the limits and returns their total size.
+    /// Checks `entries` against the limits on entry size and pending bytes, and returns their total size.
     pub(super) fn check(&self, entries: &[Append], config: &Config) -> Result<usize, AppendRefused> {
         let limit = config.entry_bytes_max;
         let mut bytes = 0;

@@ -43,20 +43,21 @@ struct Insertion {
 
 #[derive(Clone, Copy, Debug)]
 enum Inserted {
-    /// Tail entries up to this sequence number, counted from the creation of the topic's cache.
+    /// An insertion of a topic's newest entries. Holds the sequence number at which it ends, counted from the
+    /// creation of the topic's cache.
     Tail(u64),
     Block(u64),
 }
 
 impl CacheBudget {
-    /// A budget of this many bytes.
+    /// Creates a cache budget of this many bytes, to be shared by all topics.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         let insertions = Mutex::new(Insertions { queue: VecDeque::new(), purge_at: 1024 });
         Arc::new(Self { bytes_max, used: AtomicUsize::new(0), insertions })
     }
 
-    /// Bytes charged now.
+    /// The bytes that cached entries currently count against the budget.
     #[must_use]
     pub fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
@@ -105,7 +106,8 @@ impl Drop for Shared {
 
 #[derive(Debug, Default)]
 struct Content {
-    /// Consecutive entries up to the last confirmed one, each with the bytes charged for it.
+    /// Consecutive entries up to the last confirmed one, each with the bytes that it counts against the
+    /// budget.
     tail: VecDeque<(ReadEntry, usize)>,
     popped: u64,
     /// The memory address at which the most recently inserted payload ends.
@@ -171,7 +173,7 @@ impl TopicCache {
         Self { shared: Arc::new(shared), chunk_bytes }
     }
 
-    /// Adds newly confirmed entries. They must directly follow the current tail.
+    /// Caches newly confirmed entries. They must directly follow the topic's newest cached entry.
     pub(super) fn push_tail(&self, entries: impl Iterator<Item = ReadEntry>) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
@@ -187,7 +189,7 @@ impl TopicCache {
         }
     }
 
-    /// Adds consecutive entries that were read from storage.
+    /// Caches consecutive entries that were read from storage, as one block.
     pub(super) fn push_block(&self, entries: Vec<ReadEntry>) {
         let mut content = self.shared.content.lock();
         let before = content.bytes;
@@ -208,8 +210,8 @@ impl TopicCache {
         self.shared.budget.charge(&self.shared, charge, Inserted::Block(id));
     }
 
-    /// Returns consecutive entries that start exactly at `from`, up to the limit. If they come from a block,
-    /// also returns how many more entries that block holds.
+    /// Returns consecutive cached entries that start exactly at `from`, up to the limit. If they come from a
+    /// block (the cached result of one storage read), also returns how many more entries that block holds.
     pub(super) fn get(&self, from: Position, limit: ReadLimit) -> Option<(Vec<ReadEntry>, Option<usize>)> {
         let content = self.shared.content.lock();
         let at = content.tail.partition_point(|(e, _)| e.position < from);

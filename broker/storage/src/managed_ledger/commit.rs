@@ -20,14 +20,15 @@ use std::time::Duration;
 /// Delays between attempts of a metadata request.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
-/// A transaction on a topic record, with the details needed to recognise its result.
+/// A transaction on a topic's metadata record, with the details needed to find out whether it committed.
 #[derive(Clone, Debug)]
 pub(super) struct Transaction {
     /// The topic record's key.
     pub(super) key: String,
     /// A random id that is written into the record and identifies this write.
     pub(super) op_id: u64,
-    /// Revision and op id of the record being replaced. `None` when the topic is being created.
+    /// Revision and `op_id` (random write id) of the topic record being replaced. `None` when the topic is
+    /// being created.
     pub(super) over: Option<(Revision, u64)>,
     /// The key of the ledger record that the transaction creates, if any.
     pub(super) creates: Option<String>,
@@ -41,16 +42,16 @@ pub(super) struct Transaction {
 /// The outcome of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
-    /// Durable.
+    /// The transaction committed and is durable.
     Committed(Committed),
     /// Not written, and no delayed attempt can succeed: the repair task changed the record after our last
     /// write. Holds the current record and its revision.
     Repaired(Box<State>, Revision),
     /// A condition failed because of another writer.
     Conflict,
-    /// Nothing was written before the deadline.
+    /// The transaction was not committed before the retry deadline. Holds the metadata store's error.
     NotWritten(MetaError),
-    /// The outcome was still unknown at the deadline.
+    /// It was still unknown at the retry deadline whether the transaction committed.
     Unknown,
 }
 
@@ -61,7 +62,8 @@ pub(super) struct Committed {
     pub(super) record: Revision,
     /// Revision of the new ledger's record, if a ledger was created.
     pub(super) ledger: Revision,
-    /// The stored record, if it had to be read back. The repair task may already have changed its ensembles.
+    /// The topic record as stored, if it was read back to learn the transaction's outcome. The repair task
+    /// may already have changed its ensembles.
     pub(super) stored: Option<Box<State>>,
 }
 
@@ -71,7 +73,8 @@ impl Committed {
     }
 }
 
-/// Retries until the outcome is known, the deadline passes or the task group stops.
+/// Sends the transaction, and retries until its outcome is known, the metadata deadline passes or the
+/// broker's tasks are stopped.
 pub(super) async fn run(deps: &Deps, t: Transaction) -> Outcome {
     let until: Mono = deps.clock.mono() + deps.config.metadata_deadline;
     let stop = deps.tasks.token();

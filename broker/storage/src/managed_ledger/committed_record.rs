@@ -30,7 +30,8 @@ pub(super) fn removal_grace_ms(deps: &Deps) -> u64 {
     deps.tier.as_ref().map_or(GRACE_MS, |tier| tier.config.removal_grace_ms())
 }
 
-/// Data that a change makes obsolete. It is deleted after the change is committed.
+/// Ledgers and offloaded objects that a change of the topic record makes obsolete. They are deleted after the
+/// change is committed.
 #[derive(Debug, Default)]
 pub(super) struct Obsolete {
     /// Ledgers to delete from bookies.
@@ -49,37 +50,38 @@ impl Obsolete {
     }
 }
 
-/// Everything that one transaction is to change.
+/// Everything that one transaction on the topic's metadata record is to change.
 #[derive(Debug, Default)]
 pub(super) struct Update {
     pub(super) change: Change,
     pub(super) close: Option<ClosePlan>,
     pub(super) create: Option<CreatePlan>,
-    /// Deletes the record and all ledgers, instead of writing the record.
+    /// Whether the transaction deletes the topic record and all ledgers, instead of writing the record.
     pub(super) deletes: bool,
 }
 
-/// An update whose transaction is in flight.
+/// An update of the topic's metadata record whose transaction is in flight.
 #[derive(Debug)]
 pub(super) struct PendingUpdate {
     pub(super) update: Update,
     /// The ledgers for which the transaction writes tombstones.
     pub(super) tombstoned: Vec<ClosedLedger>,
     op_id: u64,
-    /// Size of the new record.
+    /// Size of the new topic record in bytes.
     record_bytes: usize,
 }
 
 /// The topic's state, with the version of the stored record that it is based on.
 pub(super) struct CommittedRecord {
-    /// The committed chain, plus the progress of the open ledger.
+    /// The topic's ledger list as last committed, plus the progress of the open ledger.
     pub(super) state: State,
     pub(super) revision: Revision,
     /// The random id of this owner's last write, or of the version it loaded.
     op_id: u64,
-    /// Rollover limits, scaled to the size of the record.
+    /// The rollover limits in force. They grow with the size of the topic record, to keep it from getting too
+    /// large.
     pub(super) rolls: Config,
-    /// Incremented by every commit.
+    /// A counter that increases with every committed change of the topic record.
     pub(super) chain_version: u64,
 }
 
@@ -90,8 +92,8 @@ impl CommittedRecord {
         Self { state, revision, op_id, rolls, chain_version: 0 }
     }
 
-    /// Copies a repair's changes from a stored version of our last write. Returns false if that version
-    /// differs in any other way.
+    /// Copies into memory the changes that the repair task made to the topic record since this broker last
+    /// wrote it. Returns false if `stored` differs in any other way.
     pub(super) fn adopt(&mut self, stored: &State, revision: Revision) -> bool {
         let ours = self.state.adopt(stored);
         if ours {
@@ -171,7 +173,8 @@ impl CommittedRecord {
             txn.ops.push(Op::put(key.clone(), record));
         }
         let creates = update.create.as_ref().map(|plan| deps.keys.ledger(plan.id));
-        // If the transaction stops the writer, appends wait for its outcome, so the deadline must apply.
+        // Appends wait for the outcome of a transaction that closes the ledger or deletes the topic, so only
+        // other transactions may be retried past the deadline.
         let no_deadline_in_doubt = update.close.is_none() && !deletes;
         let over = Some((self.revision, self.op_id));
         let transaction = Transaction { key, op_id, over, creates, deletes, no_deadline_in_doubt, txn };

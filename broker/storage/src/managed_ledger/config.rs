@@ -71,7 +71,7 @@ impl Config {
     }
 }
 
-/// How long consumed entries are kept.
+/// How long a topic keeps entries that all subscriptions have acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
     /// A consumed ledger is trimmed once it has been closed this long, in ms. `None` means no time limit.

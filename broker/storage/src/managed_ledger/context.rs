@@ -5,7 +5,8 @@ use super::deps::Deps;
 use super::event::Events;
 use geminga_common::names::TopicName;
 
-/// Fixed for the life of a managed ledger. Its parts borrow this for each call.
+/// The values that stay fixed for the life of a managed ledger. Its read and write paths borrow them per
+/// call.
 pub(super) struct Context {
     pub(super) deps: Deps,
     pub(super) topic: TopicName,

@@ -19,7 +19,7 @@ pub struct Deps {
     pub ledgers: Arc<dyn Ledgers>,
     /// The metadata store.
     pub meta: Arc<dyn MetadataStore>,
-    /// Metadata key layout.
+    /// Builds the keys of records in the metadata store.
     pub keys: Arc<Keys>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
@@ -29,7 +29,7 @@ pub struct Deps {
     pub cache: Arc<CacheBudget>,
     /// Ids for new topics, shared by all topics of the broker.
     pub topic_ids: Arc<TopicIds>,
-    /// Limits.
+    /// Limits for rollover, pending appends and read-ahead.
     pub config: Arc<Config>,
     /// The object store, if one is configured.
     pub tier: Option<Arc<Tier>>,

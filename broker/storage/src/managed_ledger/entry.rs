@@ -7,7 +7,7 @@ use geminga_common::ids::Position;
 /// An entry to append.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
-    /// The producer's frame, starting at its magic number and CRC.
+    /// The message or batch as the producer sent it, starting at the Pulsar protocol's magic number and CRC.
     pub payload: Payload,
     /// Number of messages in the entry, at least 1.
     pub messages: u32,
@@ -25,7 +25,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Bytes of header and payload.
+    /// The size of the entry's header and payload in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         HEADER_LEN + self.payload.len()
@@ -35,9 +35,9 @@ impl Entry {
 /// An entry with its position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadEntry {
-    /// The position.
+    /// The entry's position in the topic.
     pub position: Position,
-    /// The entry.
+    /// The entry's header and payload.
     pub entry: Entry,
 }
 
@@ -51,7 +51,7 @@ pub struct ReadLimit {
 }
 
 impl ReadLimit {
-    /// Exactly one entry.
+    /// A read limit that returns exactly one entry.
     pub(super) const ONE: Self = Self { entries: 1, bytes: 0 };
 
     /// Clones the longest prefix of `entries` that is within the limit.

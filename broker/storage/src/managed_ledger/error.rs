@@ -42,11 +42,11 @@ pub enum AppendRefused {
     /// An entry exceeds the size limit.
     #[error("entry of {size} bytes is above the limit of {limit}")]
     TooLarge {
-        /// Index of the entry in the call, from 0.
+        /// Index of the oversized entry among those passed to `append`, from 0.
         nth: usize,
-        /// Its size in bytes.
+        /// The size of the oversized entry in bytes.
         size: usize,
-        /// The limit in bytes.
+        /// The largest allowed entry size in bytes.
         limit: usize,
     },
     /// The entry at this index holds no message.
@@ -112,7 +112,7 @@ pub enum PoisonReason {
     /// The ledger writer failed.
     #[error("cannot write to the open ledger: {0}")]
     Writer(AppendError),
-    /// A transaction's outcome was still unknown at the deadline.
+    /// The metadata store did not confirm before the deadline whether a change of the topic record committed.
     #[error("the metadata store did not confirm in time whether a change of the topic was stored")]
     OutcomeUnknown,
 }

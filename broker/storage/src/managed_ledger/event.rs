@@ -27,7 +27,7 @@ pub(super) enum EventKind {
     Points(Token, Result<Vec<ReadEntry>, ReadError>),
     Found(Token, Result<Option<Position>, ReadError>),
     Refreshed(Arc<RefreshedRecord>),
-    /// Outputs are waiting to be collected.
+    /// Makes the topic's task call `on_event`, to collect outputs that a request has produced.
     Wake,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Fetched {
     pub(super) result: Result<Vec<ReadEntry>, ReadError>,
 }
 
-/// The topic record as reloaded after a failed read.
+/// The topic's metadata record, reloaded after a read from bookies failed, in case repair moved the ledger.
 #[derive(Debug)]
 pub(super) struct RefreshedRecord {
     pub(super) state: State,
@@ -53,7 +53,7 @@ pub(super) struct RefreshedRecord {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Token(pub u64);
 
-/// Issues the tokens of one managed ledger.
+/// Issues the tokens that match one managed ledger's requests to their results.
 #[derive(Debug, Default)]
 pub(super) struct Tokens(u64);
 
@@ -67,7 +67,7 @@ impl Tokens {
 /// The immediate result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadOutcome {
-    /// Cached entries, in order. Only a point read can return none.
+    /// The requested entries, from the cache and in order. Only `read_at` can return an empty list.
     Ready(Vec<ReadEntry>),
     /// The entries will arrive as [`Output::Read`].
     Pending(Token),
@@ -75,33 +75,33 @@ pub enum ReadOutcome {
     AtEnd,
 }
 
-/// A result for the topic's task.
+/// A result or notification that a managed ledger reports to the topic's task.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// The oldest `count` pending entries are durable, at consecutive positions of one ledger.
     Appended {
-        /// Position of the first entry.
+        /// Position of the first entry that became durable.
         first: Position,
-        /// Number of entries.
+        /// The number of entries that became durable.
         count: u32,
     },
     /// `count` pending entries failed. They are always the most recently appended ones.
     AppendFailed {
-        /// Number of entries.
+        /// The number of entries that failed.
         count: u32,
-        /// The cause.
+        /// Why the entries could not be appended.
         error: AppendFailure,
     },
-    /// The result of a pending sequential or point read.
+    /// The result of a `read` or `read_at` call that returned `ReadOutcome::Pending`.
     Read {
-        /// The request.
+        /// The token that the read call returned.
         token: Token,
-        /// The entries.
+        /// The entries that were read, or why the read failed.
         result: Result<Vec<ReadEntry>, ReadError>,
     },
-    /// The result of a search.
+    /// The result of a search by publish time or by message index.
     Found {
-        /// The request.
+        /// The token that `find_by_time` or `find_by_index` returned.
         token: Token,
         /// The first matching position, or `None` if every entry precedes the target.
         result: Result<Option<Position>, ReadError>,
@@ -116,7 +116,7 @@ pub enum Output {
     /// The result of a terminate, rollover, close or delete, or of a change of properties, epoch or offload
     /// state.
     RecordChanged {
-        /// The request.
+        /// The token that was returned when the change was requested.
         token: Token,
         /// `Ok` once the change is durable.
         result: Result<(), ChangeError>,

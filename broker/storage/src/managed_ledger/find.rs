@@ -44,7 +44,8 @@ impl Goal {
     }
 }
 
-/// Starts a search. Its result arrives as an event with `token`.
+/// Starts a search for an entry by publish time or message index. The result arrives as an event with
+/// `token`.
 pub(super) fn start(sources: Sources<'_>, token: Token, goal: Goal) {
     let spans = sources.state.search_span(|first_ms, first_index| match goal {
         Goal::Time(ms) => first_ms < ms,
@@ -106,8 +107,8 @@ async fn first_not_lost(source: &LedgerSource, id: u64, high: u64) -> Result<Opt
 /// trigger prefetching.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// As [`binary_search`], within one block. Reads the whole block at once, because repeated single reads would
-/// look sequential and trigger prefetching.
+/// Finds the target entry within one block of an offloaded object. Reads the whole block at once, because
+/// repeated single reads would look sequential and trigger prefetching.
 async fn search_block(source: &LedgerSource, goal: Goal, (low, high): (u64, u64)) -> Result<u64, ReadError> {
     let mut next = low;
     while next < high {

@@ -46,7 +46,8 @@ impl std::fmt::Debug for ManagedLedger {
     }
 }
 
-/// Borrows fields one by one, so that the caller can still borrow the other fields mutably.
+/// Collects the references that a read needs. It takes separate fields instead of `&self`, so that the caller
+/// can still borrow the other fields of `ManagedLedger` mutably.
 fn sources<'a>(cx: &'a Context, writes: &'a WritePath, last_refresh: &'a Arc<LastRefresh>) -> Sources<'a> {
     Sources { cx, state: &writes.record.state, writer: writes.tail.writer.as_deref(), last_refresh }
 }
@@ -149,7 +150,7 @@ impl ManagedLedger {
         self.request(|token| Job::Properties(token, properties))
     }
 
-    /// Stores the epoch of exclusive producers.
+    /// Stores the topic epoch, with which Pulsar fences earlier exclusive producers.
     pub fn set_topic_epoch(&mut self, epoch: u64) -> Token {
         self.request(|token| Job::Epoch(token, epoch))
     }
@@ -191,7 +192,7 @@ impl ManagedLedger {
         }
     }
 
-    /// Remembers the batch size of the entry at `at`. It is stored with the next change of the record.
+    /// Remembers the batch size of the entry at `at`. It is stored with the next change of the topic record.
     pub fn set_batch(&mut self, at: Position, messages: u32) {
         self.writes.record.state.batch = Some((at, messages));
     }

@@ -11,7 +11,8 @@ pub(super) type OffloadChange = (LedgerId, geminga_offload::state::Change);
 pub(super) enum Job {
     /// Closes the open ledger. An automatic rollover has no token, because no caller waits for its result.
     Roll(Option<Token>),
-    /// Uses the trim limits in force when it runs, which may differ from those at the time of the request.
+    /// Trims the topic. Uses the cursor floor and retention of the latest trim request, which may be newer
+    /// than the request that queued this job.
     Trim,
     Terminate(Token),
     Properties(Token, BTreeMap<String, String>),

@@ -13,7 +13,7 @@ use geminga_common::names::TopicName;
 use geminga_common::rng::Rng;
 use std::collections::BTreeMap;
 
-/// Maximum number of attempts when other writers keep changing the record.
+/// Maximum number of attempts to open a topic when other writers keep changing its metadata record.
 const ATTEMPTS: usize = 8;
 
 /// What to do if the topic does not exist.
@@ -21,7 +21,8 @@ const ATTEMPTS: usize = 8;
 pub enum CreateMode {
     /// Fail with [`OpenError::NotFound`].
     MustExist,
-    /// Create it with these properties. The conditions are checked in the creating transaction.
+    /// Create the topic with these properties. The `Compare` conditions are checked in the creating
+    /// transaction.
     CreateIfMissing(BTreeMap<String, String>, Vec<Compare>),
 }
 
@@ -31,7 +32,7 @@ pub enum OpenError {
     /// No such topic.
     #[error("topic does not exist")]
     NotFound,
-    /// A condition of the creation no longer holds. Compute the conditions again and retry.
+    /// A condition passed in `CreateIfMissing` no longer holds. Compute the conditions again and retry.
     #[error("the topic's namespace or partitions changed while it was being created; try again")]
     CreationLost,
     /// An owner with a higher epoch wrote the record, or the record keeps changing. Look up the owner again.
@@ -134,8 +135,8 @@ async fn load(
     }
 }
 
-/// The state as written, including any repair found when it was read back. Returns `None` if the record must
-/// be read again.
+/// Builds the opened topic from the `state` just committed, plus any changes that repair has made since.
+/// Returns `None` if the stored record differs in any other way and must be read again.
 fn opened(mut state: State, op_id: u64, done: commit::Committed) -> Option<Opened> {
     let ours = done.stored.is_none_or(|stored| state.adopt(&stored));
     ours.then_some(Opened { state, revision: done.record, op_id })

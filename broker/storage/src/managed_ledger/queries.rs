@@ -39,7 +39,8 @@ impl ManagedLedger {
         &self.state().properties
     }
 
-    /// The epoch of exclusive producers, or `None` if there never was one.
+    /// The topic epoch, with which Pulsar fences exclusive producers. `None` if there never was such a
+    /// producer.
     #[must_use]
     pub fn topic_epoch(&self) -> Option<u64> {
         self.state().topic_epoch
@@ -63,13 +64,13 @@ impl ManagedLedger {
         self.writes.life == Life::Dead
     }
 
-    /// Bytes that are queued or unacknowledged.
+    /// Bytes of appended entries that are queued or not yet acknowledged by bookies.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
         self.writes.appends.bytes()
     }
 
-    /// Entries that are queued or unacknowledged.
+    /// The number of appended entries that are queued or not yet acknowledged by bookies.
     #[must_use]
     pub fn pending_entries(&self) -> usize {
         self.writes.appends.queued() + self.writes.appends.in_flight()
@@ -81,7 +82,7 @@ impl ManagedLedger {
         self.state().next_index.0
     }
 
-    /// A snapshot for stats.
+    /// The managed ledger's current stats.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let meters = self.cx.deps.tier.as_ref().zip(self.meter.as_ref());
@@ -126,7 +127,8 @@ impl ManagedLedger {
         self.state().segments().first().is_some_and(|first| Position::new(first.id(), first.last()) < to)
     }
 
-    /// When [`Self::trim`] could next remove a ledger, in ms since 1970. `None` if waiting is not enough.
+    /// When [`Self::trim`] could next remove a ledger, in ms since 1970. `None` if the passing of time alone
+    /// will not make a ledger trimmable.
     #[must_use]
     pub fn next_trim_ms(
         &self,
@@ -234,7 +236,7 @@ impl ManagedLedger {
         self.state().segments().iter().any(|segment| segment.offload != OffloadState::Bookies)
     }
 
-    /// The offload work that is due now. See [`due`].
+    /// The uploads, and the deletions from bookies, that the topic should do now. See [`due`].
     #[must_use]
     pub fn offload_due(&self, rules: &Rules, retry_at: impl Fn(LedgerId) -> Option<u64>) -> Due {
         let open_bytes = self.state().open().map_or(0, |open| open.confirmed_bytes);
@@ -264,7 +266,7 @@ impl ManagedLedger {
         )
     }
 
-    /// The offloader's input for a closed ledger.
+    /// The upload job for offloading a closed ledger, and a reader for its entries.
     #[must_use]
     pub fn offload_job(&self, ledger: LedgerId) -> Option<(Job, LedgerReader)> {
         let (tier, segment) = (self.cx.deps.tier.as_ref()?, self.state().segment(ledger)?);

@@ -25,7 +25,8 @@ struct Fetch {
     window: usize,
 }
 
-/// Fetches in flight by start position, and the size of each recent window by the position where it ended.
+/// A topic's read-ahead state: the storage reads in flight by start position, and the size of each recent
+/// read-ahead window by the position where it ended.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     in_flight: HashMap<Position, Fetch>,
@@ -59,8 +60,8 @@ impl ReadAhead {
         ReadOutcome::Pending(token)
     }
 
-    /// When a cached block is nearly consumed, prefetches the next one. `behind` is the number of entries
-    /// left in the block, and `taken` the number that this read returned.
+    /// Prefetches the next entries when a reader has nearly consumed a block of cached ones. `behind` is the
+    /// number of entries left in the block, and `taken` the number that this read returned.
     fn fetch_ahead(
         &mut self,
         sources: Sources<'_>,
@@ -188,7 +189,8 @@ pub(super) fn read_at(
     ReadOutcome::Pending(token)
 }
 
-/// Corrects the error of a read that raced with a trim or an offload. Neither case is data loss.
+/// Corrects the error of a read that raced with a trim or an offload, so that it is not reported as data
+/// loss.
 pub(super) fn reclassify(sources: Sources<'_>, error: ReadError) -> ReadError {
     let first = sources.state.first();
     match error {

@@ -18,8 +18,8 @@ use geminga_offload::format::footer::Footer;
 use geminga_offload::reader::{Reader, Target, WINDOW_MAX};
 use std::sync::Arc;
 
-/// Maximum number of ledgers to prefetch. Each costs a request, which is more expensive than the bytes of a
-/// small ledger.
+/// Maximum number of offloaded ledgers to prefetch. Each costs an object store request, which is more
+/// expensive than the bytes of a small ledger.
 const AHEAD_MAX: usize = 16;
 
 /// The places from which one ledger can be read. Owns its data, so that it can move to a background task.
@@ -29,7 +29,7 @@ pub(super) struct LedgerSource {
     ledger: LedgerId,
     view: Option<LedgerView>,
     object: Option<(Reader, Target)>,
-    /// The following ledgers that are only in the object store, for prefetching.
+    /// The ledgers after this one that are only in the object store, for prefetching.
     next: Vec<Target>,
     /// The ledger is only in an object store, and none is configured.
     lacks_store: bool,
@@ -45,7 +45,7 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// The source for one ledger of the chain.
+    /// The bookies or offloaded object from which one of the topic's ledgers can be read.
     pub(super) fn of(&self, ledger: LedgerId) -> LedgerSource {
         let (mut view, mut object, mut lacks_store) = (None, None, false);
         match (self.writer, self.state.segment(ledger)) {
@@ -70,8 +70,8 @@ impl Sources<'_> {
         Some(Target { topic: self.state.topic_id, ledger, entries, object })
     }
 
-    /// The ledgers to prefetch after `ledger`. Stops at the first one that is on bookies, or at the prefetch
-    /// window.
+    /// The offloaded ledgers to prefetch after `ledger`. Stops at the first ledger that is on bookies, or at
+    /// the prefetch limit.
     pub(super) fn prefetch_targets(&self, ledger: LedgerId) -> Vec<Target> {
         let segments = self.state.segments();
         let behind = &segments[segments.partition_point(|segment| segment.id() <= ledger)..];
@@ -91,7 +91,7 @@ impl LedgerSource {
         self.ledger
     }
 
-    /// This source without the object store.
+    /// Returns a source that reads this ledger only from bookies, never from the object store.
     pub(super) fn bookies_only(self) -> Self {
         Self { object: None, next: Vec::new(), lacks_store: false, ..self }
     }
@@ -121,8 +121,8 @@ impl LedgerSource {
         }
         let Some((reader, target)) = &self.object else { return Err(failed) };
         let ledger = self.ledger;
-        // The offload reader runs this on its own pool, which keeps checksum work off the threads that serve
-        // publishers.
+        // The offload reader runs this decoding closure on its own thread pool, which keeps checksum work off
+        // the threads that serve publishers.
         let open = move |entries| decode_entries(ledger, entries);
         match reader.read(*target, first..=last, bytes_max, self.next.clone(), open).await {
             Ok(entries) => self.checked(first, last, entries),
@@ -130,7 +130,7 @@ impl LedgerSource {
         }
     }
 
-    /// The object's index, if the ledger is only in the object store.
+    /// The block index of the ledger's offloaded object, if the ledger is only in the object store.
     pub(super) async fn object_index(&self) -> Result<Option<Arc<Footer>>, ReadError> {
         let Some((reader, target)) = self.object.as_ref().filter(|_| self.view.is_none()) else {
             return Ok(None);

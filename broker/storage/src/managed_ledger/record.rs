@@ -12,7 +12,7 @@ use geminga_offload::state_encoding::StoredError;
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// Version of both formats.
+/// The format version of topic records and of tombstones.
 const VERSION: u32 = 1;
 /// Version of a topic record with offloaded ledgers. It stops builds without offloading from rewriting the
 /// record.
@@ -27,7 +27,7 @@ pub enum RecordError {
     /// A closed ledger in the record cannot be decoded.
     #[error(transparent)]
     Ledger(#[from] ledger_record::DecodeError),
-    /// Written by a newer version.
+    /// The record has a format version that this build does not know.
     #[error("unsupported topic record version {0}")]
     Version(u32),
     /// A ledger's offload state cannot be decoded.
@@ -78,7 +78,7 @@ struct StoredTopic {
 
 #[derive(Clone, PartialEq, Message)]
 struct StoredSegment {
-    /// Encoded by `ClosedLedger::encode`.
+    /// The ledger's metadata, encoded by `ClosedLedger::encode`.
     #[prost(bytes = "bytes", tag = "1")]
     ledger: Bytes,
     #[prost(uint64, tag = "2")]
@@ -87,7 +87,8 @@ struct StoredSegment {
     first_publish_ms: u64,
     #[prost(uint64, tag = "4")]
     closed_ms: u64,
-    /// Encoded by `OffloadState::encode`. Absent while the ledger is only on bookies.
+    /// The ledger's offload state, encoded by `OffloadState::encode`. Absent while the ledger is only on
+    /// bookies.
     #[prost(bytes = "bytes", optional, tag = "5")]
     offload: Option<Bytes>,
 }
@@ -114,7 +115,7 @@ struct StoredTombstone {
     deleted_ms: u64,
 }
 
-/// Encodes a topic record. `op_id` identifies this write.
+/// Encodes a topic's metadata record. `op_id` is a random id by which the writer can recognise this write.
 #[must_use]
 pub fn encode(state: &State, op_id: u64) -> Bytes {
     let open = state.open();
@@ -206,7 +207,7 @@ pub fn closed_ledgers(bytes: &[u8]) -> Result<Vec<ClosedLedger>, RecordError> {
     Ok(held)
 }
 
-/// The record as stored, if its version is known.
+/// Decodes the protobuf message of a topic record, and rejects an unknown format version.
 fn known(bytes: &[u8]) -> Result<StoredTopic, RecordError> {
     let stored = StoredTopic::decode(bytes)?;
     if ![VERSION, VERSION_OFFLOAD].contains(&stored.version) {

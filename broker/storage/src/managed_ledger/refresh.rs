@@ -16,10 +16,11 @@ use geminga_common::ids::{EntryId, LedgerId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Minimum interval between two reloads of the record.
+/// Minimum interval between two reloads of a topic's metadata record.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time and result of a topic's latest reload. The lock allows only one reload at a time.
+/// The time and result of the latest reload of a topic's metadata record. The lock allows one reload at a
+/// time.
 #[derive(Debug, Default)]
 pub(super) struct LastRefresh(tokio::sync::Mutex<Option<(Mono, Option<Arc<RefreshedRecord>>)>>);
 
@@ -30,7 +31,8 @@ pub(super) struct BookieReader {
     key: String,
     last_refresh: Arc<LastRefresh>,
     events: Events,
-    /// The open ledger. It needs no reload, because its writer knows its ensembles.
+    /// The topic's open ledger. A failed read of it does not reload the topic record, because the ledger's
+    /// writer knows its ensembles.
     open: Option<LedgerId>,
 }
 
@@ -40,7 +42,8 @@ impl BookieReader {
         Self { deps: cx.deps.clone(), key, last_refresh, events: cx.events.clone(), open }
     }
 
-    /// As `Ledgers::read`, with one retry if the read fails and the record lists other bookies by now.
+    /// Reads entries from bookies. If that fails, retries once if the reloaded topic record lists other
+    /// bookies.
     pub(super) async fn read(
         &self,
         view: &LedgerView,
@@ -70,7 +73,8 @@ impl BookieReader {
         (now != *known).then_some(now)
     }
 
-    /// Returns the record, at most [`REFRESH_INTERVAL`] old, and whether this call loaded it.
+    /// Returns the topic's metadata record, at most [`REFRESH_INTERVAL`] old, and whether this call loaded
+    /// it.
     async fn refresh(&self) -> (Option<Arc<RefreshedRecord>>, bool) {
         let mut last = self.last_refresh.0.lock().await;
         let now = self.deps.clock.mono();

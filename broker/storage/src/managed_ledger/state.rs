@@ -25,18 +25,18 @@ const CLOCK_JITTER_MS: u64 = 60_000;
 /// The largest difference between a producer's clock and ours at which its publish time is still used.
 const SKEW_MS: u64 = 30_000;
 
-/// A closed ledger of the chain; never empty.
+/// A closed, non-empty ledger of a topic. Unrelated to a bookie's segment files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Segment {
     ledger: ClosedLedger,
     last: EntryId,
-    /// Index of its first message.
+    /// The topic-wide index of the ledger's first message.
     pub first_index: MessageIndex,
-    /// Timestamp of its first entry in ms. For a recovered ledger, a lower bound.
+    /// Timestamp of the ledger's first entry in ms. For a recovered ledger, a lower bound.
     pub first_publish_ms: u64,
-    /// When it was closed, ms since 1970.
+    /// When the ledger was closed, in ms since 1970.
     pub closed_ms: u64,
-    /// Whether it is on bookies, in the object store or being uploaded.
+    /// Whether the ledger is on bookies, in the object store or being uploaded.
     pub offload: OffloadState,
 }
 
@@ -53,37 +53,37 @@ impl Segment {
         Some(Self { ledger, last, first_index, first_publish_ms, closed_ms, offload: OffloadState::Bookies })
     }
 
-    /// The closed ledger.
+    /// The closed ledger's metadata, including its ensembles.
     #[must_use]
     pub fn ledger(&self) -> &ClosedLedger {
         &self.ledger
     }
 
-    /// Its id.
+    /// The ledger's id.
     #[must_use]
     pub fn id(&self) -> LedgerId {
         self.ledger.id
     }
 
-    /// Its last entry.
+    /// The id of the ledger's last entry.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.last
     }
 
-    /// Its entry count and length, which its offloaded object must match.
+    /// The ledger's entry count and length, which its offloaded object must match.
     #[must_use]
     pub fn closed(&self) -> LedgerTotals {
         LedgerTotals { entries: self.entries(), length: self.bytes() }
     }
 
-    /// How many entries it holds.
+    /// The number of entries in the ledger.
     #[must_use]
     pub fn entries(&self) -> u64 {
         self.last.0 + 1
     }
 
-    /// Bytes of headers and payloads.
+    /// The total bytes of the ledger's entry headers and payloads.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.ledger.length
@@ -93,25 +93,25 @@ impl Segment {
 /// The open ledger at the end of the chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpenTail {
-    /// The ledger.
+    /// The open ledger's id.
     pub id: LedgerId,
-    /// Index of its first message.
+    /// The topic-wide index of the open ledger's first message.
     pub first_index: MessageIndex,
-    /// When it was created, ms since 1970.
+    /// When the ledger was created, in ms since 1970.
     pub created_ms: u64,
-    /// When it was created, monotonic.
+    /// When the ledger was created, on the monotonic clock.
     pub created: Mono,
-    /// Time stamp of its first entry.
+    /// Timestamp of the ledger's first entry in ms; `None` while the ledger is empty.
     pub first_publish_ms: Option<u64>,
-    /// When the last entry was sent, monotonic.
+    /// When the last entry was sent to bookies, on the monotonic clock.
     pub last_sent: Mono,
-    /// Entries sent.
+    /// The number of entries sent to this ledger's bookies, including the confirmed ones.
     pub sent: u64,
-    /// Bytes of headers and payloads sent.
+    /// Bytes of headers and payloads sent to this ledger's bookies.
     pub sent_bytes: u64,
-    /// Entries confirmed.
+    /// The number of this ledger's entries that are durable on the ack quorum.
     pub confirmed: u64,
-    /// Bytes of headers and payloads confirmed.
+    /// Bytes of headers and payloads that are durable on the ack quorum.
     pub confirmed_bytes: u64,
 }
 
@@ -134,7 +134,7 @@ impl OpenTail {
     }
 }
 
-/// What a committed transaction changes.
+/// The changes that one metadata transaction makes to a topic's state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Change {
     /// Closes the open ledger with this final metadata, at this time (ms since 1970).
@@ -147,7 +147,7 @@ pub struct Change {
     pub terminate: bool,
     /// New properties of the topic.
     pub properties: Option<BTreeMap<String, String>>,
-    /// New topic epoch.
+    /// The new topic epoch, with which Pulsar fences earlier exclusive producers.
     pub topic_epoch: Option<u64>,
     /// New offload states of closed ledgers.
     pub offload: Vec<(LedgerId, OffloadState)>,
@@ -158,9 +158,9 @@ pub struct Change {
 pub struct State {
     /// The topic's own id.
     pub topic_id: TopicId,
-    /// Owner epoch that wrote the record last.
+    /// The bundle epoch of the broker that last wrote the topic record.
     pub writer_epoch: OwnerEpoch,
-    /// Epoch of exclusive producers; `None` before the first.
+    /// The topic epoch, with which Pulsar fences exclusive producers; `None` before the first such producer.
     pub topic_epoch: Option<u64>,
     /// The topic takes no more entries.
     pub terminated: bool,
@@ -168,16 +168,16 @@ pub struct State {
     pub properties: BTreeMap<String, String>,
     /// When the topic was created, ms since 1970.
     pub created_ms: u64,
-    /// Index of the next message to be sent.
+    /// The topic-wide index that the next message sent to bookies gets.
     pub next_index: MessageIndex,
-    /// Last confirmed entry ever, trimmed or not.
+    /// The position of the topic's last durable entry, even if it has been trimmed.
     pub last: Option<Position>,
     /// The position of an entry and its batch size, with 0 for an unbatched message. Only used while that
     /// entry is the last one.
     pub batch: Option<(Position, u32)>,
     /// The next ledger's sequence number within this topic.
     pub next_ordinal: u64,
-    /// The most recently assigned timestamp, in ms since 1970.
+    /// The timestamp that was given to the topic's newest entry, in ms since 1970.
     pub last_stamp_ms: u64,
     segments: Vec<Segment>,
     /// For each closed ledger, the total entries and bytes of all earlier ones.
@@ -207,8 +207,8 @@ impl State {
         }
     }
 
-    /// Sets the chain from a stored record. Returns false if the ledger ids do not increase, which means that
-    /// the record is corrupt.
+    /// Sets the topic's ledger list from a stored record. Returns false if the ledger ids do not increase,
+    /// which means that the record is corrupt.
     #[must_use]
     pub fn set_chain(&mut self, segments: Vec<Segment>, open: Option<OpenTail>) -> bool {
         let rising = segments.windows(2).all(|w| w[0].id() < w[1].id());
@@ -267,7 +267,7 @@ impl State {
         }
     }
 
-    /// Applies a change.
+    /// Applies a change of the topic record, such as a rollover or a trim, to this state.
     ///
     /// # Panics
     /// If the change opens a second ledger, or a ledger whose id is not above all earlier ones.
@@ -382,7 +382,8 @@ impl State {
 
     // ---- positions ----------------------------------------------------------------------------------------
 
-    /// Entries confirmed in a ledger of the chain; `None` when it is not (or no longer) in it.
+    /// The number of confirmed entries in a ledger; `None` if the ledger does not belong to the topic (any
+    /// more).
     #[must_use]
     pub fn entries_of(&self, ledger: LedgerId) -> Option<u64> {
         if let Some(open) = self.open.as_ref().filter(|o| o.id == ledger) {
@@ -401,7 +402,7 @@ impl State {
         closed.or_else(open)
     }
 
-    /// A closed ledger of the chain.
+    /// Looks up one of the topic's closed ledgers by id.
     #[must_use]
     pub fn segment(&self, ledger: LedgerId) -> Option<&Segment> {
         self.segments.binary_search_by_key(&ledger, Segment::id).ok().map(|i| &self.segments[i])
@@ -584,8 +585,8 @@ impl State {
         count
     }
 
-    /// When the first closed ledger can be trimmed, in ms since 1970. Returns `None` if waiting is not
-    /// enough. See [`Self::trim_choice`] for `floor`.
+    /// When the first closed ledger can be trimmed, in ms since 1970. Returns `None` if the passing of time
+    /// alone will not make it trimmable. See [`Self::trim_choice`] for `floor`.
     #[must_use]
     pub fn next_trim_ms(&self, floor: Option<Position>, retention: Retention, now_ms: u64) -> Option<u64> {
         let first = self.trimmable().first()?;

@@ -8,27 +8,27 @@ use geminga_bookie_client::ledgers::ReplicationStatus;
 use geminga_common::ids::{LedgerId, Position};
 use geminga_offload::meters::OffloadStats;
 
-/// One ledger of the chain.
+/// Stats of one of a topic's ledgers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerStats {
-    /// The ledger.
+    /// The ledger's id.
     pub id: LedgerId,
-    /// Entries confirmed.
+    /// The number of durable entries in the ledger.
     pub entries: u64,
-    /// Bytes of headers and payloads confirmed.
+    /// Bytes of headers and payloads of the ledger's durable entries.
     pub bytes: u64,
-    /// Some of its entries may be below their write quorum.
+    /// Whether some of the ledger's entries may have fewer copies than the write quorum.
     pub under_replicated: bool,
-    /// It is in the object store, verified.
+    /// Whether the ledger has a verified copy in the object store.
     pub offloaded: bool,
-    /// When it was closed, ms since 1970; `None` while open.
+    /// When the ledger was closed, in ms since 1970; `None` while it is open.
     pub closed_ms: Option<u64>,
 }
 
-/// A managed ledger at one moment.
+/// A snapshot of a managed ledger's stats.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Stats {
-    /// Entries made durable since it was opened.
+    /// Entries made durable since the topic was opened on this broker.
     pub entries_added: u64,
     /// Stored entries.
     pub entries: u64,
@@ -38,9 +38,9 @@ pub struct Stats {
     pub current_ledger_entries: u64,
     /// Bytes of the open ledger.
     pub current_ledger_bytes: u64,
-    /// When a ledger was last created by this handle, ms since 1970; 0 for never.
+    /// When a ledger was last created since the topic was opened, in ms since 1970; 0 for never.
     pub last_ledger_created_ms: u64,
-    /// When a creation last failed, ms since 1970; 0 for never.
+    /// When creating a ledger last failed, in ms since 1970; 0 for never.
     pub last_ledger_creation_failure_ms: u64,
     /// Ledgers closed early for repair since the topic was opened.
     pub rolls_for_repair: u64,
@@ -50,7 +50,7 @@ pub struct Stats {
     pub last_publish_ms: u64,
     /// Last durable entry.
     pub last_confirmed: Option<Position>,
-    /// `LedgerOpened`, `NoLedger`, `Terminated`, `Closing` or `Closed`.
+    /// The managed ledger's state: `LedgerOpened`, `NoLedger`, `Terminated`, `Closing` or `Closed`.
     pub state: &'static str,
     /// Offload metrics. `None` without an object store.
     pub offload: Option<OffloadStats>,
@@ -61,9 +61,9 @@ pub struct Stats {
 /// When an entry was published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntryTime {
-    /// Milliseconds since 1970.
+    /// The entry's exact or estimated timestamp, in ms since 1970.
     pub ms: u64,
-    /// `ms` is an estimate, and a read from bookies would give the exact time.
+    /// Whether `ms` is an estimate that reading the entry from bookies would make exact.
     pub worth_reading: bool,
 }
 

@@ -29,7 +29,8 @@ enum NextId {
     #[default]
     Unknown,
     Requested,
-    /// The id and the time of its allocation. It expires after [`ID_LIFETIME`].
+    /// The id allocated for the next ledger, and the time of its allocation. It expires after
+    /// [`ID_LIFETIME`].
     Ready(LedgerId, Mono),
 }
 
@@ -44,7 +45,7 @@ pub(super) struct TailCounters {
 /// The open ledger's writer and the rollover state.
 #[derive(Default)]
 pub(super) struct Tail {
-    /// `None` until the first append, and after the open ledger is closed.
+    /// The open ledger's writer. `None` until the first append, and after the open ledger is closed.
     pub(super) writer: Option<Box<dyn Writer>>,
     pub(super) counters: TailCounters,
     next_id: NextId,
@@ -52,7 +53,8 @@ pub(super) struct Tail {
     sealed: Option<Mono>,
     /// Set when a rollover fails. Until this time the open ledger may exceed its limits.
     postponed_until: Option<Mono>,
-    /// Limits the warning about failed ledger creation, because clients retry immediately and indefinitely.
+    /// Rate-limits the warning about failed ledger creation, because clients retry immediately and
+    /// indefinitely.
     no_ledger: LogLimiter,
     repair_roll: RepairRoll,
 }
@@ -77,7 +79,7 @@ impl Tail {
         self.repair_roll.is_due(now)
     }
 
-    /// Records that a rollover was started for repair.
+    /// Records that a rollover was started because the open ledger is under-replicated.
     pub(super) fn rolling_for_repair(&mut self, cx: &Context, state: &State, now: Mono) {
         let ledger = state.open().map(|open| open.id);
         tracing::info!(

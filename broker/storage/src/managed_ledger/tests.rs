@@ -1,4 +1,4 @@
-//! Managed ledgers on in-memory bookies, and tests of the pure state.
+//! Tests of managed ledgers on in-memory bookies, and of their I/O-free `State`.
 
 mod bookie_failures;
 mod concurrent_repair;
@@ -48,7 +48,8 @@ async fn what_is_appended_is_read_back_across_rolls_from_cache_and_from_bookies(
     assert_eq!(owner.ml.messages_between(first, owner.ml.end_position()), 90);
 }
 
-/// The ledger writer fills in `bytes_before`, so cached entries do not have it.
+/// Returns the cached entries with `bytes_before` copied from the stored ones, so that they can be compared.
+/// The ledger writer fills in that field, so cached entries lack it.
 fn from_cache_without_bytes(cached: &[ReadEntry], stored: &[ReadEntry]) -> Vec<ReadEntry> {
     let mut cached = cached.to_vec();
     for (c, s) in cached.iter_mut().zip(stored) {
@@ -188,8 +189,8 @@ async fn an_idle_ledger_closes_and_still_serves_point_reads_and_searches() {
     assert_eq!(owner.found(token).await, None);
     let mut owner = rig.open().await;
     assert_eq!(owner.ml.properties().get("a").map(String::as_str), Some("b"));
-    // The result ends with the entry that reaches the limit, even inside a run. At least one entry is
-    // returned.
+    // The result ends with the entry that reaches `bytes_max`, even among consecutive positions. At least one
+    // entry is returned.
     for (bytes_max, found) in
         [(usize::MAX, &[4, 1, 2, 11][..]), (0, &[4]), (HEADER_LEN + payload(4).len() + 1, &[4, 1])]
     {
@@ -347,7 +348,7 @@ fn positions_skip_ledger_ends_and_empty_or_unknown_ledgers() {
     assert_eq!(s.previous(at(3, 0)), None);
     assert_eq!((s.rank(s.first()), s.rank(at(7, 1)), s.rank(s.end())), ((0, 0), (5, 500), (9, 900)));
     assert_eq!((s.index_rank(at(7, 1)), s.index_rank(s.end())), (10, 18));
-    // Walking visits every entry once.
+    // Stepping with `next` from the first position to the end visits every entry once.
     let mut walked = 0;
     let mut p = s.first();
     while p < s.end() {

@@ -27,12 +27,12 @@ pub fn delete_ledgers(deps: &Deps, gone: Vec<ClosedLedger>) {
     });
 }
 
-/// True once the ledger and its tombstone are gone.
+/// Deletes a ledger from its bookies, then removes its tombstone. Returns whether both succeeded.
 async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
     if !deps.ledgers.delete(&ledger.view()).await {
         return false;
     }
-    // A ledger that was closed while under-replicated still has its own record.
+    // Also delete the ledger's metadata record, which remains if it closed under-replicated.
     let ops = vec![Op::delete(deps.keys.tombstone(ledger.id)), Op::delete(deps.keys.ledger(ledger.id))];
     match deps.meta.txn(Txn { compares: Vec::new(), ops }).await {
         Ok(_) => true,
@@ -53,7 +53,7 @@ async fn delete(deps: &Deps, ledger: &ClosedLedger) -> bool {
 /// The tombstones cannot be listed.
 pub async fn sweep_tombstones(deps: &Deps, pause: Duration) -> Result<usize, MetaError> {
     let (prefix, stop) = (deps.keys.tombstones_prefix(), deps.tasks.token());
-    // A page at a time: there may be as many as there are ledgers.
+    // List the tombstones a page at a time, because there may be as many as there are ledgers.
     let (mut left, mut pages) = (0, Pages::new(&*deps.meta, &prefix));
     while let Some(page) = pages.next().await? {
         for stored in &page {

@@ -44,13 +44,13 @@ async fn lease(meta: &dyn MetadataStore, keys: &Keys) -> Result<Option<std::ops:
     Ok(won.then_some(last + 1..end + 1))
 }
 
-/// Why the counter was not raised.
+/// Why the topic id counter in the metadata store could not be increased.
 #[derive(Debug, thiserror::Error)]
 pub enum RaiseError {
-    /// The counter cannot be read.
+    /// The stored topic id counter cannot be decoded.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// Metadata failed; retry.
+    /// The metadata store failed. Retry.
     #[error(transparent)]
     Meta(#[from] MetaError),
 }
@@ -74,7 +74,8 @@ pub async fn pass_over(meta: &dyn MetadataStore, keys: &Keys) -> Result<(), Rais
     raise(meta, keys, TopicId(last.saturating_add(SKIPPED_IDS))).await
 }
 
-/// The last id that was reserved, and the condition that it is still the last.
+/// Reads the last reserved topic id. Also returns a transaction condition that the counter is still
+/// unchanged.
 async fn counter(meta: &dyn MetadataStore, key: &str) -> Result<(u64, Compare), RaiseError> {
     Ok(match meta.get(key).await? {
         None => (0, Compare::Absent(key.to_owned())),

@@ -24,7 +24,7 @@ use geminga_common::tasks::OnFailure;
 use std::collections::VecDeque;
 use std::task::Poll;
 
-/// Maximum number of entries in one call to the writer.
+/// Maximum number of entries that are passed to the ledger writer in one call.
 const BATCH_MAX: usize = 1024;
 /// Maximum number of ledgers that one transaction trims. Each may add a tombstone and an object deletion
 /// record, and the transaction's other writes must fit too.
@@ -35,11 +35,11 @@ pub(super) enum Life {
     Alive,
     /// New appends are refused. Accepted ones are still sent.
     Closing,
-    /// Closed, deleted or permanently failed.
+    /// The managed ledger is closed, deleted or permanently failed.
     Dead,
 }
 
-/// All state that appends and record changes modify.
+/// The state of a managed ledger that appends and changes of the topic record modify.
 pub(super) struct WritePath {
     pub(super) record: CommittedRecord,
     pub(super) tail: Tail,
@@ -48,7 +48,7 @@ pub(super) struct WritePath {
     /// Entries made durable since the topic was opened.
     pub(super) entries_added: u64,
     jobs: VecDeque<Job>,
-    /// The transaction in flight, and the job that it completes.
+    /// The metadata transaction in flight, and the requested change, if any, that it completes.
     committing: Option<(PendingUpdate, Option<Job>)>,
     /// The durable cursor floor and the retention from the latest trim request.
     trim_limits: Option<(Option<Position>, Retention)>,
@@ -108,7 +108,7 @@ impl WritePath {
         }
     }
 
-    /// Queues a job, or reports why it is refused.
+    /// Queues a requested change of the topic record, or reports why it is refused.
     pub(super) fn request(&mut self, cx: &Context, job: Job) {
         if matches!(job, Job::Delete(_)) && self.life != Life::Dead {
             self.fail_queued(AppendFailure::Deleted);
@@ -118,8 +118,8 @@ impl WritePath {
             Job::Terminate(_) if self.record.state.terminated => Some(ChangeError::Terminated),
             // A close is always attempted. If it cannot be committed, the next owner recovers the ledger.
             Job::Close(_) => None,
-            // The ownership lease is in doubt. Refuse the job, because it could stop the writer and then fail
-            // to commit.
+            // This broker's lease may have expired. Refuse the change, because it could stop the ledger
+            // writer and then fail to commit.
             _ if !(cx.deps.may_change)() => Some(ChangeError::MetadataUnavailable),
             _ => None,
         };
@@ -151,7 +151,7 @@ impl WritePath {
 
     // ---- events -------------------------------------------------------------------------------------------
 
-    /// Acknowledges entries up to the LAC, in order.
+    /// Handles an event of the ledger writer, and acknowledges entries up to the LAC, in order.
     pub(super) fn on_writer(&mut self, cx: &Context, event: WriterEvent, out: &mut Vec<Output>) {
         let Some(writer) = self.tail.writer.as_mut().filter(|w| w.ledger() == event.ledger) else { return };
         let progress = writer.on_event(event);
@@ -226,7 +226,8 @@ impl WritePath {
         }
     }
 
-    /// Makes all possible progress after an event or tick, and hands over the deferred outputs.
+    /// Sends queued entries and starts queued changes after an event or tick, then moves pending outputs to
+    /// `out`.
     pub(super) fn advance_and_report(&mut self, cx: &Context, out: &mut Vec<Output>) {
         self.advance(cx);
         out.append(&mut self.deferred);
@@ -234,8 +235,8 @@ impl WritePath {
 
     // ---- progress -----------------------------------------------------------------------------------------
 
-    /// Makes all possible progress after a request. Requests return no outputs, so a wake-up event makes the
-    /// topic's task collect them.
+    /// Sends queued entries and starts queued changes after a request. Requests return no outputs, so a
+    /// wake-up event makes the topic's task collect them.
     fn advance_and_wake(&mut self, cx: &Context) {
         self.advance(cx);
         if !self.deferred.is_empty() {
@@ -280,7 +281,7 @@ impl WritePath {
         }
     }
 
-    /// Starts the next job or rollover. Returns whether another step may follow immediately.
+    /// Starts the next queued change or rollover. Returns whether another step may follow immediately.
     fn step(&mut self, cx: &Context) -> bool {
         let flushed = self.appends.queued() == 0;
         match self.jobs.front() {
@@ -303,7 +304,7 @@ impl WritePath {
         false
     }
 
-    /// Starts the first job, which does not affect the open ledger.
+    /// Starts the oldest queued change, which must be one that leaves the open ledger alone, such as a trim.
     fn change_record(&mut self, cx: &Context) -> bool {
         let Some(job) = self.jobs.pop_front() else { return false };
         let (mut change, mut obsolete) = (Change::default(), Obsolete::default());
@@ -331,7 +332,8 @@ impl WritePath {
         false
     }
 
-    /// Starts the first job, which closes the open ledger in the same transaction.
+    /// Starts the oldest queued change, which must be one that also closes the open ledger, such as a
+    /// terminate.
     fn close_for_job(&mut self, cx: &Context) -> bool {
         let Poll::Ready(close) = self.poll_close(cx) else { return false };
         let Some(job) = self.jobs.pop_front() else { return false };
@@ -352,8 +354,8 @@ impl WritePath {
         false
     }
 
-    /// As [`Tail::poll_close`]. If the writer has failed, fails the managed ledger permanently and returns
-    /// `Pending`.
+    /// Polls for the plan that closes the open ledger; see [`Tail::poll_close`]. If the ledger writer has
+    /// failed, fails the managed ledger permanently and returns `Pending`.
     fn poll_close(&mut self, cx: &Context) -> Poll<Option<ClosePlan>> {
         match self.tail.poll_close(cx, self.appends.in_flight()) {
             Poll::Ready(Ok(close)) => Poll::Ready(close),

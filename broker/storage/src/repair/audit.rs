@@ -35,8 +35,8 @@ use std::time::Duration;
 /// unknown.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const METADATA: &str = "the metadata store";
-/// The ledger named in the liveness probe. Any id works: the response comes from the expected incarnation,
-/// and only after its journal holds all earlier writes.
+/// The ledger id in the request that checks whether a bookie is alive. Any id works: the response comes from
+/// the expected incarnation, and only after its journal holds all earlier writes.
 const PROBE_LEDGER: LedgerId = LedgerId(0);
 /// Number of open ledgers that are checked concurrently.
 const CONCURRENCY: usize = 16;
@@ -44,13 +44,13 @@ const CONCURRENCY: usize = 16;
 const RECHECK_DELAYS: [Duration; 3] =
     [Duration::from_millis(20), Duration::from_millis(180), Duration::from_millis(800)];
 
-/// A replica audit, with the services that it queries.
+/// A live check of whether all ledgers are fully replicated. Holds the services that it queries.
 pub struct ReplicaAudit<'r> {
-    /// Calls to bookies.
+    /// The RPC client for bookies.
     pub rpc: &'r dyn BookieRpc,
     /// The metadata store.
     pub metadata: &'r dyn MetadataStore,
-    /// Metadata key layout.
+    /// Builds the keys of records in the metadata store.
     pub keys: &'r Keys,
 }
 

@@ -18,9 +18,10 @@ use std::time::Duration;
 /// Delays before repairs that could not complete (stuck repairs) are retried, and before under-replicated
 /// open ledgers are counted again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(120));
-/// Pause after the metadata watch has ended.
+/// Pause before the metadata store is watched again after a watch has ended.
 const REWATCH_PAUSE: Duration = Duration::from_secs(2);
-/// Delay that lets related changes arrive together. A returning bookie causes several.
+/// Delay between a change and the repair scan, so that one scan covers related changes. A returning bookie
+/// causes several.
 const SETTLE: Duration = Duration::from_millis(300);
 /// While a repair cannot complete, the minimum pause before a closing ledger triggers another scan. With a
 /// bookie down, every ledger closes under-replicated, and each scan checks all such ledgers.
@@ -30,7 +31,8 @@ const DATA_LOSS_RESCAN: Duration = Duration::from_secs(20);
 /// Interval between unconditional full scans. They catch changes that the watch missed.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// The time of the next attempt if work remains. Otherwise resets the backoff.
+/// Returns the time of the next retry if repair work remains. Otherwise resets the backoff and returns
+/// `None`.
 fn next_attempt(retries: &mut Retries, work_remains: bool, now: Mono) -> Option<Mono> {
     if !work_remains {
         retries.reset();
@@ -45,7 +47,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Starts the task. It repairs whenever this broker is the leader.
+    /// Starts the repair task. It repairs ledgers only while this broker is the elected repair leader.
     pub fn start(deps: Deps, tasks: &TaskGroup) {
         let controller = Self { deps, rng: Mutex::new(Rng::from_system()) };
         let stop = tasks.token();

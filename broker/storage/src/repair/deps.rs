@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The repair task's access to bookies.
 #[derive(Clone)]
 pub struct BookieAccess {
-    /// Calls to bookies.
+    /// The RPC client for bookies.
     pub rpc: Arc<dyn BookieRpc>,
     /// The known bookies.
     pub registry: Registry,
@@ -28,18 +28,18 @@ pub struct BookieAccess {
 pub struct Deps {
     /// Access to bookies.
     pub bookies: BookieAccess,
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
     /// The metadata store.
     pub metadata: Arc<dyn MetadataStore>,
-    /// Metadata key layout.
+    /// Builds the keys of records in the metadata store.
     pub keys: Arc<Keys>,
-    /// The lease that holds the leader key.
+    /// This broker's metadata session. Its lease holds the key that elects the repair leader.
     pub session: Session,
     /// Name of this broker.
     pub member: String,
-    /// Identifies this run of the broker.
+    /// Identifies this broker process, to tell it from an earlier one with the same name.
     pub process: u64,
-    /// Where progress is reported.
+    /// The shared repair stats, which `/metrics` and the REST API read.
     pub status: Arc<Status>,
 }

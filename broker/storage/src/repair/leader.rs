@@ -9,9 +9,10 @@ use geminga_common::metadata::session::Session;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Txn, TxnOutcome, WatchEvent};
 use std::time::Duration;
 
-/// Pause after a metadata error, or while the session has no confirmed lease.
+/// Pause before the next election attempt, after a metadata error or while this broker has no confirmed
+/// lease.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Interval at which the key is checked again, in case the watch misses its deletion.
+/// Interval at which the repair leader key is checked again, in case the watch misses its deletion.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits until this broker is the leader. Returns the generation of the lease that holds the key; it changes
@@ -70,8 +71,8 @@ async fn attempt(
     }
     match store.get(&key).await? {
         None => return Ok(None),
-        // The key is ours. Either the response was lost, or the key belongs to an expired lease and will
-        // disappear.
+        // The leader key names this broker. Either the response to our write was lost, or the key belongs to
+        // an expired lease and will disappear.
         Some(stored) if stored.value == mine => {
             return Ok(session.held().filter(|held| held.1 == generation).map(|held| held.1));
         }
@@ -84,7 +85,7 @@ async fn attempt(
             }
         }
     };
-    // Whether or not this times out, the next attempt checks the key.
+    // Wait for the leader key's deletion. After a timeout too, the next attempt checks the key.
     let _late = tokio::time::timeout(RECHECK_INTERVAL, gone).await;
     Ok(None)
 }

@@ -16,7 +16,8 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome};
 use geminga_common::names::{Bundle, TopicName};
 
-/// Attempts to update a record that its owner keeps changing, before the ledger is left for the next scan.
+/// Attempts to update a topic or cursor log record that its broker keeps changing, before the ledger is left
+/// for the next repair scan.
 const ATTEMPTS: u32 = 5;
 
 /// The key of the topic or cursor log record that lists the ledger, derived from the ledger's attributes.
@@ -46,18 +47,19 @@ fn with_ledger(keys: &Keys, record: &Record, ledger: &ClosedLedger) -> Option<By
     topic_record::with_ledger(&record.value, ledger).ok().flatten()
 }
 
-/// The outcome of [`publish`].
+/// The outcome of storing a repaired ledger's metadata with [`publish`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Published {
-    /// The records hold the new version.
+    /// The ledger's repaired metadata is stored.
     Done,
-    /// The ledger has left its owner's record, or is not in it yet.
+    /// The record of the ledger's topic or cursor log no longer lists it as closed, or does not yet.
     Absent,
-    /// The ledger was changed concurrently.
+    /// Another writer changed the ledger's metadata during the repair.
     Moved,
 }
 
-/// Replaces `old` with `new`, in the owner's record and in the ledger's own record.
+/// Replaces a ledger's metadata `old` with the repaired `new`, both in the record of its topic or cursor log
+/// and in the ledger's own record.
 pub(super) async fn publish(
     store: &dyn MetadataStore,
     keys: &Keys,
@@ -90,7 +92,8 @@ pub(super) async fn publish(
     doubt.map_or(Ok(Published::Moved), Err)
 }
 
-/// Whether the owner's record lists the ledger, as open or closed. An unreadable record counts as listing it.
+/// Whether a topic or cursor log record lists the ledger, as open or closed. An unreadable record counts as
+/// listing it.
 pub(super) fn has(keys: &Keys, owner: &Record, id: LedgerId) -> bool {
     let open = if keys.bundle_of_cursor_log_key(&owner.key).is_some() {
         Chain::decode(&owner.value).map_or(true, |chain| chain.open == Some(id))
@@ -105,7 +108,8 @@ fn find(keys: &Keys, owner: &Record, id: LedgerId) -> Option<ClosedLedger> {
     closed_ledgers(keys, owner)?.into_iter().find(|ledger| ledger.id == id)
 }
 
-/// Returns `None` if the ledger's own record is not closed, because its recovery is then still in progress.
+/// Builds the transaction that stores a ledger's repaired metadata. Returns `None` if the ledger's own record
+/// is not closed, because its recovery is then still in progress.
 fn transaction(
     keys: &Keys,
     owner: &Record,

@@ -33,15 +33,15 @@ pub(super) type OpenLedgers = BTreeSet<LedgerId>;
 pub(super) struct RoundResult {
     /// At least one ledger needs a repair that could not be completed.
     pub(super) stuck: bool,
-    /// See [`OpenLedgers`].
+    /// The open ledgers that the scan found with a bookie that is lost or has lost copies of them.
     pub(super) open_on_lost: OpenLedgers,
     /// A ledger still depends on a bookie that lost data, so another full scan is needed.
     pub(super) any_needed: bool,
     /// Keys of the topic and cursor log records whose ledgers could not be repaired. The next scan must read
     /// them to find those ledgers again.
     pub(super) stuck_owners: BTreeSet<String>,
-    /// Closed ledgers that could not be repaired. It is a set because a ledger may be found in both its own
-    /// and its owner's record.
+    /// Closed ledgers that could not be repaired. It is a set because a scan may find a ledger twice: in its
+    /// own metadata record and in that of its topic or cursor log.
     due: BTreeSet<LedgerId>,
     /// Open ledgers below their write quorum. Their writers eventually close them for repair.
     pub(super) open_due: u64,
@@ -107,7 +107,8 @@ impl<'r> Round<'r> {
         Ok(())
     }
 
-    /// Checks a ledger's own record.
+    /// Checks the ledger that one ledger record (`l/{id}`) describes, and repairs it if it is closed and
+    /// needs that.
     async fn own(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Ok(record) = LedgerRecord::decode(&stored.value) else {
             tracing::error!(
@@ -157,7 +158,7 @@ impl<'r> Round<'r> {
         Ok(self.deps.metadata.get(&self.deps.keys.tombstone(ledger.id)).await?.is_some())
     }
 
-    /// Checks all closed ledgers in a topic or cursor log record.
+    /// Checks all closed ledgers in a topic or cursor log record, and repairs those that need it.
     async fn owner(&self, stored: &Record, found: &mut RoundResult) -> Result<(), MetaError> {
         let Some(ledgers) = owner_record::closed_ledgers(&self.deps.keys, stored) else {
             tracing::error!(code = %Code::RECORD_UNREADABLE, key = %stored.key, "the record of a ledger's topic or cursor log cannot be decoded");
@@ -223,7 +224,8 @@ impl<'r> Round<'r> {
             }
             Err(missing) => stuck = stuck.or(Some(missing)),
         }
-        // Check the old ensembles too. They stay in force if the new ones cannot be stored.
+        // Keep each bookie that lost data marked as needed while this ledger depends on it. Check the old
+        // ensembles too, because they stay in force if the new ones cannot be stored.
         let damaged_stores = self.releases.lock().open();
         for store in damaged_stores {
             let on = |ledger: &ClosedLedger| members(ledger).any(|member| *member == store);
@@ -241,8 +243,8 @@ impl<'r> Round<'r> {
         refused.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Stores the repaired ensembles in the owner's record. Returns the reason if the ledger is still
-    /// under-replicated.
+    /// Stores the repaired ensembles in the record of the ledger's topic or cursor log. Returns the reason if
+    /// the ledger is still under-replicated.
     async fn publish(
         &self,
         key: &str,
@@ -280,9 +282,8 @@ impl<'r> Round<'r> {
         }
     }
 
-    /// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that the
-    /// owner's record still lists, even as open, is left alone: a bookie rejects a deleted ledger
-    /// permanently.
+    /// Deletes the new copies of a ledger that was deleted while it was being copied. A ledger that its topic
+    /// or cursor log still lists, even as open, is left alone: a bookie rejects a deleted ledger permanently.
     async fn delete_new_copies(
         &self,
         key: &str,

@@ -17,15 +17,15 @@ pub struct Status {
     stats: Mutex<RepairStats>,
     /// The most recently logged number of under-replicated ledgers.
     logged: Mutex<u64>,
-    /// Allows one audit at a time to query ledgers. Bookies limit concurrent control calls, and fencing needs
-    /// those too.
+    /// Allows only one live replication check (`ReplicaAudit`) at a time to query ledgers. Bookies limit
+    /// concurrent control calls, and fencing needs those too.
     pub(super) audit_lock: tokio::sync::Mutex<()>,
 }
 
 /// A snapshot of the repair stats.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RepairStats {
-    /// Whether this broker is the one that repairs.
+    /// Whether this broker is the elected repair leader.
     pub leader: bool,
     /// Closed ledgers below their write quorum, as of the last scan or the current scan's progress.
     pub due: u64,
@@ -35,15 +35,15 @@ pub struct RepairStats {
     pub unreachable: Vec<BookieId>,
     /// The status of each bookie at the last scan.
     pub statuses: Option<BookieStatuses>,
-    /// Why an audit could not confirm these stats.
+    /// Why the live replication check (`ReplicaAudit`) could not confirm these stats.
     pub unknown: Option<String>,
-    /// Whether a change has been seen whose effect on ledgers is not yet known.
+    /// Whether a repair scan is pending or running, so that the effect of a recent change is not yet known.
     pub scanning: bool,
     /// Ledgers brought back to their write quorum.
     pub repaired: u64,
-    /// Entries copied.
+    /// The number of entries that repairs have copied.
     pub entries: u64,
-    /// Bytes copied.
+    /// The number of bytes that repairs have copied.
     pub bytes: u64,
     /// Ledgers checked, summed over all scans.
     pub scanned: u64,
@@ -52,8 +52,8 @@ pub struct RepairStats {
 }
 
 impl RepairStats {
-    /// Whether every ledger is fully replicated. If this holds after an audit, another bookie may be taken
-    /// down.
+    /// Whether every ledger is fully replicated. If this holds after a live check by `ReplicaAudit`, another
+    /// bookie may be taken down.
     #[must_use]
     pub fn is_fully_replicated(&self) -> bool {
         let none_due = self.due == 0 && self.open_due == 0 && self.stuck.is_empty();
@@ -110,7 +110,7 @@ impl Status {
 mod tests {
     use super::*;
 
-    /// The log volume is bounded for any number of ledgers and rounds.
+    /// The number of log lines is bounded for any number of ledgers and repair scans.
     #[test]
     fn a_thousand_stuck_ledgers_are_not_a_thousand_lines_a_round() {
         let (status, mut lines) = (Status::default(), 0);

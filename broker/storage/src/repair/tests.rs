@@ -1,4 +1,4 @@
-//! Repair rounds on in-memory bookies and metadata.
+//! Tests of repair rounds (scans of the ledgers) on in-memory bookies and metadata.
 
 mod audit;
 mod races;
@@ -36,7 +36,7 @@ use std::time::Duration;
 const LAST: u64 = 29;
 const BUNDLE: &str = "public/default/0x00000000_0x40000000";
 
-/// The conditions of one round.
+/// The bookie failures and scan options with which a test runs one repair scan.
 #[derive(Default)]
 struct Scan<'l> {
     /// Bookies without a lease.
@@ -45,9 +45,9 @@ struct Scan<'l> {
     damaged: Option<usize>,
     /// A bookie that has lost data.
     lost_data: Option<usize>,
-    /// Whether the round is a full scan.
+    /// Whether the scan reads every topic and cursor log record.
     all: bool,
-    /// Keys of the owner records to recheck.
+    /// Keys of the topic and cursor log records to recheck.
     again: BTreeSet<String>,
 }
 
@@ -222,7 +222,8 @@ async fn a_ledger_with_repair_ranges_is_replicated_and_its_record_deleted() {
     assert_eq!(status.stats().entries, 20);
     assert!(scene.holds_all(&scene.refs[2], 5));
     assert_eq!(scene.store.get(&scene.keys.ledger(LedgerId(5))).await.unwrap(), None);
-    // Only the repair range changed in the owner's record. The op id is the same.
+    // In the record that lists the ledger, only the range of entries marked for repair changed. The id of the
+    // owner's last write is the same.
     let mut expected = before;
     expected.closed[0].repair.clear();
     assert_eq!(scene.stored_chain().await, expected);
@@ -240,7 +241,7 @@ async fn only_corruption_in_an_open_ledger_itself_makes_it_under_replicated() {
         let record = LedgerRecord { state: LedgerState::Open, ..record };
         scene.put(Op::put(scene.keys.ledger(record.id), record.encode())).await;
     }
-    // A bookie that lost a table cannot tell whether it ever held an entry, even one that was never written.
+    // A bookie with corrupt data cannot tell whether it ever held an entry, even one that was never written.
     for (ledger, id) in [(5, LAST), (6, LAST + 1)] {
         scene.bookies.with_store(&scene.refs[1].id, |s| s.damage(LedgerId(ledger), EntryId(id)));
     }
@@ -296,7 +297,8 @@ async fn a_replaced_bookie_is_recorded_for_the_deletion() {
     assert_eq!(noted.unwrap().value, gone.incarnation.0.to_be_bytes().to_vec());
 }
 
-/// An attempt stops after some copies, and the next attempt may choose another bookie.
+/// A repair may stop after copying some entries, and the next attempt may choose another bookie. The ledger's
+/// deletion must still reach the first one.
 #[tokio::test]
 async fn a_copy_target_is_recorded_for_the_deletion_until_it_joins_the_ensemble() {
     let scene = Scene::new(3);
@@ -326,7 +328,7 @@ async fn corrupt_entries_are_copied_to_their_bookie_again() {
     let before = scene.chain(&[&record], None).await;
     let (_, status) = scene.round(&[]).await;
     assert_eq!(status.stats().entries, 0, "nobody says that anything is lost");
-    // With the source unreachable, the owner's record is rechecked without a full scan.
+    // While the bookies to copy from are unreachable, the ledger is rechecked without a full scan.
     let sources = [0, 1].map(|at| scene.refs[at].id.clone());
     sources.iter().for_each(|id| scene.bookies.faults(id, |faults| faults.down = true));
     let (found, _) = scene.look(&Scan { damaged: Some(2), all: true, ..Scan::default() }).await;
@@ -493,7 +495,8 @@ async fn new_copies_of_a_concurrently_deleted_ledger_are_deleted() {
     assert!(scene.holds_all(&scene.refs[2], 6));
 }
 
-/// While a repair is stuck, rounds are seconds apart. A ledger that closes in that pause is seen by no watch.
+/// While a repair keeps failing, scans are seconds apart. No metadata watch sees a ledger that closes between
+/// them.
 #[tokio::test]
 async fn a_ledger_that_closes_unobserved_is_found_in_its_owners_record() {
     let scene = Scene::new(3);

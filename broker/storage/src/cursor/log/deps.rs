@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 /// Maximum attempts at a required step, such as creating a ledger, before the log fails.
 pub(super) const ATTEMPTS: u32 = 8;
-/// Delays between those attempts.
+/// Delays between attempts at a failed cursor log step, such as creating a ledger.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// Settings of cursor logs.
@@ -45,11 +45,11 @@ pub type EncodeTombstone = fn(&ClosedLedger, TopicId, u64) -> Bytes;
 pub struct Deps {
     /// The ledger client.
     pub ledgers: Arc<dyn Ledgers>,
-    /// Cluster metadata.
+    /// The metadata store.
     pub metadata: Arc<dyn MetadataStore>,
-    /// Key layout of the cluster.
+    /// Builds the keys of records in the metadata store.
     pub keys: Keys,
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
     /// Runs the log's task.
     pub tasks: TaskGroup,
@@ -57,12 +57,12 @@ pub struct Deps {
     pub rng: Arc<Mutex<Rng>>,
     /// Conditions added to every transaction, to check that this broker still owns the bundle.
     pub guard: Vec<Compare>,
-    /// The epoch of that ownership.
+    /// The epoch at which this broker owns the cursor log's bundle.
     pub owner_epoch: OwnerEpoch,
     /// Notified when a ledger deletion fails and leaves its tombstone, so that the periodic sweep retries it.
     pub tombstones_left: Arc<Notify>,
     /// Encodes tombstones, in the format that managed ledgers define.
     pub tombstone: EncodeTombstone,
-    /// Settings.
+    /// The cursor log's limits for ledger size and queued bytes.
     pub config: Config,
 }

@@ -7,13 +7,13 @@ use geminga_bookie_client::ledgers::AppendError;
 /// until the log is opened again.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failed {
-    /// The writer failed.
+    /// The writer of the cursor log's open ledger failed.
     #[error("cursor log cannot be written: {0}")]
     Writer(#[from] AppendError),
-    /// Another owner has changed the log's record.
+    /// Another owner of the bundle has changed the cursor log's metadata record.
     #[error("cursor log has another owner")]
     Lost,
-    /// Metadata or bookies could not be reached when a ledger was needed.
+    /// The metadata store or the bookies could not be reached when the cursor log needed a new ledger.
     #[error("cannot create a cursor log ledger: bookies or the metadata store are unavailable")]
     Unavailable,
     /// The log was closed or its process is stopping.
@@ -30,10 +30,10 @@ pub enum WriteError {
     /// There is no such cursor.
     #[error("cursor {0} does not exist")]
     NoSuchCursor(CursorId),
-    /// Properties are too long.
+    /// The cursor's properties exceed the size limit.
     #[error("properties of {size} bytes are above the limit of {PROPERTIES_MAX}")]
     TooLarge {
-        /// Their size in bytes.
+        /// The size of the rejected properties in bytes.
         size: usize,
     },
     /// Too much is queued; try again later. Nothing was done.

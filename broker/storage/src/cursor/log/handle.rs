@@ -119,7 +119,7 @@ impl CursorLog {
         self.write(Record::Properties(cursor, properties), size).await
     }
 
-    /// Queues acks. `done` is called once they are durable, or with an error.
+    /// Queues a cursor's new acks for writing. `done` is called once they are durable, or with an error.
     ///
     /// # Errors
     /// The queue is full. The error returns the delta and the callback.

@@ -21,21 +21,21 @@ pub enum OpenError {
     /// The metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetaError),
-    /// The log's record cannot be read.
+    /// The metadata record that lists the cursor log's ledgers cannot be decoded.
     #[error(transparent)]
     Chain(#[from] ChainError),
-    /// The open ledger could not be closed.
+    /// Recovery of the ledger that the previous owner left open failed.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// An entry cannot be read.
     #[error("cannot read cursor log ledger {ledger}: {error}")]
     Read {
-        /// The ledger.
+        /// The cursor log ledger that cannot be read.
         ledger: LedgerId,
-        /// The cause.
+        /// Why the read of the ledger failed.
         error: ReadError,
     },
-    /// An entry of the log is of another kind.
+    /// The kind in an entry's header says that it is not a cursor log entry.
     #[error("entry {1} of ledger {0} is not a cursor log entry")]
     NotOurs(LedgerId, EntryId),
     /// The log is corrupt.
@@ -46,11 +46,11 @@ pub enum OpenError {
     Lost,
 }
 
-/// A replayed log.
+/// A cursor log's state after all its ledgers were replayed.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) chain: Chain,
-    /// Revision of the log's record. `None` if there is no record yet.
+    /// Revision of the cursor log's metadata record. `None` if there is no record yet.
     pub(super) revision: Option<Revision>,
     pub(super) cursors: Cursors,
 }
@@ -77,7 +77,8 @@ async fn has_moved(deps: &Deps, key: &str, since: Option<Revision>) -> Result<bo
     Ok(deps.metadata.get(key).await?.map(|stored| stored.mod_revision) != since)
 }
 
-/// The replayed cursors. If the log may be affected by an accepted data loss, salvages what remains.
+/// Replays the cursor log and returns its cursors. If an operator has accepted a data loss that may affect
+/// the log, rebuilds the cursors from the surviving entries instead.
 async fn replayed_or_salvaged(
     deps: &Deps,
     bundle: &Bundle,
@@ -114,7 +115,7 @@ async fn replay_all(deps: &Deps, chain: &Chain) -> Result<Replay, OpenError> {
     Ok(replay)
 }
 
-/// Reads the log's record, after recovering and closing its open ledger.
+/// Recovers and closes the cursor log's open ledger, if any, and returns its ledger list and revision.
 async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>), OpenError> {
     for nth in 0..ATTEMPTS {
         let Some(stored) = deps.metadata.get(key).await? else { return Ok((Chain::default(), None)) };
@@ -124,7 +125,7 @@ async fn closed_chain(deps: &Deps, key: &str) -> Result<(Chain, Option<Revision>
             Ok(recovered) => {
                 let mut next = chain.closed(recovered.closed.clone());
                 next.op_id = deps.rng.lock().next_u64();
-                // The next read of the record shows whether this committed.
+                // Store the recovered ledger as closed. The next read of the record shows if that worked.
                 fold(deps, key, &next, stored.mod_revision, recovered).await?;
                 continue;
             }

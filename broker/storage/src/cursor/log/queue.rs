@@ -17,9 +17,9 @@ pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 /// A delta (a set of new acks) that was rejected because the queue is full. Pass it to
 /// `AckState::restore_delta` and retry later.
 pub struct QueueFull {
-    /// The rejected delta.
+    /// The acks that were not queued.
     pub delta: Delta,
-    /// Its callback, not called.
+    /// The completion callback of the rejected acks. It has not been called.
     pub done: Done,
 }
 
@@ -75,11 +75,11 @@ pub(super) struct Queue {
     /// Bookies that are suspected to be down.
     pub(super) suspects: Vec<Arc<Vec<Suspect>>>,
     pub(super) failed: Option<Failed>,
-    /// No handle is left.
+    /// Whether every `CursorLog` handle of this log has been dropped.
     pub(super) abandoned: bool,
 }
 
-/// What handles and the task share.
+/// The state that the `CursorLog` handles share with the log's task.
 pub(super) struct Shared {
     pub(super) queue: Mutex<Queue>,
     pub(super) wake: Notify,

@@ -34,12 +34,12 @@ pub const LOST_CURSORS: &str = "lost-cursors";
 const PAGE: usize = 256;
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// The lowest possible floor. It resolves to each topic's first message.
+/// An ack state with nothing acked, so that the cursor starts at its topic's first message.
 fn earliest() -> Acked {
     Acked::below(Position::new(LedgerId(0), EntryId(0)))
 }
 
-/// Collects the cursors that the surviving entries mention.
+/// Collects the cursors that appear in the surviving entries of a cursor log that lost data.
 #[derive(Default)]
 pub(super) struct Salvage {
     cursors: BTreeMap<CursorId, Cursor>,
@@ -47,7 +47,7 @@ pub(super) struct Salvage {
 }
 
 impl Salvage {
-    /// Processes one entry. An entry that cannot be decoded is ignored.
+    /// Updates the collected cursors from one cursor log entry. An entry that cannot be decoded is ignored.
     fn entry(&mut self, payload: &[u8]) {
         for record in record::decode(payload).unwrap_or_default() {
             match record {
@@ -81,14 +81,14 @@ impl Salvage {
         for mut cursor in by_name.into_values() {
             cursor.image.acked = earliest();
             cursor.image.ack_properties.clear();
-            // This cannot fail, because ids and names are unique here.
+            // Creating the cursor cannot fail, because ids and names are unique here.
             let _taken = cursors.apply(&Record::Create(Box::new(cursor)));
         }
         cursors
     }
 }
 
-/// Reads all surviving entries and skips the lost ones.
+/// Rebuilds the cursors from the surviving entries of a cursor log, and skips the lost entries.
 pub(super) async fn salvage(deps: &Deps, ledgers: &[ClosedLedger]) -> Result<Cursors, (LedgerId, ReadError)> {
     let mut salvage = Salvage::default();
     for ledger in ledgers {
@@ -207,7 +207,7 @@ mod tests {
         let floor = Position::new(LedgerId(5), EntryId(77));
         let delta = Delta { floor, holes: Default::default(), batches: Vec::new(), ack_properties: None };
         take(&mut salvage, &[Record::Delta(CursorId(90), delta), Record::Delete(CursorId(3))]);
-        // The deletion of "a" is lost, and it was created again.
+        // The record that deleted subscription "a" is lost, and "a" was then created again.
         take(&mut salvage, &[Record::Create(cursor(4, 1, "a", 50)), Record::Create(cursor(5, 2, "a", 1))]);
         salvage.entry(b"not an entry");
         let cursors = salvage.finish();

@@ -13,7 +13,7 @@ use geminga_common::names::Bundle;
 use geminga_common::tasks::OnFailure;
 use tokio_util::sync::CancellationToken;
 
-/// Why a transaction was not committed.
+/// Why a transaction on the cursor log's metadata record was not committed.
 enum NotCommitted {
     /// The log has failed permanently.
     Failed(Failed),
@@ -29,7 +29,7 @@ impl From<Failed> for NotCommitted {
     }
 }
 
-/// The revisions that a committed transaction produced.
+/// The metadata store revisions of the records that a committed transaction wrote.
 struct Written {
     record: Revision,
     /// Revision of the new ledger's record, if a ledger was opened.
@@ -43,7 +43,7 @@ pub(super) struct ChainStore {
     pub(super) bundle: String,
     key: String,
     chain: Chain,
-    /// `None` until the record is first written.
+    /// The revision of the cursor log's metadata record. `None` until the record is first written.
     revision: Option<Revision>,
     /// Number of closed ledgers that the latest snapshot has made obsolete and that the log's record still
     /// lists.
@@ -78,8 +78,8 @@ impl ChainStore {
         }
     }
 
-    /// Replaces the obsolete ledgers with tombstones. If the metadata store is unavailable, returns `Ok` and
-    /// leaves the rest for a later call.
+    /// Replaces the closed ledgers that the latest snapshot made obsolete with tombstones. If the metadata
+    /// store is unavailable, returns `Ok` and leaves the rest for a later call.
     pub(super) async fn drop_obsolete(&mut self) -> Result<(), Failed> {
         while self.obsolete > 0 {
             let (next, gone) = self.chain.dropped(self.obsolete.min(TXN_OPS_MAX - 1));
@@ -112,7 +112,7 @@ impl ChainStore {
                     deps.tombstones_left.notify_one();
                     continue;
                 }
-                // A ledger that was closed while under-replicated still has its own record.
+                // Also delete the ledger's metadata record, which remains if it closed under-replicated.
                 let (tombstone, record) = (deps.keys.tombstone(ledger.id), deps.keys.ledger(ledger.id));
                 let ops = vec![Op::delete(tombstone), Op::delete(record)];
                 if let Err(error) = deps.metadata.txn(Txn { compares: Vec::new(), ops }).await {
@@ -126,7 +126,8 @@ impl ChainStore {
         });
     }
 
-    /// Commits `next` together with `txn`, with retries. Returns the revision of the new ledger's record.
+    /// Stores `next` as the cursor log's ledger list, in one transaction with `txn`, with retries. Returns
+    /// the revision of the new ledger's metadata record.
     pub(super) async fn commit(&mut self, mut next: Chain, txn: Txn) -> Result<Revision, Failed> {
         for nth in 0..ATTEMPTS {
             match self.commit_once(next.clone(), txn.clone()).await {
@@ -140,7 +141,7 @@ impl ChainStore {
         Err(Failed::Unavailable)
     }
 
-    /// Makes one attempt to commit `next` together with `txn`.
+    /// Makes one attempt to store `next` as the cursor log's ledger list, in one transaction with `txn`.
     async fn commit_once(&mut self, mut next: Chain, mut txn: Txn) -> Result<Written, NotCommitted> {
         next.op_id = self.deps.rng.lock().next_u64();
         txn.compares.push(match self.revision {
@@ -163,8 +164,8 @@ impl ChainStore {
         Ok(written)
     }
 
-    /// After a failed condition or a lost response, reads the record. Its op id, which is random for each
-    /// write, shows whether our transaction committed.
+    /// Reads the cursor log's metadata record after a failed condition or a lost response. Its op id, which
+    /// is random for each write, shows whether our transaction committed.
     async fn read_back(&mut self, next: &mut Chain, in_doubt: bool) -> Result<Written, NotCommitted> {
         for nth in 0..ATTEMPTS {
             match self.resolve(next, in_doubt).await {

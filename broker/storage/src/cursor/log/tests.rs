@@ -36,7 +36,7 @@ use tokio::sync::{Notify, oneshot};
 /// The crash injected at a transaction of the cursor log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Crash {
-    /// This transaction and all later ones fail.
+    /// The chosen metadata transaction and all later ones fail.
     Before,
     /// The transaction commits but its response is lost, and all later ones fail.
     After,
@@ -130,7 +130,7 @@ struct World {
     store: Arc<Faulty>,
     config: Config,
     runs: std::cell::Cell<u64>,
-    /// The highest ledger id at the time a metadata rollback was accepted.
+    /// The highest ledger id at the time an operator accepted metadata restored from a backup.
     older: std::cell::Cell<Option<LedgerId>>,
 }
 
@@ -432,7 +432,8 @@ async fn an_unknown_outcome_is_read_back() {
     }
 }
 
-/// Acks and rolls over until the crash. Returns what was reported durable, and everything that was requested.
+/// Acks and rolls over until the injected crash. Returns each subscription's name, the acks that were
+/// reported durable, and all acks that were requested.
 async fn work_until_crash(world: &World, log: &CursorLog) -> Vec<(String, Acked, Acked)> {
     let entries = One(100_000);
     let mut told: Vec<(String, Acked, Acked)> = Vec::new();

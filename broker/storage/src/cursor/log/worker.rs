@@ -3,7 +3,7 @@
 //! One group commit is in flight at a time, and the requests queued meanwhile form the next. When a rollover
 //! is due, the snapshot at the start of the new ledger already contains the group's changes, so the group is
 //! not written separately. Old ledgers are deleted only after the snapshot is durable;
-//! [`crate::cursor::chain`] lists the steps. Only rollovers and the final close access the metadata store.
+//! `cursor/ledger_list.rs` lists the steps. Only rollovers and the final close access the metadata store.
 
 use super::deps::{ATTEMPTS, Deps};
 use super::error::{Failed, WriteError};
@@ -24,11 +24,12 @@ use geminga_common::names::Bundle;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Delay before a failed rollover or deletion is retried.
+/// Delay before a failed rollover, or a failed removal of obsolete ledgers, is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a closing ledger waits for slow replicas. Repair copies what they still lack afterwards.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
-/// Maximum snapshot bytes in flight. It is less than the ledger writer lets a bookie fall behind.
+/// Maximum bytes of a cursor snapshot that are in flight to bookies at once. It is below the limit on how far
+/// the ledger writer lets a slow bookie fall behind.
 const SLICE_BYTES: usize = 2 << 20;
 
 type Answer = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
@@ -53,7 +54,7 @@ enum Next {
     Stop,
 }
 
-/// The task's state.
+/// The state of the task that writes one cursor log.
 pub(super) struct Worker {
     store: ChainStore,
     shared: Arc<Shared>,
@@ -63,7 +64,7 @@ pub(super) struct Worker {
     group: Option<Group>,
     /// Size of the snapshot at the start of the open ledger.
     snapshot_bytes: u64,
-    /// Bytes appended after that snapshot.
+    /// Bytes appended to the open ledger after its initial snapshot of all cursors.
     bytes_since: u64,
     /// Earliest time to retry a failed rollover or deletion.
     retry_at: Mono,
@@ -204,7 +205,7 @@ impl Worker {
             answers.into_iter().for_each(|answer| answer(Ok(())));
             return Ok(());
         }
-        // Store the callbacks in the group first, so that a failure below reports its cause to them.
+        // Store the callbacks in `self.group` first, so that a failure below reports its cause to them.
         self.group = Some(Group { last: EntryId(u64::MAX), answers });
         if self.roll_is_due() && self.roll().await? {
             let group = self.group.take().expect("set above");
@@ -302,7 +303,7 @@ impl Worker {
         if self.writer.is_none() || !self.repair_roll.is_due(now) || now < self.retry_at {
             return Ok(());
         }
-        // If either step cannot complete now, it sets `retry_at`.
+        // If dropping old ledgers or the rollover cannot complete now, that call sets `retry_at`.
         self.drop_obsolete().await?;
         if !self.store.has_obsolete() {
             tracing::info!(
@@ -316,8 +317,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Opens a new ledger, writes a snapshot to it and drops the old ledgers. Returns false if no ledger can
-    /// be created now; the old one then stays in use.
+    /// Opens a new ledger, writes a snapshot of all cursors to it and drops the old ledgers. Returns false if
+    /// no ledger can be created now; the old one then stays in use.
     async fn roll(&mut self) -> Result<bool, Failed> {
         let Some(plan) = self.prepare().await? else {
             self.retry_at = self.now() + RETRY_AFTER;
@@ -338,8 +339,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// Allocates the next ledger's id and chooses its ensemble. On failure, returns `None` if the open ledger
-    /// can stay in use, and retries if there is none.
+    /// Allocates the next ledger's id and chooses its ensemble. On failure, returns `None` if there is an
+    /// open ledger that can stay in use, and otherwise retries.
     async fn prepare(&mut self) -> Result<Option<CreatePlan>, Failed> {
         for nth in 0..ATTEMPTS {
             match self.store.deps.ledgers.allocate_id(self.store.chain().last()).await {

@@ -1,4 +1,4 @@
-//! Golden bytes, round trips and corrupt input.
+//! Tests of the cursor log record format: golden bytes, round trips and corrupt input.
 
 use super::*;
 use crate::cursor::log_state::{Cursors, Replay};
@@ -131,8 +131,8 @@ fn dense_alternation_is_a_golden_bitmap() {
         acked.holes.insert(at(1, 2 * e + 1));
     }
     let entries = pack(&[Record::Reset(CursorId(0), acked.clone())]);
-    // Pairs would take 80 bytes; a roaring array of 40 takes 16 + 80, so pairs win; a run of 5000 alternating
-    // ids does not.
+    // The shorter encoding is chosen. For 40 alternating ids that is (gap, length) pairs: 80 bytes, against
+    // 96 for a roaring bitmap. For the 5000 ids below it is the bitmap.
     assert_eq!(entries[0][0..9], [1, 3, 88, 0, 1, 0, 1, 1, 0]);
     for e in 0..5000 {
         acked.holes.insert(at(1, 2 * e + 1));
@@ -153,7 +153,7 @@ fn newer_versions_and_unknown_kinds_are_refused() {
 fn huge_cursors_are_split_and_replayed_completely() {
     let mut acked = Acked::below(at(1, 0));
     for ledger in 1..4 {
-        // Worst case of a bitmap: every other id, over 8 million.
+        // Acking every fifth of 7.5 million entry ids gives a large bitmap that does not compress.
         let bitmap = (0..1_500_000_u32).map(|n| n * 5 + 1).collect();
         acked.holes.add(LedgerId(ledger), bitmap);
     }

@@ -1,4 +1,5 @@
-//! Scripted tests, and a comparison with a naive model that stores the acked messages as sets.
+//! Tests of `AckState`: scripted cases, and a comparison with a naive model that stores acked messages as
+//! sets.
 
 use super::*;
 use crate::cursor::log_view::Span;
@@ -122,7 +123,8 @@ fn parts_of_a_batch_of_unknown_size_add_up() {
     assert_eq!(state.ack_batch(at(10, 0), &[0b0101], 0, &log), Ack::Entry);
 }
 
-/// Clients drop trailing zero bits and often send no batch size, so the set says nothing about the size.
+/// Clients drop trailing zero bits from an ack's bitmap and often send no batch size, so the bitmap does not
+/// show how many messages the entry holds.
 #[test]
 fn unacked_messages_are_counted_by_the_size_of_the_entry() {
     let log = Chain(vec![4]);
@@ -212,7 +214,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Every entry is a batch of 8. The model stores each entry's unacked bits, so 0 means fully acked.
+/// A naive model of the ack state, in which every entry is a batch of 8 messages. It stores each entry's
+/// unacked bits, so 0 means fully acked.
 struct Model {
     left: BTreeMap<Position, u8>,
 }

@@ -1,5 +1,5 @@
-//! Offloading from the topic's side: which ledgers are due, and the reader that feeds their upload. The state
-//! machine of a single ledger's offload is in `geminga-offload`.
+//! Offloading from the topic's side: which ledgers to offload now, and the reader that feeds their upload.
+//! The state machine of a single ledger's offload is in `geminga-offload`.
 
 mod policy;
 mod reader;

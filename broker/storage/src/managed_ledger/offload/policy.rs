@@ -29,7 +29,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Whether any offload work is due for a topic that has these closed ledgers and is not loaded.
+    /// Whether a topic that is not loaded and has these closed ledgers has any offload work to do now.
     pub fn has_due(&self, segments: &[Segment], now_ms: u64) -> bool {
         let due = due(segments, 0, self, now_ms, |_| None);
         !(due.unfinished.is_empty() && due.releases.is_empty() && due.upload.is_empty())
@@ -45,11 +45,11 @@ impl Rules {
 pub struct LedgerTotals {
     /// Number of ledgers.
     pub ledgers: u64,
-    /// Their total size in bytes.
+    /// The total size of the ledgers in bytes.
     pub bytes: u64,
 }
 
-/// The offload work that is due.
+/// The uploads, and the deletions from bookies, that a topic should do now.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Due {
     /// Interrupted upload attempts, each given as the list of its ledgers.
@@ -58,7 +58,7 @@ pub struct Due {
     pub releases: Vec<LedgerId>,
     /// The next ledgers to upload, as one object.
     pub upload: Vec<LedgerId>,
-    /// When more work becomes due without any other change, in ms since 1970.
+    /// When time alone makes more offload work necessary, in ms since 1970.
     pub wake_ms: Option<u64>,
 }
 
@@ -123,7 +123,7 @@ pub fn due(
             Ok(ledgers) => due.upload = ledgers,
             Err(at_ms) => wake(at_ms),
         }
-        // A manual request waits for one attempt per ledger, not for retries.
+        // Retry failed uploads only if nothing else needs uploading and no manual offload is running.
         if due.upload.is_empty() && rules.before.is_none() {
             due.upload.extend(again);
         }
@@ -142,8 +142,9 @@ struct UploadGroup {
 }
 
 impl UploadGroup {
-    /// Considers the next ledger of the chain. `goes` is `None` if it is not due, and otherwise says whether
-    /// it was requested manually. Returns an upload once nothing more can be added to it.
+    /// Considers the topic's next ledger for this group. `goes` is `None` if the ledger need not be offloaded
+    /// yet, and otherwise says whether it was requested manually. Returns the ledgers of an upload once no
+    /// more can join it.
     fn take(
         &mut self,
         segment: &Segment,
@@ -152,8 +153,8 @@ impl UploadGroup {
     ) -> Option<Vec<LedgerId>> {
         let is_small = segment.bytes() < rule.below;
         let Some(is_asked) = goes else {
-            // A small ledger that is not due yet may join later. Any other ledger ends the group, whose
-            // ledgers must be consecutive.
+            // A small ledger that need not be offloaded yet may join later. Any other ledger ends the group,
+            // because the ledgers of one object must be consecutive.
             let may_go_later = is_small && segment.offload == OffloadState::Bookies;
             return if may_go_later { None } else { self.cut() };
         };
@@ -175,8 +176,8 @@ impl UploadGroup {
         Some(std::mem::take(&mut self.ledgers)).filter(|ledgers| !ledgers.is_empty())
     }
 
-    /// Called at the end of the chain. Returns the ledgers to upload now, or else the time (ms since 1970) at
-    /// which they are uploaded even if no more join them.
+    /// Finishes the group after the topic's last closed ledger. Returns the ledgers to upload now, or else
+    /// the time (ms since 1970) at which they are uploaded even if no more join them.
     fn end(self, rule: &CompoundPolicy, now_ms: u64) -> Result<Vec<LedgerId>, u64> {
         let at_ms = self.oldest_ms.saturating_add(rule.age_ms);
         if self.ledgers.is_empty() || self.is_asked || at_ms <= now_ms {

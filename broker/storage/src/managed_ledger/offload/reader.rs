@@ -19,7 +19,7 @@ const CHECK_BYTES: usize = 4 << 20;
 pub struct LedgerReader {
     source: LedgerSource,
     last: EntryId,
-    /// The pool on which checksums are computed for the upload.
+    /// The low-priority thread pool on which checksums are computed for the upload.
     pool: LowPriorityPool,
 }
 

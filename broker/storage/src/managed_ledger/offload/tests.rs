@@ -23,7 +23,7 @@ const NOTHING: Rules = Rules {
     compound_policy: CompoundPolicy { below: 0, size: 0, age_ms: 0 },
 };
 
-/// As the real function, with no failed uploads.
+/// Calls the offload policy's `due` for a topic that has no failed uploads.
 fn due(segments: &[Segment], open_bytes: u64, rules: &Rules, now_ms: u64) -> Due {
     super::due(segments, open_bytes, rules, now_ms, |_| None)
 }
@@ -54,7 +54,7 @@ fn object() -> ObjectRef {
 #[test]
 fn the_size_threshold_offloads_the_oldest_ledgers() {
     let due_over = |bytes| due(&chain(), 50, &Rules { bytes_max: Some(bytes), ..NOTHING }, 0).upload;
-    // 450 bytes in all; ledger 4 and the open one are 150.
+    // The topic holds 450 bytes, of which ledger 4 and the open ledger hold 150.
     assert_eq!(due_over(450), []);
     assert_eq!(due_over(449), [LedgerId(1)]);
     let mut chain = chain();
@@ -190,7 +190,7 @@ fn a_failed_upload_blocks_no_newer_ledger_and_is_retried_alone_after_its_backoff
     chain[3].offload = OffloadState::Released(object());
     assert_eq!(due_at(&chain, &rules, 6999), Due { wake_ms: Some(7000), ..Due::default() });
     assert_eq!(due_at(&chain, &rules, 7000).upload, ids(&[2]));
-    // A manual request does not retry it, and without a policy there is no retry either.
+    // The failed upload is not retried during a manual offload, or when no offload threshold is set.
     assert_eq!(due_at(&chain, &Rules { before: Some(LedgerId(5)), ..rules }, 7000), Due::default());
     assert_eq!(due_at(&chain, &TOGETHER, 6999), Due::default());
 }

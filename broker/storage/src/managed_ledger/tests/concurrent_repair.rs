@@ -23,7 +23,7 @@ impl Rig {
         assert!(matches!(self.meta.inner.txn(txn).await.unwrap(), TxnOutcome::Committed(_)));
     }
 
-    /// The transaction of [`Rig::repair`], over the record as it is now.
+    /// Builds, without committing it, a transaction that changes the stored closed ledgers as a repair would.
     async fn repairs(&self, mut change: impl FnMut(&mut ClosedLedger)) -> Txn {
         let (mut state, op_id, revision) = self.stored().await;
         let changed = |s: &Segment| {
@@ -74,7 +74,7 @@ async fn a_repair_survives_every_later_change() {
     let mut owner = rig.open().await;
     owner.append(0..15).await;
     rig.move_to_spare().await;
-    // Cover a rollover, a change of the record alone, and a close.
+    // After a repair, test a rollover, a change of the topic record alone, and a close.
     owner.append(15..25).await;
     assert_eq!(rig.first_member().await, Some(rig.spare()));
     rig.repair(|ledger| ledger.repair.push(RepairRange { first: EntryId(0), last: None, slot: 1 })).await;
@@ -153,7 +153,7 @@ async fn a_tombstone_names_the_repaired_ensemble() {
     let stored = rig.meta.get(&rig.deps.keys.tombstone(p[0].ledger)).await.unwrap().unwrap();
     let (gone, _) = record::decode_tombstone(&stored.value).unwrap();
     assert_eq!(gone.fragments[0].ensemble[0], Some(rig.spare()));
-    // The same holds when the topic is deleted.
+    // Tombstones also name the repaired ensemble when the whole topic is deleted.
     owner.append(15..25).await;
     let (state, ..) = rig.stored().await;
     let second = state.segments()[0].id();
@@ -172,7 +172,7 @@ async fn a_change_beyond_a_repair_is_not_adopted() {
     let rig = Rig::over(4, small());
     let mut owner = rig.open().await;
     owner.append(0..15).await;
-    // The op id is ours, but this is not a repair: a ledger got shorter.
+    // The record keeps the id of the owner's last write, but this is no repair: a ledger got shorter.
     rig.repair(|ledger| ledger.last = Some(EntryId(3))).await;
     owner.send(15..25);
     assert_eq!(owner.poisoned().await.1, PoisonReason::RecordLost);
@@ -208,7 +208,7 @@ async fn a_failed_read_reloads_the_record_and_finds_the_new_bookie() {
     assert_eq!(points.iter().map(|e| e.position).collect::<Vec<_>>(), [p[1], p[12]]);
     assert_entries(&owner.read_all(first).await, 0, 15);
     assert_eq!(rig.gets(), gets + 1, "what one read has found all others know");
-    // The reloaded record was adopted, so the next change does not conflict.
+    // The owner now has the reloaded record's revision, so its next change does not conflict.
     assert_eq!(owner.ml.writes.record.revision, rig.stored().await.2);
 }
 

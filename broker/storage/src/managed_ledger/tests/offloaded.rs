@@ -16,7 +16,7 @@ async fn offloaded_ledgers_read_back_when_bookies_have_none_of_them() {
     let mut owner = story.reopened(owner).await;
     let all = owner.read_all(owner.ml.first_position()).await;
     assert_entries(&all, 0, 35);
-    // Point reads and searches find their entries too.
+    // `read_at` and searches also find entries that are only in the object store.
     let token = match owner.ml.read_at(&[all[3].position, all[4].position, all[25].position], usize::MAX) {
         ReadOutcome::Pending(token) => Some(token),
         ReadOutcome::Ready(found) => {
@@ -92,7 +92,7 @@ impl OffloadRig {
                     waiting.insert(owner.ml.change_offload(changes), answer);
                 }
                 Some(event) = owner.mailbox.recv() => {
-                    // What was fetched meanwhile is held back.
+                    // Hold back the results of reads that complete during the offload.
                     match event {
                         fetched @ Event(EventKind::Fetched(_)) => kept.push(fetched),
                         other => owner.ml.on_event(other, &mut out),
@@ -213,7 +213,7 @@ async fn a_ledger_with_a_missing_object_is_read_from_bookies_and_uploaded_again(
     story.blobs.observer().remove(&key).await.unwrap();
     let mut owner = story.reopened(owner).await;
     assert_entries(&owner.read_all(owner.ml.first_position()).await, 0, 25);
-    // The bookie copies remain. They are what makes it safe to abandon the object.
+    // The ledger's copies on bookies remain, so it is safe to abandon its offloaded object.
     let held = owner.ml.offloaded_object(ledger).unwrap();
     assert!(story.tier().check_present(&held).await.is_err());
     let copies = owner.ml.bookie_reader(ledger).unwrap();

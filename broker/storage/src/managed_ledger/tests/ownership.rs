@@ -1,5 +1,5 @@
-//! Loss of ownership: the guard on every transaction, and changes that are postponed while the lease is in
-//! doubt.
+//! Tests of a broker that loses its bundle: the ownership condition on every metadata transaction, and
+//! changes that are postponed while the broker's lease may have expired.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,8 @@ impl Rig {
     }
 }
 
-/// Runs an owner until it is poisoned. Returns the number of acknowledged entries and the reason.
+/// Runs a managed ledger until it fails permanently. Returns the number of acknowledged entries and the
+/// reason.
 async fn run_until_poisoned(owner: &mut Owner) -> (usize, PoisonReason) {
     let mut acked = 0;
     let reason = owner
@@ -40,7 +41,7 @@ async fn a_former_owner_cannot_roll_over() {
     let mut a = rig.owned_by("A", 1).open().await;
     a.append(0..5).await;
     put_owner(&rig, "B").await;
-    // A is not fenced. Appends to its open ledger are valid, but it must not create another ledger.
+    // Former owner A is not fenced. Appends to its open ledger are valid, but it must not create another.
     a.send(5..30);
     let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!(reason, PoisonReason::RecordLost);
@@ -56,11 +57,11 @@ async fn of_two_owners_only_the_one_that_fenced_gets_acknowledgements() {
     put_owner(&rig, "A").await;
     let mut a = rig.owned_by("A", 1).open().await;
     a.append(0..5).await;
-    // A is paused; its lease lapses; B takes the bundle and the topic.
+    // Broker A is paused and its lease expires. Broker B takes the bundle and the topic.
     put_owner(&rig, "B").await;
     let mut b = rig.owned_by("B", 2).open().await;
     let between = b.append(5..8).await;
-    // A resumes and still believes that it is the owner.
+    // Broker A resumes and still believes that it owns the topic.
     a.send(100..110);
     let (acked, reason) = run_until_poisoned(&mut a).await;
     assert_eq!((acked, reason), (0, PoisonReason::Writer(AppendError::Fenced)));

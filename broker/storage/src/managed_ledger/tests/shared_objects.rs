@@ -17,7 +17,7 @@ async fn three_ledgers_in_one_object_read_back_when_bookies_have_none_of_them() 
     assert_entries(&all, 0, 35);
     let reads = story.blobs.reads();
     assert!(reads.len() <= 4, "each small ledger comes by one request: {reads:?}");
-    // Searches and point reads work in every ledger with an empty cache.
+    // Searches and `read_at` work in every ledger of the shared object, with an empty cache.
     for n in [0, 9, 10, 19, 20, 29] {
         story.reset_tier();
         owner = story.reopened(owner).await;
@@ -52,7 +52,7 @@ async fn garbage_is_recorded_when_a_change_races_with_a_repair() {
     }
     story.faults.plan(None);
     let mut owner = story.reopened(owner).await;
-    // Simulate a repair: our own last write, at a new revision.
+    // Simulate a repair: store the topic record unchanged, so that only its revision is new.
     let meta = &story.rig.meta.inner;
     let topics = story.rig.deps.keys.all_topics_prefix();
     let record = meta.list(&topics, None, 1).await.unwrap().remove(0);

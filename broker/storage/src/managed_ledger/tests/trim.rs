@@ -50,7 +50,7 @@ async fn a_trim_in_progress_uses_the_current_floor() {
     let mut owner = rig.open().await;
     let p = owner.append(0..800).await;
     owner.ml.trim(Some(p[795]), Retention::NONE);
-    // The first transaction is now in flight.
+    // The trim's first metadata transaction is now in flight.
     owner.ml.trim(Some(p[655]), Retention::NONE);
     let trimmed = |o| match o {
         Output::Trimmed { first, .. } => Some(first),
@@ -58,7 +58,7 @@ async fn a_trim_in_progress_uses_the_current_floor() {
     };
     assert_eq!(owner.until(trimmed).await, p[600]);
     assert_eq!(owner.until(trimmed).await, p[650]);
-    // This change completes only after all queued jobs.
+    // This property change completes only after all queued trims, so waiting for it waits for them.
     let token = owner.ml.set_properties(BTreeMap::new());
     owner.changed(token).await.unwrap();
     assert_eq!(owner.ml.first_position(), p[650]);

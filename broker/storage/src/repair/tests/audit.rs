@@ -1,4 +1,5 @@
-//! The audit finds changes that happened after a clean round and that the controller has not seen.
+//! Tests that the replica audit finds failures that happened after a clean repair scan, before the repair
+//! task has seen them.
 
 use super::*;
 use crate::repair::{RepairStats, ReplicaAudit};
@@ -80,7 +81,7 @@ async fn missing_last_entries_are_reported_unless_they_were_in_flight() {
     (0..2).for_each(|at| scene.give(at, 5, LAST + 1..LAST + 3));
     let stats = whole.now().await;
     assert!(stats.stuck[&LedgerId(5)].starts_with(scene.refs[2].id.as_str()), "{stats:?}");
-    // The writer continues in the meantime, so that member is behind again.
+    // The writer adds entries during the audit, so the third bookie catches up and is then behind again.
     let arrives = async {
         scene.give(2, 5, LAST + 1..LAST + 3);
         (0..2).for_each(|at| scene.give(at, 5, LAST + 3..LAST + 5));

@@ -3,7 +3,7 @@
 use super::*;
 use geminga_common::metadata::{MetaFuture, Record};
 
-/// A metadata store in which an owner writes its record just after the first read of it.
+/// A metadata store that injects a ledger owner's write to its record just after repair first reads it.
 struct Overtaken {
     inner: Arc<MemoryStore>,
     key: String,
@@ -40,8 +40,8 @@ async fn new_copies_of_a_concurrently_closed_ledger_are_kept() {
     scene.run(deps, &Scan::default()).await;
     assert_eq!(scene.stored_chain().await, folded, "it was folded behind the first read");
     assert!(scene.holds_all(&scene.refs[2], 5));
-    // The only spare accepts the copies. It would refuse them permanently had it been told to delete the
-    // ledger.
+    // The only spare bookie accepts the copies. It would refuse them permanently had it been told to delete
+    // the ledger.
     let (found, status) = scene.round(&[]).await;
     assert!(!found.stuck, "{:?}", status.stats());
     assert_eq!(scene.stored_chain().await.closed[0].fragments[0].ensemble[2], Some(scene.refs[2].clone()));

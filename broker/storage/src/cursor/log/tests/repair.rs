@@ -61,7 +61,8 @@ async fn a_repaired_ledger_is_deleted_from_its_new_bookies() {
     world.move_to_spare().await;
     bookies_down(&world.bookies, false);
     world.bookies.faults(&world.spare().id, |f| f.down = true);
-    // The first write opens a ledger and drops the old one. Both steps find that the record has changed.
+    // The first write opens a ledger and drops the old one. Both steps find that a repair has changed the
+    // cursor log's metadata record.
     log.create(TopicId(1), name("b"), image()).await.unwrap();
     let tombstone = Keys::new("test").tombstone(old);
     let gone = world.store.inner.get(&tombstone).await.unwrap().expect("its new holder has not answered");
