@@ -1,5 +1,5 @@
 //! The conformance suite for [`BookieRpc`]. This crate runs it against the in-memory bookies, and the bookie
-//! crate against the storage engine and the gRPC transport. Each case uses its own ledgers, so the store may
+//! crate against the storage engine and the gRPC transport. Each case uses its own ledgers, so the bookie may
 //! already hold others, as long as ids from [`FIRST_LEDGER`] on are unused.
 
 use crate::entry::{Entry, Header, Kind};
@@ -79,7 +79,7 @@ impl Case {
     }
 }
 
-/// Runs every case.
+/// Runs every conformance test case against the bookie `me`.
 ///
 /// # Panics
 /// If the bookie violates a rule. The panic message names the rule.

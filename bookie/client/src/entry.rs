@@ -28,7 +28,8 @@ use geminga_common::ids::{EntryId, LedgerId, MessageIndex};
 /// Size of an encoded [`Header`] in bytes.
 pub const HEADER_LEN: usize = 32;
 
-/// For payloads shorter than this, computing the CRC is cheaper than combining it from a cached value.
+/// For shorter payloads, reading the bytes is cheaper than deriving the entry's CRC from a cached payload
+/// CRC.
 const CRC_CACHE_MIN_BYTES: usize = 8 << 10;
 
 /// The type of an entry's payload.
@@ -59,7 +60,7 @@ pub struct Header {
 /// Error from decoding an entry header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
-    /// Written by a newer version.
+    /// The header has an unknown version number, probably because a newer Geminga wrote it.
     #[error("unsupported entry header version {0}; a newer Geminga version may have written it")]
     Version(u8),
     /// The entry kind is unknown to this version.
@@ -187,7 +188,7 @@ impl std::fmt::Debug for Payload {
 /// An entry as it is sent and stored. Cloning shares the payload.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
-    /// Its id in the ledger.
+    /// The entry's id in its ledger.
     pub id: EntryId,
     /// CRC32C over ledger, id, header and payload.
     pub crc: u32,
@@ -226,7 +227,7 @@ impl Entry {
             .then(|| head(ledger, self.id, &self.header).tail_of(self.crc, len as u32))
     }
 
-    /// Bytes this entry counts against budgets and ledger lengths: header and payload.
+    /// Returns the size of the header and payload in bytes, as counted in size limits and ledger lengths.
     #[must_use]
     pub fn size(&self) -> usize {
         HEADER_LEN + self.payload.len()

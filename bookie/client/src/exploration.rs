@@ -1,7 +1,7 @@
-//! The randomized explorer. It runs the real writer and recovery state machines against in-memory stores,
-//! over a simulated network that delays, reorders and drops messages. An observer with access to all state
-//! checks invariants I1 to I4, I10, I15 and I20 of `docs/ledger-protocol.md`. A failing seed is printed and
-//! replays identically.
+//! The randomized explorer: a test that runs the real writer and recovery state machines against in-memory
+//! bookies, over a simulated network that delays, reorders and drops messages. It inspects the state of all
+//! of them to check invariants I1 to I4, I10, I15 and I20 of `docs/ledger-protocol.md`. A failing seed is
+//! printed and replays identically.
 //!
 //! Adds from one sender to one bookie stay in order, as `BookieRpc` guarantees. All other messages may be
 //! reordered.
@@ -14,11 +14,12 @@ use geminga_common::ids::EntryId;
 use geminga_common::rng::Rng;
 use world::World;
 
-/// The (E, Qw, Qa) settings, which successive seeds use in turn.
+/// The (ensemble size, write quorum, ack quorum) settings, which successive random seeds use in turn.
 const QUORUMS: [(u32, u32, u32); 7] =
     [(1, 1, 1), (2, 2, 1), (2, 2, 2), (3, 3, 2), (3, 2, 2), (4, 3, 2), (5, 3, 2)];
 
-/// Runs one random schedule. The error names the violated invariant.
+/// Simulates one ledger with random events and faults drawn from `seed`. The error names the violated
+/// invariant.
 fn schedule(seed: u64) -> Result<World, String> {
     let mut rng = Rng::seeded(seed);
     let (e, w, a) = QUORUMS[(seed % QUORUMS.len() as u64) as usize];
@@ -54,7 +55,8 @@ fn first_failure(seeds: std::ops::Range<u64>) -> Option<(u64, String)> {
     seeds.into_iter().find_map(|seed| schedule(seed).err().map(|error| (seed, error)))
 }
 
-/// Set the environment variable `GEMINGA_SEEDS=first..end` to run other seeds.
+/// Checks the protocol's invariants on random simulations. Set the environment variable
+/// `GEMINGA_SEEDS=first..end` to run other seeds.
 #[test]
 fn twenty_thousand_schedules_keep_every_invariant() {
     let asked = std::env::var("GEMINGA_SEEDS").ok();
@@ -66,7 +68,8 @@ fn twenty_thousand_schedules_keep_every_invariant() {
     }
 }
 
-/// Checks that the schedules reach the rare paths. Without that, finding no violation would prove little.
+/// Checks that the random simulations reach the protocol's rare paths. Without that, finding no invariant
+/// violation would prove little.
 #[test]
 fn the_schedules_reach_the_rare_paths() {
     let mut coverage = world::Coverage::default();
@@ -91,7 +94,8 @@ fn a_seed_replays_identically() {
     }
 }
 
-/// BookKeeper #2614: an entry is on Qa−1 bookies, recovery does not see it, and the old writer continues.
+/// The scenario of BookKeeper issue #2614: an entry is one copy short of its ack quorum, recovery does not
+/// see it, and the old writer continues. The entry must never be acknowledged.
 #[test]
 fn entry_below_its_ack_quorum_never_completes_after_the_close() {
     let mut w = World::new(QuorumSpec::new(3, 3, 2).unwrap(), 3);
@@ -194,7 +198,7 @@ mod museum {
     use crate::injected_bugs::InjectedBug;
     use geminga_common::museum::inject;
 
-    /// The explorer detects each of these injected bugs within 20 000 seeds.
+    /// The random simulations must detect each bug that this test injects within 20 000 seeds.
     #[test]
     fn every_mutant_is_caught() {
         for mutant in [InjectedBug::FenceWithoutTerm, InjectedBug::TrustAmnesiac, InjectedBug::ProgressAsLac]

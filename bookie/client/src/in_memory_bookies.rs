@@ -40,12 +40,12 @@ pub struct Faults {
     pub delay: Duration,
 }
 
-/// The store that a call reached, or `None` if the bookie is down.
+/// The storage of the bookie that a call reached, or `None` if the bookie is down.
 type Reached<'a> = Option<&'a mut Store>;
 /// Delivers the result of an executed call to its caller.
 type Answer = Box<dyn FnOnce() + Send>;
-/// Executes a call on a store. If the flag is set, the caller sees an unknown outcome regardless of the
-/// result.
+/// Executes a call on a bookie's storage. If the `bool` is true, the response is lost: the caller sees an
+/// unknown outcome regardless of the result.
 type Call = Box<dyn FnOnce(Reached<'_>, bool) -> Answer + Send>;
 
 struct Bookie {
@@ -69,7 +69,7 @@ struct World {
     adds: u64,
 }
 
-/// Bookies in memory. Cloning shares them.
+/// A set of in-memory bookies for tests. Clones share the same bookies.
 #[derive(Clone, Default)]
 pub struct MemoryBookies {
     world: Arc<Mutex<World>>,
@@ -103,7 +103,7 @@ impl MemoryBookies {
         }
     }
 
-    /// Inspects or modifies a store directly.
+    /// Runs `look` directly on a bookie's storage, to inspect or modify it.
     pub fn with_store<T>(&self, id: &BookieId, look: impl FnOnce(&mut Store) -> T) -> Option<T> {
         self.world.lock().bookies.get_mut(id).map(|bookie| look(&mut bookie.store))
     }
@@ -132,13 +132,14 @@ impl MemoryBookies {
         held.into_iter().for_each(|answer| answer());
     }
 
-    /// Turns stepping mode on or off. While it is on, calls wait for [`Self::deliver`]. Turning it off does
-    /// not deliver the waiting calls.
+    /// Turns stepping mode on or off. While it is on, each bookie call waits until the test passes it to
+    /// [`Self::deliver`]. Turning it off does not deliver the waiting calls.
     pub fn stepping(&self, on: bool) {
         self.world.lock().stepping = on;
     }
 
-    /// Returns the destination and description of each waiting call, in call order.
+    /// Returns the destination and description of each call that waits for the test to deliver it, in call
+    /// order.
     #[must_use]
     pub fn underway(&self) -> Vec<(BookieId, String)> {
         self.world.lock().underway.iter().map(|u| (u.to.clone(), u.what.clone())).collect()
@@ -195,7 +196,8 @@ impl MemoryBookies {
         });
     }
 
-    /// Submits a call whose answer is awaited.
+    /// Submits a call that executes `run` on a bookie's storage. The future yields the result, or `unknown()`
+    /// if the bookie is down or the response is lost.
     fn ask<T: Send + 'static>(
         &self,
         to: &BookieRef,
@@ -294,7 +296,7 @@ impl BookieRpc for MemoryBookies {
     }
 }
 
-/// The destination store of a repair.
+/// The in-memory bookie to which a repair writes the entries that it copies.
 struct Copies {
     bookies: MemoryBookies,
     me: BookieRef,

@@ -5,26 +5,27 @@
 use geminga_common::museum::Injectable;
 pub use geminga_common::museum::active;
 
-/// An injectable bug. The numbers identify the bugs in test names and in the simulators' documentation.
+/// A bug that tests can inject. Where a variant's description starts with a number, test names and the
+/// simulators' documentation refer to the bug by that number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum InjectedBug {
-    /// 1: a bookie answers a fence request but keeps accepting the old writer's adds (BookKeeper #2614).
+    /// Bug 1: a bookie answers a fence request but keeps accepting the old writer's adds (BookKeeper #2614).
     FenceWithoutTerm,
-    /// 2: recovery starts below the last fragment when its bookies know no LAC (BookKeeper #2615).
+    /// Bug 2: recovery starts below the last fragment when its bookies know no LAC (BookKeeper #2615).
     RecoverFromBelow,
-    /// 3: recovery trusts "not found" from a bookie that lost its data (BookKeeper #2612, #4812).
+    /// Bug 3: recovery trusts "not found" from a bookie that lost its data (BookKeeper #2612, #4812).
     TrustAmnesiac,
-    /// 4: a recovery waits for every bookie, however long one hangs (BookKeeper #1067).
+    /// Bug 4: a recovery waits for every bookie, however long one hangs (BookKeeper #1067).
     WaitForAll,
-    /// 7: a ledger record is overwritten without checking its revision (BOOKKEEPER-584).
+    /// Bug 7: a ledger's metadata record is overwritten without checking its revision (BOOKKEEPER-584).
     StaleWriter,
-    /// 10: garbage collection deletes ledgers that are missing from a metadata listing (BookKeeper #870).
+    /// Bug 10: garbage collection deletes ledgers that a metadata listing omits (BookKeeper #870).
     GcByListing,
-    /// 13: a checksum mismatch fails the read instead of trying another bookie (BookKeeper #4789).
+    /// Bug 13: a checksum mismatch fails the read instead of trying another bookie (BookKeeper #4789).
     DamageEndsRead,
-    /// 26: the writer buffers entries for a slow bookie without limit (Pulsar #12169).
+    /// Bug 26: the writer buffers entries for a slow bookie without limit (Pulsar #12169).
     LagUnbounded,
-    /// 40: a resent entry is empty because the first send consumed its buffer (BookKeeper #4829).
+    /// Bug 40: a resent entry is empty because the first send consumed its buffer (BookKeeper #4829).
     ResendDrained,
     /// The ledger id up to which bookies reject adds is raised without first blocking the creation of such
     /// ledgers. A ledger created after the scan for open ledgers can then never be written.
@@ -32,7 +33,8 @@ pub enum InjectedBug {
     /// The owner epoch is the metadata revision of the takeover, which decreases when metadata is restored
     /// from a backup.
     EpochOfRevision,
-    /// Recovery write-backs carry the recovery's own progress as their LAC.
+    /// When recovery writes entries back to bookies, it sends its own progress as the LAC, instead of the LAC
+    /// from which it started.
     ProgressAsLac,
     /// A bookie that lost data may restart with a new incarnation without checking that other bookies hold
     /// its entries.
@@ -44,8 +46,8 @@ pub enum InjectedBug {
     /// A data loss is forgotten if the bookie reports it while the ensemble change that removes it is being
     /// committed.
     LateLossForgotten,
-    /// The writer waits for acks from a vacant slot, so no entry becomes fully replicated and the writer
-    /// buffers more than its limit.
+    /// The writer waits for acks from an ensemble position that has no bookie, so no entry becomes fully
+    /// replicated and the writer buffers more than its limit.
     WindowFromLafr,
 }
 

@@ -32,28 +32,30 @@ pub struct NewEntry {
     pub payload: Payload,
 }
 
-/// The plan for creating a ledger. Commit `compares` and `ops`, then call [`Ledgers::writer`].
+/// The metadata transaction that creates a ledger. Commit `compares` and `ops`, then call
+/// [`Ledgers::writer`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreatePlan {
-    /// The ledger.
+    /// The id of the new ledger.
     pub id: LedgerId,
-    /// Its quorum.
+    /// The new ledger's ensemble size, write quorum and ack quorum.
     pub quorum: QuorumSpec,
     /// First fragment: the chosen ensemble.
     pub fragment: Fragment,
-    /// Its attributes.
+    /// Identifies the topic or cursor log to which the new ledger belongs.
     pub attributes: Arc<LedgerAttributes>,
-    /// Conditions: the ledger has no record yet, and its id is above the watermark up to which bookies may
-    /// reject adds.
+    /// Transaction conditions: the ledger has no metadata record yet, and its id is above the range of old
+    /// ids for which bookies may reject adds.
     pub compares: Vec<Compare>,
-    /// Writes: the open ledger record.
+    /// Transaction operations: they write the new ledger's metadata record, in the open state.
     pub ops: Vec<Op>,
 }
 
-/// The plan for closing a ledger. Commit `compares` and `ops`, and store `closed` in the same transaction.
+/// The metadata transaction that closes a ledger. Commit `compares` and `ops`, and store `closed` in the same
+/// transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClosePlan {
-    /// The summary that the owner stores in its own record.
+    /// The summary of the closed ledger, to be stored in the metadata record of its topic or cursor log.
     pub closed: ClosedLedger,
     /// Condition: the ledger record is unchanged since this writer last wrote or read it.
     pub compares: Vec<Compare>,
@@ -69,7 +71,7 @@ pub enum CreateError {
     NotEnoughBookies {
         /// Number of writable bookies.
         available: usize,
-        /// The ack quorum.
+        /// Number of writable bookies needed: the ack quorum.
         needed: usize,
     },
 }
@@ -77,7 +79,7 @@ pub enum CreateError {
 /// Why an append failed. An error reported in [`Progress::failed`] is permanent for that writer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 pub enum AppendError {
-    /// Another owner has started recovery, which decides the outcome of pending appends.
+    /// Another broker has started to recover the ledger. Its recovery decides the outcome of pending appends.
     #[error("ledger fenced: another owner is recovering it")]
     Fenced,
     /// Too few bookies accept writes. The outcome of pending appends is unknown.
@@ -125,7 +127,8 @@ pub enum ReadError {
 /// Why a recovery did not close its ledger.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The ledger has no record: it was closed and merged into its owner's record, or it was deleted.
+    /// The ledger has no metadata record of its own: it was deleted, or it was closed and is now described in
+    /// the record of its topic or cursor log.
     #[error("ledger {0} has no record in the metadata store: it is already closed or deleted")]
     NoRecord(LedgerId),
     /// Too few bookies answered to determine the last entry. The string lists the bookies that failed. The
@@ -147,11 +150,11 @@ pub enum RecoverError {
 /// The information needed to locate a ledger's entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerView {
-    /// The ledger.
+    /// The ledger's id.
     pub id: LedgerId,
-    /// Its quorum.
+    /// The ledger's ensemble size, write quorum and ack quorum.
     pub quorum: QuorumSpec,
-    /// Its fragments, ordered by first entry id.
+    /// The ledger's fragments (ranges of entries that share an ensemble), ordered by first entry id.
     pub fragments: Vec<Fragment>,
 }
 
@@ -163,7 +166,8 @@ impl ClosedLedger {
     }
 }
 
-/// An opaque completion or timer event for a writer. Pass it to [`Writer::on_event`] on the owner's task.
+/// An opaque completion or timer event for a ledger writer. Pass it to [`Writer::on_event`] on the task that
+/// owns the writer.
 #[derive(Debug)]
 pub struct WriterEvent {
     /// The ledger whose writer must receive the event.
@@ -171,7 +175,8 @@ pub struct WriterEvent {
     pub(crate) kind: crate::writer::EventKind,
 }
 
-/// Called from any thread; must only queue the event for the owner's task.
+/// The callback that receives a ledger writer's events. It is called from any thread, and must only queue the
+/// event for the task that owns the writer.
 pub type WriterEvents = Arc<dyn Fn(WriterEvent) + Send + Sync>;
 
 /// Replication status of the acknowledged entries of an open ledger.
@@ -179,7 +184,8 @@ pub type WriterEvents = Arc<dyn Fn(WriterEvent) + Send + Sync>;
 pub enum ReplicationStatus {
     /// No copies are known to be missing.
     Full,
-    /// A slot is vacant. Entries stay under-replicated, including new ones, until a bookie fills the slot.
+    /// A position in the ensemble has no bookie. Entries stay under-replicated, including new ones, until a
+    /// bookie fills it.
     Vacant,
     /// Entries may be under-replicated, and a bookie can take the copies. Repair starts once the ledger is
     /// closed.
@@ -197,8 +203,8 @@ pub struct Progress {
     pub lafr: Option<EntryId>,
     /// Last entry id assigned by `append`.
     pub last_sent: Option<EntryId>,
-    /// An ensemble change is being committed. Acknowledgements wait for it. Do not plan a close now: both are
-    /// conditional on the record's revision, so one of them would fail.
+    /// Whether an ensemble change is being committed. Acknowledgements wait for it. Do not close the ledger
+    /// now: both writes are conditional on the revision of the ledger's record, so one would fail.
     pub changing: bool,
     /// Replication status, based on the ledger record and on the possibly failed bookies passed to
     /// [`Writer::probe`].
@@ -217,7 +223,7 @@ impl Progress {
 
 /// The single writer of an open ledger. Owned by one task; never blocks.
 pub trait Writer: Send {
-    /// The ledger.
+    /// Returns the id of the ledger being written.
     fn ledger(&self) -> LedgerId;
     /// Returns the current fragments, for reading the open ledger.
     fn view(&self) -> LedgerView;
@@ -235,8 +241,9 @@ pub trait Writer: Send {
     /// replaces those that fail, without waiting for the next append. The results arrive as events. If any
     /// fragment contains a suspect whose copies may be lost, [`Progress::copies`] reports that repair is due.
     fn probe(&mut self, suspects: &[Suspect]);
-    /// Stops accepting appends and returns the plan that closes the ledger at the LAC. Call it when the
-    /// writer is drained or has failed for lack of bookies. Only recovery may close a fenced ledger.
+    /// Stops accepting appends and returns the metadata transaction that closes the ledger at the LAC. Call
+    /// it when nothing is in flight or the writer has failed for lack of bookies. Only recovery may close a
+    /// fenced ledger.
     ///
     /// # Errors
     /// [`AppendError::Fenced`] if the writer was fenced.
@@ -246,37 +253,40 @@ pub trait Writer: Send {
 /// The result of recovery: a closed ledger whose record is stored at `revision`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// The summary that the owner stores in its own record.
+    /// The summary of the closed ledger, to be stored in the metadata record of its topic or cursor log.
     pub closed: ClosedLedger,
-    /// Conditions and writes to commit together with the owner's record. They delete `l/{id}` unless repair
-    /// is due.
+    /// The condition for committing `ops`: the ledger's metadata record is unchanged since recovery closed
+    /// it.
     pub compares: Vec<Compare>,
-    /// See `compares`.
+    /// Deletes the ledger's own metadata record, unless the ledger needs repair. Commit these operations in
+    /// the transaction that stores `closed` in the record of the topic or cursor log.
     pub ops: Vec<Op>,
     /// The closed record's revision.
     pub revision: Revision,
-    /// The term that closed it.
+    /// The term at which the ledger was closed.
     pub term: Term,
     /// Header of the last entry, if any. The topic's message index continues from it.
     pub last_header: Option<Header>,
-    /// The attributes stored on the bookies, or those in the ledger record if no bookie returned any.
+    /// Identifies the ledger's topic or cursor log. Taken from the bookies, or from the ledger's metadata
+    /// record if no bookie returned the attributes.
     pub attributes: Option<Arc<LedgerAttributes>>,
     /// Ranges of entries that are known to have been acknowledged and are permanently lost, ascending. They
     /// may extend beyond the last entry.
     pub lost: Vec<IdRange>,
 }
 
-/// The ledger operations available to an owner of ledgers.
+/// The operations with which topics and cursor logs create, write, read, recover and delete their ledgers.
 pub trait Ledgers: Send + Sync + 'static {
     /// Returns an unused id greater than `above`, from the block of ids that this process has reserved. Use
     /// it within [`ID_LIFETIME`].
     fn allocate_id(&self, above: Option<LedgerId>) -> BoxFuture<'static, Result<LedgerId, MetaError>>;
-    /// Chooses an ensemble. Nothing is written.
+    /// Chooses an ensemble for a new ledger and returns the metadata transaction that creates the ledger.
+    /// Nothing is written.
     ///
     /// # Errors
     /// Too few writable bookies.
     fn plan_create(&self, id: LedgerId, attributes: LedgerAttributes) -> Result<CreatePlan, CreateError>;
-    /// Returns the writer for a ledger whose plan was committed at `revision`.
+    /// Returns the writer for a new ledger, once the transaction in `plan` has been committed at `revision`.
     fn writer(&self, plan: CreatePlan, revision: Revision, events: WriterEvents) -> Box<dyn Writer>;
     /// Fences, recovers and closes a ledger. Idempotent; safe against a live writer and other recoverers.
     fn recover(&self, id: LedgerId) -> BoxFuture<'static, Result<Recovered, RecoverError>>;

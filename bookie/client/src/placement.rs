@@ -7,7 +7,7 @@ use crate::record::LedgerKind;
 use crate::rpc::BookieRef;
 use std::fmt;
 
-/// Chooses bookies.
+/// Chooses the bookies for new ensembles, and replacements for failed or slow bookies.
 pub trait Placement: Send + Sync + 'static {
     /// Returns up to `count` distinct writable bookies that are not in `exclude`, best first. Never blocks.
     ///
@@ -26,14 +26,15 @@ pub trait Placement: Send + Sync + 'static {
         // A fixed placement has no policy to violate.
         None
     }
-    /// A counter that changes when writers should call [`Placement::replacement_for_slow`] for their members.
+    /// A counter that changes when writers should call [`Placement::replacement_for_slow`] for the bookies in
+    /// their ensembles.
     fn slow_generation(&self) -> u64 {
         // A placement without latency measurements reports no slow bookies.
         0
     }
-    /// Returns a replacement for `member` if it is slow. `keep` contains the members that stay, and `exclude`
-    /// all members. Returns `None` if `member` is not slow or no better bookie exists, because a slow bookie
-    /// is better than a vacant slot.
+    /// Returns a replacement for the ensemble's bookie `member` if it is slow. `keep` contains the bookies
+    /// that stay, and `exclude` the whole ensemble. Returns `None` if `member` is not slow or no better
+    /// bookie exists, because a slow bookie is better than none.
     fn replacement_for_slow(
         &self,
         member: &BookieRef,
@@ -62,9 +63,9 @@ pub trait Placement: Send + Sync + 'static {
     }
 }
 
-/// For a topic data ledger, removes full bookies from the end of `found` as long as `enough` remain. A vacant
-/// slot is cheaper than a bookie that rejects every add: each attempt with such a bookie costs two ensemble
-/// changes, and acknowledgements wait for both.
+/// For a topic data ledger, removes bookies with full disks from the end of `found` as long as `enough`
+/// remain. An empty ensemble position is cheaper than a bookie that rejects every add: each attempt with such
+/// a bookie costs two ensemble changes, and acknowledgements wait for both.
 pub(crate) fn without_full_bookies(
     placement: &dyn Placement,
     kind: LedgerKind,
@@ -108,7 +109,7 @@ impl fmt::Display for Degraded {
 pub struct StaticPlacement(Vec<BookieRef>);
 
 impl StaticPlacement {
-    /// A placement over these bookies.
+    /// Creates a placement that chooses from these bookies, in order.
     #[must_use]
     pub fn new(bookies: Vec<BookieRef>) -> Self {
         Self(bookies)

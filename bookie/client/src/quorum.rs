@@ -14,11 +14,11 @@ pub const ENSEMBLE_MAX: u32 = 32;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct SlotSet(u32);
 
-/// Slots that acknowledged an entry.
+/// The slots (ensemble positions) whose bookies acknowledged an entry.
 pub type AckSet = SlotSet;
 
 impl SlotSet {
-    /// No slot.
+    /// The empty set.
     pub const EMPTY: SlotSet = SlotSet(0);
 
     /// Adds a slot.
@@ -122,7 +122,7 @@ impl QuorumSpec {
         }
     }
 
-    /// Ensemble size: the number of slots in a fragment.
+    /// Ensemble size: the number of bookies over which a ledger's entries are spread.
     #[must_use]
     pub fn ensemble(self) -> u32 {
         self.ensemble
@@ -140,40 +140,40 @@ impl QuorumSpec {
         self.ack
     }
 
-    /// The negative quorum, Qw − Qa + 1. This many authoritative "not found" answers leave fewer than Qa
-    /// bookies that could hold the entry, so it was never acknowledged. If those bookies are fenced, it never
-    /// will be.
+    /// The negative quorum: write quorum − ack quorum + 1. This many authoritative "not found" answers leave
+    /// less than an ack quorum that could hold the entry, so it was never acknowledged. If the answering
+    /// bookies are fenced, it never will be.
     #[must_use]
     pub fn negative(self) -> u32 {
         self.write - self.ack + 1
     }
 
-    /// All slots.
+    /// Returns the set of all slots (positions) of the ensemble.
     #[must_use]
     pub fn all(self) -> SlotSet {
         self.window(0, self.ensemble)
     }
 
-    /// The slots that store an entry.
+    /// Returns an entry's write set: the slots (ensemble positions) whose bookies store it.
     #[must_use]
     pub fn write_set(self, entry: EntryId) -> SlotSet {
         self.window((entry.0 % u64::from(self.ensemble)) as u32, self.write)
     }
 
-    /// Returns the write set of an entry in order, starting at slot `entry mod E`.
+    /// Returns the slots (ensemble positions) that store an entry, in order from `entry` mod ensemble size.
     pub fn write_order(self, entry: EntryId) -> impl Iterator<Item = u32> {
         let start = (entry.0 % u64::from(self.ensemble)) as u32;
         (0..self.write).map(move |i| (start + i) % self.ensemble)
     }
 
-    /// Returns whether every write set contains fewer than Qa of the `unknown` slots. If all other slots are
-    /// fenced, the old writer can then no longer reach an ack quorum for any entry.
+    /// Returns whether the `unknown` slots (ensemble positions) cannot form an ack quorum for any entry. If
+    /// all other slots are fenced, the old writer can then get no further entry acknowledged.
     #[must_use]
     pub fn covered(self, unknown: SlotSet) -> bool {
         (0..self.ensemble).all(|start| self.window(start, self.write).and(unknown).len() < self.ack)
     }
 
-    /// Whether every write set keeps its ack quorum without these slots.
+    /// Returns whether every entry can still reach an ack quorum without these slots (ensemble positions).
     #[must_use]
     pub fn writable_without(self, absent: SlotSet) -> bool {
         (0..self.ensemble).all(|start| self.window(start, self.write).minus(absent).len() >= self.ack)
@@ -207,7 +207,8 @@ mod tests {
         assert_eq!(spec.write_set(EntryId(9)), [0, 1, 4].into_iter().collect());
     }
 
-    /// Compares with a brute-force search for an entry whose ack quorum fits entirely into the unknown slots.
+    /// Checks the fencing rule against a brute-force search for an entry that the unfenced bookies alone
+    /// could acknowledge.
     #[test]
     fn coverage_agrees_with_brute_force_for_every_ensemble_up_to_seven() {
         for spec in every_spec() {

@@ -1,5 +1,5 @@
-//! The ledger record in the metadata store, and the summary that the owner keeps once the ledger is closed.
-//! The `stored` submodule defines their encoding.
+//! A ledger's record in the metadata store, and the summary that its topic or cursor log keeps once the
+//! ledger is closed. The `stored` submodule defines their encoding.
 
 use crate::injected_bugs::{InjectedBug, active};
 use crate::quorum::{QuorumSpec, SlotSet};
@@ -23,21 +23,22 @@ pub struct OpId(pub u64);
 /// still in need of repair.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LedgerRecord {
-    /// The ledger.
+    /// The ledger's id.
     pub id: LedgerId,
-    /// Raised by every recovery.
+    /// The ledger's current term. Every recovery raises it, which fences the earlier writer.
     pub term: Term,
     /// Open, recovering or closed.
     pub state: LedgerState,
-    /// Its quorum.
+    /// The ledger's ensemble size, write quorum and ack quorum.
     pub quorum: QuorumSpec,
-    /// Never empty. First entry ids start at 0 and increase strictly.
+    /// The ranges of entries that share an ensemble. Never empty; their first entry ids start at 0 and
+    /// increase strictly.
     pub fragments: Vec<Fragment>,
     /// Entry ranges that may be under-replicated.
     pub repair: Vec<RepairRange>,
-    /// Identifies the ledger's owner.
+    /// Identifies the topic or cursor log to which the ledger belongs.
     pub attributes: Arc<LedgerAttributes>,
-    /// The write that produced this version of the record.
+    /// The random id of the metadata write that produced this version of the record.
     pub op_id: OpId,
 }
 
@@ -51,7 +52,8 @@ impl LedgerRecord {
         self.fragments.last().expect("a ledger has at least one fragment")
     }
 
-    /// Returns the summary that the owner keeps, or `None` if the ledger is not closed.
+    /// Returns the summary that the ledger's topic or cursor log keeps, or `None` if the ledger is not
+    /// closed.
     #[must_use]
     pub fn closed(&self) -> Option<ClosedLedger> {
         let LedgerState::Closed { last, length } = self.state else { return None };
@@ -76,9 +78,9 @@ pub enum LedgerKind {
     CursorLog,
 }
 
-/// Identifies a ledger's owner. The writer sends the attributes with its first add to each bookie, which
-/// journals them and returns them in fence responses. They make it possible to trace an orphaned ledger and
-/// to rebuild metadata.
+/// Identifies the topic or cursor log to which a ledger belongs. The writer sends these attributes with its
+/// first add to each bookie, which journals them and returns them in fence responses. They make it possible
+/// to trace an orphaned ledger and to rebuild metadata.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LedgerAttributes {
     /// What the ledger stores.
@@ -93,7 +95,7 @@ pub struct LedgerAttributes {
     pub predecessor: Option<LedgerId>,
     /// The bundle's ownership epoch when the ledger was created.
     pub owner_epoch: OwnerEpoch,
-    /// Index of its first message.
+    /// Topic-wide index of the ledger's first message.
     pub first_index: MessageIndex,
 }
 
@@ -102,18 +104,19 @@ pub struct LedgerAttributes {
 pub struct Fragment {
     /// First entry of the fragment.
     pub first: EntryId,
-    /// The bookie in each slot. `None` is a vacant slot, which means that the fragment is under-replicated.
+    /// The bookie in each slot (ensemble position). `None` is a vacant slot, which means that the fragment is
+    /// under-replicated.
     pub ensemble: Vec<Option<BookieRef>>,
 }
 
 /// A range of entries that one slot (position in the ensemble) may be missing, and that repair must copy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct RepairRange {
-    /// First id.
+    /// First entry id of the range.
     pub first: EntryId,
-    /// Last id; `None` while the range is still growing.
+    /// Last entry id of the range, inclusive; `None` while the range is still growing.
     pub last: Option<EntryId>,
-    /// Slot of the ensemble.
+    /// The position in the ensemble whose bookie may lack the entries.
     pub slot: u32,
 }
 
@@ -128,7 +131,7 @@ pub enum LedgerState {
     Closed {
         /// Last entry; `None` if the ledger is empty.
         last: Option<EntryId>,
-        /// Bytes of headers and payloads.
+        /// Total size of all entries' headers and payloads, in bytes.
         length: u64,
     },
 }
@@ -136,15 +139,15 @@ pub enum LedgerState {
 /// The summary of a closed ledger, stored in the record of its topic or cursor log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ClosedLedger {
-    /// The ledger.
+    /// The ledger's id.
     pub id: LedgerId,
     /// Last entry; `None` if the ledger is empty.
     pub last: Option<EntryId>,
-    /// Bytes of headers and payloads.
+    /// Total size of all entries' headers and payloads, in bytes.
     pub length: u64,
-    /// Term that closed it.
+    /// The term at which the ledger was closed.
     pub term: Term,
-    /// Readers need the quorum to locate an entry and to prove that one is absent.
+    /// Ensemble size, write quorum and ack quorum. Readers need them to locate an entry or prove it absent.
     pub quorum: QuorumSpec,
     /// The ensembles that store the entries.
     pub fragments: Vec<Fragment>,
@@ -165,7 +168,7 @@ impl ClosedLedger {
 }
 
 impl Fragment {
-    /// The slots without a bookie.
+    /// Returns the slots (ensemble positions) that have no bookie.
     #[must_use]
     pub fn vacant(&self) -> SlotSet {
         (0..self.ensemble.len() as u32).filter(|slot| self.ensemble[*slot as usize].is_none()).collect()
@@ -211,7 +214,8 @@ impl LedgerRecord {
 
 #[cfg(test)]
 impl LedgerRecord {
-    /// The same record with slots renamed: `to[i]` is the new number of slot i.
+    /// Returns this record with its ensembles reordered, for the model checker: position `i` moves to
+    /// `to[i]`.
     pub(crate) fn permuted(&self, to: &[u32]) -> Self {
         let mut next = self.clone();
         for (fragment, before) in next.fragments.iter_mut().zip(&self.fragments) {

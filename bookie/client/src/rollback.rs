@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Wraps calls to bookies after an accepted metadata rollback.
+/// Wraps calls to bookies after an operator has accepted a metadata rollback, to handle ledgers that exist in
+/// the restored metadata but that bookies have already deleted.
 pub struct RollbackBookies {
     rpc: Arc<dyn BookieRpc>,
     up_to: LedgerId,
@@ -126,7 +127,7 @@ impl BookieRpc for RollbackBookies {
         let (rpc, to) = (self.rpc.clone(), to.clone());
         async move {
             match answer.await {
-                // `DataLoss` does not distinguish a lost ledger from a deleted one.
+                // A `DataLoss` answer can also mean that the ledger was deleted, so ask the bookie.
                 ReadAnswer::Unknown(UnknownReason::DataLoss)
                     if matches!(rpc.stat(&to, ledger).await, Err(ControlError::Tombstoned)) =>
                 {

@@ -1,6 +1,6 @@
 //! [`BookieRpc`]: the interface between the ledger protocol and the bookies that store entries. It has three
-//! implementations: in-process (`geminga-bookie`), gRPC ([`crate::grpc`]) and in-memory (`memory`, for
-//! tests). All must pass the `conformance` suite.
+//! implementations: in-process (`geminga-bookie`), gRPC ([`crate::grpc`]) and in-memory (`in_memory_bookies`,
+//! for tests). All must pass the `conformance` suite.
 //!
 //! Every call names the incarnation that it expects. A bookie with another incarnation answers
 //! `WrongIncarnation`, which says nothing about whether an entry existed. Reads answer `Found`, `NotFound` or
@@ -18,9 +18,9 @@ use std::sync::Arc;
 /// and gets a new incarnation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct BookieRef {
-    /// Stable name.
+    /// The bookie's name, which stays the same when it loses its data.
     pub id: BookieId,
-    /// Incarnation of its store.
+    /// The incarnation of the bookie's data.
     pub incarnation: Incarnation,
 }
 
@@ -34,15 +34,17 @@ impl fmt::Display for BookieRef {
 /// term and the attributes are durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Add {
-    /// The ledger.
+    /// The ledger to which the entries belong.
     pub ledger: LedgerId,
     /// The writer's term. The bookie rejects the add if it has seen a higher term for this ledger.
     pub term: Term,
     /// Last add confirmed; `None` until the first entry is acknowledged.
     pub lac: Option<EntryId>,
-    /// Last add fully replicated: the last entry that is on its whole write quorum or recorded for repair.
+    /// Last add fully replicated: this entry and all earlier ones are on their whole write quorum or are
+    /// recorded for repair.
     pub lafr: Option<EntryId>,
-    /// Identifies the ledger's owner. Sent until the bookie has acknowledged an add for this ledger.
+    /// Identifies the ledger's topic or cursor log. Sent until the bookie has acknowledged an add for this
+    /// ledger.
     pub attributes: Option<Arc<LedgerAttributes>>,
     /// The entries in ascending id order. May be empty, to send only a term or LAC.
     pub entries: Vec<Entry>,
@@ -73,9 +75,9 @@ pub enum AddError {
     /// The entry exceeds this bookie's size limit.
     #[error("entry {id} of {size} bytes exceeds this bookie's limit of {limit} bytes")]
     TooLarge {
-        /// The entry.
+        /// The id of the oversized entry.
         id: EntryId,
-        /// Its size in bytes.
+        /// The entry's size in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
@@ -83,7 +85,7 @@ pub enum AddError {
     /// The bookie's disk is full.
     #[error("disk is full")]
     DiskFull,
-    /// The store has failed, for example after an fsync error, and accepts no more writes.
+    /// The bookie's storage has failed, for example after an fsync error, and accepts no more writes.
     #[error("the bookie's store has failed; see its log")]
     Failed,
     /// The bookie was unreachable, timed out or shut down. The add may or may not be stored.
@@ -109,11 +111,11 @@ pub enum ReadClass {
 /// returned even if it exceeds `bytes_max`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Read {
-    /// The ledger.
+    /// The ledger to read from.
     pub ledger: LedgerId,
-    /// First id wanted.
+    /// First entry id to read.
     pub first: EntryId,
-    /// Last id wanted, inclusive.
+    /// Last entry id to read, inclusive.
     pub last: EntryId,
     /// Stop after this many payload bytes.
     pub bytes_max: usize,
@@ -121,8 +123,8 @@ pub struct Read {
     pub class: ReadClass,
 }
 
-/// A token that shows that an intact index was consulted. [`ReadAnswer::NotFound`] cannot be built without
-/// one.
+/// A token that shows that a bookie looked an entry up in an uncorrupted index and did not find it.
+/// [`ReadAnswer::NotFound`] cannot be built without one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct AbsenceProof(());
 
@@ -141,7 +143,7 @@ impl AbsenceProof {
 pub enum UnknownReason {
     /// Reading failed or the bytes do not match their checksum.
     Damaged,
-    /// The store lost data it once held.
+    /// The bookie lost data that it once held, so it cannot tell whether it had the entry.
     DataLoss,
     /// The bookie's incarnation differs from the one in the request.
     WrongIncarnation,
@@ -185,18 +187,19 @@ pub struct Tail {
     pub lac: Option<EntryId>,
     /// Highest LAFR (last add fully replicated) that this bookie has received.
     pub lafr: Option<EntryId>,
-    /// Ranges of ids at or above `from` that the bookie has, ascending.
+    /// Ranges of entry ids that the bookie has, ascending, from the fence request's `from` id on.
     pub present: Vec<IdRange>,
-    /// Ranges of ids at or above `from` that corruption makes neither readable nor provably absent,
-    /// ascending.
+    /// Ranges of entry ids that corruption makes neither readable nor provably absent, ascending, from the
+    /// fence request's `from` id on.
     pub doubtful: Vec<IdRange>,
-    /// The first present entries at or above `max(from, lac)`, up to 1 MiB. Recovery never needs entries
-    /// below this bookie's LAC. The entry at the LAC is included because it may be the ledger's last one.
+    /// Up to 1 MiB of the bookie's entries, starting at the fence request's `from` id or at `lac`, whichever
+    /// is higher. Recovery never needs entries below this bookie's LAC. The entry at the LAC is included
+    /// because it may be the ledger's last one.
     pub entries: Vec<Entry>,
-    /// The ledger's attributes, if the bookie has received them.
+    /// Identifies the ledger's topic or cursor log, if the bookie has received that from the writer.
     pub attributes: Option<Arc<LedgerAttributes>>,
-    /// This is the only copy, it lost data, and an operator has accepted the loss. An id that is in neither
-    /// `present` nor `doubtful` may then have existed. Only the in-process transport sets this.
+    /// Whether this bookie has the only copy and lost data, and an operator has accepted the loss. An id that
+    /// is in neither `present` nor `doubtful` may then have existed. Only the in-process transport sets this.
     pub loss_accepted: bool,
 }
 
@@ -223,7 +226,7 @@ pub enum ControlError {
 /// A bookie's state for one ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerStat {
-    /// Highest term seen; 0 when the ledger is unknown here.
+    /// Highest term that the bookie has seen for the ledger; 0 if it does not know the ledger.
     pub term: Term,
     /// `Some(last entry)` if the bookie was told that the ledger is closed.
     pub sealed: Option<Option<EntryId>>,
@@ -231,32 +234,32 @@ pub struct LedgerStat {
     pub lac: Option<EntryId>,
     /// Ranges of ids that the bookie has.
     pub present: Vec<IdRange>,
-    /// The ledger's attributes, if the bookie has received them.
+    /// Identifies the ledger's topic or cursor log, if the bookie has received that from the writer.
     pub attributes: Option<Arc<LedgerAttributes>>,
 }
 
-/// Asks a bookie to copy entries of a closed ledger from the other members of a fragment. It copies the
-/// entries whose write set contains `slot`.
+/// Asks a bookie to copy entries of a closed ledger from the other bookies of an ensemble, for repair. It
+/// copies the entries that belong at the ensemble position `slot`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replicate {
     /// The ledger. It is closed, so its entries are final.
     pub ledger: LedgerId,
-    /// Its quorum.
+    /// The ledger's ensemble size, write quorum and ack quorum.
     pub quorum: QuorumSpec,
-    /// The slot that the bookie fills.
+    /// The position in the ensemble that the destination bookie fills.
     pub slot: u32,
     /// The fragment's ensemble, from which the entries are read.
     pub ensemble: Vec<Option<BookieRef>>,
-    /// The ids, within the fragment and the ledger's end.
+    /// The entry ids to copy. They lie within one fragment and do not go beyond the ledger's last entry.
     pub ids: IdRange,
-    /// Stop after this many bytes.
+    /// The bookie answers once it has copied this many bytes, even if entries remain.
     pub bytes_max: u64,
 }
 
 /// The result of one [`Replicate`] call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replicated {
-    /// The id at which the next call must continue; `None` if the range is complete.
+    /// The entry id at which the next repair RPC must continue; `None` if the whole range is copied.
     pub next: Option<EntryId>,
     /// Number of entries copied.
     pub entries: u64,
@@ -264,7 +267,7 @@ pub struct Replicated {
     pub bytes: u64,
 }
 
-/// Why a replication stopped.
+/// Why a bookie could not copy the entries that repair asked it to copy.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplicateError {
     /// No ensemble member returned an intact copy of this entry.
@@ -292,7 +295,7 @@ pub trait BookieRpc: Send + Sync + 'static {
     /// Stores entries without blocking. Calls `done` exactly once: when the entries are durable, are
     /// rejected, or the implementation's deadline expires.
     fn add(&self, to: &BookieRef, add: Add, done: AddDone);
-    /// Reads a range.
+    /// Reads consecutive entries of a ledger from one bookie.
     fn read(&self, to: &BookieRef, read: Read) -> BoxFuture<'static, ReadAnswer>;
     /// Fences the ledger by durably rejecting terms below `term`, then reports the entries from `from`
     /// onwards.
@@ -323,12 +326,12 @@ pub trait BookieRpc: Send + Sync + 'static {
         to: &BookieRef,
         request: Replicate,
     ) -> BoxFuture<'static, Result<Replicated, ReplicateError>>;
-    /// Returns whether an operator has accepted a loss that may affect this ledger on this store. Applies to
+    /// Returns whether an operator has accepted a loss that may affect this ledger on this bookie. Applies to
     /// unreplicated ledgers and to ledgers from before a metadata rollback.
     fn has_accepted_loss(&self, _to: &BookieRef, _ledger: LedgerId) -> bool {
         false
     }
-    /// Describes the location of known corruption in this ledger, if this store holds the only copy. It only
+    /// Describes the location of known corruption in this ledger, if this bookie holds the only copy. It only
     /// explains an `Unknown` answer in error messages; no protocol decision depends on it.
     fn only_copy_damaged(&self, _to: &BookieRef, _ledger: LedgerId) -> Option<String> {
         None

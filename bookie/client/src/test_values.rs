@@ -1,4 +1,4 @@
-//! Sample values for tests that do not depend on them.
+//! Sample ledger attributes and a sample entry header, for tests in which the exact values do not matter.
 
 use crate::entry::{Header, Kind};
 use crate::record::{LedgerAttributes, LedgerKind};

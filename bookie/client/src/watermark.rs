@@ -23,27 +23,29 @@ use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Tx
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The next action for the driver.
+/// The next metadata store operation that the `Raise` state machine asks its caller to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Read a key.
     Get(String),
     /// Run a transaction.
     Txn(Txn),
-    /// List all ledger records, beginning now.
+    /// List all ledger records. The listing must start after this request, so that it includes every ledger
+    /// created before.
     List,
-    /// Finished. This watermark is committed and may be sent to bookies.
+    /// Finished. This watermark, the ledger id up to which bookies must reject adds, is committed and may be
+    /// sent to them.
     Done(Option<LedgerId>),
 }
 
 /// The result of an [`Effect`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The value of the key.
+    /// The value of the metadata key that `Effect::Get` read, if the key exists.
     Got(Option<Bytes>),
     /// Whether the transaction committed. Pass false for an unknown outcome; the key is then read again.
     Txn(bool),
-    /// The lowest ledger that is not closed.
+    /// The result of listing all ledger records: the lowest id of a ledger that is not closed, if any.
     Listed(Option<LedgerId>),
 }
 
@@ -57,19 +59,20 @@ enum Step {
     Done,
 }
 
-/// The state machine that raises both watermark keys, `wm_create` and then `wm`. Several may run
-/// concurrently.
+/// The state machine that first forbids new ledgers up to an id (metadata key `wm_create`), and then raises
+/// the id up to which bookies reject adds (key `wm`). Several may run concurrently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raise {
     keys: Keys,
-    /// The target for `wm_create`. After the listing, the target for `wm`.
+    /// The ledger id up to which creation is to be forbidden. Once the open ledgers are listed, it is lowered
+    /// to the id up to which bookies may reject adds.
     target: LedgerId,
     step: Step,
 }
 
 impl Raise {
-    /// Starts raising the watermark to `target`. It may pass ids that are leased but unused; their holder
-    /// must then lease a new block.
+    /// Starts retiring the ledger ids up to `target`. They may include ids that a process has reserved but
+    /// not used; that process must then reserve new ones.
     #[must_use]
     pub fn new(keys: Keys, target: LedgerId) -> (Self, Effect) {
         let first = Effect::Get(keys.wm_create());
@@ -177,18 +180,19 @@ pub async fn run(
     }
 }
 
-/// A history of the id counter, used to choose a target for [`run`]: ids leased so long ago that no process
-/// will still create a ledger with them. Safety does not depend on this timing. If the estimate is wrong, a
-/// creation fails and is retried with a new id.
+/// A history of the ledger id counter, used to choose a target for [`run`]: ids reserved so long ago that no
+/// process will still create a ledger with them. Safety does not depend on this timing. If the estimate is
+/// wrong, a creation fails and is retried with a new id.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseHistory(VecDeque<(Mono, LedgerId)>);
 
 impl LeaseHistory {
-    /// The age at which a leased id is assumed to be out of use. A process may hold a block of ids for
-    /// [`ID_LIFETIME`], and an id from it for as long again. The third lifetime is a margin.
+    /// The age at which a reserved ledger id is assumed to be out of use. A process may hold a block of ids
+    /// for [`ID_LIFETIME`], and an id from it for as long again. The third lifetime is a margin.
     const LONG: Duration = ID_LIFETIME.saturating_mul(3);
 
-    /// Records the current first unleased id. Returns the highest id that was leased long enough ago, if any.
+    /// Records `next`, the first ledger id that no process has reserved. Returns the highest id that was
+    /// reserved so long ago that it is assumed to be out of use, if any.
     pub fn saw(&mut self, now: Mono, next: LedgerId) -> Option<LedgerId> {
         self.0.push_back((now, next));
         while self.0.get(1).is_some_and(|(at, _)| *at + Self::LONG <= now) {

@@ -1,6 +1,6 @@
 //! The exhaustive explorer (a model checker). It visits every interleaving of the real writer and recovery
-//! state machines with three in-memory stores. States that differ only in slot numbers are merged, because
-//! all slots are equivalent when E = Qw.
+//! state machines with three in-memory bookies. States that differ only in the order of the bookies in the
+//! ensemble are merged, because every bookie receives every entry.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -41,8 +41,8 @@ fn small_worlds_are_explored_to_their_ends() {
     }
 }
 
-/// Compares with a plain search that has no symmetry reduction and no restarts. The permutations of the
-/// visited states must cover every reachable state exactly once.
+/// The search merges states that differ only in the order of the bookies. Compared with a plain search that
+/// merges nothing, the visited states and their permutations must cover every reachable state exactly once.
 #[test]
 fn symmetry_reduction_visits_each_equivalence_class_once() {
     for bounds in
@@ -108,7 +108,8 @@ fn exhaustive_search_finds_the_museum_bugs() {
         (InjectedBug::FenceWithoutTerm, LEAST),
         // An ensemble change races with the close.
         (InjectedBug::StaleWriter, Bounds { faults: 1, ..LEAST }),
-        // A crash leaves a gap, and a superseded recovery's write-back hides it from the next recovery.
+        // A crash leaves an entry short of copies. A superseded recovery then sends a LAC above that entry,
+        // which hides the missing copies from the next recovery.
         (InjectedBug::ProgressAsLac, Bounds { entries: 2, recoverers: 2, crashes: 1, ..LEAST }),
     ] {
         let _back = geminga_common::museum::inject(mutant);

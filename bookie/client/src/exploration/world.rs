@@ -19,7 +19,7 @@ const LEDGER: LedgerId = LedgerId(1);
 const ENTRIES_MAX: u64 = 8;
 const RECOVERIES_MAX: usize = 4;
 
-/// The writer, or a recoverer by number.
+/// The sender of a request: the ledger's writer, or one of the recoveries, identified by its index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Caller {
     Writer,
@@ -31,7 +31,7 @@ struct AddTag {
     caller: Caller,
     slot: u32,
     generation: u32,
-    /// `None` for a probe, which has no entries.
+    /// The first and last entry id of the add; `None` for an add without entries (a liveness probe).
     ids: Option<(EntryId, EntryId)>,
 }
 
@@ -44,7 +44,7 @@ enum Msg {
     Read(usize, u32, BookieRef, Read),
     HasRead(usize, u32, EntryId, ReadAnswer),
     ReadLast(usize, EntryId),
-    /// A record write, conditional on a revision.
+    /// A write of the ledger's metadata record, conditional on this revision.
     Txn(Caller, Box<LedgerRecord>, Revision),
     Settled(Caller, writer::ChangeOutcome),
 }
@@ -55,7 +55,7 @@ struct Recoverer {
     alive: bool,
 }
 
-/// Counts of the events that the schedules reached.
+/// Counts how often the random simulations reached each kind of event, to show that rare paths are tested.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Coverage {
     pub(super) acked: u64,
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    // Events that a schedule can choose.
+    // The methods below are the events from which a random simulation chooses.
 
     pub(super) fn append(&mut self, count: u64) {
         let next = self.writer.last_sent().map_or(0, |id| id.0 + 1);
@@ -207,7 +207,7 @@ impl World {
         self.with_recoverer(n, |state, out| state.on_deadline(out));
     }
 
-    /// Wipes a random bookie. At most Qa−1 are wiped, because the protocol tolerates no more.
+    /// Erases a random bookie's data. Fewer than an ack quorum are erased: the protocol tolerates no more.
     pub(super) fn wipe(&mut self, rng: &mut Rng) {
         if self.wiped + 1 < self.spec.ack() {
             self.wipe_bookie(rng.below(self.stores.len() as u64) as usize);
@@ -234,7 +234,8 @@ impl World {
         self.writer_effects(out);
     }
 
-    /// Probes the bookie of a random slot, whether or not it has failed.
+    /// Sends an empty add (a liveness probe) to a random bookie of the ensemble, whether or not it has
+    /// failed.
     pub(super) fn probe(&mut self, rng: &mut Rng) {
         let slot = rng.below(u64::from(self.spec.ensemble())) as u32;
         let Some(to) = self.writer.slot(slot).bookie.clone() else { return };
@@ -275,7 +276,8 @@ impl World {
         }
     }
 
-    /// Adds of one sender to one bookie keep their order.
+    /// Returns the index of the message to deliver in place of the one at `index`. For an add, that is the
+    /// oldest add from the same sender to the same bookie, because such adds keep their order.
     fn first_of_its_pipeline(&self, index: usize) -> usize {
         let Msg::Add(tag, to, _) = &self.net[index] else { return index };
         let same = |m: &Msg| matches!(m, Msg::Add(t, b, _) if t.caller == tag.caller && b == to);
@@ -318,7 +320,8 @@ impl World {
         self.deliver_where(|_| true);
     }
 
-    /// Stops injecting faults and delivers all messages. The ledger must then close (I20).
+    /// Stops injecting faults and delivers all messages. The ledger must then close (invariant I20 of
+    /// `docs/ledger-protocol.md`).
     pub(super) fn settle(&mut self, rng: &mut Rng) -> Result<(), String> {
         for _ in 0..6 {
             for _ in 0..10_000 {
@@ -340,7 +343,7 @@ impl World {
         Err("I20: the ledger does not close although every bookie answers".into())
     }
 
-    // Message delivery and effects.
+    // The methods below deliver messages and perform the actions that the writer and recoveries request.
 
     fn store_of(&mut self, to: &BookieRef) -> &mut Store {
         self.stores.iter_mut().find(|s| s.me().id == to.id).expect("only known bookies are placed")
@@ -568,7 +571,7 @@ impl World {
         }
     }
 
-    /// Records that a current member has reported a data loss to the writer.
+    /// Records that a bookie in the current ensemble has reported a data loss to the writer.
     fn record_reported_loss(&mut self, slot: u32, generation: u32) {
         let reported = self.writer.slot(slot);
         if reported.generation == generation && *self.writer.status() == writer::Status::Open {
@@ -599,8 +602,8 @@ impl World {
         }
     }
 
-    /// I15: each slot of the write set holds the entry, is listed for repair, or was wiped without the
-    /// closing process knowing.
+    /// Checks invariant I15 of `docs/ledger-protocol.md`: each bookie that should hold the entry has it, is
+    /// listed for repair, or lost its data unnoticed by `by`, the process that closed the ledger.
     fn recorded_or_replicated(&self, id: EntryId, copies: usize, by: Caller) -> bool {
         let fragments = &self.record.fragments;
         let fragment = fragments.iter().rfind(|f| f.first <= id).expect("the first fragment begins at 0");

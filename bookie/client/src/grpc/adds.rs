@@ -1,4 +1,4 @@
-//! The add stream to one bookie: connects the flow-control window to the gRPC messages.
+//! The stream of add requests to one bookie: turns queued adds into gRPC messages, under flow control.
 
 use super::batch_encoding::pack_adds;
 use super::convert::add_error;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Adds to one bookie.
+/// The state of the gRPC stream of add requests to one bookie.
 pub(super) struct Adds {
     window: Window<AddDone>,
     bookie: BookieId,

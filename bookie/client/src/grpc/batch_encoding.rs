@@ -66,10 +66,10 @@ pub enum TableError {
     /// The magic number is wrong.
     #[error("wrong magic number in the entry table of a gRPC message")]
     Magic,
-    /// Written by a newer version.
+    /// The table has an unknown format version, probably because a newer Geminga sent it.
     #[error("unsupported entry table version {0} in a gRPC message")]
     Version(u8),
-    /// The checksum of the table or of the attributes does not match.
+    /// The checksum of the table, or of the ledger attributes sent with an add, does not match.
     #[error("entry table checksum mismatch in a gRPC message")]
     Checksum,
     /// Bytes after the last row, or reserved bytes in use.
@@ -86,7 +86,8 @@ pub enum TableError {
 /// A decoded add. An add with an invalid entry header fails alone, without affecting the others in its batch.
 pub type ReceivedAdd = Result<Add, AddError>;
 
-/// Returns the size of an add on the wire, as counted by flow control. The size of attributes is an estimate.
+/// Returns the size of an add on the wire, as counted by flow control. The size of the ledger attributes is
+/// an estimate.
 #[must_use]
 pub fn wire_size(add: &Add) -> usize {
     let entries: usize = add.entries.iter().map(|e| ROW + e.payload.len()).sum();
@@ -169,7 +170,7 @@ struct Rows<'a> {
     read: usize,
 }
 
-/// The data blob, as the buffers in which it arrived.
+/// The part of a batch that holds payloads and ledger attributes, as the buffers in which it arrived.
 struct Data {
     front: Bytes,
     rest: std::vec::IntoIter<Bytes>,
@@ -212,8 +213,8 @@ fn read_u32(bytes: &[u8], at: usize) -> u32 {
 }
 
 impl<'a> Rows<'a> {
-    /// Validates the header and checksum. Returns the cursor, the declared row count, and the incarnation or
-    /// ledger id from the header.
+    /// Validates a table's header and checksum. Returns a reader for its rows, the declared row count, and
+    /// the bookie incarnation (for adds) or ledger id (for entries) from the header.
     fn open(magic: &[u8; 4], table: &'a [u8], data: Vec<Bytes>) -> Result<(Self, usize, u64), TableError> {
         let data = Data::new(data);
         if table.len() < HEAD + CRC {
@@ -313,7 +314,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// Decodes a table of adds. Returns the incarnation that they expect, and the adds.
+/// Decodes a batch of adds. Returns the bookie incarnation to which they are addressed, and the adds.
 ///
 /// # Errors
 /// The table is malformed.

@@ -23,7 +23,7 @@ type Connected = BoxFuture<'static, io::Result<Box<dyn Pipe>>>;
 pub struct Connector(Arc<dyn Fn(String) -> Connected + Send + Sync>);
 
 impl Connector {
-    /// A connector that calls `connect` for each connection, within the runtime of the transport.
+    /// Creates a connector that calls `connect` for each connection, in the Tokio runtime of the gRPC client.
     pub fn new(connect: impl Fn(String) -> Connected + Send + Sync + 'static) -> Self {
         Self(Arc::new(connect))
     }

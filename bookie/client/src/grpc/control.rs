@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status};
 /// answers, and reads them at the lowest priority.
 const REPLICATE_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Control calls to one bookie.
+/// The gRPC client for one bookie's control calls: all calls except adds and reads.
 pub(super) struct Control {
     client: BookieClient<Channel>,
     target: wire::Target,

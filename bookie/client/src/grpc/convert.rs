@@ -14,7 +14,7 @@ pub fn plus_one(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.0.saturating_add(1))
 }
 
-/// The inverse of [`plus_one`].
+/// Decodes an optional entry id that is encoded as id + 1, with 0 for `None`.
 #[must_use]
 pub fn minus_one(id: u64) -> Option<EntryId> {
     id.checked_sub(1).map(EntryId)
@@ -68,7 +68,7 @@ pub fn add_error(refusal: &wire::Refusal) -> AddError {
     }
 }
 
-/// Encodes a control call error.
+/// Encodes the error of a control call (any bookie call except an add or a read).
 #[must_use]
 pub fn control_refusal(error: &ControlError) -> wire::Refusal {
     match error {
@@ -80,7 +80,7 @@ pub fn control_refusal(error: &ControlError) -> wire::Refusal {
     }
 }
 
-/// Decodes a control call error.
+/// Decodes the error of a control call (any bookie call except an add or a read).
 #[must_use]
 pub fn control_error(refusal: &wire::Refusal) -> ControlError {
     match refusal.reason() {
@@ -155,7 +155,7 @@ pub fn range_in(range: Option<&wire::IdRange>) -> Option<IdRange> {
     Some(IdRange { first: EntryId(range.first), last: EntryId(range.last) })
 }
 
-/// Encodes a replication request.
+/// Encodes a repair request, which asks a bookie to copy entries from other bookies.
 #[must_use]
 pub fn replicate_out(target: wire::Target, request: &Replicate) -> wire::ReplicateRequest {
     let member = |member: &Option<BookieRef>| match member {
@@ -176,7 +176,7 @@ pub fn replicate_out(target: wire::Target, request: &Replicate) -> wire::Replica
     }
 }
 
-/// Decodes a replication request. Returns `None` if it is invalid.
+/// Decodes a repair request, which asks a bookie to copy entries. Returns `None` if it is invalid.
 #[must_use]
 pub fn replicate_in(ledger: LedgerId, request: &wire::ReplicateRequest) -> Option<Replicate> {
     let quorum = QuorumSpec::new(request.ensemble, request.write_quorum, request.ack_quorum).ok()?;

@@ -30,7 +30,7 @@ struct Queued<D> {
 }
 
 struct InFlight<D> {
-    /// `None` once the add has completed.
+    /// The callback that receives the add's result; `None` once the add has completed.
     done: Option<D>,
     answered: bool,
     bytes: usize,
@@ -76,7 +76,8 @@ impl<D> Window<D> {
         }
     }
 
-    /// Queues an add. If the window is full, returns its callback with the error.
+    /// Queues an add. If that would exceed the limit on queued and in-flight bytes, returns its callback with
+    /// the error.
     pub(crate) fn offer(
         &mut self,
         to: Incarnation,
@@ -102,8 +103,8 @@ impl<D> Window<D> {
         self.first = 0;
     }
 
-    /// Takes the next batch from the queue. A batch ends at the batch size, at the credit, or where the
-    /// incarnation changes.
+    /// Takes the next batch of adds from the queue. A batch ends at the batch size limit, at the bookie's
+    /// limit on unanswered bytes, or before an add for another bookie incarnation.
     pub(crate) fn next_batch(&mut self, now: Instant) -> Option<(Incarnation, Vec<Add>)> {
         let incarnation = self.queue.front()?.incarnation;
         let mut adds = Vec::new();
@@ -204,7 +205,7 @@ mod tests {
         Limits { batch, window, deadline: Duration::from_secs(3) }
     }
 
-    /// Returns an add without entries, whose wire size is one row.
+    /// Returns an add without entries, which has the smallest possible size on the wire.
     fn add(n: u64) -> Add {
         Add { ledger: LedgerId(n), term: Term(1), lac: None, lafr: None, attributes: None, entries: vec![] }
     }

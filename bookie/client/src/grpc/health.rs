@@ -43,9 +43,9 @@ struct Track {
     /// When this bookie's average latency dropped to twice the median of all bookies. `None` if it has been
     /// slow again since.
     fast_since: Option<Instant>,
-    /// End of the quarantine.
+    /// When this slow bookie's quarantine ends. Until then, placement avoids the bookie.
     until: Option<Instant>,
-    /// Number of consecutive quarantines.
+    /// Number of consecutive times that this bookie was quarantined (avoided for being slow).
     streak: u32,
 }
 
@@ -62,12 +62,12 @@ impl Track {
         self.until.is_some_and(|until| now < until)
     }
 
-    /// Returns whether the measured latency qualifies as slow, regardless of quarantine.
+    /// Returns whether the bookie's measured latency qualifies as slow, whether or not it is already avoided.
     fn is_above(&self, now: Instant) -> bool {
         lasts(self.above_since, SUSTAINED, now) && self.is_fresh(now)
     }
 
-    /// Returns the duration of the most recent quarantine.
+    /// Returns how long the bookie is avoided in its most recent quarantine for being slow.
     fn hold(&self) -> Duration {
         QUARANTINE.bound(self.streak.saturating_sub(1))
     }
@@ -103,7 +103,7 @@ fn lasts(since: Option<Instant>, at_least: Duration, now: Instant) -> bool {
     since.is_some_and(|since| now.saturating_duration_since(since) >= at_least)
 }
 
-/// The measurements behind a new quarantine, for logging.
+/// The latency measurements that caused a bookie to be quarantined (avoided for being slow), for logging.
 struct Quarantine {
     mean: Duration,
     limit: Duration,
@@ -113,13 +113,13 @@ struct Quarantine {
 #[derive(Debug, Default)]
 struct Tracks {
     all: BTreeMap<BookieId, Track>,
-    /// The cached median and the time at which it was computed.
+    /// When the median of all bookies' average add latencies was last computed, and its value.
     median: Option<(Instant, Option<Duration>)>,
     /// When [`Health::generation`] was last incremented.
     notified_at: Option<Instant>,
 }
 
-/// Add latencies and quarantine state of all bookies that one client writes to. Thread-safe.
+/// Detects slow bookies from the add latencies of all bookies that this process writes to. Thread-safe.
 #[derive(Debug, Default)]
 pub struct Health {
     tracks: Mutex<Tracks>,
@@ -154,21 +154,21 @@ impl Health {
         }
     }
 
-    /// Returns the bookies that are quarantined.
+    /// Returns the bookies that are quarantined: avoided for a while because their adds were slow.
     #[must_use]
     pub fn slow(&self, now: Instant) -> Vec<BookieId> {
         let tracks = self.tracks.lock();
         tracks.all.iter().filter(|(_, track)| track.is_slow(now)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// A counter that increases when a bookie is quarantined, and every 5 s while a quarantine lasts and adds
-    /// complete. Writers check for slow members when it changes.
+    /// A counter that increases when a slow bookie is quarantined (avoided), and every 5 s while a quarantine
+    /// lasts and adds complete. Writers check their ensembles for slow bookies when it changes.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of quarantines since startup.
+    /// Returns how many times since startup a bookie was quarantined (avoided for being slow).
     #[must_use]
     pub fn quarantines(&self) -> u64 {
         self.quarantines.load(Ordering::Relaxed)
@@ -184,7 +184,8 @@ impl Health {
 }
 
 impl Tracks {
-    /// Compares a bookie that has just answered with the median, and quarantines it if it qualifies.
+    /// Compares a bookie's average add latency with the median of all bookies, and quarantines (temporarily
+    /// avoids) the bookie if it is too slow. Returns the quarantine if a new one starts.
     fn evaluate(&mut self, bookie: &BookieId, now: Instant) -> Option<Quarantine> {
         let median = self.median(now)?;
         let track = self.all.get_mut(bookie)?;
@@ -206,7 +207,7 @@ impl Tracks {
         Some(Quarantine { mean, limit: (median * SLOW_FACTOR).max(FLOOR), hold })
     }
 
-    /// Returns the median, recomputing it at most once per [`MEDIAN_CACHE_TTL`].
+    /// Returns the median of the bookies' average add latencies, cached for [`MEDIAN_CACHE_TTL`].
     fn median(&mut self, now: Instant) -> Option<Duration> {
         if let Some((computed, median)) = self.median
             && now.saturating_duration_since(computed) < MEDIAN_CACHE_TTL
@@ -219,7 +220,8 @@ impl Tracks {
     }
 }
 
-/// Returns the lower median of the recent averages, or `None` if there are fewer than two.
+/// Returns the lower median of the bookies' average add latencies, or `None` if fewer than two bookies have
+/// recent samples.
 fn median(tracks: &BTreeMap<BookieId, Track>, now: Instant) -> Option<Duration> {
     let mut means: Vec<Duration> =
         tracks.values().filter(|track| track.is_fresh(now)).map(|track| track.mean).collect();

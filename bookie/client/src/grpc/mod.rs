@@ -64,7 +64,7 @@ const PING: Duration = Duration::from_secs(4);
 /// control call.
 pub type Resolve = Arc<dyn Fn(&BookieId) -> Option<String> + Send + Sync>;
 
-/// Settings of the transport.
+/// Settings of the gRPC client for bookies.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Cluster name. Bookies of other clusters reject the connection.
@@ -97,7 +97,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Defaults for a client of this cluster.
+    /// Returns the default settings for a client of the named cluster.
     #[must_use]
     pub fn new(cluster: &str, client: &str) -> Self {
         Self {
@@ -216,8 +216,8 @@ impl BookieConnections {
     }
 }
 
-/// The gRPC client for all bookies. Cheap to clone. After its task group stops, adds and reads return
-/// `Unknown`.
+/// The gRPC client for all bookies. Cheap to clone. After its background tasks are stopped, adds and reads
+/// return `Unknown`.
 #[derive(Clone)]
 pub struct GrpcBookies {
     shared: Arc<Shared>,
@@ -226,7 +226,7 @@ pub struct GrpcBookies {
 }
 
 impl GrpcBookies {
-    /// A transport whose tasks run in `tasks` on the current runtime.
+    /// Creates the gRPC client. Its background tasks run in `tasks` on the current runtime.
     ///
     /// # Panics
     /// If called outside a Tokio runtime.
@@ -237,7 +237,7 @@ impl GrpcBookies {
         Self { shared, bookies: Arc::default(), health: Arc::default() }
     }
 
-    /// Returns the slow bookie detector that this client's adds feed.
+    /// Returns the slow bookie detector, which receives the latencies of this client's adds.
     #[must_use]
     pub fn health(&self) -> &Arc<Health> {
         &self.health

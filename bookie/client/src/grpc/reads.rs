@@ -44,7 +44,8 @@ impl Reads {
         Self { class, queue: VecDeque::new(), waiting: BTreeMap::new(), next: 0, most }
     }
 
-    /// Queues a read. If the read is rejected, returns its channel with the result.
+    /// Queues a read. If the bookie is unreachable or too many reads are waiting, returns the `answer`
+    /// channel and the failure to send on it.
     pub(super) fn offer(
         &mut self,
         to: Incarnation,
@@ -133,7 +134,8 @@ impl StreamProtocol for Reads {
                 }
                 _ => ReadAnswer::Unknown(UnknownReason::Damaged),
             },
-            // A bookie sends "not found" only after checking an intact index, so the proof holds here too.
+            // A bookie sends "not found" only after checking an intact index, so the entry is provably
+            // absent.
             Some(read_answer::Kind::NotFound(_)) => ReadAnswer::NotFound(AbsenceProof::from_intact_index()),
             Some(read_answer::Kind::Unknown(doubt)) => ReadAnswer::Unknown(doubt_in(doubt)),
             None => ReadAnswer::Unknown(UnknownReason::Unreachable),

@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// The request queue and message types of one kind of stream. Methods that take `self` run under the stream's
-/// lock and must be short.
+/// The request queue and message types of one kind of gRPC stream to a bookie: adds or reads. Methods that
+/// take `self` run under the stream's lock and must be short.
 pub(super) trait StreamProtocol: Send + Sized + 'static {
     /// The request message.
     type Request: Send + 'static;
@@ -34,9 +34,9 @@ pub(super) trait StreamProtocol: Send + Sized + 'static {
     type Response: Send + 'static;
     /// Requests taken from the queue and not yet encoded.
     type Batch;
-    /// A result together with the means of delivering it to the caller.
+    /// A request's result, together with the callback or channel that delivers it to the caller.
     type Completion: Send;
-    /// Used in the task's name and in logs.
+    /// The name of this kind of stream, used in its task's name and in logs.
     const NAME: &'static str;
 
     fn open(
@@ -67,30 +67,31 @@ enum Link {
     Opening,
     Up,
     Backoff,
-    /// The task group has stopped, so rejected requests complete on the caller's thread.
+    /// The stream's task has stopped for good. New requests are rejected on the caller's thread.
     Stopped,
 }
 
 struct Inner<T: StreamProtocol> {
     protocol: T,
     link: Link,
-    /// Incremented when a stream opens or ends. The outgoing half of an older stream ends when it sees the
-    /// change.
+    /// Incremented when a gRPC stream opens or ends, so that the request sender (`Outgoing`) of an older
+    /// stream notices that it must stop.
     generation: u64,
-    /// Wakes the outgoing half when it is waiting for requests.
+    /// Wakes the request sender (`Outgoing`) when it is waiting for requests to be queued.
     waker: Option<Waker>,
-    /// The time of the task's timer; never later than the earliest request deadline. It stays set when the
-    /// queue drains, so that a sequence of single adds does not reset the timer for each add.
+    /// When the timer for request timeouts fires; never later than the earliest request deadline. It stays
+    /// set when the queue drains, so that a sequence of single adds does not reset the timer for each add.
     armed: Option<Instant>,
     /// Rejected requests, which the stream's task completes. The calling thread must not, because it may hold
     /// locks that the callback takes.
     refused: Vec<T::Completion>,
 }
 
-/// State shared by the callers, the stream's task and `Outgoing`, which sends the requests.
+/// A reconnecting gRPC stream to one bookie, shared by its callers, its background task and `Outgoing`, which
+/// sends the requests.
 pub(super) struct BookieStream<T: StreamProtocol> {
     inner: Mutex<Inner<T>>,
-    /// Wakes the task to open the stream, set its timer or complete rejected requests.
+    /// Wakes the background task to open the stream, set the timeout timer or report rejections to callers.
     notify: Notify,
 }
 
@@ -196,7 +197,7 @@ impl<T: StreamProtocol> BookieStream<T> {
         });
     }
 
-    /// Waits until a request is queued, then enters `Opening`.
+    /// Waits until a request is queued, then sets the stream's state to `Opening`.
     async fn wait_for_request(&self) {
         loop {
             let mut has_queued = false;
@@ -291,7 +292,7 @@ impl<T: StreamProtocol> BookieStream<T> {
         outcome
     }
 
-    /// Fails all waiting requests, ends the outgoing half and enters `Backoff`.
+    /// Fails all waiting requests, stops the request sender and sets the stream's state to `Backoff`.
     fn disconnect(&self, why: &'static str) {
         let mut waker = None;
         self.update(|inner, completions| {
@@ -327,7 +328,8 @@ fn describe(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
-/// The outgoing half of a stream. It yields the hello message, then a batch of queued requests on each poll.
+/// The sending half of a gRPC stream to a bookie. It yields the handshake message, then a batch of queued
+/// requests on each poll.
 pub(super) struct Outgoing<T: StreamProtocol> {
     stream: Arc<BookieStream<T>>,
     generation: u64,

@@ -1,5 +1,5 @@
-//! A pure model of one bookie, in which every accepted write is immediately durable. The explorers use it
-//! directly, and [`super::MemoryBookies`] wraps it as a [`crate::rpc::BookieRpc`].
+//! A pure model of one bookie, in which every accepted write is immediately durable. The tests in
+//! `exploration` use it directly, and [`super::MemoryBookies`] wraps it as a [`crate::rpc::BookieRpc`].
 
 use crate::entry::Entry;
 use crate::injected_bugs::{InjectedBug, active};
@@ -26,7 +26,7 @@ struct Ledger {
     entries: BTreeMap<EntryId, Entry>,
 }
 
-/// A bookie's store.
+/// The data of one in-memory bookie.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Store {
     me: BookieRef,
@@ -48,7 +48,7 @@ fn runs(ids: impl Iterator<Item = EntryId>) -> Vec<IdRange> {
 }
 
 impl Store {
-    /// An empty store.
+    /// Creates an in-memory bookie that holds no ledgers.
     #[must_use]
     pub fn new(me: BookieRef) -> Self {
         Self {
@@ -60,7 +60,7 @@ impl Store {
         }
     }
 
-    /// Name and incarnation.
+    /// Returns this bookie's id and incarnation.
     #[must_use]
     pub fn me(&self) -> &BookieRef {
         &self.me
@@ -219,7 +219,7 @@ impl Store {
         })
     }
 
-    /// Seals the ledger at `last` and drops later entries.
+    /// Records that the ledger is closed at entry `last`, and drops later entries.
     ///
     /// # Errors
     /// Wrong incarnation or a tombstone.
@@ -276,7 +276,7 @@ impl Store {
         self.add(to, Add { ledger, term, lac, lafr, attributes, entries })
     }
 
-    /// Returns the ids in the range that the store has.
+    /// Returns which of the entries `ids` of a ledger this bookie has.
     ///
     /// # Errors
     /// Wrong incarnation or a tombstone.

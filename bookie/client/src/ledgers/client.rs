@@ -1,5 +1,5 @@
 //! [`LedgerClient`]: the implementation of [`Ledgers`] over a [`BookieRpc`] and a metadata store. It is cheap
-//! to clone, and all ledger owners in a process share one.
+//! to clone, and all topics and cursor logs in a process share one.
 
 use super::ids::IdBlocks;
 use super::{
@@ -36,15 +36,15 @@ pub struct LedgerClientDeps {
     pub rpc: Arc<dyn BookieRpc>,
     /// Cluster metadata.
     pub meta: Arc<dyn MetadataStore>,
-    /// Key layout of the cluster.
+    /// Builds the names of this cluster's keys in the metadata store.
     pub keys: Keys,
     /// Chooses bookies.
     pub placement: Arc<dyn Placement>,
     /// Quorum of new ledgers.
     pub quorum: QuorumSpec,
-    /// Limits of writers.
+    /// Limits on each ledger writer's entry size, replication lag and number of fragments.
     pub limits: Limits,
-    /// Timing of recoveries.
+    /// Timeouts of ledger recovery.
     pub recovery: crate::recovery::Timing,
     /// Randomness for backoff and for the ids that identify metadata writes.
     pub rng: Rng,
@@ -52,7 +52,7 @@ pub struct LedgerClientDeps {
     pub tasks: TaskGroup,
 }
 
-/// Shared by writers and recoveries of one client.
+/// The state that all writers and recoveries of one `LedgerClient` share.
 pub(crate) struct Inner {
     pub(crate) rpc: Arc<dyn BookieRpc>,
     pub(crate) meta: Arc<dyn MetadataStore>,
@@ -139,14 +139,14 @@ pub(crate) async fn replace_record(
     }
 }
 
-/// The ledger protocol over bookies and metadata.
+/// Creates, writes, reads, recovers and deletes ledgers, using the bookies and the metadata store.
 #[derive(Clone)]
 pub struct LedgerClient {
     inner: Arc<Inner>,
 }
 
 impl LedgerClient {
-    /// Creates a client.
+    /// Creates a ledger client.
     #[must_use]
     pub fn new(parts: LedgerClientDeps) -> Self {
         let LedgerClientDeps { rpc, meta, keys, placement, quorum, limits, recovery, rng, tasks } = parts;
@@ -198,8 +198,8 @@ pub(crate) async fn seal(inner: &Inner, bookies: BTreeSet<BookieRef>, id: Ledger
     }
 }
 
-/// Encodes a ledger id for a watermark key or the id counter: version byte 1, then the id in big-endian
-/// order, so that comparing the bytes compares the ids.
+/// Encodes a ledger id as a metadata value, for example for the id counter: version byte 1, then the id in
+/// big-endian order, so that comparing the bytes compares the ids.
 pub(crate) fn watermark_value(id: LedgerId) -> bytes::Bytes {
     let mut value = Vec::with_capacity(9);
     value.push(1);

@@ -11,13 +11,15 @@ use std::time::Duration;
 
 /// After this delay, a read asks the next bookie even if the budget for hedged reads is used up.
 pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(3);
-/// The minimum hedge delay, and the delay used until there are enough samples.
+/// The minimum delay before a read also asks a second bookie. Also used until there are enough latency
+/// samples.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
 const HEDGE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 const SAMPLES_MIN: u32 = 64;
-/// At this many samples, all counts are halved so that old samples lose weight.
+/// At this many latency samples, the histogram's counts are halved so that old samples lose weight.
 const SAMPLES_MAX: u32 = 4096;
-/// The budget earned per read, and the maximum budget, in thousandths of a hedged request.
+/// Each read earns this many thousandths of a hedged read (an extra request to a second bookie). The next
+/// constant caps the total that can be saved up.
 const BUDGET_PER_READ: u32 = 50;
 const BUDGET_MAX: u32 = 10_000;
 /// The histogram has four buckets per power of two, starting at 4 µs.
@@ -36,7 +38,8 @@ impl Default for Class {
     }
 }
 
-/// The latency histogram and hedge budget of each read class.
+/// Decides when a slow read also asks a second bookie. For each read priority class, it keeps a latency
+/// histogram and a budget that limits such extra requests.
 #[derive(Debug, Default)]
 pub(crate) struct Hedge([Mutex<Class>; 3]);
 
@@ -48,7 +51,7 @@ fn bucket(took: Duration) -> usize {
     ((octave as usize - 2) * 4 + quarter as usize).min(BUCKETS - 1)
 }
 
-/// The upper end of a bucket.
+/// Returns the upper latency bound of a histogram bucket.
 fn end(bucket: usize) -> Duration {
     let (octave, quarter) = (bucket / 4, bucket as u64 % 4);
     Duration::from_micros((5 + quarter) << octave)
@@ -63,7 +66,8 @@ impl Hedge {
         }]
     }
 
-    /// Adds one read's share to the budget and returns the delay before asking a second bookie.
+    /// Called at the start of a read. Returns the delay before asking a second bookie, and increases the
+    /// budget that limits such extra requests.
     pub(super) fn begin(&self, class: ReadClass) -> Duration {
         let mut class = self.class(class).lock();
         class.budget = (class.budget + BUDGET_PER_READ).min(BUDGET_MAX);
@@ -89,7 +93,8 @@ impl Hedge {
         }
     }
 
-    /// Takes one hedged request from the budget. Returns false if the budget is exhausted.
+    /// Charges one extra request to a second bookie to the budget for such requests. Returns false if the
+    /// budget is exhausted.
     pub(super) fn spend(&self, class: ReadClass) -> bool {
         let mut class = self.class(class).lock();
         let left = class.budget.checked_sub(1000);

@@ -16,9 +16,9 @@ use tokio::time::Instant;
 /// ledger. After that, the creation may be rejected, because bookies eventually refuse adds to old ids (see
 /// the `watermark` module).
 pub const ID_LIFETIME: Duration = Duration::from_secs(3600);
-/// Ids leased at once.
+/// Number of ledger ids that a process reserves with one metadata write.
 const BLOCK: u64 = 10_000;
-/// Ids stay below this value because clients read them as signed integers.
+/// Ledger ids stay below this value because Pulsar clients read them as signed integers.
 const END: u64 = 1 << 63;
 
 /// The block of ledger ids that this process has leased. The lock is held while leasing, so concurrent
@@ -28,7 +28,7 @@ pub(super) struct IdBlocks {
     block: tokio::sync::Mutex<Block>,
 }
 
-/// Ids from `next` up to `end`, exclusive.
+/// The unused ledger ids that this process has reserved: from `next` up to `end`, exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Block {
     next: u64,
@@ -82,8 +82,8 @@ async fn lease(meta: &dyn MetadataStore, key: &str, floor: u64) -> Result<Block,
     }
 }
 
-/// Raises the counter so that all future leases are above the given id. Blocks that are already leased stay
-/// valid, so the caller must ensure that no running process uses one.
+/// Raises the ledger id counter so that all ids reserved from now on are greater than `above`. Blocks of ids
+/// that are already reserved stay valid, so the caller must ensure that no running process uses one.
 ///
 /// # Errors
 /// The metadata store returned an error. If the outcome is unknown, call this again.
@@ -100,8 +100,8 @@ pub async fn raise(meta: &dyn MetadataStore, key: &str, above: LedgerId) -> Resu
     }
 }
 
-/// Returns the first id that has not been leased. A ledger with this id or a higher one is unknown to this
-/// metadata.
+/// Returns the first ledger id that no process has reserved. A ledger with this id or a higher one is unknown
+/// to this metadata store.
 ///
 /// # Errors
 /// Metadata errors.
@@ -109,7 +109,8 @@ pub async fn next_unleased(meta: &dyn MetadataStore, key: &str) -> Result<Ledger
     Ok(LedgerId(counter(meta, key).await?.0))
 }
 
-/// Returns the first id that has not been leased, and the condition that the counter is unchanged.
+/// Returns the first ledger id that no process has reserved, and the transaction condition that the id
+/// counter is unchanged.
 async fn counter(meta: &dyn MetadataStore, key: &str) -> Result<(u64, Compare), MetaError> {
     let Some(record) = meta.get(key).await? else { return Ok((1, Compare::Absent(key.to_owned()))) };
     let value: Option<[u8; 9]> = record.value.as_ref().try_into().ok();

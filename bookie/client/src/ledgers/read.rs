@@ -99,8 +99,8 @@ impl Plan {
         None
     }
 
-    /// Returns the error for a read that no bookie satisfied. `NoSuchEntry` requires Qw − Qa + 1 "not found"
-    /// answers.
+    /// Returns the error for a read that no bookie satisfied. `NoSuchEntry` requires (write quorum − ack
+    /// quorum + 1) "not found" answers.
     #[must_use]
     pub fn error(&self) -> ReadError {
         let first = self.request.first;

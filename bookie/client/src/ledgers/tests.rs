@@ -269,7 +269,7 @@ async fn below_the_ack_quorum_the_writer_fails_and_closes_at_what_was_acknowledg
     let progress = o.until(|p| p.failed.is_some()).await;
     assert_eq!((progress.failed, progress.lac), (Some(AppendError::DiskFull), Some(EntryId(0))));
     let mut revision = o.writer.plan_close();
-    // A change may still have been under way when the writer gave up.
+    // An ensemble change may still have been under way when the writer failed.
     while o.writer.progress().changing {
         let event = o.events.recv().await.unwrap();
         o.writer.on_event(event);
@@ -328,7 +328,8 @@ async fn one_hung_bookie_does_not_block_recovery() {
     assert_eq!(recover_beside_a_hung_bookie().await, Ok(Some(EntryId(0))));
 }
 
-/// Random schedules rarely find this bug, because most of their hung bookies come back.
+/// Injects the bug that makes recovery wait for every bookie. Random simulations rarely find it, because most
+/// of their hung bookies come back.
 #[cfg(feature = "museum")]
 #[tokio::test]
 async fn a_recovery_that_waits_for_all_is_caught_by_one_hung_bookie() {
@@ -425,7 +426,7 @@ async fn idle_ledger_replaces_a_suspect_that_fails_its_probe() {
     o.append(&["a"]);
     o.until(|p| p.lafr == Some(EntryId(0))).await;
     let [_, dead, wiped, spare] = &w.bookies.refs()[..] else { panic!() };
-    // All bookies are suspect but answer the probe, so the ensemble does not change.
+    // All bookies are reported as unreachable but answer the writer's check, so the ensemble does not change.
     o.writer.probe(&w.bookies.refs().iter().map(|b| suspect(b, Suspicion::Unreachable)).collect::<Vec<_>>());
     for _ in 0..3 {
         let event = o.events.recv().await.unwrap();
@@ -451,7 +452,8 @@ async fn idle_ledger_replaces_a_suspect_that_fails_its_probe() {
     assert_eq!(read_all(&w, &o.writer.view(), 1).await, ["a", "b"]);
 }
 
-/// Deletion must reach this bookie: it is in no fragment, but it may have received entries.
+/// A bookie that is replaced before the first ack is in no fragment, but it may have received entries, so
+/// deleting the ledger must reach it.
 #[tokio::test]
 async fn deletion_reaches_a_bookie_replaced_before_the_first_ack() {
     let w = world(4, THREE);
@@ -471,7 +473,7 @@ async fn deletion_reaches_a_bookie_replaced_before_the_first_ack() {
     assert!(w.client.delete(&view).await && notes().await.unwrap().is_empty());
 }
 
-/// A bookie returns with its copies after repair has replaced it.
+/// A bookie returns with its copies after repair has replaced it. Deleting the ledger must delete them too.
 #[tokio::test]
 async fn deletion_reaches_a_bookie_replaced_by_repair() {
     let w = world(4, THREE);

@@ -26,18 +26,19 @@ use std::sync::Arc;
 pub struct Candidate {
     /// The bookie's id and incarnation.
     pub bookie: BookieRef,
-    /// Its zone and rack.
+    /// The bookie's zone and rack.
     pub labels: Labels,
-    /// Size of its data volume.
+    /// Size of the bookie's data volume.
     pub capacity_bytes: u64,
     /// The bookie is slow or nearly full. It is chosen only if no other bookie gives an equally good zone
     /// spread.
     pub avoided: bool,
-    /// The bookie rejects messages. It is chosen only if no other bookie is available.
+    /// The bookie's disk is too full for messages. It is chosen only if no other bookie is available.
     pub full: bool,
 }
 
-/// Chooses up to `count` candidates to join the remaining members, whose labels are `kept`.
+/// Chooses up to `count` candidates to join an ensemble. `kept` has the zones and racks of the bookies that
+/// stay in it.
 #[must_use]
 pub fn pick(mut from: Vec<Candidate>, count: usize, kept: &[Labels], rng: &mut Rng) -> Vec<Candidate> {
     let (mut zones, mut racks) =
@@ -65,7 +66,7 @@ pub fn pick(mut from: Vec<Candidate>, count: usize, kept: &[Labels], rng: &mut R
     picked
 }
 
-/// Placement over the bookies of a registry.
+/// Chooses ensembles from the registered bookies, spreading each ensemble over zones and racks.
 pub struct ZonePlacement {
     registry: Registry,
     health: Option<Arc<Health>>,
@@ -138,7 +139,8 @@ impl Placement for ZonePlacement {
         let view = self.registry.view();
         let mut ensemble: Vec<Labels> = keep.iter().map(|bookie| labels_of(&view, bookie)).collect();
         let picked = pick(self.candidates(&view, exclude), count, &ensemble, &mut self.rng.lock());
-        // A full bookie accepts only cursor logs, so it does not count towards the policy.
+        // A full bookie accepts only cursor logs, so it does not count towards the required bookies and
+        // zones.
         let takes_messages = picked.iter().filter(|candidate| !candidate.full);
         ensemble.extend(takes_messages.map(|candidate| candidate.labels.clone()));
         self.check_policy(&view, keep.len() + count, &ensemble);
@@ -165,8 +167,8 @@ impl Placement for ZonePlacement {
         }
         let view = self.registry.view();
         let kept: Vec<Labels> = keep.iter().map(|bookie| labels_of(&view, bookie)).collect();
-        // Skip a bookie whose old incarnation stays in the ensemble. That member's copies are already lost,
-        // so the ensemble still needs the copies on the slow member.
+        // Skip a bookie whose old incarnation stays in the ensemble. Its old copies are already lost, so the
+        // ensemble still needs the copies on the slow bookie.
         let stays = |c: &Candidate| keep.iter().any(|member| member.id == c.bookie.id);
         let better = |c: &Candidate| !c.avoided && !c.full && !stays(c);
         let better = self.candidates(&view, exclude).into_iter().filter(better).collect();

@@ -15,7 +15,7 @@ const VERSION: u8 = 1;
 /// Error from decoding a stored record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a newer version, or empty.
+    /// The record is empty or has an unknown format version, probably because a newer Geminga wrote it.
     #[error("unsupported ledger record version {0:?}")]
     Version(Option<u8>),
     /// The protobuf message is malformed.
@@ -92,7 +92,7 @@ struct PbLedger {
     id: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    /// 1 open, 2 recovering, 3 closed.
+    /// The ledger's state: 1 open, 2 recovering, 3 closed.
     #[prost(uint32, tag = "3")]
     state: u32,
     #[prost(uint64, tag = "4")]
@@ -223,7 +223,7 @@ fn attributes_in(a: PbAttributes) -> Result<LedgerAttributes, DecodeError> {
 
 fn last_in(last_plus_one: u64, fragments: &[Fragment]) -> Result<Option<EntryId>, DecodeError> {
     let last = last_plus_one.checked_sub(1).map(EntryId);
-    // The last fragment may be empty, an earlier one may not.
+    // The ledger must not end before its last fragment starts: only the last fragment may be empty.
     let reachable = fragments.last().is_none_or(|f| last_plus_one >= f.first.0);
     if reachable { Ok(last) } else { Err(DecodeError::Impossible("last entry")) }
 }
@@ -245,7 +245,7 @@ impl LedgerAttributes {
 }
 
 impl ClosedLedger {
-    /// Encodes the summary for embedding in the owner's record.
+    /// Encodes the closed ledger's summary for embedding in the record of its topic or cursor log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         framed(&PbLedger {

@@ -12,10 +12,11 @@ const STORE_LOST: &str = "has lost its data (incarnation mismatch)";
 
 #[derive(Default)]
 pub(super) struct Diagnostics {
-    /// Outstanding calls: the slot, its generation (which changes with its bookie) and the bookie.
+    /// Unanswered calls, as ((ensemble position, generation), bookie). The generation changes when the bookie
+    /// at that position is replaced.
     unanswered: Vec<((u32, u32), BookieId)>,
     refusals: BTreeSet<(BookieId, String)>,
-    /// The last entry, while it is being read or after that read has failed.
+    /// The id of the ledger's last entry, while that entry is being read or after the read has failed.
     last: Option<EntryId>,
 }
 

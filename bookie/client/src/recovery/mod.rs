@@ -31,9 +31,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of attempts in one call, when other processes keep changing the record.
+/// Maximum number of attempts to recover a ledger, when other processes keep changing its metadata record.
 const ROUNDS_MAX: u32 = 8;
-/// Delay, before jitter, between those attempts.
+/// Delay, before jitter, between attempts to recover a ledger whose record another process has changed.
 const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(2560));
 /// Delay, before jitter, between retries of a metadata write whose outcome is unknown.
 const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
@@ -41,10 +41,10 @@ const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration:
 /// Recovery timeouts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// How long after the start of an attempt recovery waits for all fence responses. After that, it proceeds
-    /// as soon as it has enough.
+    /// How long after the start of an attempt recovery waits for all bookies to confirm the fence. After
+    /// that, it proceeds as soon as enough have confirmed it to stop the old writer.
     pub slow_bookie_wait: Duration,
-    /// How long one attempt may take.
+    /// How long one attempt to recover a ledger may take.
     pub deadline: Duration,
 }
 
@@ -54,7 +54,7 @@ impl Default for Timing {
     }
 }
 
-/// A response or timer that the recovery driver waits for.
+/// A bookie response or timer that a recovery attempt waits for.
 enum Event {
     Tail(u32, Result<Tail, ControlError>),
     Read(u32, EntryId, ReadAnswer),
@@ -66,7 +66,7 @@ enum Event {
 
 type Waiting = FuturesUnordered<BoxFuture<'static, Event>>;
 
-/// How one attempt ended.
+/// How one attempt to recover a ledger ended.
 enum Attempt {
     Close(Box<LedgerRecord>, Box<State>, BTreeSet<BookieRef>),
     /// The last entry could not be determined. The string lists the bookies that failed.
@@ -144,8 +144,8 @@ async fn back_off_or_fail(inner: &Inner, error: MetaError, tries: &mut u32) -> R
     Ok(())
 }
 
-/// Records bookies that may receive copies, so that a deletion reaches them. Writes only if the ledger record
-/// is still at revision `over`. Returns false if the record has changed.
+/// Commits `notes`, which list bookies that may receive copies of the ledger, so that deleting the ledger
+/// reaches them. Returns false and writes nothing if the ledger's record is no longer at revision `over`.
 async fn record_holders(
     inner: &Inner,
     id: &LedgerId,
@@ -225,7 +225,7 @@ async fn attempt(inner: &Arc<Inner>, record: LedgerRecord, over: Revision) -> At
     }
 }
 
-/// Starts the bookie call for an effect.
+/// Starts the bookie call that the recovery state machine requested with `effect`.
 fn start_call(inner: &Arc<Inner>, record: &LedgerRecord, effect: Effect) -> BoxFuture<'static, Event> {
     let (ledger, term) = (record.id, record.term);
     match effect {
@@ -288,7 +288,7 @@ fn log_accepted_loss(owner: &str, closed: &ClosedLedger, lost: &[IdRange]) {
     );
 }
 
-/// Builds the result for the owner from a closed record.
+/// Builds the result that `recover` returns from the ledger's closed metadata record.
 async fn recovered(
     inner: &Arc<Inner>,
     record: LedgerRecord,
@@ -307,7 +307,7 @@ async fn recovered(
     };
     let key = inner.keys.ledger(record.id);
     let compares = vec![Compare::ModRevision(key.clone(), revision)];
-    // If repair is due, the closed record stays so that the repair task finds it.
+    // If the ledger needs repair, its closed record stays so that the repair task finds it.
     let ops = if closed.repair.is_empty() { vec![Op::delete(key)] } else { Vec::new() };
     let attributes = state.as_ref().and_then(State::attributes).cloned().unwrap_or(record.attributes);
     let lost = state.as_ref().and_then(State::lost);

@@ -31,19 +31,19 @@ use geminga_common::ids::EntryId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum size of one write-back or read, in bytes.
+/// Maximum bytes of entries that recovery reads from a bookie, or writes back to one, in one request.
 pub const BATCH_BYTES: usize = 1 << 20;
-/// Maximum number of replacement bookies in one attempt.
+/// Maximum number of failed bookies that one recovery attempt replaces.
 const REPLACEMENTS_MAX: u32 = 8;
 
-/// A slot's response to the fence request.
+/// The response to the fence request from the bookie in one slot (ensemble position).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Reply {
     /// No response yet.
     Waiting,
     /// The bookie returned an error or is unreachable.
     Unknown,
-    /// The slot has no bookie.
+    /// This position in the ensemble has no bookie.
     Vacant,
     /// The bookie is fenced.
     Fenced {
@@ -51,12 +51,13 @@ pub enum Reply {
         present: Vec<IdRange>,
         /// Ranges of ids whose presence is unknown because of corruption.
         doubtful: Vec<IdRange>,
-        /// See [`Tail::loss_accepted`].
+        /// This bookie has the only copy and lost data, and an operator has accepted the loss. See
+        /// [`Tail::loss_accepted`].
         loss_accepted: bool,
     },
 }
 
-/// A slot of the ensemble being fenced.
+/// What recovery knows about the bookie in one slot (position) of the ensemble being fenced.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Member {
     bookie: Option<BookieRef>,
@@ -65,7 +66,7 @@ struct Member {
     unreadable: BTreeSet<EntryId>,
 }
 
-/// Whether a slot has a given entry.
+/// Whether one bookie of the ensemble has a given entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum EntryStatus {
     Present,
@@ -73,7 +74,7 @@ enum EntryStatus {
     Unknown,
 }
 
-/// Finds the range that contains `id`. The ranges must be ascending and disjoint, as in [`Tail`]: stores
+/// Finds the range that contains `id`. The ranges must be ascending and disjoint, as in [`Tail`]: bookies
 /// merge them, and the gRPC transport rejects any others.
 pub(super) fn range_containing(runs: &[IdRange], id: EntryId) -> Option<&IdRange> {
     runs.get(runs.partition_point(|run| run.last < id)).filter(|run| run.first <= id)
@@ -94,23 +95,24 @@ impl Member {
         }
     }
 
-    /// Returns the last id of the present range that contains `id`.
+    /// Returns the last id of the consecutive entries that this bookie holds from `id` on, or `id` if it
+    /// lacks it.
     fn run_end(&self, id: EntryId) -> EntryId {
         let Reply::Fenced { present, .. } = &self.reply else { return id };
         range_containing(present, id).map_or(id, |run| run.last)
     }
 }
 
-/// State of the write-back phase.
+/// State of the phase in which recovery writes the entries that it found back to the bookies that lack them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Writing {
     ensemble: Vec<Option<BookieRef>>,
     generations: Vec<u32>,
-    /// For each recovered entry, starting at `base_end`, the slots that have stored it.
+    /// For each recovered entry, starting at `base_end`, the slots (ensemble positions) that have stored it.
     acked: Vec<SlotSet>,
-    /// Number of unanswered write-backs per slot.
+    /// Number of unanswered adds that recovery has sent to each slot (ensemble position).
     outstanding: Vec<u32>,
-    /// Slots that receive no further write-backs.
+    /// Slots (ensemble positions) to which recovery sends no more entries.
     given_up: SlotSet,
     replacements: u32,
 }
@@ -126,7 +128,7 @@ enum Phase {
     Over,
 }
 
-/// Why an attempt ended without closing the ledger.
+/// Why a recovery attempt ended without closing the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Verdict {
     /// Too few answers to close the ledger safely. It stays `Recovering`.
@@ -135,14 +137,15 @@ pub enum Verdict {
     Superseded,
 }
 
-/// Entries to be written back to a slot.
+/// Entries that recovery writes back to a bookie that lacks them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct WriteBack {
-    /// The slot.
+    /// The destination bookie's position in the ensemble.
     pub slot: u32,
-    /// The slot's generation at sending. It identifies late answers from a bookie that was replaced since.
+    /// A counter that changes when the bookie in `slot` is replaced. It identifies late answers from the
+    /// earlier bookie.
     pub generation: u32,
-    /// Its bookie.
+    /// The bookie to write to.
     pub to: BookieRef,
     /// The LAC to send: the last entry that was known to be acknowledged before this recovery.
     pub lac: Option<EntryId>,
@@ -152,38 +155,40 @@ pub struct WriteBack {
     pub entries: Vec<Entry>,
 }
 
-/// An action for the driver. Effects must be performed in order.
+/// An I/O action that the recovery state machine asks its caller to perform. Effects must be performed in
+/// order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     /// Fence the ledger on one bookie at the record's term, then call `on_tail` with the response.
     Fence {
-        /// The slot.
+        /// The bookie's position in the ensemble.
         slot: u32,
-        /// Its bookie.
+        /// The bookie to fence.
         to: BookieRef,
-        /// First id wanted.
+        /// The lowest entry id that the bookie should report in its response.
         from: EntryId,
     },
     /// Read a range from one bookie, then call [`State::on_read`].
     Read {
-        /// The slot.
+        /// The bookie's position in the ensemble.
         slot: u32,
-        /// Its bookie.
+        /// The bookie to read from.
         to: BookieRef,
-        /// First id.
+        /// First entry id to read.
         first: EntryId,
-        /// Last id.
+        /// Last entry id to read, inclusive.
         last: EntryId,
     },
-    /// Read this entry from any bookie in its write set, then call [`State::on_last`].
+    /// Read this entry, the ledger's last, from any bookie that stores it, then call [`State::on_last`].
     ReadLast(EntryId),
-    /// Write entries back, then call [`State::on_added`].
+    /// Write recovered entries to a bookie that lacks them, then call [`State::on_added`].
     Add(WriteBack),
-    /// Ask placement for bookies that are not in [`State::members`], then call [`State::on_replacements`].
+    /// Choose replacement bookies for these ensemble positions, excluding [`State::members`], then call
+    /// [`State::on_replacements`].
     Place(SlotSet),
-    /// Replace the `Recovering` record with this one. The driver sets `op_id`.
+    /// Replace the ledger's `Recovering` metadata record with this closed one. The caller sets its `op_id`.
     Close(Box<LedgerRecord>),
-    /// Give up with this verdict.
+    /// End the recovery attempt without closing the ledger, for this reason.
     Stop(Verdict),
 }
 
@@ -239,13 +244,13 @@ impl State {
         }
     }
 
-    /// The record being closed.
+    /// Returns the metadata record of the ledger being recovered.
     #[must_use]
     pub fn record(&self) -> &LedgerRecord {
         &self.record
     }
 
-    /// The attributes from the first fence response that had any.
+    /// Returns the ledger's attributes (its topic or cursor log) from the first fence response that had any.
     #[must_use]
     pub fn attributes(&self) -> Option<&Arc<LedgerAttributes>> {
         self.attributes.as_ref()
@@ -264,7 +269,7 @@ impl State {
         self.lost.as_deref()
     }
 
-    /// Returns whether the attempt has ended, with a record to commit or with a verdict.
+    /// Returns whether the recovery attempt has ended, with a closed record to commit or with a failure.
     #[must_use]
     pub fn over(&self) -> bool {
         self.phase == Phase::Over
@@ -331,7 +336,8 @@ impl State {
         self.decide(out);
     }
 
-    /// Handles the result of [`Effect::ReadLast`].
+    /// Handles the result of reading the ledger's last entry ([`Effect::ReadLast`]); `None` if the read
+    /// failed.
     pub fn on_last(&mut self, entry: Option<Entry>, out: &mut Vec<Effect>) {
         if self.phase != Phase::ReadingLast {
             return;
@@ -345,14 +351,14 @@ impl State {
         }
     }
 
-    /// Stops waiting for slow bookies. From now on, recovery proceeds as soon as enough slots are fenced.
+    /// Stops waiting for slow bookies. From now on, recovery proceeds as soon as enough bookies are fenced.
     pub fn on_slow_bookie_timeout(&mut self, out: &mut Vec<Effect>) {
         self.patience_over = true;
         self.decide(out);
     }
 
-    /// Handles the attempt's deadline. Aborts if the last entry is still unknown. Otherwise leaves unanswered
-    /// write-backs to repair, provided that every entry has an ack quorum.
+    /// Handles the recovery attempt's deadline. Aborts if the last entry is still unknown. Otherwise leaves
+    /// the copies that bookies have not confirmed to repair, provided that every entry has an ack quorum.
     pub fn on_deadline(&mut self, out: &mut Vec<Effect>) {
         self.patience_over = true;
         self.deadline_over = true;
@@ -373,7 +379,7 @@ impl State {
         }
     }
 
-    /// Handles the result of [`Effect::Place`].
+    /// Handles the replacement bookies chosen for [`Effect::Place`], each with its position in the ensemble.
     pub fn on_replacements(&mut self, found: &[(u32, BookieRef)], out: &mut Vec<Effect>) {
         let Phase::Placing(slots, mut writing) = self.phase.clone() else { return };
         for slot in slots.iter() {
@@ -425,7 +431,7 @@ impl State {
             Err(_) => {
                 writing.outstanding[at] = 0;
                 writing.generations[at] += 1;
-                // The driver chooses replacements synchronously, so `placing` should never be true here.
+                // The caller picks replacement bookies synchronously, so `placing` should never be true here.
                 if placing || writing.replacements >= REPLACEMENTS_MAX {
                     writing.given_up.insert(slot);
                 } else {
@@ -445,7 +451,7 @@ impl State {
         }
     }
 
-    /// Keeps the entries of the last fragment that have a valid checksum and whose write set contains `slot`.
+    /// Keeps the entries of the last fragment that have a valid checksum and belong on the bookie in `slot`.
     fn keep_valid_entries(&mut self, slot: u32, entries: Vec<Entry>) {
         for entry in entries {
             let belongs = self.record.quorum.write_set(entry.id).contains(slot);
@@ -455,8 +461,8 @@ impl State {
         }
     }
 
-    /// Checks that enough slots are fenced, then searches for the last entry after the last one known to be
-    /// acknowledged (steps R2 to R4).
+    /// Checks that enough bookies are fenced, then searches for the ledger's last entry, starting after the
+    /// last one known to be acknowledged (steps R2 to R4 in `docs/ledger-protocol.md`).
     fn decide(&mut self, out: &mut Vec<Effect>) {
         if self.phase != Phase::Deciding {
             return;
@@ -531,7 +537,7 @@ impl State {
                     lacking = true;
                     end = present.last().map_or(end, |run| end.max(run.last.next()));
                 }
-                // Another bookie may have a copy, so the normal rules apply.
+                // This bookie may still have a copy, so the special case for a lost only copy does not apply.
                 _ => return None,
             }
         }
@@ -569,7 +575,7 @@ impl State {
         self.read_last(out);
     }
 
-    /// Writes each recovered entry to the slots that lack it (step R5).
+    /// Writes each recovered entry to the bookies that lack it (step R5 in `docs/ledger-protocol.md`).
     fn write_back(&mut self, out: &mut Vec<Effect>) {
         let ensemble: Vec<Option<BookieRef>> = self.members.iter().map(|m| m.bookie.clone()).collect();
         let quorum = self.record.quorum;
@@ -600,7 +606,7 @@ impl State {
         self.finish(out);
     }
 
-    /// Sends a slot the recovered entries that it lacks, in batches.
+    /// Sends the bookie in `slot` the recovered entries that it lacks, in batches.
     fn send_missing(&self, writing: &mut Writing, slot: u32, out: &mut Vec<Effect>) {
         let Some(to) = writing.ensemble[slot as usize].clone() else { return };
         let mut batch: Vec<Entry> = Vec::new();
@@ -639,7 +645,8 @@ impl State {
         flush(&mut batch, outstanding);
     }
 
-    /// Builds the closed record once no write-back is outstanding (step R6).
+    /// Builds the closed ledger record once all adds of recovered entries are answered (step R6 in
+    /// `docs/ledger-protocol.md`).
     fn finish(&mut self, out: &mut Vec<Effect>) {
         let Phase::Writing(writing) = &self.phase else { return };
         if writing.outstanding.iter().any(|n| *n > 0) {
@@ -676,7 +683,8 @@ impl State {
         let quorum = self.record.quorum;
         let mut repair = self.record.repair.clone();
         for range in repair.iter_mut().filter(|range| range.last.is_none()) {
-            // If recovery filled a vacant slot, the new bookie lacks only the entries before the write-backs.
+            // If recovery filled an empty ensemble position, the new bookie lacks only entries before
+            // `base_end`.
             if writing.ensemble[range.slot as usize].is_some() {
                 range.last = Some(self.base_end.previous().unwrap_or(EntryId(0)));
             }
@@ -709,12 +717,13 @@ impl State {
         self.phase == Phase::Deciding && !self.patience_over
     }
 
-    /// Returns whether the last entry is determined and the write-backs are sent.
+    /// Returns whether recovery has determined the last entry and sent the recovered entries to the bookies.
     pub(crate) fn has_decided(&self) -> bool {
         matches!(self.phase, Phase::Writing(_))
     }
 
-    /// Returns the same state with slot `i` renumbered to `to[i]`, for the exhaustive explorer.
+    /// Returns this state with ensemble position `i` moved to `to[i]`, for the model checker in
+    /// `exploration`.
     pub(crate) fn permuted(&self, to: &[u32]) -> Self {
         let set = |slots: SlotSet| -> SlotSet { slots.iter().map(|s| to[s as usize]).collect() };
         let writing = |w: &Writing| {

@@ -1,4 +1,4 @@
-//! Tests of recovery after an accepted loss of the only copy, and of striped ledgers. The explorers in
+//! Tests of recovery after an accepted loss of the only copy, and of striped ledgers. The simulations in
 //! `exploration` cover the rest of the state machine.
 
 use super::state::{Effect, State, Verdict, range_containing};

@@ -20,16 +20,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Interval between full listings, in case a watch silently missed an event.
+/// Interval between full listings of the bookies in the metadata store, in case a watch silently missed an
+/// event.
 const LIST_AGAIN: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// The registry's entry for one bookie. The record and the lease may be observed in either order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BookieEntry {
-    /// Its record.
+    /// The bookie's persistent record in the metadata store, if there is one.
     pub record: Option<BookieRecord>,
-    /// Present while its lease is alive.
+    /// The bookie's liveness record, which exists only while the bookie holds its lease.
     pub live: Option<LiveRecord>,
 }
 
@@ -92,14 +93,14 @@ impl View {
     }
 }
 
-/// A handle to the current [`View`]. Cheap to clone.
+/// A handle to the current [`View`], the snapshot of all registered bookies. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Registry {
     view: watch::Receiver<Arc<View>>,
 }
 
 impl Registry {
-    /// Lists the bookies, then spawns a task that keeps the view up to date.
+    /// Lists the bookies in the metadata store, then spawns a task that keeps the cached list up to date.
     ///
     /// # Errors
     /// The first listing fails.
@@ -120,38 +121,40 @@ impl Registry {
         Ok(Self { view })
     }
 
-    /// Creates a registry whose view never changes, for tests.
+    /// Creates a registry whose set of bookies never changes, for tests.
     #[cfg(any(test, feature = "test-util"))]
     #[must_use]
     pub fn fixed(view: View) -> Self {
         Self { view: watch::channel(Arc::new(view)).1 }
     }
 
-    /// Returns the current view.
+    /// Returns the current snapshot of all bookies.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }
 
-    /// Returns a closure that evaluates [`View::full`] on the current view.
+    /// Returns a closure that says whether all bookies are currently too full for messages ([`View::full`]).
     pub fn full(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let registry = self.clone();
         move || registry.view().full()
     }
 
-    /// Returns a closure that evaluates [`View::lowest_entry_limit`] on the current view.
+    /// Returns a closure that finds the bookie that currently has the lowest entry size limit
+    /// ([`View::lowest_entry_limit`]).
     pub fn lowest_entry_limit(&self) -> impl Fn() -> Option<(BookieId, u64)> + Send + Sync + 'static {
         let registry = self.clone();
         move || registry.view().lowest_entry_limit()
     }
 
-    /// Returns a receiver that is notified when the view changes.
+    /// Returns a receiver that is notified when the snapshot of all bookies changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
-    /// Waits until the view satisfies `wanted`. Returns `None` if the registry has stopped.
+    /// Waits until the snapshot of all bookies satisfies `wanted`. Returns `None` if the registry has
+    /// stopped.
     pub async fn until(&self, wanted: impl Fn(&View) -> bool) -> Option<Arc<View>> {
         let mut view = self.view.clone();
         view.wait_for(|view| wanted(view)).await.ok().map(|view| view.clone())
@@ -165,7 +168,7 @@ impl Registry {
     }
 }
 
-/// Reads the current view from the metadata store.
+/// Reads a snapshot of all bookies from the metadata store.
 ///
 /// # Errors
 /// The metadata store returned an error.

@@ -15,7 +15,7 @@ pub enum NodeState {
     Provisioning,
     /// Serves all requests.
     ReadWrite,
-    /// Takes no new ledgers; reads, fences, seals and deletions go on.
+    /// The bookie takes no new ledgers, but still serves reads, fences, ledger closes and deletions.
     ReadOnly,
     /// Being emptied; not chosen for new ensembles.
     Draining,
@@ -58,7 +58,7 @@ pub struct Labels {
     pub rack: String,
 }
 
-/// The writes that a bookie has disk space for. Fences, seals, deletions and reads work in every state.
+/// The writes that a bookie has disk space for. Fencing, closing, deleting and reading work in every state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum DiskSpace {
     /// All adds are accepted.
@@ -76,31 +76,33 @@ pub enum DiskSpace {
 impl DiskSpace {
     const ALL: [Self; 4] = [Self::Open, Self::NoNewLedgers, Self::RecoveryOnly, Self::Nothing];
 
-    /// Decodes the stored number. An unknown value means the least space, so such a bookie is chosen last.
+    /// Decodes a stored disk space state. An unknown value means the least space, so that bookie is chosen
+    /// last.
     fn of(number: u32) -> Self {
         Self::ALL.get(number as usize).copied().unwrap_or(Self::Nothing)
     }
 }
 
-/// A bookie's record.
+/// A bookie's persistent record in the metadata store.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct BookieRecord {
-    /// Incarnation of its store.
+    /// The incarnation of the bookie's data.
     pub incarnation: Incarnation,
-    /// Number of recorded starts of this store. A disk with a lower count was restored from an older copy.
+    /// Number of times the bookie has started with this data. A disk with a lower count was restored from an
+    /// older copy.
     pub boot: u64,
-    /// `host:port` of its service.
+    /// The `host:port` at which the bookie serves requests.
     pub address: String,
-    /// Its zone and rack.
+    /// The bookie's zone and rack.
     pub labels: Labels,
-    /// Its state.
+    /// The bookie's lifecycle state.
     pub state: NodeState,
-    /// Size of its data volume in bytes, 0 when not known.
+    /// Size of the bookie's data volume in bytes, 0 when not known.
     pub capacity_bytes: u64,
     /// Maximum entry size (header and payload) in bytes; `None` if the bookie did not report one.
     pub entry_bytes_max: Option<u64>,
-    /// Number of corrupt blocks and footers in its segments. The bookie may lack the entries that they held.
-    /// The count does not decrease when those entries are repaired.
+    /// Number of corrupt blocks and footers in the bookie's segments. The bookie may lack the entries that
+    /// they held. The count does not decrease when those entries are repaired.
     pub damage: u64,
     /// Disk space state, which the bookie keeps up to date.
     pub room: DiskSpace,
@@ -109,18 +111,18 @@ pub struct BookieRecord {
 /// The record that exists while a bookie holds its lease.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LiveRecord {
-    /// Incarnation of its store.
+    /// The incarnation of the running bookie's data.
     pub incarnation: Incarnation,
-    /// `host:port` of its service.
+    /// The `host:port` at which the bookie serves requests.
     pub address: String,
-    /// A random id that the process chooses at startup.
+    /// A random id that the bookie process chooses at startup.
     pub process: u64,
 }
 
 /// Error from decoding a bookie record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a newer version, or empty.
+    /// The record is empty or has an unknown format version, probably because a newer Geminga wrote it.
     #[error("unsupported bookie record version {0:?}")]
     Version(Option<u8>),
     /// The protobuf message is malformed.
@@ -143,14 +145,15 @@ struct PbBookie {
     zone: String,
     #[prost(string, tag = "5")]
     rack: String,
-    /// 1 provisioning, 2 read-write, 3 read-only, 4 draining, 5 gone, 6 data loss, 7 lost.
+    /// The bookie's state: 1 provisioning, 2 read-write, 3 read-only, 4 draining, 5 gone, 6 data loss, 7
+    /// lost.
     #[prost(uint32, tag = "6")]
     state: u32,
     #[prost(uint64, tag = "7")]
     capacity_bytes: u64,
     #[prost(uint64, tag = "8")]
     damage: u64,
-    /// 0 everything, 1 no new ledgers, 2 recovery only, 3 nothing.
+    /// The writes that the bookie has disk space for: 0 all, 1 no new ledgers, 2 recovery only, 3 nothing.
     #[prost(uint32, tag = "9")]
     room: u32,
     #[prost(uint64, optional, tag = "10")]

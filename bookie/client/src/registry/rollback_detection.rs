@@ -36,26 +36,26 @@ pub const COUNTER_INTERVAL: Duration = Duration::from_secs(60);
 /// since the backup.
 pub const SKIPPED_IDS: u64 = 1 << 32;
 
-/// The most recent metadata state that a store has observed.
+/// The most recent metadata state that a bookie has observed. Older metadata must have been rolled back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ObservedMetadata {
-    /// The counter: the time of its last update in ms since the Unix epoch, or the previous value plus one if
-    /// the clock went backwards.
+    /// The counter that a bookie advances to detect rollbacks: the time of its last update in ms since the
+    /// Unix epoch, or the previous value plus one if the clock went backwards.
     pub count: u64,
-    /// The highest ledger id that the store knows, or 0 if it knows none.
+    /// The highest ledger id that the bookie knows, or 0 if it knows none.
     pub ledger: LedgerId,
 }
 
 /// A bookie's rollback detection record, stored at `seen/{id}`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct RollbackRecord {
-    /// The latest counter value.
+    /// The latest value of the counter that the bookie advances, first here and then on its disk.
     pub count: u64,
     /// Set if the bookie has detected a rollback: the state that it had observed before. It serves nothing
     /// until an operator resolves the rollback.
     pub waits: Option<ObservedMetadata>,
-    /// An incarnation, and a counter value that is known to be on its disk. A disk with a lower value was
-    /// restored from an older copy.
+    /// A bookie incarnation, and a value of `count` that is known to be on its disk. A disk with a lower
+    /// value was restored from an older copy.
     pub kept: Option<(Incarnation, u64)>,
 }
 
@@ -63,14 +63,15 @@ pub struct RollbackRecord {
 struct PbSeen {
     #[prost(uint64, tag = "1")]
     count: u64,
-    /// 0 if the bookie is not waiting.
+    /// The counter value that the bookie had observed before it detected a metadata rollback; 0 if it is not
+    /// waiting for an operator to resolve one.
     #[prost(uint64, tag = "2")]
     waits_count: u64,
     #[prost(uint64, tag = "3")]
     waits_ledger: u64,
     #[prost(uint64, tag = "4")]
     kept_by: u64,
-    /// 0 if no value is known to be on disk.
+    /// A value of `count` that is known to be on the bookie's disk; 0 if none is known.
     #[prost(uint64, tag = "5")]
     kept_count: u64,
 }
@@ -95,16 +96,17 @@ impl RollbackRecord {
         Ok(Self { count, waits: (waits_count > 0).then_some(sight), kept })
     }
 
-    /// Returns whether the metadata is older than the state `mine` that a store has observed. `next` is the
-    /// first unleased ledger id, read after this record. A lower counter is ignored if the store has no
-    /// ledger above `accepted` (see [`accepted()`]), because that rollback has already been accepted.
+    /// Returns whether the metadata is older than the state `mine` that a bookie has observed. `next` is the
+    /// first unreserved ledger id, read after this record. A lower counter is ignored if the bookie has no
+    /// ledger above `accepted` (see [`accepted()`]), because an operator has already accepted that rollback.
     #[must_use]
     pub fn is_behind(&self, next: LedgerId, accepted: Option<LedgerId>, mine: ObservedMetadata) -> bool {
         let is_decided = accepted.is_some_and(|up_to| mine.ledger <= up_to);
         self.count < mine.count && !is_decided || mine.ledger >= next
     }
 
-    /// Returns whether a store with this counter value on disk was restored from an older copy.
+    /// Returns whether a bookie's disk, which holds the counter value `count`, was restored from an older
+    /// copy.
     #[must_use]
     pub fn is_ahead(&self, store: Incarnation, count: u64) -> bool {
         self.kept.is_some_and(|(by, kept)| by == store && count < kept)
@@ -117,7 +119,8 @@ impl RollbackRecord {
     }
 }
 
-/// Reads a bookie's record, and returns it with the condition that it is unchanged.
+/// Reads a bookie's rollback detection record, and returns it with the transaction condition that it is
+/// unchanged.
 ///
 /// # Errors
 /// The metadata store returned an error, or the record cannot be decoded.
@@ -135,7 +138,7 @@ fn decode(stored: &Record) -> Result<RollbackRecord, MetaError> {
         .map_err(|_| MetaError::Invalid("cannot decode a bookie's rollback detection record"))
 }
 
-/// Writes a record. Returns false if it has changed since it was read.
+/// Writes a bookie's rollback detection record. Returns false if it has changed since it was read.
 ///
 /// # Errors
 /// The metadata store returned an error. The write may still have been applied.
@@ -154,14 +157,14 @@ pub async fn write(
 pub struct Waiting {
     /// The bookie's id.
     pub bookie: BookieId,
-    /// The state that the bookie had observed.
+    /// The most recent metadata state that the bookie had observed before the rollback.
     pub saw: ObservedMetadata,
-    /// The counter value in the rolled-back metadata.
+    /// The value of this bookie's rollback detection counter in the rolled-back metadata.
     pub known: u64,
 }
 
-/// Lists the bookies that are waiting after a rollback. Omits removed bookies and those covered by an
-/// accepted rollback.
+/// Lists the bookies that have stopped serving because they detected a metadata rollback. Omits removed
+/// bookies, and those whose rollback an operator has accepted.
 ///
 /// # Errors
 /// The metadata store returned an error, or a record cannot be decoded.
@@ -185,9 +188,9 @@ async fn is_given_up(meta: &dyn MetadataStore, keys: &Keys, bookie: &BookieId) -
     Ok(record.is_some_and(|record| matches!(record.state, NodeState::Gone | NodeState::Lost)))
 }
 
-/// Accepts a metadata rollback, so that the waiting bookies resume. It first raises the ledger id counter and
-/// the lowest id allowed for a new ledger, so that no new ledger reuses an id. This also covers bookies that
-/// have not started yet and brokers that hold a leased block.
+/// Accepts a metadata rollback, so that the bookies that detected it resume serving. It first raises the
+/// ledger id counter and the lowest id allowed for a new ledger, so that no new ledger reuses an id. This
+/// also covers bookies that have not started yet and brokers that have reserved a block of ids.
 ///
 /// # Errors
 /// The metadata store returned an error. Some bookies may still be waiting; it is safe to call this again.

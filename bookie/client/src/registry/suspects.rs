@@ -19,16 +19,17 @@ use std::time::Duration;
 pub enum Suspicion {
     /// The bookie has no lease, but may return with all its data.
     Unreachable,
-    /// Its copies are considered lost. They can be re-replicated as soon as another store is available.
+    /// The bookie's copies are considered lost. They can be re-replicated as soon as another bookie is
+    /// available.
     Lost,
-    /// It is running but cannot read some of its copies. They can be restored to it now.
+    /// The bookie is running but cannot read some of its copies. They can be restored to it now.
     Damaged,
 }
 
 /// A bookie that may have failed or lost data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Suspect {
-    /// Its name.
+    /// The bookie's id.
     pub id: BookieId,
     /// The bookie's new incarnation, if only its earlier ones are suspect; `None` if all are.
     pub exempt_incarnation: Option<Incarnation>,
@@ -44,10 +45,10 @@ impl Suspect {
     }
 }
 
-/// The changes found in one registry snapshot.
+/// The bookie failures and returns found in one snapshot of the bookie registry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Observed {
-    /// Bookies that have become suspect.
+    /// Bookies that are newly suspected of having failed or lost data.
     pub suspects: Vec<Suspect>,
     /// A bookie has returned or was permanently removed, so operations that waited for it can be retried.
     pub settled: bool,
@@ -66,16 +67,17 @@ struct History {
     absent: Option<(Mono, Option<Suspicion>)>,
 }
 
-/// Timeouts for a bookie without a lease.
+/// How long a bookie may be without its lease before the cluster reacts.
 #[derive(Clone, Copy, Debug)]
 pub struct AbsenceTimeouts {
-    /// Time until open ledgers replace the bookie.
+    /// Time without a lease until the writers of open ledgers check the bookie and replace it.
     pub grace: Duration,
-    /// Time until its entries are re-replicated to other bookies.
+    /// Time without a lease until the bookie's entries are re-replicated to other bookies.
     pub repair_after: Duration,
 }
 
-/// Compares each registry snapshot with the previous ones.
+/// Detects bookies that may have failed or lost data, by comparing successive snapshots of the bookie
+/// registry.
 #[derive(Debug)]
 pub struct SuspectDetector {
     timeouts: AbsenceTimeouts,
@@ -90,7 +92,8 @@ impl SuspectDetector {
         Self { timeouts, past: BTreeMap::new(), begun: false }
     }
 
-    /// Processes the current registry snapshot.
+    /// Compares a snapshot of the bookie registry with earlier ones, and reports bookies that may have
+    /// failed.
     pub fn observe(&mut self, view: &View, now: Mono) -> Observed {
         let mut observed = Observed::default();
         let first = !std::mem::replace(&mut self.begun, true);

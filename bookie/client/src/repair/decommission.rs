@@ -23,47 +23,52 @@ use geminga_common::metadata::keys::Keys;
 use geminga_common::metadata::{Compare, MetaError, MetadataStore, Op, Record, Txn, TxnOutcome, list_all};
 use std::collections::BTreeMap;
 
-/// Maps each store that lost data to a ledger that depends on it, if the scan has found one.
+/// Finds the bookies that lost data and may safely return to service. Maps each of them to a ledger that
+/// still depends on its copies, if the scan of all ledgers has found one.
 #[derive(Clone, Debug, Default)]
 pub struct Releases(BTreeMap<BookieRef, Option<LedgerId>>);
 
 impl Releases {
-    /// Starts a scan with all live stores in the `DataLoss` state as candidates.
+    /// Starts a scan of all ledgers. Every running bookie that lost data is a candidate for return to
+    /// service.
     #[must_use]
     pub fn of(statuses: &BookieStatuses) -> Self {
         Self(statuses.damaged().map(|store| (store, None)).collect())
     }
 
-    /// Returns the stores with no known dependent ledger. After a complete scan, they can be released.
+    /// Returns the bookies that lost data and on which no known ledger depends. After a scan of all ledgers,
+    /// they can return to service.
     #[must_use]
     pub fn open(&self) -> Vec<BookieRef> {
         self.0.iter().filter(|(_, needed)| needed.is_none()).map(|(store, _)| store.clone()).collect()
     }
 
-    /// Drops all candidates. Call it when the scan is incomplete.
+    /// Ensures that this scan returns no bookie to service. Call it when the scan did not cover all ledgers.
     pub fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// Returns whether a ledger depends on any of the candidates.
+    /// Returns whether a ledger still depends on the copies of any bookie that lost data.
     #[must_use]
     pub fn any_needed(&self) -> bool {
         self.0.values().any(Option::is_some)
     }
 
-    /// Records that a ledger depends on a store.
+    /// Records that ledger `by` depends on the copies on `store`, so that this bookie cannot return to
+    /// service.
     pub fn mark_needed(&mut self, store: &BookieRef, by: LedgerId) {
         if let Some(needed) = self.0.get_mut(store) {
             needed.get_or_insert(by);
         }
     }
 
-    /// Checks which candidates an open or recovering ledger depends on.
+    /// Records which of the bookies that lost data an open or recovering ledger still depends on.
     pub fn check_open_ledger(&mut self, record: &LedgerRecord, status: impl Fn(&BookieRef) -> MemberStatus) {
         let last = record.fragments.len().saturating_sub(1);
         for (at, fragment) in record.fragments.iter().enumerate() {
-            // A vacant slot counts as unhealthy only in the last fragment, which recovery must fence. Every
-            // entry of an earlier fragment was acknowledged by Qa actual members.
+            // An ensemble position without a bookie counts as unhealthy only in the last fragment, which
+            // recovery must fence. Every entry of an earlier fragment reached an ack quorum of actual
+            // bookies.
             let unsound = |slot: &&Option<BookieRef>| match slot {
                 Some(member) => status(member) != MemberStatus::Healthy,
                 None => at == last,
@@ -76,10 +81,10 @@ impl Releases {
     }
 
     /// Lets each bookie that lost data restart with a new incarnation, if no ledger depends on it. Call it
-    /// only after a complete scan.
+    /// only after all ledgers have been checked.
     ///
     /// # Errors
-    /// The metadata store returned an error. The next scan retries the remaining stores.
+    /// The metadata store returned an error. The next scan of all ledgers retries the remaining bookies.
     pub async fn publish(&self, store: &dyn MetadataStore, keys: &Keys) -> Result<(), MetaError> {
         for (bookie, needed) in &self.0 {
             if let Some(ledger) = needed {
@@ -92,7 +97,7 @@ impl Releases {
             let key = keys.bookie(&bookie.id);
             let Some(stored) = store.get(&key).await? else { continue };
             let Some(txn) = release_txn(bookie, &stored) else { continue };
-            // If the transaction loses a race, the next scan retries it.
+            // If the bookie's record has changed meanwhile, this fails and the next repair scan retries it.
             let outcome = store.txn(txn).await?;
             tracing::warn!(
                 %bookie, ?outcome,
@@ -104,7 +109,7 @@ impl Releases {
     }
 }
 
-/// The result of [`remove`].
+/// The result of a request to permanently remove a bookie ([`remove`]).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Removed {
     /// The bookie is removed. Repair re-replicates its entries from other bookies.

@@ -9,9 +9,10 @@ use futures::future::BoxFuture;
 use geminga_common::ids::EntryId;
 use std::fmt;
 
-/// Bytes copied by one call.
+/// The most bytes that one repair RPC asks a bookie to copy.
 const CALL_BYTES: u64 = 16 << 20;
-/// A copy job is left to the next repair attempt after this many consecutive calls without progress.
+/// After this many consecutive repair RPCs that make no progress, the range is left to the next repair
+/// attempt.
 const IDLE_CALLS_MAX: u32 = 3;
 
 /// Why a ledger is still under-replicated. The repair status endpoint returns the `Display` text.
@@ -21,15 +22,16 @@ pub enum Stuck {
     NoPlace,
     /// No source bookie returned this entry.
     Unreadable(EntryId),
-    /// The destination could not be recorded as a possible holder, so a later deletion would miss its copies.
+    /// The destination bookie could not be recorded in the metadata store as holding copies, so a later
+    /// deletion of the ledger would miss them.
     Unnoted(BookieRef),
     /// The destination rejected the copies.
     Refused(BookieRef, AddError),
     /// A call to the destination failed.
     Unreachable(BookieRef, ControlError),
-    /// The destination lacks this entry after copying.
+    /// The destination bookie still lacks this entry after it was asked to copy it.
     Unproven(BookieRef, EntryId),
-    /// Members that lack entries are unreachable.
+    /// Bookies of the ensemble that lack entries are unreachable, and repair waits for them to return.
     Waiting,
 }
 
@@ -52,24 +54,25 @@ impl fmt::Display for Stuck {
 
 /// The dependencies of a repair.
 pub struct RepairDeps<'m> {
-    /// Calls to bookies.
+    /// The transport for calls to bookies.
     pub rpc: &'m dyn BookieRpc,
     /// Chooses destination bookies.
     pub placement: &'m dyn Placement,
     /// Returns the status of an ensemble member.
     pub status: &'m (dyn Fn(&BookieRef) -> MemberStatus + Sync),
-    /// Called after each replication call with the number of entries and bytes copied.
+    /// Called after each repair RPC with the number of entries and bytes that the bookie copied.
     pub copied: &'m (dyn Fn(u64, u64) + Sync),
     /// Durably records that a bookie outside the ensemble is about to receive copies
-    /// ([`super::former_holders::record_holder`]). This attempt may fail and the next may choose another
-    /// bookie. Returns false if the write failed.
+    /// ([`super::former_holders::record_holder`]), so that deleting the ledger reaches it even if this repair
+    /// fails. Returns false if the write failed.
     pub note: &'m (dyn Fn(&BookieRef) -> BoxFuture<'m, bool> + Sync),
 }
 
 /// The result of a repair attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// The updated ledger, which the caller must publish. It equals the input if no job succeeded.
+    /// The updated ledger, which the caller must write to the metadata store. It equals the input if nothing
+    /// was repaired.
     pub ledger: ClosedLedger,
     /// Why the ledger is still under-replicated; `None` if it is fully replicated.
     pub stuck: Option<Stuck>,
@@ -91,7 +94,7 @@ pub async fn repair(deps: &RepairDeps<'_>, ledger: ClosedLedger) -> Outcome {
     Outcome { ledger: now, stuck }
 }
 
-/// Checks that members with known corruption still hold their entries of this ledger, and makes them copy any
+/// Checks that bookies with known corruption still hold their entries of this ledger, and makes them copy any
 /// missing ones. Returns whether anything was copied. The ledger's record does not change.
 ///
 /// # Errors
@@ -120,8 +123,8 @@ pub async fn restore_corrupt_copies(
     Ok(fetched)
 }
 
-/// Returns whether every entry that `lost` should hold is on another healthy member of that entry's write
-/// set. It asks the bookies instead of trusting the record.
+/// Returns whether every entry of this ledger that the bookie `lost` should hold is also on a healthy bookie
+/// that readers would ask for it. It asks the bookies instead of trusting the ledger's record.
 pub async fn held_elsewhere(deps: &RepairDeps<'_>, ledger: &ClosedLedger, lost: &BookieRef) -> bool {
     if active(InjectedBug::ReleaseUnchecked) {
         return true;

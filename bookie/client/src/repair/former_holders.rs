@@ -25,9 +25,9 @@ pub fn record_holder(keys: &Keys, ledger: LedgerId, holder: &BookieRef) -> Op {
     Op::put(keys.former_holder(ledger, &holder.id), holder.incarnation.0.to_be_bytes().to_vec())
 }
 
-/// Returns the operations for the transaction that replaces the fragments `old` with `new`. They record
-/// bookies that leave and delete the keys of bookies that join. A bookie that stays under another incarnation
-/// needs no key.
+/// Returns the metadata operations that keep the list of a ledger's former bookies current when the fragments
+/// `old` become `new`. They list bookies that leave and unlist bookies that join. A bookie that stays under
+/// another incarnation is not listed.
 #[must_use]
 pub fn holder_updates(keys: &Keys, ledger: LedgerId, old: &[Fragment], new: &[Fragment]) -> Vec<Op> {
     let (before, after) = (members(old), members(new));
@@ -57,8 +57,8 @@ pub(crate) async fn holders(
     stored.into_iter().map(holder).collect::<Option<_>>().ok_or(unreadable)
 }
 
-/// Returns the bookie's current incarnation if it differs from `store`. An undecodable record is an error,
-/// because it may name one.
+/// Returns the bookie's current incarnation if it differs from the one in `store`. An undecodable bookie
+/// record is an error, because it may name a new incarnation.
 pub(crate) async fn successor(
     meta: &dyn MetadataStore,
     keys: &Keys,
@@ -71,7 +71,8 @@ pub(crate) async fn successor(
     Ok(Some(successor).filter(|successor| successor != store))
 }
 
-/// Deletes former-holder keys. Call it after all these bookies have deleted their copies.
+/// Deletes the metadata keys that list bookies outside a ledger's ensembles as having copies. Call it after
+/// all these bookies have deleted their copies.
 pub(crate) async fn forget(
     meta: &dyn MetadataStore,
     keys: impl Iterator<Item = String>,

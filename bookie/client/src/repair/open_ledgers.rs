@@ -47,20 +47,20 @@ pub async fn lagging_member(
 /// One scan of open ledgers for missing copies.
 pub struct OpenLedgerScan<'i> {
     rpc: &'i dyn BookieRpc,
-    /// Bookies whose calls failed. The scan skips them, so that it does not wait for a timeout on every
-    /// ledger.
+    /// Bookies that failed to answer a request. The scan skips them, so that it does not wait for a timeout
+    /// on every ledger.
     silent: Mutex<BTreeSet<BookieRef>>,
 }
 
 impl<'i> OpenLedgerScan<'i> {
-    /// Starts a scan.
+    /// Starts a scan of open ledgers for missing copies.
     #[must_use]
     pub fn new(rpc: &'i dyn BookieRpc) -> Self {
         Self { rpc, silent: Mutex::default() }
     }
 
-    /// Returns whether a member for which `damaged` is true lacks one of its entries of this ledger or does
-    /// not answer.
+    /// Returns whether any of this ledger's bookies for which `damaged` is true lacks an entry that it should
+    /// hold, or does not answer.
     pub async fn may_lack_copies(&self, record: &LedgerRecord, damaged: impl Fn(&BookieRef) -> bool) -> bool {
         for (at, fragment) in record.fragments.iter().enumerate() {
             let last = record.fragments.get(at + 1).and_then(|next| next.first.previous());
@@ -92,8 +92,8 @@ impl<'i> OpenLedgerScan<'i> {
                 last = last.max(has.present.last().map(|run| run.last));
                 sure += u32::from(has.doubtful.is_empty());
             }
-            // No member has an entry. The ledger is empty, unless the members that cannot rule one out could
-            // form an ack quorum.
+            // No bookie reported an entry. The ledger is empty, unless the bookies that are corrupt or did
+            // not answer could form an ack quorum.
             let Some(last) = last else { return record.quorum.ensemble() - sure >= record.quorum.ack() };
             job.ids.last = last;
         }
@@ -101,7 +101,8 @@ impl<'i> OpenLedgerScan<'i> {
         has.is_none_or(|has| plan::first_missing(record.quorum, &job, &has.present).is_some())
     }
 
-    /// Returns `None` if the bookie does not answer. A deleted ledger has no present or doubtful entries.
+    /// Asks a bookie which of the entries `ids` it has. Returns `None` if the bookie does not answer, and an
+    /// empty result for a deleted ledger.
     async fn ask(&self, member: &BookieRef, ledger: LedgerId, ids: IdRange) -> Option<Presence> {
         if self.silent.lock().contains(member) {
             return None;

@@ -19,9 +19,9 @@ pub enum MemberStatus {
     Healthy,
     /// Unreachable, but it may return with all its data.
     Unreachable,
-    /// It has lost data. It can serve as a source, but must be replaced.
+    /// The bookie has lost data. Repair can copy from it, but must replace it.
     Damaged,
-    /// Wiped, removed, or unreachable for too long. It must be replaced.
+    /// The bookie was wiped, removed, or unreachable for too long. Repair must replace it.
     Gone,
 }
 
@@ -31,16 +31,16 @@ impl MemberStatus {
     }
 }
 
-/// A range of entries to copy to one slot of one fragment.
+/// A range of entries that repair must copy to one slot (ensemble position) of one fragment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Job {
-    /// Index of the fragment.
+    /// Index of the fragment in the ledger's list of fragments.
     pub fragment: usize,
-    /// The slot.
+    /// The position in the ensemble that needs the copies.
     pub slot: u32,
-    /// The range. Only entries whose write set contains the slot are copied.
+    /// The range of entry ids. In a striped ledger, only the entries that belong on `slot` are copied.
     pub ids: IdRange,
-    /// The existing member to copy to; `None` if a new bookie must be chosen.
+    /// The bookie already in the ensemble to copy to; `None` if a new bookie must be chosen.
     pub keep: Option<BookieRef>,
     /// Worst-case number of copies that an entry has until the job is done. Jobs with fewer run first.
     pub copies: u32,
@@ -51,7 +51,7 @@ pub struct Job {
 pub struct Needs {
     /// Jobs that can run now.
     pub jobs: Vec<Job>,
-    /// Number of ranges that wait for an unreachable member.
+    /// Number of entry ranges that cannot be repaired now because the bookie that lacks them is unreachable.
     pub waiting: usize,
 }
 
@@ -63,7 +63,7 @@ impl Needs {
     }
 }
 
-/// The ids of a fragment; `None` when it holds none.
+/// Returns the range of entry ids in one fragment of a closed ledger; `None` if the fragment is empty.
 #[must_use]
 pub fn ids_of(ledger: &ClosedLedger, fragment: usize) -> Option<IdRange> {
     let first = ledger.fragments.get(fragment)?.first;
@@ -81,7 +81,8 @@ fn overlap(a: IdRange, range: &RepairRange) -> Option<IdRange> {
     (first <= last).then_some(IdRange { first, last })
 }
 
-/// Returns the repair ranges of one slot within `ids`, with adjacent and overlapping ranges merged.
+/// Returns the parts of `ids` that the ledger's record lists as possibly missing on the bookie in `slot`,
+/// with adjacent and overlapping ranges merged.
 fn recorded(ledger: &ClosedLedger, slot: u32, ids: IdRange) -> Vec<IdRange> {
     let of_slot = ledger.repair.iter().filter(|range| range.slot == slot);
     let mut ranges: Vec<IdRange> = of_slot.filter_map(|range| overlap(ids, range)).collect();
@@ -126,7 +127,8 @@ pub fn needs(ledger: &ClosedLedger, status: impl Fn(&BookieRef) -> MemberStatus)
     needs
 }
 
-/// Returns the ledger after `job`. Call it only after verifying that `member` holds the job's entries.
+/// Returns the ledger's updated metadata once `job` is done. Call it only after verifying that `member` holds
+/// the job's entries.
 #[must_use]
 pub fn apply(ledger: &ClosedLedger, job: &Job, member: &BookieRef) -> ClosedLedger {
     let mut next = ledger.clone();
@@ -152,7 +154,7 @@ pub fn apply(ledger: &ClosedLedger, job: &Job, member: &BookieRef) -> ClosedLedg
     next
 }
 
-/// Returns the first entry of the job that belongs on its slot and is not in `present`.
+/// Returns the first entry that the job's destination bookie should hold and that is not in `present`.
 #[must_use]
 pub fn first_missing(quorum: QuorumSpec, job: &Job, present: &[IdRange]) -> Option<EntryId> {
     let mut id = job.ids.first;
@@ -168,9 +170,9 @@ pub fn first_missing(quorum: QuorumSpec, job: &Job, present: &[IdRange]) -> Opti
     None
 }
 
-/// Returns the first entry of the job's slot that no other slot in its write set holds. `present` has the
-/// ascending ranges of the other slots. A copy outside the write set, left from an earlier slot assignment,
-/// does not count because readers never ask for it.
+/// Returns the first entry of the job that has no copy on another bookie that readers would ask for it.
+/// `present` has the ascending id ranges held at each other ensemble position. A copy at a position to which
+/// the entry is not written does not count.
 #[must_use]
 pub fn first_without_other_copy(
     quorum: QuorumSpec,

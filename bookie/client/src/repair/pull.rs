@@ -16,21 +16,21 @@ use crate::rpc::{
 use futures::future::BoxFuture;
 use geminga_common::ids::{EntryId, LedgerId};
 
-/// Bytes per read. This bounds the memory that a repair uses.
+/// The most bytes that a repair requests from a source bookie in one read. This bounds its memory use.
 const READ_BYTES: usize = 1 << 20;
 
-/// The local store, to which a repair writes the copied entries.
+/// The destination bookie's storage, to which a repair writes the copied entries.
 pub trait Sink: Send + Sync {
-    /// Name and incarnation.
+    /// Returns the destination bookie's id and incarnation.
     fn me(&self) -> BookieRef;
-    /// Returns the ids in the range that the store durably holds.
+    /// Returns which of the entries `ids` of a ledger the destination bookie durably holds.
     fn presence(&self, ledger: LedgerId, ids: IdRange) -> BoxFuture<'_, Result<Presence, ControlError>>;
     /// Stores copies regardless of the ledger's term. Completes when they are durable.
     fn store(&self, ledger: LedgerId, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), AddError>>;
 }
 
-/// Returns the first range of consecutive ids at or after `from` that belong on the slot and are not in
-/// `present`.
+/// Returns the first range of consecutive ids at or after `from` that the destination bookie should hold and
+/// that are not in `present`.
 fn next_gap(request: &Replicate, present: &[IdRange], from: EntryId) -> Option<IdRange> {
     let wanted = |id: EntryId| request.quorum.write_set(id).contains(request.slot);
     let mut first = from;

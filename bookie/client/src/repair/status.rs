@@ -55,7 +55,7 @@ impl BookieStatuses {
         self.of(member) == MemberStatus::Healthy && record.is_some_and(|record| record.damage > 0)
     }
 
-    /// Returns the registered stores that have this status.
+    /// Returns the registered bookies, in their current incarnations, that have this status.
     pub fn all(&self, status: MemberStatus) -> impl Iterator<Item = BookieRef> + '_ {
         self.view.bookies.iter().filter_map(move |(id, known)| {
             let store = BookieRef { id: id.clone(), incarnation: known.record.as_ref()?.incarnation };
@@ -63,7 +63,7 @@ impl BookieStatuses {
         })
     }
 
-    /// Returns the live stores in the `DataLoss` state.
+    /// Returns the running bookies that have lost data (state `DataLoss`).
     pub fn damaged(&self) -> impl Iterator<Item = BookieRef> + '_ {
         self.view.bookies.iter().filter_map(|(id, known)| {
             let record = known.record.as_ref().filter(|record| record.state == NodeState::DataLoss)?;
@@ -72,8 +72,8 @@ impl BookieStatuses {
         })
     }
 
-    /// Returns a summary of the stores: their incarnations, which are lost, and their corruption counts. A
-    /// change in it calls for a scan of all ledgers.
+    /// Returns a summary of the bookies: their incarnations, whether their data is lost, and their corruption
+    /// counts. When it changes, repair must scan all ledgers.
     #[must_use]
     pub fn stores(&self) -> BTreeSet<Store> {
         let one = |(id, known): (&BookieId, &crate::registry::BookieEntry)| {
@@ -88,8 +88,8 @@ impl BookieStatuses {
         self.view.bookies.iter().map(one).collect()
     }
 
-    /// Returns whether results based on this snapshot are still valid for a newer view: the store summary and
-    /// the set of healthy stores are unchanged.
+    /// Returns whether repair results based on these statuses are still valid for the newer registry snapshot
+    /// `view`: no bookie's incarnation, data loss, corruption count or health has changed.
     #[must_use]
     pub fn still_valid_for(&self, view: View) -> bool {
         let now = Self { view: Arc::new(view), given_up: self.given_up.clone() };

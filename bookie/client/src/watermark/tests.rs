@@ -1,4 +1,5 @@
-//! Tests of the watermark protocol, with a ledger creation or a second raise interleaved at every step.
+//! Tests of raising the ledger id up to which bookies reject adds, with a ledger creation or a second raise
+//! interleaved at every step.
 
 use super::*;
 use crate::quorum::QuorumSpec;
@@ -107,7 +108,7 @@ async fn open_ledgers_hold_back_the_watermark_and_closed_ones_do_not() {
 
 #[tokio::test]
 async fn two_controllers_end_at_the_higher_mark() {
-    // Try every interleaving of the first eight steps of the two raises.
+    // Try every interleaving of the first eight steps of two processes that both raise the watermark.
     for order in 0..256_u32 {
         let meta = store();
         let mut both = [Raise::new(keys(), LedgerId(4)), Raise::new(keys(), LedgerId(9))].map(Some);

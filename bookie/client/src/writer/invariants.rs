@@ -10,15 +10,16 @@ pub fn bounds_are_ordered(s: &State) -> bool {
     s.full_end <= s.acked_end && s.acked_end <= s.next
 }
 
-/// The pending queue holds exactly the ids after the last fully replicated entry, in order and without gaps.
+/// The writer's queue of pending entries holds exactly the ids after the last fully replicated entry, in
+/// order and without gaps.
 #[must_use]
 pub fn pending_is_dense(s: &State) -> bool {
     s.pending.len() as u64 == s.next.0 - s.full_end.0
         && s.pending.iter().zip(s.full_end.0..).all(|(p, id)| p.entry.id == EntryId(id))
 }
 
-/// I1 (writer side): every acknowledged entry that is still pending has an ack quorum, and all acks come from
-/// the entry's write set.
+/// Invariant I1 of `docs/ledger-protocol.md`, for the writer: every acknowledged entry that it still buffers
+/// has an ack quorum, and all acks come from bookies that should store the entry.
 #[must_use]
 pub fn acked_has_its_quorum(s: &State) -> bool {
     s.pending.iter().all(|p| {
@@ -27,14 +28,16 @@ pub fn acked_has_its_quorum(s: &State) -> bool {
     })
 }
 
-/// I10: the fragments' first ids increase from 0, and the last fragment starts at or before LAC + 1.
+/// Invariant I10 of `docs/ledger-protocol.md`: the fragments' first entry ids increase from 0, and the last
+/// fragment starts at or before LAC + 1.
 #[must_use]
 pub fn fragments_ascend(s: &State) -> bool {
     let firsts: Vec<EntryId> = s.record.fragments.iter().map(|f| f.first).collect();
     firsts[0] == EntryId(0) && firsts.is_sorted_by(|a, b| a < b) && firsts[firsts.len() - 1] <= s.acked_end
 }
 
-/// The slots match the last fragment's ensemble, and an open-ended repair range covers each vacant slot.
+/// The writer's current bookies match the last fragment's ensemble, and each position without a bookie is
+/// recorded for repair with an open-ended range.
 #[must_use]
 pub fn slots_match_the_record(s: &State) -> bool {
     let same =
@@ -55,8 +58,8 @@ pub fn a_change_begins_at_the_lac(s: &State) -> bool {
     }
 }
 
-/// I15 (writer side): repair ranges that are not yet in the record cover only acknowledged entries of earlier
-/// fragments.
+/// Invariant I15 of `docs/ledger-protocol.md`, for the writer: repair ranges that are not yet in the ledger's
+/// record cover only acknowledged entries of earlier fragments.
 #[must_use]
 pub fn unrecorded_losses_are_acknowledged(s: &State) -> bool {
     let ended = s.record.last_fragment().first;

@@ -28,8 +28,8 @@ use state::{ChangeOutcome, Effect, SlotAdd, State, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Delay before failed bookies become eligible again and the writer tries to fill vacant slots. It doubles
-/// each time, because a bookie that rejoins the ensemble and fails again costs two metadata writes.
+/// Delay before failed bookies may rejoin the ensemble and the writer tries to fill its empty positions. It
+/// doubles each time, because a bookie that rejoins and fails again costs two metadata writes.
 const READMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 /// Target size of one add, in bytes. Larger batches are split, because a bookie closes the stream on an
 /// oversized message, and because its journal can write the first part while the rest is in transit.
@@ -44,11 +44,13 @@ pub(crate) enum EventKind {
     Probed { slot: u32, generation: u32, result: Result<(), AddError> },
     /// An ensemble change was committed or lost a race.
     Changed(ChangeOutcome),
-    /// The readmission timer fired: failed bookies become eligible again, and vacant slots are retried.
+    /// The retry timer fired: failed bookies may rejoin the ensemble, and the writer tries to fill empty
+    /// positions.
     Readmit,
 }
 
-/// Drives the writer state machine and performs its effects.
+/// The writer of an open ledger. It performs the bookie calls and metadata writes that the writer state
+/// machine requests.
 pub struct LedgerWriter {
     state: State,
     client: Arc<Inner>,
@@ -60,8 +62,8 @@ pub struct LedgerWriter {
     why: Option<AddError>,
     /// The value of [`crate::placement::Placement::slow_generation`] at the last check for slow members.
     slow_generation: u64,
-    /// The most severe suspected failure of a bookie in any fragment. It is not stored, because repair also
-    /// learns it from the registry.
+    /// The most severe suspected failure of a bookie in any fragment. It is not written to the ledger's
+    /// record, because repair also learns it from the bookie registry.
     suspicion: Option<Suspicion>,
 }
 
@@ -102,7 +104,8 @@ impl LedgerWriter {
                     Effect::Commit(record) => self.commit(*record),
                 }
             }
-            // Swap in the effects produced by this pass. Both buffers keep their allocations.
+            // Continue with the effects that this loop iteration produced. Both buffers keep their
+            // allocations.
             std::mem::swap(&mut effects, &mut self.effects);
         }
         self.effects = effects;
@@ -282,7 +285,8 @@ impl Writer for LedgerWriter {
             self.replace_slow_member();
             self.run_effects();
             if !self.state.changing() {
-                // The error caused no ensemble change, so do not attribute a later one to it.
+                // No ensemble change is under way, so forget the last bookie error: it must not be logged as
+                // the cause of a later change.
                 self.why = None;
             }
         }
@@ -332,7 +336,8 @@ impl Writer for LedgerWriter {
     }
 }
 
-/// Builds the initial record of a new ledger. Each vacant slot gets an open-ended repair range from entry 0.
+/// Builds the initial metadata record of a new ledger. Each ensemble position without a bookie is recorded
+/// for repair from entry 0 on.
 pub(crate) fn open_record(plan: &crate::ledgers::CreatePlan, op_id: OpId) -> LedgerRecord {
     let repair = plan.fragment.vacant().iter().map(|slot| crate::record::RepairRange {
         first: EntryId(0),

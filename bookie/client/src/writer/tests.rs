@@ -30,7 +30,7 @@ fn record((e, w, a): (u32, u32, u32)) -> LedgerRecord {
     }
 }
 
-/// The state machine and the effects of the last event.
+/// The writer state machine under test, and the actions that it requested after the last event.
 struct Harness {
     state: State,
     out: Vec<Effect>,
@@ -316,7 +316,7 @@ fn a_dead_bookie_leaves_a_vacancy_and_repair_is_due_once_that_is_filled() {
     s.replaced_by(&[]).unwrap();
     s.outcome(ChangeOutcome::Committed(Revision(2)));
     assert_eq!(s.state.copies(), ReplicationStatus::Vacant);
-    // Nothing was appended during the vacancy, so its repair range is empty and is dropped.
+    // Nothing was appended while the ensemble lacked a bookie, so the empty repair range is dropped.
     s.out.clear();
     s.state.on_readmit(&mut s.out);
     s.replaced_by(&[(2, 2)]).unwrap();

@@ -13,7 +13,7 @@ use geminga_common::ids::{BookieId, EntryId, Incarnation, LedgerId, Term};
 
 pub(super) const LEDGER: LedgerId = LedgerId(1);
 
-/// All bookies have the same id. Only their slots distinguish them.
+/// Returns the identity that all bookies of the model share. Only their ensemble positions distinguish them.
 pub(super) fn a_bookie() -> BookieRef {
     BookieRef { id: BookieId::new("b").expect("a plain name"), incarnation: Incarnation(1) }
 }
@@ -56,7 +56,8 @@ impl Request {
     }
 }
 
-/// The kinds of response that can still affect a caller. Once a caller has started, this set only shrinks.
+/// The kinds of bookie response that can still affect a caller (the writer or a recovery). Once a caller has
+/// started, this set only shrinks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Relevant {
     All,
@@ -64,15 +65,15 @@ pub(super) enum Relevant {
     Nothing,
 }
 
-/// A transition of a bookie.
+/// An event that changes the state of a modelled bookie or of its messages in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Event {
     Sent(CallerId, Interned<Request>),
-    /// The first request of this caller arrives.
+    /// The bookie executes the oldest request in flight from this caller (the writer or a recovery).
     Serves(CallerId),
     Syncs,
     Crashes,
-    /// This answer has arrived at its caller.
+    /// This response has reached its caller (the writer or a recovery) and is no longer in flight.
     Answered(CallerId, Interned<Answer>),
     /// Drops the messages that can no longer have any effect.
     Forgets([Relevant; CALLERS]),
@@ -84,7 +85,7 @@ pub(super) struct Bookie {
     pub(super) durable: Interned<Store>,
     /// Requests in flight, sorted by caller and in sending order for each caller.
     pub(super) requests: Vec<(CallerId, Interned<Request>)>,
-    /// Responses that wait for a sync.
+    /// Responses that the bookie holds back until its next disk sync.
     held: Vec<(CallerId, Interned<Answer>)>,
     pub(super) answers: Vec<(CallerId, Interned<Answer>)>,
 }
@@ -147,8 +148,8 @@ impl Bookie {
         }
     }
 
-    /// Drops responses that their caller ignores, and requests whose only effect would be such a response.
-    /// The durable term never decreases, so a request that it rejects now will always be rejected.
+    /// Drops responses that their recipient ignores, and requests whose only effect would be such a response.
+    /// The bookie's durable term never decreases, so a request with a stale term will always be rejected.
     fn forget(&mut self, hearing: [Relevant; CALLERS]) {
         let durable = self.durable.term(LEDGER);
         self.requests.retain(|(caller_id, request)| match &**request {

@@ -1,6 +1,6 @@
-//! Interning: each distinct value is stored once and identified by a number. A billion states consist of far
-//! fewer distinct stores, state machines and messages. A state is therefore a few numbers, and each
-//! transition of a component is computed only once.
+//! Interning for the model checker: each distinct value is stored once and identified by a number. A billion
+//! states consist of far fewer distinct bookies, state machines and messages. A state is therefore a few
+//! numbers, and each transition of a component is computed only once.
 
 use std::any::{Any, TypeId};
 use std::cell::{OnceCell, RefCell};
@@ -9,7 +9,8 @@ use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Deref;
 
-/// All permutations of three slots: `to[i]` is the new number of slot `i`. The first is the identity.
+/// All permutations of the three slots (positions) of an ensemble. In each, element `i` is the new number of
+/// slot `i`. The first is the identity.
 pub(super) const PERMUTATIONS: [[u32; 3]; 6] =
     [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
@@ -41,15 +42,15 @@ impl Hasher for Mix {
 
 pub(super) type Table<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
 
-#[repr(C)] // the numbers share a cache line
+#[repr(C)] // keeps `number` and `permuted` adjacent, so that they share a cache line
 struct Original<T> {
     number: u32,
     permuted: OnceCell<[u32; PERMUTATIONS.len()]>,
     value: T,
 }
 
-/// An interned value, which is never freed. Within a thread, two values of one type are equal exactly if
-/// their numbers are.
+/// A handle to a value that is stored once and never freed. Within a thread, two values of one type are equal
+/// exactly if they were assigned the same number.
 pub(super) struct Interned<T: 'static> {
     original: &'static Original<T>,
 }
@@ -77,7 +78,8 @@ impl<T: Hash + Eq> Interned<T> {
         self.original.number
     }
 
-    /// Returns the numbers of this value under each of the [`PERMUTATIONS`].
+    /// Applies each of the [`PERMUTATIONS`] of the ensemble to this value, interns the results and returns
+    /// the numbers that identify them.
     pub(super) fn numbers(self, permuted: fn(&T, &[u32]) -> T) -> &'static [u32; PERMUTATIONS.len()] {
         self.original.permuted.get_or_init(|| PERMUTATIONS.map(|to| intern(permuted(&self, &to)).number()))
     }

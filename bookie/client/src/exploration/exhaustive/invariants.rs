@@ -15,12 +15,13 @@ fn up_to(last: Option<EntryId>) -> impl Iterator<Item = EntryId> {
     (0..last.map_or(0, |last| last.0 + 1)).map(EntryId)
 }
 
-/// Slots that hold an entry durably.
+/// Returns the slots (ensemble positions) whose bookie holds the entry durably.
 fn copies(state: &State, id: EntryId) -> SlotSet {
     (0..SLOTS).filter(|slot| state.bookies[*slot as usize].durable.entry(LEDGER, id).is_some()).collect()
 }
 
-/// Slots that hold an entry durably and are not vacant in its fragment, so that a reader would ask them.
+/// Returns the slots (ensemble positions) from which a reader could get the entry: the bookie holds it
+/// durably, and the entry's fragment lists that bookie.
 pub(super) fn holders(state: &State, id: EntryId) -> SlotSet {
     let fragment = state.record.fragments.iter().rfind(|f| f.first <= id).expect("the first begins at 0");
     copies(state, id).iter().filter(|slot| fragment.ensemble[*slot as usize].is_some()).collect()
@@ -43,7 +44,7 @@ fn check_end(state: &State) -> CheckResult {
     }
 }
 
-/// Checks the invariants after the record was written.
+/// Checks the protocol's invariants after a write of the ledger's metadata record.
 pub(super) fn check_record(before: &LedgerRecord, state: &State) -> CheckResult {
     let record = &state.record;
     if matches!(before.state, LedgerState::Closed { .. }) && before.state != record.state {

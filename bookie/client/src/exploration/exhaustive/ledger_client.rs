@@ -17,7 +17,8 @@ use bytes::Bytes;
 use geminga_common::ids::EntryId;
 use geminga_common::metadata::Revision;
 
-/// A caller's index: the writer, then the recoveries in the order in which they start.
+/// Identifies a caller of the bookies: 0 is the writer, and the recoveries follow in the order of their
+/// start.
 pub(super) type CallerId = usize;
 pub(super) const WRITER: CallerId = 0;
 pub(super) const CALLERS: usize = 3;
@@ -25,7 +26,7 @@ pub(super) const PAYLOAD: &[u8] = b"x";
 
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) enum Machine {
-    /// Not started, or finished.
+    /// The writer or recovery has not started, or has finished.
     #[default]
     None,
     Writer(writer::State),
@@ -36,24 +37,24 @@ pub(super) enum Machine {
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Caller {
     pub(super) machine: Machine,
-    /// A record write in flight, and the revision that it expects.
+    /// A write of the ledger's metadata record that is in flight, and the revision that it expects.
     pub(super) txn: Option<(Interned<LedgerRecord>, Revision)>,
-    /// The outcome of that write, in flight back to the writer.
+    /// The outcome of a write of the ledger's metadata record, in flight back to the writer.
     pub(super) outcome: Option<ChangeOutcome>,
 }
 
-/// A transition of a caller.
+/// An event that changes the state of the modelled writer or of a modelled recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
     Appends,
     Closes,
     Readmits,
-    /// The caller has set the record to `Recovering` at this revision.
+    /// A recovery starts: it has set the ledger's metadata record to `Recovering` at this revision.
     Recovers(Interned<LedgerRecord>, Revision),
     PatienceOver,
     Deadline,
     Answer(u32, Interned<Answer>),
-    /// This request to this slot times out, but is still delivered later.
+    /// This request to the bookie at this ensemble position times out, but is still delivered later.
     RequestLate(u32, Interned<Request>),
     /// This response times out, but is still delivered later.
     AnswerLate(u32, Interned<Answer>),
@@ -63,7 +64,7 @@ pub(super) enum Event {
     OutcomeArrives,
 }
 
-/// The externally visible effects of a caller's step.
+/// The externally visible effects of one step of the writer or of a recovery.
 #[derive(Default)]
 pub(super) struct Effects {
     pub(super) requests: Vec<(u32, Interned<Request>)>,
@@ -81,7 +82,8 @@ impl Caller {
         }
     }
 
-    /// Returns whether the caller can still acknowledge an entry or write the record, which is at `revision`.
+    /// Returns whether this writer or recovery can still acknowledge an entry or write the ledger's metadata
+    /// record, which is at `revision`.
     pub(super) fn can_affect_outcome(&self, revision: Revision) -> bool {
         match self.machine {
             Machine::Writer(_) => true,

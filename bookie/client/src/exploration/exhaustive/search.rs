@@ -12,7 +12,7 @@ use super::world::{State, Step, World};
 use geminga_common::rng::Rng;
 use std::fmt;
 
-/// Number of states that the search finishes before it restarts from the initial state.
+/// Number of states that the search explores completely before it restarts from the initial state.
 const DIVE: u64 = 5_000;
 /// Number of states between progress reports.
 const PROGRESS: u64 = 4_000 * DIVE;
@@ -22,12 +22,12 @@ const PROGRESS: u64 = 4_000 * DIVE;
 pub(super) struct Found {
     /// Number of distinct states whose successors were all explored.
     pub(super) states: u64,
-    /// Number of those states in which the ledger is closed.
+    /// Number of completely explored states in which the ledger is closed.
     pub(super) closed: u64,
     steps: u64,
-    /// Length of the longest path.
+    /// Number of steps in the longest path that the search took from the initial state.
     depth: usize,
-    /// Nothing is left to explore.
+    /// Whether the search has visited every reachable state.
     pub(super) complete: bool,
     /// The violated invariant and the steps that lead to the violation.
     pub(super) violation: Option<String>,
@@ -42,8 +42,8 @@ impl fmt::Display for Found {
     }
 }
 
-/// A fixed-size open-addressing hash set that uses nine bytes per state, because memory limits the search.
-/// Zero marks an empty bucket.
+/// The 64-bit hashes of the explored states, in a fixed-size open-addressing set. It uses nine bytes per
+/// state, because memory limits the search. Zero marks an empty bucket.
 struct Fingerprints(Vec<u64>);
 
 impl Fingerprints {
@@ -68,7 +68,7 @@ impl Fingerprints {
     }
 }
 
-/// A step, the state that it leads to, and its fingerprint.
+/// A step, the state that it leads to, and that state's hash.
 type Successor = (Step, State, u64);
 
 struct Search<F> {
@@ -82,8 +82,8 @@ struct Search<F> {
     found: Found,
 }
 
-/// Searches until all states are visited, an invariant is violated, or `most` states are finished. Calls
-/// `on_state` for each finished state.
+/// Searches until all states are visited, an invariant is violated, or `most` states are completely explored
+/// (with all their successors). Calls `on_state` for each completely explored state.
 pub(super) fn explore(world: World, most: u64, seed: u64, on_state: impl FnMut(&State)) -> Found {
     let (start, finished) = (world.start, Fingerprints(vec![0; (most + most / 8 + 1) as usize]));
     let (successors, path, found) = Default::default();
@@ -103,7 +103,8 @@ pub(super) fn explore(world: World, most: u64, seed: u64, on_state: impl FnMut(&
 }
 
 impl<F: FnMut(&State)> Search<F> {
-    /// Explores from `state`. Returns whether it was finished before the state count reached `until`.
+    /// Explores all states reachable from `state`, whose hash is `print`. Returns false if it stopped early,
+    /// at an invariant violation or because the number of explored states reached `until`.
     fn dive(&mut self, state: &State, print: u64, until: u64) -> bool {
         let above = self.successors.len();
         self.take_all_steps(state);

@@ -1,4 +1,4 @@
-//! The exhaustive model: one ledger with E = Qw = 3 and Qa = 2, and the transitions from each state.
+//! The model checker's global state, one ledger with a 3/3/2 quorum, and the transitions from each state.
 
 use super::bookie::{self, Bookie, LEDGER, Relevant, Request, a_bookie};
 use super::intern::{Interned, PERMUTATIONS, Table, intern};
@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 pub(super) const SLOTS: u32 = 3;
 
-/// Limits on the number of events of each kind.
+/// The most events of each kind that may happen in one execution of the model.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bounds {
     pub(super) entries: u8,
     /// Number of recoveries that may start; two at most.
     pub(super) recoverers: u8,
     pub(super) crashes: u8,
-    /// Number of timeouts. A call that times out may still take effect.
+    /// Number of bookie calls that may time out. A call that times out may still take effect.
     pub(super) faults: u8,
     pub(super) readmissions: u8,
 }
@@ -77,13 +77,14 @@ impl State {
         matches!(self.record.state, LedgerState::Closed { .. })
     }
 
-    /// Returns a fingerprint that is equal for all states that differ only in slot numbers.
+    /// Returns a hash that is equal for all states that differ only in the order of the bookies in the
+    /// ensemble.
     pub(super) fn fingerprint(&self) -> u64 {
         let sorting = (0..PERMUTATIONS.len()).filter(|n| self.bookies_under(*n).is_sorted());
         sorting.map(|n| self.fingerprint_under(n)).reduce(u64::min).expect("one order is the sorted one")
     }
 
-    /// Returns the fingerprint of this state under the nth of the [`PERMUTATIONS`].
+    /// Returns the hash of this state with the ensemble reordered by the nth of the [`PERMUTATIONS`].
     pub(super) fn fingerprint_under(&self, n: usize) -> u64 {
         let Bounds { entries, recoverers, crashes, faults, readmissions } = self.left;
         let (acked, revision) = (self.acked.map_or(0, |id| id.0 as u8 + 1), self.revision.0 as u8);
@@ -195,13 +196,14 @@ impl Bookies {
     }
 }
 
-/// Computes transitions. The state machines and stores are pure, so their transitions are memoized. The
-/// injected bug must not change while a `World` exists.
+/// Computes the model's state transitions. The writer, recovery and bookie models are pure, so their
+/// transitions are memoized. A test must therefore not inject or remove a bug while a `World` exists.
 pub(super) struct World {
     pub(super) start: State,
-    /// Whether state space reduction is on. Only the test that shows the reduction to be sound turns it off.
+    /// Whether to drop the parts of a state that cannot affect the outcome, so that fewer states are
+    /// explored. Only the test that shows this reduction to be sound turns it off.
     pub(super) reduces: bool,
-    /// Whether record writes check the revision. An injected bug can turn this off.
+    /// Whether writes of the ledger's metadata record check its revision. An injected bug can turn this off.
     compares: bool,
     nobody: Interned<Caller>,
     bookies: Bookies,
@@ -300,7 +302,7 @@ impl World {
             return;
         }
         for (caller, can_affect_outcome) in state.callers.iter_mut().zip(can_affect_outcome) {
-            // A superseded recovery matters until it has sent its write-backs.
+            // Remove a superseded recovery from the model only after it has written entries back to bookies.
             if !can_affect_outcome && caller.relevant_answers() != Relevant::All {
                 *caller = self.nobody;
             }

@@ -1,4 +1,4 @@
-//! Tests of the table format: golden bytes, round trips and malformed input.
+//! Tests of the wire format for batches of adds and entries: golden bytes, round trips and malformed input.
 
 use super::*;
 use crate::entry::Kind;

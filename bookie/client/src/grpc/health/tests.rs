@@ -44,7 +44,7 @@ fn only_the_slowest_is_quarantined_and_old_samples_expire() {
     assert_eq!(health.latency(&id(4), now + SAMPLE_TTL), None);
 }
 
-/// Returns whether bookie b2 is quarantined.
+/// Returns whether bookie b2 is quarantined (avoided for being slow).
 fn quarantined(health: &Health, now: Instant) -> bool {
     health.slow(now).contains(&id(2))
 }
@@ -85,7 +85,7 @@ fn doubling_resets_after_being_fast_for_the_quarantine_duration() {
 fn quarantined_bookie_that_becomes_fast_is_released_early() {
     let (health, start) = (Health::default(), Instant::now());
     let now = run(&health, start, 6, &[2, 2, 40]);
-    // Release requires a fast average for a full five seconds.
+    // A slow bookie leaves quarantine early only after its average latency has been low for five seconds.
     let now = run(&health, now, 5, &[2, 2, 2]);
     assert!(quarantined(&health, now));
     let now = run(&health, now, 8, &[2, 2, 2]);

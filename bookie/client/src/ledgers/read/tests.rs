@@ -17,7 +17,7 @@ fn entry() -> Entry {
     Entry::new(LEDGER, EntryId(0), test_values::HEADER, Bytes::from_static(b"entry"))
 }
 
-/// Three bookies; those in `holders` have the entry.
+/// Creates three bookies and a one-entry ledger. Only the bookies whose index is in `holders` have the entry.
 async fn world(holders: &[usize]) -> (MemoryBookies, LedgerView) {
     let bookies = MemoryBookies::new(3);
     for at in holders {

@@ -1,10 +1,10 @@
-//! Tests that an undecided recovery names exactly the bookies that block it.
+//! Tests that a recovery that cannot determine the last entry names exactly the bookies that block it.
 
 use super::*;
 use geminga_common::ids::BookieId;
 
-/// Applies `harm` to the bookies of a one-entry ledger and returns why recovery is undecided. The bookies are
-/// named A, B and C in the result.
+/// Applies `harm` to the bookies of a one-entry ledger and returns the reason why recovery cannot close it.
+/// The bookies are named A, B and C in the result.
 async fn undecided_reason_after(harm: impl AsyncFnOnce(&World, LedgerId, &[BookieId])) -> String {
     let w = world(3, THREE);
     let mut o = open(&w).await;

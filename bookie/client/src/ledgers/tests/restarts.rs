@@ -4,7 +4,7 @@ use super::*;
 use crate::writer::EventKind;
 
 impl Open {
-    /// Processes events until the timer fires that makes failed bookies eligible again.
+    /// Processes the writer's events until the timer fires that lets failed bookies rejoin the ensemble.
     pub(super) async fn readmission(&mut self) {
         loop {
             let event = tokio::time::timeout(Duration::from_secs(10), self.events.recv()).await;
@@ -18,8 +18,8 @@ impl Open {
     }
 }
 
-/// With Qa = Qw no slot may be vacant. After the spare is used, the only replacement for each bookie is the
-/// one restarted before it.
+/// With a 3/3/3 quorum, the writer needs three working bookies at all times. After the spare is used, the
+/// only replacement for each stopped bookie is the one restarted before it.
 #[tokio::test]
 async fn an_open_ledger_outlives_a_rolling_restart_with_one_spare() {
     let w = world(4, (3, 3, 3));

@@ -1,4 +1,4 @@
-//! Tests of when a suspect bookie makes an open ledger report that repair is due.
+//! Tests of when a bookie that may have failed makes an open ledger report that it needs repair.
 
 use super::*;
 

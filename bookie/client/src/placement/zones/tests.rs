@@ -11,7 +11,7 @@ fn id(name: &str) -> BookieId {
     BookieId::new(name).unwrap()
 }
 
-/// A bookie for each name; the first letter is its zone.
+/// Returns a registry snapshot with a bookie for each name. The name's first letter is the bookie's zone.
 fn view(names: &[&str]) -> View {
     let bookies = names.iter().map(|name| {
         let record = BookieRecord {
@@ -93,7 +93,7 @@ fn only_live_writable_bookies_of_the_recorded_incarnation_are_chosen() {
     assert_eq!(placement(view, 1).choose(2, &[]), refs(&["b1"]));
 }
 
-/// Returns a detector in which `slow` is quarantined.
+/// Returns a slow bookie detector that currently reports the bookie `slow` as slow.
 fn slow_among(slow: &str, others: &[&str]) -> Arc<Health> {
     let health = Arc::new(Health::default());
     let mut now = tokio::time::Instant::now() - std::time::Duration::from_secs(10);

@@ -1,5 +1,5 @@
-//! Tests of the repair driver over in-memory bookies: lagging members, vacant slots, lost stores, unreadable
-//! entries and destinations that hide a loss.
+//! Tests of ledger repair over in-memory bookies: lagging or missing ensemble members, bookies that lost
+//! their data, unreadable entries and destination bookies that hide a loss.
 
 use super::*;
 use crate::entry::{Entry, Header, Kind};
@@ -44,7 +44,7 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
     RepairRange { first: EntryId(first), last: Some(EntryId(last)), slot }
 }
 
-/// Returns dependencies in which all bookies are healthy and recording a destination always succeeds.
+/// Returns repair dependencies in which all bookies are healthy and metadata writes always succeed.
 fn deps<'m>(rpc: &'m MemoryBookies, placement: &'m StaticPlacement) -> RepairDeps<'m> {
     RepairDeps {
         rpc,
@@ -92,7 +92,7 @@ async fn a_vacant_slot_and_a_lost_store_get_new_members() {
     let refs = bookies.refs();
     give(&bookies, &refs[0], 0..=LAST);
     give(&bookies, &refs[1], 0..=LAST);
-    // The third slot has no bookie.
+    // The third position in the ensemble has no bookie.
     let members = vec![Some(refs[0].clone()), Some(refs[1].clone()), None];
     let outcome = go(&bookies, &ledger(members, vec![range(0, LAST, 2)]), &[]).await;
     assert_eq!(outcome.stuck, None);
@@ -100,7 +100,7 @@ async fn a_vacant_slot_and_a_lost_store_get_new_members() {
     let third = outcome.ledger.fragments[0].ensemble[2].clone().unwrap();
     assert!(third == refs[2] || third == refs[3]);
     assert!(holds(&bookies, &third, 0..=LAST));
-    // The store of a member is lost; it comes back empty under the same name.
+    // A bookie of the ensemble loses its data; it comes back empty under the same name.
     bookies.wipe(&refs[1].id, true);
     let outcome = go(&bookies, &outcome.ledger, &[]).await;
     assert_eq!(outcome.stuck, None);
@@ -197,7 +197,7 @@ async fn a_member_that_found_damage_fetches_what_it_lost_and_the_ledger_stays_as
     let whole = ledger(refs.iter().cloned().map(Some).collect(), vec![]);
     let placement = StaticPlacement::new(refs.clone());
     let deps = deps(&bookies, &placement);
-    // The record does not show the gap, and only members with known corruption are checked.
+    // The ledger's record does not show that bookie 1 lacks entries, so ordinary repair copies nothing.
     assert_eq!(repair(&deps, whole.clone()).await, Outcome { ledger: whole.clone(), stuck: None });
     assert_eq!(restore_corrupt_copies(&deps, &whole, |member| *member == refs[0]).await, Ok(false));
     assert!(!holds(&bookies, &refs[1], 20..=24));

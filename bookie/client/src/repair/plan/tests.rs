@@ -93,7 +93,7 @@ fn missing_entries_follow_the_write_sets() {
     assert_eq!(first_missing(all, &job, &[ids(0, 12), ids(13, 30)]), None);
     assert_eq!(first_missing(all, &job, &[ids(0, 12), ids(14, 30)]), Some(EntryId(13)));
     assert_eq!(first_missing(all, &job, &[]), Some(EntryId(10)));
-    // Striped: slot 1 of 3 holds ids 0 and 1 of every three.
+    // In this striped ledger, the bookie at ensemble position 1 holds the first two of every three entries.
     let striped = QuorumSpec::new(3, 2, 2).unwrap();
     let held: Vec<IdRange> =
         (10..=20).filter(|id| striped.write_set(EntryId(*id)).contains(1)).map(|id| ids(id, id)).collect();
@@ -103,8 +103,8 @@ fn missing_entries_follow_the_write_sets() {
 
 #[test]
 fn copies_outside_the_write_set_do_not_count() {
-    // Slot 1 of 3 should hold entries 3, 4, 6, 7 and 9. The bookie in slot 0 has them all, because they were
-    // in flight to the slot that it had before.
+    // Ensemble position 1 should hold entries 3, 4, 6, 7 and 9. The bookie at position 0 has them all,
+    // because they were in flight to it when it had another position.
     let job = Job { fragment: 1, slot: 1, ids: ids(3, 9), keep: None, copies: 0 };
     let striped = QuorumSpec::new(3, 2, 2).unwrap();
     let before = (0, vec![ids(3, 9)]);

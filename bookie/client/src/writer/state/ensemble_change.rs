@@ -10,8 +10,8 @@ use crate::writer::invariants;
 use geminga_common::metadata::Revision;
 
 impl State {
-    /// Handles the result of [`Effect::Place`]. `found` has a replacement for each requested slot that could
-    /// be filled.
+    /// Plans an ensemble change with the bookies chosen for [`Effect::Place`]. `found` has a replacement for
+    /// each requested slot (ensemble position) that could be filled.
     pub fn on_replacements(&mut self, found: &[(u32, BookieRef)], out: &mut Vec<Effect>) {
         let Some(Change::Placing(slots)) = self.change else { return };
         if self.status != Status::Open {
@@ -36,7 +36,7 @@ impl State {
             return;
         }
         if replaced.is_empty() {
-            // The writer tried to fill vacant slots and found no bookie.
+            // The writer tried to fill empty ensemble positions and found no bookie.
             self.change = None;
             self.change_ensemble(out);
             self.complete(out);
@@ -53,7 +53,7 @@ impl State {
         out.push(Effect::Commit(Box::new(record)));
     }
 
-    /// Handles the result of [`Effect::Commit`].
+    /// Handles the outcome of the metadata write that commits an ensemble change ([`Effect::Commit`]).
     pub fn on_change(&mut self, outcome: ChangeOutcome, out: &mut Vec<Effect>) {
         let Some(Change::Committing { fragments, repair, replaced }) = self.change.take() else { return };
         if self.status == Status::Closing {
@@ -65,8 +65,8 @@ impl State {
                 self.record.fragments = record.fragments;
                 self.record.repair = record.repair;
                 self.revision = revision;
-                // Plan again only for failed and vacant slots. A slow member stays until the next check for
-                // slow members.
+                // Retry the ensemble change only for failed and missing bookies. A slow bookie stays until
+                // the next check for slow bookies.
                 let again = self.failed.or(replaced.and(self.vacant()));
                 if self.status == Status::Open && !again.is_empty() {
                     self.place(again, out);
@@ -80,8 +80,8 @@ impl State {
     }
 
     /// Starts replacing the slow bookie in `slot` with `by`, and returns whether it did. It does not start
-    /// during another change, or if it would use the last allowed fragment, which is reserved for failures.
-    /// The caller supplies the replacement, so a slow bookie never leaves a vacant slot.
+    /// during another ensemble change, or if it would use the last allowed fragment, which is reserved for
+    /// failures. The caller supplies the replacement, so the slot is never left without a bookie.
     pub fn on_slow(&mut self, slot: u32, by: BookieRef, out: &mut Vec<Effect>) -> bool {
         let room = self.record.fragments.len() + 1 < self.limits.fragments_max;
         let held = self.slots[slot as usize].bookie.is_some() && !self.members().any(|member| *member == by);
@@ -94,12 +94,13 @@ impl State {
         true
     }
 
-    /// Makes failed bookies eligible again and tries to fill vacant slots.
+    /// Lets failed bookies rejoin the ensemble, and tries to fill the positions that have no bookie.
     pub fn on_readmit(&mut self, out: &mut Vec<Effect>) {
         if self.status != Status::Open || self.change.is_some() {
             return;
         }
-        // Do this even if no slot is vacant: an excluded bookie may be the only spare at the next failure.
+        // Do this even if the ensemble is complete: an excluded bookie may be the only spare at the next
+        // failure.
         self.excluded.clear();
         let vacant = self.vacant();
         let room = self.record.fragments.len() < self.limits.fragments_max;
@@ -130,9 +131,9 @@ impl State {
         fragments
     }
 
-    /// Returns the repair ranges for ending the current fragment at the LAC. Adds the acknowledged entries
-    /// that each slot lacks, ends the open-ended ranges of refilled slots, and starts one for each newly
-    /// vacant slot.
+    /// Returns the ledger's ranges to repair once an ensemble change ends the current fragment at the LAC.
+    /// Adds the acknowledged entries that each slot (ensemble position) lacks, ends the open-ended ranges of
+    /// slots that get a bookie again, and starts one for each slot that is left without a bookie.
     pub(super) fn repair_with(&self, vacant: SlotSet) -> Vec<RepairRange> {
         let mut repair = self.record.repair.clone();
         repair.retain_mut(|range| {
@@ -196,8 +197,8 @@ impl State {
         ranges.filter(|range| !recorded.contains(range)).collect()
     }
 
-    /// Returns whether the writer can continue on top of a record that another process wrote. It can if only
-    /// repair ranges or members of earlier fragments changed.
+    /// Returns whether the writer can continue after another process changed the ledger's record to `other`.
+    /// It can if only repair ranges or the bookies of earlier fragments changed.
     fn may_rebase(&self, other: &LedgerRecord) -> bool {
         let firsts = |r: &LedgerRecord| r.fragments.iter().map(|f| f.first).collect::<Vec<_>>();
         other.state == LedgerState::Open
@@ -206,8 +207,8 @@ impl State {
             && other.last_fragment() == self.record.last_fragment()
     }
 
-    /// Applies a committed change. Discards acks above the LAC from replaced slots, and leaves missing copies
-    /// at or below the LAC to repair.
+    /// Applies a committed ensemble change. Discards acks above the LAC from replaced bookies, and leaves
+    /// missing copies at or below the LAC to repair.
     fn adopt(
         &mut self,
         fragments: Vec<Fragment>,

@@ -83,10 +83,11 @@ impl State {
         invariants::check(self);
     }
 
-    /// Handles the result of a probe (an empty add) sent to a suspect bookie.
+    /// Handles the result of a probe (an empty add) sent to a bookie that may have failed.
     ///
-    /// An unreachable suspect never fails the writer. Its slot is given up only if the ledger stays writable
-    /// without it and may have another fragment. Otherwise the next append detects the failure.
+    /// An unreachable bookie never fails the writer here. It is removed from the ensemble only if the ledger
+    /// stays writable without it and may have another fragment. Otherwise the next append detects the
+    /// failure.
     pub fn on_probed(
         &mut self,
         slot: u32,
@@ -119,7 +120,7 @@ impl State {
         invariants::check(self);
     }
 
-    /// Sends entries to every slot of their write sets.
+    /// Sends each entry to all bookies of its write quorum.
     fn fan_out(&self, first: EntryId, mut entries: Vec<Entry>, out: &mut Vec<Effect>) {
         let last = entries[entries.len() - 1].id;
         let striped = self.quorum.ensemble() > self.quorum.write();

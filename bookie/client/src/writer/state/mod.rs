@@ -38,10 +38,10 @@ use std::collections::VecDeque;
 pub struct Limits {
     /// Maximum size of one entry (header and payload), in bytes.
     pub entry_bytes_max: usize,
-    /// Maximum acknowledged bytes that a slot may still lack. A bookie that lags further is replaced, which
-    /// bounds the writer's memory.
+    /// Maximum bytes of acknowledged entries that one bookie may still lack. A bookie that lags further is
+    /// replaced, which bounds the writer's memory.
     pub lag_bytes_max: usize,
-    /// Maximum number of fragments. A writer that needs more fails, and its owner rolls over to a new ledger.
+    /// Maximum number of fragments in a ledger. A writer that needs more fails, which causes a rollover.
     pub fragments_max: usize,
 }
 
@@ -66,11 +66,12 @@ impl Limits {
 /// One position in the ensemble and its current bookie.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Slot {
-    /// The current bookie; `None` if the slot is vacant.
+    /// The bookie at this position in the ensemble; `None` if the position is vacant.
     pub bookie: Option<BookieRef>,
     /// Incremented whenever the slot's bookie changes.
     pub generation: u32,
-    /// Whether the bookie has acknowledged the ledger's attributes.
+    /// Whether the bookie has acknowledged an add with the ledger's attributes, so that later adds can omit
+    /// them.
     pub has_attributes: bool,
 }
 
@@ -79,7 +80,7 @@ pub struct Slot {
 pub struct Pending {
     /// The entry.
     pub entry: Entry,
-    /// Slots that have it durably.
+    /// The slots (ensemble positions) whose bookies have stored the entry durably.
     pub acked: AckSet,
 }
 
@@ -90,7 +91,7 @@ pub enum Status {
     Open,
     /// Failed permanently with this error.
     Failed(AppendError),
-    /// A close was planned, and the LAC is frozen.
+    /// The ledger is being closed: the writer accepts no appends, and the LAC no longer advances.
     Closing,
 }
 
@@ -101,39 +102,44 @@ pub enum Change {
     Placing(SlotSet),
     /// Waiting for the outcome of the metadata transaction.
     Committing {
-        /// The planned fragments.
+        /// The ledger's fragments once the ensemble change is committed.
         fragments: Vec<Fragment>,
-        /// The planned repair ranges.
+        /// The entry ranges that need repair once the ensemble change is committed.
         repair: Vec<RepairRange>,
-        /// Slots whose bookie changes.
+        /// The slots (ensemble positions) whose bookie changes.
         replaced: SlotSet,
     },
 }
 
-/// Entries to send to one slot. Their ids are consecutive unless the ledger is striped (E > Qw).
+/// Entries to send to one bookie. Their ids are consecutive unless the ledger is striped (its ensemble is
+/// larger than its write quorum).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SlotAdd {
-    /// The slot.
+    /// The destination bookie's position in the ensemble.
     pub slot: u32,
-    /// The slot's generation at sending. It identifies late acks from a bookie that was replaced since.
+    /// A counter that changes when the bookie in `slot` is replaced. It identifies late acks from the earlier
+    /// bookie.
     pub generation: u32,
-    /// First id that the response covers.
+    /// First entry id that the bookie's response will acknowledge.
     pub first: EntryId,
-    /// Last id that the response covers. With striping, it covers only ids whose write set contains the slot.
+    /// Last entry id that the bookie's response will acknowledge. With striping, the response covers only the
+    /// ids in the range that belong on this bookie.
     pub last: EntryId,
-    /// The entries.
+    /// The entries to send.
     pub entries: Vec<Entry>,
 }
 
-/// An action for the driver. Effects must be performed in order.
+/// An I/O action that the writer state machine asks its caller to perform. Effects must be performed in
+/// order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
-    /// Send entries to the slot's bookie.
+    /// Send entries to one bookie of the ensemble.
     Send(SlotAdd),
-    /// Ask placement for bookies that are not in [`State::members`], then call [`State::on_replacements`].
+    /// Choose bookies for these ensemble positions, excluding [`State::members`], then call
+    /// [`State::on_replacements`].
     Place(SlotSet),
-    /// Write this record if the stored one is at [`State::revision`], then call [`State::on_change`]. The
-    /// driver sets `op_id`.
+    /// Write this ledger record if the stored one is at [`State::revision`], then call [`State::on_change`].
+    /// The caller sets the record's `op_id`.
     Commit(Box<LedgerRecord>),
 }
 
@@ -160,15 +166,17 @@ pub struct State {
     pub(super) acked_end: EntryId,
     pub(super) full_end: EntryId,
     pub(super) pending: VecDeque<Pending>,
-    /// Bytes appended, bytes acknowledged, and bytes acknowledged but not yet fully replicated.
+    /// Bytes appended. The next two fields count bytes acknowledged, and bytes acknowledged but not yet fully
+    /// replicated.
     pub(super) bytes_sent: u64,
     pub(super) bytes_acked: u64,
     pub(super) bytes_lagging: usize,
     pub(super) failed: SlotSet,
     /// Slots whose bookie has lost its data. Cleared when an ensemble change replaces the bookie.
     pub(super) lost: SlotSet,
-    /// Losses that bookies reported while the change that removed them was being committed. The next change
-    /// or the close records them. They are kept as ranges because these bookies no longer occupy a slot.
+    /// Data losses that bookies reported while the ensemble change that removed them was being committed. The
+    /// next ensemble change or the close records them for repair. They are kept as entry ranges because these
+    /// bookies are no longer in the ensemble.
     pub(super) unrecorded_losses: Vec<RepairRange>,
     /// Recently replaced bookies, which may not rejoin until `on_readmit` clears the list. Without this list,
     /// two broken bookies would replace each other forever.
@@ -222,7 +230,7 @@ impl State {
         }
     }
 
-    /// The ledger.
+    /// Returns the id of the ledger being written.
     #[must_use]
     pub fn ledger(&self) -> LedgerId {
         self.ledger
@@ -252,19 +260,19 @@ impl State {
         self.next.previous()
     }
 
-    /// The record as this writer knows it.
+    /// Returns the ledger's metadata record as this writer knows it.
     #[must_use]
     pub fn record(&self) -> &LedgerRecord {
         &self.record
     }
 
-    /// The revision of that record.
+    /// Returns the revision of the ledger's metadata record, as this writer last wrote or read it.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// A slot.
+    /// Returns the state of one position in the ensemble, including its current bookie.
     #[must_use]
     pub fn slot(&self, slot: u32) -> &Slot {
         &self.slots[slot as usize]
@@ -282,20 +290,21 @@ impl State {
         self.change.is_some()
     }
 
-    /// Returns whether the bytes that are acknowledged but not fully replicated are within the lag limit
-    /// (I16).
+    /// Returns whether the bytes that are acknowledged but not fully replicated are within the lag limit,
+    /// which bounds memory use (invariant I16 of `docs/ledger-protocol.md`).
     #[must_use]
     pub fn lag_is_bounded(&self) -> bool {
         self.bytes_lagging <= self.limits.lag_bytes_max
     }
 
-    /// The slots without a bookie.
+    /// Returns the slots (ensemble positions) that have no bookie.
     #[must_use]
     pub fn vacant(&self) -> SlotSet {
         (0..self.quorum.ensemble()).filter(|s| self.slots[*s as usize].bookie.is_none()).collect()
     }
 
-    /// Returns whether [`State::on_readmit`] has work to do. The driver then starts the timer that calls it.
+    /// Returns whether a failed bookie is excluded from the ensemble or a position has no bookie. The caller
+    /// then starts the timer that calls [`State::on_readmit`].
     #[must_use]
     pub fn awaits_readmission(&self) -> bool {
         self.status == Status::Open && !(self.excluded.is_empty() && self.vacant().is_empty())

@@ -1,11 +1,12 @@
-//! Slot renumbering for the exhaustive explorer, which merges states that differ only in slot numbers.
+//! Reorders the ensemble in a writer's state, for the model checker in `exploration`, which merges states
+//! that differ only in that order.
 
 use super::{Change, State};
 use crate::quorum::SlotSet;
 use crate::record::LedgerRecord;
 
 impl State {
-    /// Returns the same state with slot `i` renumbered to `to[i]`.
+    /// Returns the same state with ensemble position `i` moved to `to[i]`.
     pub(crate) fn permuted(&self, to: &[u32]) -> Self {
         let set = |slots: SlotSet| -> SlotSet { slots.iter().map(|s| to[s as usize]).collect() };
         let mut next = self.clone();

@@ -6,7 +6,7 @@ fn range(first: u64, last: u64, slot: u32) -> RepairRange {
     RepairRange { first: EntryId(first), last: Some(EntryId(last)), slot }
 }
 
-/// Entries 0 and 1 are on all three slots.
+/// Returns a writer whose entries 0 and 1 are stored on all three bookies.
 fn of_three_with_two_entries() -> Harness {
     let mut s = Harness::of_three();
     s.append(&[1, 1]).unwrap();
@@ -14,8 +14,8 @@ fn of_three_with_two_entries() -> Harness {
     s
 }
 
-/// The bookie in slot 2 is unreachable. While its replacement is being committed, it answers with a new
-/// incarnation.
+/// Returns a writer whose third bookie was unreachable and then, while its replacement was being committed,
+/// reported a data loss by answering with a new incarnation.
 fn loss_reported_during_commit() -> Harness {
     let mut s = of_three_with_two_entries();
     s.fails(2, GONE);
