@@ -1,5 +1,5 @@
-//! Tests of `accept_loss` on a standalone store: what in-process callers see when they address the old
-//! incarnation, and when they address the new one.
+//! Tests of `accept_loss`, which lets a standalone server's store continue under a new incarnation after data
+//! loss. They check requests to the old incarnation and to the new one.
 
 #![allow(clippy::unwrap_used)] // a test
 
@@ -171,7 +171,7 @@ async fn second_accepted_loss_covers_all_ledgers_and_keeps_the_first() {
     lose(&disk, &segments(&disk)[0]);
     let second = accept(&disk, &[first.incarnation]).unwrap();
     lose(&disk, Path::new("/d/manifest.redb"));
-    // Each loss is recorded in two `LOSSES` files. The remaining copy is enough.
+    // Each loss is recorded in two `LOSSES` files. Delete one to check that the other is enough.
     lose(&disk, Path::new("/d/LOSSES"));
     let third = accept(&disk, &[first.incarnation]).unwrap();
     assert!(third != second && third != first.incarnation);
@@ -272,7 +272,8 @@ async fn accepting_a_bit_flip_usually_loses_at_most_one_entry() {
             }
         }
     }
-    // The flip hit no entry, one entry, or an entry's length field (4 of its 156 bytes).
+    // Most flips must lose no entry (`whole`) or one (`short`). Only a flip in an entry's length field, 4 of
+    // its 156 bytes, may lose more.
     assert!(whole > 5 && short > 100 && more * 20 < short, "{whole} {short} {more}");
 }
 

@@ -296,7 +296,7 @@ async fn corruption_found_by_a_read_is_recorded_and_repaired_by_copies() {
     };
     let all = IdRange { first: EntryId(0), last: EntryId(19) };
     assert!(matches!(read(&bookie, 5).await, ReadAnswer::Unknown(_)));
-    // The next scrub is days away, so the read must have triggered the check.
+    // The failed read must make the store find the corrupt block, because the next scrub is days away.
     tokio::time::timeout(Duration::from_secs(20), damage.wait_for(|damage| *damage == 1))
         .await
         .unwrap()

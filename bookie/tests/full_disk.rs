@@ -1,5 +1,5 @@
-//! A store on a full disk rejects adds but still fences, seals, deletes and reads. After a deletion it
-//! accepts adds again without a restart.
+//! A store on a full disk rejects adds but still fences, closes, deletes and reads ledgers. After a deletion
+//! it accepts adds again without a restart.
 //!
 //! Runs on a simulated disk, and on a small real file system if one can be mounted.
 
@@ -107,7 +107,7 @@ async fn story(disk: Arc<dyn Disk>, dir: &Path) {
     for id in 0..3 {
         assert_eq!(acknowledge(&bookie, id).await, Ok(()), "acknowledgements are written down");
     }
-    // Fences, seals, reads and deletions still work.
+    // On the full disk, fencing, closing (sealing), reading and deleting ledgers still work.
     let tail = bookie.fence_tail(LedgerId(1), Term(5), EntryId(count - 1)).await.unwrap();
     assert_eq!(tail.present[0].first, EntryId(count - 1));
     for other in 100..140 {
@@ -161,7 +161,7 @@ struct Mounted {
 }
 
 impl Mounted {
-    /// Returns `None`, and prints the reason, if mounting is not possible.
+    /// Mounts a small file system. Returns `None`, and prints the reason, if mounting is not possible.
     fn small() -> Option<Self> {
         let dir = tempfile::tempdir().ok()?;
         let (image, at) = (dir.path().join("image"), dir.path().join("mount"));

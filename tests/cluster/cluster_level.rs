@@ -12,7 +12,7 @@ use geminga_tests::process::binary;
 use std::process::Command;
 use tokio::runtime::Runtime;
 
-/// Runs the command and checks its exit status and that its output contains `texts`.
+/// Runs `geminga admin cluster-level`, and checks its exit status and that its output contains `texts`.
 fn expect(cluster: &Cluster, flags: &[&str], success: bool, texts: &[&str]) -> Result<()> {
     let mut command = Command::new(binary()?);
     command.args(["admin", "cluster-level", "--config"]).arg(cluster.dir.path().join("admin.toml"));
@@ -34,7 +34,8 @@ fn the_level_is_raised_only_when_all_nodes_support_it_and_older_nodes_are_refuse
     let is_current = format!("is at level {current}.");
     expect(&cluster, &[], true, &[&is_current, &format!("bookie-0 running {current}"), "broker 127.0.0.1:"])?;
 
-    // Without the level key, a cluster is at level 0. A stopped bookie keeps the level of its last run.
+    // Without the cluster level's metadata key, a cluster is at level 0. A stopped bookie still counts with
+    // the level that it supported when it last ran.
     write(Op::delete(keys.cluster_level()))?;
     cluster.stop("bookie-1")?;
     expect(&cluster, &[], true, &["is at level 0.", &format!("bookie-1 stopped {current}"), "--raise"])?;

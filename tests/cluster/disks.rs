@@ -160,7 +160,7 @@ fn bookie_that_fails_to_start_is_reported_and_the_others_run() -> Result<()> {
     let (done, said) = run_with(&cluster.settings, &["cluster", "up"], cluster.dir.path())?;
     ensure!(!done && said.contains("GM-4005") && said.contains("move the whole directory away"), "{said}");
     ensure!(said.contains("runs: pulsar://") && !said.contains("ready: "), "{said}");
-    // A second `cluster up` must also fail.
+    // A second `cluster up` must also fail while the bookie's store is unusable.
     let (done, said) = run_with(&cluster.settings, &["cluster", "up"], cluster.dir.path())?;
     ensure!(!done && said.contains("bookie-2 did not become ready"), "{said}");
     all_is_there(&cluster, "on two bookies")?;

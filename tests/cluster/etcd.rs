@@ -23,12 +23,13 @@ const CLUSTER: &str = "prod";
 struct Node {
     child: Child,
     dir: tempfile::TempDir,
-    /// The second word of the ready line: a broker's service URL.
+    /// The second word of the `ready:` line that the process prints: for a broker, its service URL.
     url: String,
 }
 
 impl Node {
-    /// `settings` are environment variables without their `GEMINGA_ROLE_` prefix.
+    /// Starts a broker or bookie. `settings` are environment variables without their `GEMINGA_<ROLE>_`
+    /// prefix.
     fn start(role: &str, cluster: &str, etcd: &[LocalEtcd], settings: &[(&str, &str)]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let urls: Vec<String> = etcd.iter().map(LocalEtcd::url).collect();
@@ -141,13 +142,14 @@ async fn liveness_keys(member: &LocalEtcd) -> Result<Vec<Record>> {
     Ok(keys?)
 }
 
-/// Whether each member is the leader.
+/// Returns, for each etcd member, whether it is the leader.
 async fn leaders(etcd: &[LocalEtcd]) -> Vec<bool> {
     let is_leader = async |member: &LocalEtcd| Admin::connect(&member.url()).await.is_leader().await;
     futures::future::join_all(etcd.iter().map(is_leader)).await
 }
 
-/// Creates topics for `time`, at least five. Returns their number and the longest creation.
+/// Keeps creating topics for `time`, and creates at least five. Returns their number and the longest time
+/// that one took.
 fn create_topics(broker: &Node, prefix: &str, time: Duration) -> Result<(usize, Duration)> {
     let (begun, mut count, mut longest) = (Instant::now(), 0, Duration::ZERO);
     while count < 5 || begun.elapsed() < time {

@@ -57,7 +57,7 @@ struct Part {
     first: u64,
 }
 
-/// State shared between the writer and the fault injector.
+/// State shared between the task that writes ledgers and the code that kills and pauses bookies.
 #[derive(Default)]
 struct Seen {
     acked: AtomicU64,

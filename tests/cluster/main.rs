@@ -49,7 +49,7 @@ impl Cluster {
         Self::up_with(what, &[])
     }
 
-    /// Like `up`, with `settings` as environment variables of the processes.
+    /// Starts a cluster whose processes get `settings` as environment variables. `None` if there is no etcd.
     fn up_with(what: &str, settings: &[(&str, &str)]) -> Result<Option<Self>> {
         let Some(etcd) = local::find(what, None) else { return Ok(None) };
         let dir = tempfile::tempdir()?;
@@ -59,7 +59,7 @@ impl Cluster {
         Ok(Some(cluster))
     }
 
-    /// Like `up_with`, but starts only the named processes.
+    /// Creates a cluster with `settings` as environment variables, and starts only the named processes.
     fn up_only(what: &str, settings: &[(&str, &str)], names: &[&str]) -> Result<Option<Self>> {
         let Some(etcd) = local::find(what, None) else { return Ok(None) };
         let dir = tempfile::tempdir()?;
@@ -151,7 +151,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends a GET and returns the whole response, with its head.
+/// Sends a GET and returns the whole response, including its status line and headers.
 fn get(url: &str, path: &str) -> Result<String> {
     let host = url.trim_start_matches("http://");
     let mut stream = std::net::TcpStream::connect(host)?;
@@ -372,7 +372,7 @@ fn broker_paused_past_its_lease_acknowledges_nothing_more() -> Result<()> {
         ensure!(old.receipt()?.context("no receipt")?.0 == n, "receipts out of order");
     }
     sleeper.signal("-STOP")?;
-    // These messages wait in the socket until the broker resumes.
+    // These messages wait in the socket until the paused broker resumes.
     for n in 200..400 {
         old.write(producer, "old", n, &payload("old", n))?;
     }

@@ -86,8 +86,9 @@ impl Killed {
         if yes { run(&[&args[..], &["--yes"]].concat()) } else { run(&args) }
     }
 
-    /// Removes `parts`, checks the refused start and the dry run, accepts the loss, and checks that the
-    /// server works. Returns the number of lost messages.
+    /// Removes the files `parts`, and checks that the server refuses to start and that `accept-loss` without
+    /// `--yes` changes nothing. Then accepts the loss and checks the server. Returns the number of lost
+    /// messages.
     fn goes_on_without(&self, parts: &[&Path]) -> Result<u64> {
         self.reset()?;
         let first = parts.first().context("something is lost")?;
@@ -232,8 +233,8 @@ fn accept_loss_refuses_a_bookie_directory() -> Result<()> {
     says(&error, &["GM-6014", "repaired from the other bookies"])
 }
 
-/// Ledgers still name the incarnations from before each loss. If the store loses its record of those or its
-/// boot count, `accept-loss` must recover them from metadata.
+/// Ledger metadata still names the store's incarnations from before each loss. If the store loses its own
+/// list of those, or its count of starts, `accept-loss` must recover them from metadata.
 #[test]
 fn repeated_loss_of_identity_and_loss_records_can_be_accepted() -> Result<()> {
     let killed = Killed::twice(FLUSHED)?;

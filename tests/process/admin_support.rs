@@ -81,7 +81,7 @@ impl Producer {
         self.send_with(metadata(), b"plain")
     }
 
-    /// Publishes an entry that announces `size` messages.
+    /// Publishes an entry whose metadata says that it is a batch of `size` messages.
     pub(crate) fn send_batch(&mut self, size: i32) -> Result<MessageIdData> {
         let metadata = MessageMetadata { num_messages_in_batch: Some(size), ..metadata() };
         self.send_with(metadata, &vec![0; size as usize * 16])

@@ -1,4 +1,5 @@
-//! Backlogs larger than every buffer, consumers that never read, and subscriptions with too many ack gaps.
+//! Backlogs larger than every buffer, consumers that never read, and subscriptions with too many gaps between
+//! acknowledged messages.
 
 use super::policies::eventually;
 use anyhow::{Context as _, Result, ensure};
@@ -22,7 +23,7 @@ ledger_size = "4 MiB"
 ack_state_max = "512"
 "#;
 pub(crate) const BODY: usize = 16 << 10;
-/// Ten times the largest buffer, which is the read-ahead window of 8 MiB.
+/// Enough messages to fill the largest buffer, the read-ahead window of 8 MiB, ten times.
 const MESSAGES: u64 = (10 * (8 << 20) / BODY) as u64;
 
 fn small(dir: &Path) -> Result<Standalone> {
@@ -124,7 +125,8 @@ fn consumer_that_never_reads_does_not_block_others() -> Result<()> {
     println!(
         "a publisher alone {alone:.0} msg/s, beside a consumer that never reads {beside:.0} msg/s; server at {memory} MiB"
     );
-    // Dispatch has some cost, but a publisher blocked by the stalled consumer would be near zero.
+    // The consumer that never reads may slow the publisher somewhat. If it blocked the publisher, the rate
+    // would be near zero.
     ensure!(beside > alone * 0.5, "{beside:.0} of {alone:.0} msg/s");
     ensure!(memory < 160, "{memory} MiB");
     Ok(())
@@ -143,7 +145,7 @@ fn ack_gap_limit_pauses_dispatch_and_loses_no_ack() -> Result<()> {
     }
     wire.receipt(count - 1)?;
     wire.flow(2, 20)?;
-    // Acknowledge every second message. Each gap takes two bytes, and the limit is 512 bytes.
+    // Acknowledge every second message. Each gap takes two bytes of cursor state, which is limited to 512.
     let (mut left, mut acked, mut seen) = (Vec::new(), 0, 0);
     while let Some(message) = wire.message_within(Duration::from_millis(700))? {
         seen += 1;

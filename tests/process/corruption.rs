@@ -105,7 +105,7 @@ impl Killed {
     fn some(store: &str, broker: &str, kill: bool) -> Result<Self> {
         let killed = Self::with(store, broker)?;
         let server = Standalone::start(&killed.data(), &killed.args())?;
-        // `keeper` retains the messages that `s` acknowledges.
+        // The subscription `keeper` makes the topic retain the messages that subscription `s` acknowledges.
         for name in ["s", "keeper"] {
             let path = format!("/admin/v2/persistent/public/default/kept/subscription/{name}");
             let made = server.request("PUT", &path)?;
@@ -197,8 +197,8 @@ impl Killed {
         count.with_context(|| format!("no count in {told}"))
     }
 
-    /// Checks that a new subscription gets all messages except `lost`, and that `s` gets all of those that it
-    /// has not acknowledged. Repeats the check after a restart.
+    /// Checks that a new subscription gets all messages except `lost`, and that subscription `s` gets all of
+    /// those that it has not acknowledged. Repeats the check after a restart.
     fn is_whole_but_for(&self, lost: &[u64]) -> Result<()> {
         let left: Vec<u64> = (0..MESSAGES).filter(|n| !lost.contains(n)).collect();
         for round in 0..2 {

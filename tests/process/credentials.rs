@@ -1,4 +1,4 @@
-//! Starts with an object store whose credentials are missing or cannot be used.
+//! Tests of starting a server whose object store credentials are missing or unusable.
 
 use super::says;
 use anyhow::{Context as _, Result, ensure};

@@ -22,7 +22,7 @@ pub(crate) struct Small {
 }
 
 impl Small {
-    /// `None` where mounting is not possible.
+    /// Mounts the small file system. Returns `None` if mounting is not possible.
     pub(crate) fn mount() -> Result<Option<Self>> {
         let dir = tempfile::tempdir()?;
         let image = dir.path().join("image");

@@ -12,7 +12,7 @@ pub(crate) const UNFLUSHED: &str = "journal_file_size = '1 MiB'\nwrite_cache = '
 pub(crate) const ONE_JOURNAL: &str =
     "journal_file_size = '8 MiB'\nwrite_cache = '64 MiB'\nflush_ms = 600000\n";
 
-/// A data directory, a copy of it, and the settings its server ran with.
+/// The data directory of a killed server, a copy for restoring it, and the server's settings.
 pub(crate) struct Killed {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) config: String,
@@ -57,7 +57,8 @@ impl Killed {
         copy(&self.kept(), &self.data())
     }
 
-    /// Lists the copy's files in `dir` with this extension, sorted and relative to the data directory.
+    /// Lists the files with this extension in `dir` of the saved copy of the data directory. The paths are
+    /// sorted and relative to the data directory.
     pub(crate) fn files(&self, dir: &str, extension: &str) -> Result<Vec<PathBuf>> {
         let mut found = Vec::new();
         for file in std::fs::read_dir(self.kept().join(dir))? {

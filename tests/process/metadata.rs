@@ -34,7 +34,8 @@ fn until_full(server: &Standalone) -> Result<(usize, String)> {
     for n in EARLY..20_000 {
         let (status, body) = make(server, n)?;
         if status != 204 {
-            // The server resolves an unknown outcome and retries, so the error may come from either attempt.
+            // The server retries a metadata write whose outcome is unknown, so either attempt's error code
+            // may appear.
             let coded = body.contains("GM-5001") || body.contains("GM-5002");
             ensure!(status == 503 && coded && body.contains("free space"), "tenant {n}: {status} {body}");
             return Ok((n, body));
@@ -85,7 +86,8 @@ fn metadata_store_recovers_from_a_full_disk_without_a_restart() -> Result<()> {
     let (made, said) = until_full(&server)?;
     println!("after {made} tenants: {said}");
     let doubtful = format!("t{made}");
-    // Reads still work, and the failed tenant may or may not exist. Writes fail with a cause and advice.
+    // Reads still work, and the tenant whose creation failed may or may not exist. Writes fail with a cause
+    // and advice.
     let listed = tenants(&server)?;
     let acknowledged: BTreeSet<String> =
         before.iter().cloned().chain((0..made).map(|n| format!("t{n}"))).collect();

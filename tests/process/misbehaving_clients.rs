@@ -110,7 +110,8 @@ fn false_batch_size_does_not_block_the_subscription() -> Result<()> {
             wire.publish(1, n, b"good")?;
             wire.receipt(n)?;
         }
-        // Enough permits only if the broker caps the batch size: twelve bytes hold at most two messages.
+        // 100 permits are enough only if the broker caps a false batch size at what the payload can hold: two
+        // messages for twelve bytes.
         for (n, reader) in (0..).zip(&mut readers) {
             reader.flow(n, 100)?;
         }

@@ -21,7 +21,8 @@ fn fetch(server: &Server, path: &str) -> Result<(Vec<String>, String)> {
     Ok((headers, body.to_owned()))
 }
 
-/// Publishes one message and checks that all three calls return exactly the common headers and `headers`.
+/// Publishes one message, and checks that peek, examine and get-message-by-id each return exactly `headers`
+/// plus the headers that every message has.
 fn check(metadata: MessageMetadata, payload: &str, headers: &[&str]) -> Result<()> {
     let server = Server::start()?;
     server.call("PUT", "t/subscription/s", "")?;

@@ -178,7 +178,8 @@ fn publish_rate_is_enforced() -> Result<()> {
         numbers.clone().try_for_each(|n| wire.publish(1, n, &n.to_be_bytes()))?;
         wire.receipt(numbers.end - 1)
     };
-    // Use up the initial burst: one second's allowance, plus the data read before the first pause.
+    // Use up the burst that the publish rate limit allows: one second's worth, plus what the broker reads
+    // before it first pauses the connection.
     send(0..400)?;
     let begun = Instant::now();
     send(400..1500)?;

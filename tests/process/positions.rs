@@ -1,5 +1,5 @@
-//! Positions in calls that drop messages. Expected values are those of Apache Pulsar 4.2.4 unless a comment
-//! says otherwise.
+//! Tests of the admin calls that take a message position and drop messages up to it. Expected values are
+//! those of Apache Pulsar 4.2.4 unless a comment says otherwise.
 
 use crate::admin_support::{Server, TOPICS};
 use anyhow::{Context as _, Result, ensure};
@@ -30,7 +30,8 @@ fn with(mut id: Value, field: &str, value: impl Into<Value>) -> Value {
     id
 }
 
-/// Runs each row (body, status, backlog afterwards) against a full backlog.
+/// For each row, resets subscription `s` to the earliest message, posts the row's body to `action`, and
+/// checks the HTTP status and the remaining backlog.
 fn check(server: &Server, action: &str, rows: &[(Value, u16, u64)]) -> Result<()> {
     for (body, status, backlog) in rows {
         server.call("POST", "t/subscription/s/resetcursor", r#""earliest""#)?;
@@ -63,7 +64,7 @@ fn expiring_by_position_never_goes_past_the_position_or_the_last_entry() -> Resu
         (id(first, i64::MAX), 204, 3),
         (id(last, -1), 204, 3),
         (id(last, 2), 204, 0),
-        // Pulsar expires one more message here instead of one less.
+        // With `excluded`, Geminga expires one message fewer than without. Pulsar expires one more.
         (with(id(last, 1), "excluded", true), 204, 2),
     ];
     check(&server, "expireMessages", &rows)?;
@@ -101,7 +102,8 @@ fn a_reset_to_a_batch_index_uses_the_size_of_the_batch() -> Result<()> {
     let ledger = producer.send_batch(5)?.ledger_id;
     producer.send_batch(2000)?;
     producer.send()?;
-    // Entry, batch index, excluded; then the first entry delivered and the number of bits set in its ack set.
+    // Each row has the reset position (entry, batch index, excluded), and the expected first delivery (entry,
+    // number of bits set in its ack set).
     let rows = [
         ((0, 2, false), (0, 3)),
         ((0, 2, true), (0, 2)),

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Checks the format common to all refusals, and that this one has `code` and `words`.
+/// Checks that a refused start's output `said` has the common error format, and contains `code` and `words`.
 fn refusal(said: &str, code: &str, words: &[&str]) -> Result<()> {
     let lines: Vec<&str> = said.lines().collect();
     ensure!(lines.len() == 1, "one line was wanted: {said}");
@@ -136,12 +136,13 @@ fn blank_metadata(path: &Path) -> Result<()> {
 #[test]
 fn interrupted_first_start_resumes() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // Interrupted before the store was created.
+    // Simulate a first start that was interrupted before it created the bookie store.
     let first = dir.path().join("first");
     std::fs::create_dir(&first)?;
     blank_metadata(&first.join("metadata.redb"))?;
     used(&first)?;
-    // Interrupted while formatting the store, which writes the identities before `FORMAT`.
+    // Simulate a first start that was interrupted while formatting the bookie store, after it wrote the
+    // identity files and before `FORMAT`.
     let second = dir.path().join("second");
     fresh(&second)?;
     std::fs::remove_file(second.join("metadata.redb"))?;
@@ -156,7 +157,8 @@ fn interrupted_first_start_resumes() -> Result<()> {
         }
     }
     used(&second)?;
-    // Interrupted after formatting, before the store was registered in metadata.
+    // Simulate a first start that was interrupted after formatting the store, before registering it in
+    // metadata.
     let third = dir.path().join("third");
     fresh(&third)?;
     std::fs::remove_file(third.join("metadata.redb"))?;
@@ -250,7 +252,7 @@ fn damaged_files_are_named() -> Result<()> {
     damage(&format, 14)?;
     let metadata = data.join("metadata.redb");
     let whole = std::fs::read(&metadata)?;
-    // Corrupt the header, the allocator state and data pages. Each must be reported or
+    // Corrupt the metadata file's header, allocator state and data pages. Each corruption must be reported or
     // harmless, never a panic.
     let mut refusals = 0;
     for offset in [0, 9, 70, 4096, 4100, 8200, 12_300, whole.len() / 2, whole.len() - 100] {
@@ -265,7 +267,8 @@ fn damaged_files_are_named() -> Result<()> {
         }
         std::fs::write(&metadata, &whole)?;
     }
-    // Not all cases fail: redb recovers from some with the second copy of its root.
+    // Not every corruption stops the start: redb, the metadata database, recovers from some with the second
+    // copy of its root.
     ensure!(refusals >= 1, "no damage was noticed");
     let mut emptied = whole.clone();
     emptied[4096..].fill(0);

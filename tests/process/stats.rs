@@ -133,7 +133,7 @@ fn the_age_of_the_backlog_and_the_last_publish_time_survive_an_unload() -> Resul
     server.call("PUT", "t/subscription/slow", "")?;
     let mut producer = server.producer("t")?;
     let begun = now_ms();
-    // The middle publish time is far from what interpolating between the other two would give.
+    // Space the publish times unevenly, so that a backlog age estimated by interpolation would fail the test.
     let times = [begun - 15_000, begun - 14_000, begun];
     for publish_time in times {
         producer.send_with(MessageMetadata { publish_time, ..metadata() }, b"old")?;
@@ -179,7 +179,8 @@ fn rates_count_chunks_and_the_messages_of_batches() -> Result<()> {
         let fields = ["chunkedMessageRate", "firstMessagesSentTimestamp", "firstConsumedFlowTimestamp"];
         positive(&subscription["consumers"][0], &fields)?;
     }
-    // Eight messages were sent twice and acknowledged once. All three rates have the same window.
+    // Eight messages were delivered twice and acknowledged once, so the redelivery and ack rates must each be
+    // half the delivery rate.
     let consumer = &stats["subscriptions"]["shared"]["consumers"][0];
     let half = consumer["msgRateOut"].as_f64().context("a rate")? / 2.0;
     for field in ["msgRateRedeliver", "messageAckRate"] {
@@ -230,7 +231,8 @@ fn partitioned_stats_count_each_client_once_and_obey_the_options() -> Result<()>
     for partition in ["p-partition-0", "p-partition-1"] {
         let consumer = || server.consumer(partition, "s", SubType::Shared);
         let mut consumers = [consumer()?, consumer()?];
-        // The receipt shows that the permits, sent before it, have arrived.
+        // The ack's receipt shows that the broker has also received the permits, which were sent before the
+        // ack.
         consumers.iter_mut().try_for_each(|consumer| consumer.ack(1, Vec::new()))?;
         clients.push((consumers, server.producer(partition)?));
     }

@@ -10,7 +10,7 @@ fn a_terminated_topic_without_subscriptions_keeps_its_last_ledger() -> Result<()
     let mut producer = server.producer("t")?;
     let sent = [producer.send()?, producer.send()?];
     server.call("POST", "t/terminate", "")?;
-    // An unload completes after the trim that was requested before it.
+    // Unload after each trim to wait for it: an unload completes only after an earlier trim.
     for _ in 0..2 {
         server.call("POST", "t/trim", "")?;
         server.call("PUT", "t/unload", "")?;

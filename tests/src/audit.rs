@@ -32,10 +32,10 @@ pub struct Auditor {
     _tasks: TaskGroup,
 }
 
-/// The result of reading all copies.
+/// The result of reading and comparing all copies of all closed ledgers.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Bytes {
-    /// Closed ledgers.
+    /// Number of closed ledgers that were checked.
     pub ledgers: u64,
     /// Copies of entries that were read and compared.
     pub copies: u64,
@@ -170,7 +170,7 @@ impl Auditor {
         Ok(seen)
     }
 
-    /// Reads and checks one member's copies of a fragment.
+    /// Reads and checks one bookie's copies of a fragment (a ledger's range of entries with one ensemble).
     async fn copies(
         &self,
         ledger: &ClosedLedger,

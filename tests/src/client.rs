@@ -14,7 +14,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// One connection.
+/// A blocking Pulsar client with one connection, which never retries.
 pub struct Client {
     stream: TcpStream,
     input: BytesMut,
@@ -22,12 +22,12 @@ pub struct Client {
     message_max: usize,
 }
 
-/// A message as it was read.
+/// A message that a consumer received.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Received {
-    /// Ledger and entry.
+    /// The message's ledger id and entry id.
     pub position: (u64, u64),
-    /// Payload.
+    /// The message's payload.
     pub payload: Bytes,
 }
 

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-/// Longest wait for a ready line or for the end of a process that should refuse to start.
+/// The longest wait for a server to print its `ready:` line, or to exit if it should refuse to start.
 const LIMIT: Duration = Duration::from_secs(30);
 /// Timeout for `GEMINGA_BIN` to appear, if another process is still building it.
 const BUILD_MAX: Duration = Duration::from_secs(3600);
@@ -50,11 +50,11 @@ fn build() -> Result<PathBuf> {
 /// A running `geminga standalone`. Dropping it kills it.
 pub struct Standalone {
     child: Child,
-    /// Service URL from the ready line.
+    /// The Pulsar service URL, from the `ready:` line that the server prints.
     pub pulsar: String,
-    /// Admin URL from the ready line.
+    /// The admin API's URL, from the `ready:` line that the server prints.
     pub http: String,
-    /// Time from spawn to the ready line.
+    /// Time from spawning the server until it printed its `ready:` line.
     pub ready_after: Duration,
 }
 
@@ -77,7 +77,7 @@ impl Standalone {
         Self::start_with(data_dir, more, Stdio::inherit())
     }
 
-    /// Like [`Self::start`], but appends the server's log to a file.
+    /// Starts the server with its log appended to the file `log`, and waits until it is ready.
     ///
     /// # Errors
     /// As for [`Self::start`], or the file cannot be written.
@@ -90,7 +90,7 @@ impl Standalone {
         Self::spawn(command(data_dir, more)?.stderr(log), data_dir)
     }
 
-    /// Like [`Self::start_logged`], under `ulimit` arguments such as `-n 160`.
+    /// Starts the server under `ulimit` arguments such as `-n 160`, with its log appended to a file.
     ///
     /// # Errors
     /// As for [`Self::start_logged`], or `ulimit` fails.
@@ -111,7 +111,7 @@ impl Standalone {
         let _reader = std::thread::Builder::new().name("ready-line".into()).spawn(move || {
             let mut text = String::new();
             let read = BufReader::new(stdout).read_line(&mut text);
-            // The test may have timed out already.
+            // The send fails if the test has stopped waiting for the line, which is harmless.
             let _ = line.send(read.map(|_| text));
         })?;
         let mut server =
@@ -149,7 +149,7 @@ impl Standalone {
         Ok((status, begun.elapsed()))
     }
 
-    /// Its process id.
+    /// The server's process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
@@ -219,7 +219,7 @@ impl Standalone {
 
 impl Drop for Standalone {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The kill may fail because the server has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -256,7 +256,7 @@ pub fn refused(data_dir: &Path, more: &[&str]) -> Result<String> {
     must_refuse(command(data_dir, more)?)
 }
 
-/// Like [`refused`], for any role.
+/// Starts `geminga ROLE`, which must refuse to run, and returns its stderr.
 ///
 /// # Errors
 /// It keeps running, exits successfully, or prints a ready line.

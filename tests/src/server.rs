@@ -1,5 +1,5 @@
-//! A server inside the test's process, for observing internals such as the copy counter. It is set up like a
-//! standalone server, with metadata in memory.
+//! A server inside the test's process, for observing internals such as the count of copied payload bytes. It
+//! is set up like a standalone server, with metadata in memory.
 
 use anyhow::{Context as _, Result};
 use geminga_bookie::{Bookie, InProcess};
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// A running server.
+/// A broker and a bookie that run inside the test's process.
 pub struct Server {
     /// `host:port` of the Pulsar protocol.
     pub pulsar: String,

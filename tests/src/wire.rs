@@ -20,13 +20,13 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// A received message.
 pub struct Message {
-    /// Its id.
+    /// The message id.
     pub id: MessageIdData,
-    /// Its payload.
+    /// The message's payload.
     pub payload: Bytes,
 }
 
-/// One connection.
+/// A blocking Pulsar connection that reads from its socket only when the test asks.
 pub struct Wire {
     socket: TcpStream,
     buffer: BytesMut,

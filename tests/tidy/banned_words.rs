@@ -17,14 +17,14 @@ const RUST: &[&str] = &[
     concat!("unreachable!(\"n", "ot "),
 ];
 
-/// Whether a file is checked for words.
+/// Whether the file `name` is a text file that is checked for banned words.
 pub(crate) fn is_text(name: &str) -> bool {
     let known = ["rs", "md", "toml", "py", "go", "java", "xml", "sh", "txt", "proto"];
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     known.contains(&extension) || name.ends_with("/run")
 }
 
-/// Banned words of a file, by line.
+/// Returns `file:line: word` for each banned word in a file.
 pub(crate) fn banned(name: &str, text: &str) -> Vec<String> {
     let rust: &[&str] = if name.ends_with(".rs") { RUST } else { &[] };
     let mut found = Vec::new();

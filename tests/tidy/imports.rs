@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 
-/// A package, then the packages of ours that it may import. The `geminga-` prefix is left out of the latter.
+/// Each row has a package and the workspace packages that it may import, without their `geminga-` prefix.
 const MAY: &[(&str, &str)] = &[
     ("geminga-proto", ""),
     ("tonic-prost-build", ""),
@@ -23,10 +23,10 @@ const MAY: &[(&str, &str)] = &[
 ];
 /// These packages may import all others.
 const ANYTHING: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
-/// No package may import these.
+/// No package may depend on these top-level packages.
 const TOPS: &[&str] = &["geminga", "geminga-tests", "geminga-fuzz"];
 
-/// Returns the dependencies in one manifest that the table forbids.
+/// Returns the dependencies in one `Cargo.toml` that the import rules (`MAY`) forbid.
 pub(crate) fn wrong(file: &str, manifest: &str) -> Result<Vec<String>> {
     let manifest: toml::Table = toml::from_str(manifest).with_context(|| file.to_owned())?;
     let name = manifest.get("package").and_then(|p| p.get("name")).and_then(|n| n.as_str());

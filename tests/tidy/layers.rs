@@ -1,8 +1,8 @@
-//! Rules for the broker's crates that the import table cannot express.
+//! Rules for the broker's crates that the list of allowed dependencies in `imports.rs` cannot express.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Crates that must work with any protocol.
+/// Broker crates that must not depend on a particular client protocol, and so may not use sockets.
 const NEUTRAL: &[&str] = &["broker/core/", "broker/storage/"];
 const SOCKET_MODULES: &[&str] = &["std::net", "tokio::net"];
 /// A type whose methods need more files than this should be several types.
@@ -25,7 +25,7 @@ pub(crate) fn scattered_types(sources: &[(String, String)]) -> Vec<String> {
     for (name, text) in sources.iter().filter(|(name, _)| is_product(name)) {
         let package = name.split("/src/").next().unwrap_or(name);
         for implemented in text.lines().filter_map(inherent_impl) {
-            // Several files may each define a type of this name. They count as one.
+            // Several files may each define their own type of this name. Count all of those files as one.
             let file = if defines(text, implemented) { "its own file" } else { name };
             files.entry((package, implemented)).or_default().insert(file);
         }

@@ -60,7 +60,7 @@ fn parse(ratchet: &str) -> Result<BTreeMap<String, usize>> {
         .collect()
 }
 
-/// Names and lengths of the functions of a formatted source.
+/// Returns the name and number of lines of each function in a rustfmt-formatted source file.
 fn functions(text: &str) -> Vec<(String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! Checkpoint files, which let a long run resume after it is stopped.
+//! Checkpoint files, which let a long simulation or crash test resume after it is stopped.
 
 use geminga_common::disk::{Disk, OpenMode, RealDisk};
 use std::path::Path;

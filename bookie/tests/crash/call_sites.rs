@@ -1,4 +1,4 @@
-//! Coverage of the store's source lines that modify the disk.
+//! Checks that the crash tests reach every source line of the bookie's store that modifies the disk.
 //!
 //! The list of lines comes from scanning the source, so a new call cannot be forgotten. Inside [`seen`],
 //! stores use a disk wrapper that records the stack trace of each call.
@@ -33,12 +33,12 @@ const CALLS: [&str; 14] = [
     ".commit()",
     ".create_with_backend(",
 ];
-/// Marks lines that only an injected bug reaches.
+/// A source line that contains this text runs only with an injected bug, so tests need not reach it.
 const DEFECT: &str = "InjectedBug::SyncRetried";
-/// A line that no scenario reaches. It runs only if another process takes the free space just before the
-/// store reserves it in its `BALLAST` file.
+/// The file and text of a source line that no test can reach. It runs only if another process takes the free
+/// space just before the store reserves it in its `BALLAST` file.
 const RACE: (&str, &str) = ("store/disk_space.rs", "file.set_len(0)?;");
-/// Maximum number of stack traces per scenario for each kind of call and file.
+/// The most stack traces that one test scenario records for each kind of disk call and file.
 const LOOKS: u32 = 400;
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ thread_local! {
     static SEEN: RefCell<Option<Seen>> = const { RefCell::new(None) };
 }
 
-/// Returns the disk to pass to a store. It is traced inside [`seen`].
+/// Returns the disk to pass to a store. Inside [`seen`], it records which source lines modify it.
 pub(crate) fn on(disk: &SimDisk) -> Arc<dyn Disk> {
     match SEEN.with_borrow(Option::is_some) {
         true => Arc::new(Traced(disk.clone())),
@@ -61,14 +61,14 @@ pub(crate) fn on(disk: &SimDisk) -> Arc<dyn Disk> {
     }
 }
 
-/// The lines that changed the disk while `body` ran.
+/// Runs `body` and returns the store's source lines that modified the disk meanwhile.
 pub(crate) fn seen(body: impl FnOnce()) -> BTreeSet<Site> {
     SEEN.set(Some(Seen::default()));
     body();
     SEEN.take().expect("nobody else took it").sites
 }
 
-/// Resets the stack trace limits for a new scenario.
+/// Resets the counts of recorded stack traces, so that the next test scenario may record `LOOKS` again.
 pub(crate) fn look_anew() {
     SEEN.with_borrow_mut(|seen| {
         if let Some(seen) = seen {
@@ -130,7 +130,8 @@ pub(crate) fn all() -> BTreeMap<Site, String> {
     sites
 }
 
-/// Returns the lines of `all` that are not in `seen`. Any line of a multi-line call chain counts.
+/// Returns the disk-modifying source lines (`all`) that no test reached (`seen`). A multi-line call chain is
+/// reached if any of its lines is.
 pub(crate) fn missed(all: &BTreeMap<Site, String>, seen: &BTreeSet<Site>) -> Vec<String> {
     let back = |text: &str| if text.starts_with('.') { 6 } else { 0 };
     let unseen = all.iter().filter(|((file, line), text)| {

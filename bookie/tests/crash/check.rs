@@ -12,7 +12,7 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// The expected state of the store after a crash at one point.
+/// The expected state of the store after a crash at one point of a recorded workload.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Expected {
     /// Maps (ledger, entry) to whether the add was acknowledged.
@@ -23,9 +23,8 @@ pub(crate) struct Expected {
     /// The highest requested and the highest acknowledged watermark: the ledger id up to which adds are
     /// rejected.
     watermark: (u64, u64),
-    /// The store lost data and was promoted (restarted under a new incarnation). It may have lost its
-    /// manifest, which records deletions. Segment footers then still list deleted ledgers, whose blocks may
-    /// have been hole-punched.
+    /// The store lost data and restarted under a new incarnation. If it lost the manifest, which records
+    /// deletions, deleted ledgers may reappear, with blocks whose disk space was already freed.
     promoted: bool,
 }
 
@@ -68,20 +67,21 @@ impl Expected {
     }
 
     /// Expectations for a store that restarted under a new incarnation after data loss: any entry may be
-    /// missing, but each present one was issued.
+    /// missing, but each present one must have been sent by the workload.
     pub(crate) fn issued(story: &[Asked]) -> Self {
         let unanswered: Vec<Asked> =
             story.iter().map(|asked| Asked { acked: None, ..asked.clone() }).collect();
         Self { promoted: true, ..Self::at(&unanswered, usize::MAX) }
     }
 
-    /// Returns, for each issued entry, whether the store has it.
+    /// Returns, for each entry that the workload sent, whether the store has it.
     pub(crate) fn found(&self, steps: &Steps) -> Vec<((u64, u64), bool)> {
         let found = |(ledger, id)| matches!(read(steps, ledger, id), ReadAnswer::Found(_));
         self.adds.keys().map(|id| (*id, found(*id))).collect()
     }
 
-    /// Returns the acknowledged entries that are missing and were neither deleted nor cut off by a seal.
+    /// Returns the acknowledged entries that are missing, except those of deleted ledgers and those past a
+    /// closed ledger's end.
     pub(crate) fn lost(&self, steps: &Steps) -> Vec<(u64, u64)> {
         let acked = self.adds.iter().filter(|(_, acked)| **acked).map(|(id, _)| *id);
         let kept = acked.filter(|(ledger, id)| !self.may_be_gone(*ledger, *id));
@@ -100,7 +100,8 @@ impl Expected {
     }
 }
 
-/// The kind of fault injected. `Unknown` answers are allowed after corruption, but not after a crash.
+/// The kind of fault injected. A read may answer `Unknown` (the store cannot tell whether it had the entry)
+/// after corruption, but not after a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Excuse {
     Crash,
@@ -130,7 +131,7 @@ pub(crate) fn contents(steps: &mut Steps, story: &[Asked]) -> Vec<String> {
     bad
 }
 
-/// Checks an opened store and returns the violations.
+/// Compares a reopened store with its `expected` state, and returns a description of each violation.
 pub(crate) fn check(steps: &mut Steps, expected: &Expected, excuse: Excuse) -> Vec<String> {
     let mut bad = Vec::new();
     if steps.health() != Health::Serving && excuse == Excuse::Crash {
@@ -206,7 +207,8 @@ fn states(steps: &mut Steps, expected: &Expected, excuse: Excuse, bad: &mut Vec<
         let stat = steps.stat(LedgerId(*ledger));
         let sealed = stat.as_ref().is_ok_and(|stat| stat.sealed == Some(last.map(EntryId)));
         let deleted = stat == Err(ControlError::Tombstoned) && expected.deletes.contains_key(ledger);
-        // The store may forget an empty ledger at or below the watermark, because it rejects all adds to it.
+        // The store may forget an empty ledger whose id is at or below the watermark, the id up to which it
+        // rejects all adds.
         let forgotten =
             *ledger <= expected.watermark.0 && stat.as_ref().is_ok_and(|stat| stat.present.is_empty());
         if *acked && !sealed && !deleted && !forgotten && !excused {
@@ -227,7 +229,7 @@ fn states(steps: &mut Steps, expected: &Expected, excuse: Excuse, bad: &mut Vec<
     }
 }
 
-/// Checks that the ledger rejects adds even with a very high term.
+/// Checks that the store rejects adds to a ledger even with a very high term, as it must after a deletion.
 fn dead(steps: &mut Steps, ledger: u64, excused: bool, bad: &mut Vec<String>) {
     let answer = stale_add(steps, ledger, 1 << 40);
     let refused = matches!(answer, Some(Err(AddError::Tombstoned)))

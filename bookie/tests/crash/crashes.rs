@@ -6,7 +6,7 @@ use crate::{PER_POINT, Recorded, Report};
 use geminga_common::disk::sim::{Crash, SimDisk};
 use geminga_common::rng::Rng;
 
-/// Tries crashes at every point of a recorded run.
+/// Simulates crashes after each disk operation of a recorded workload, and checks the store after each.
 pub(crate) fn crashes(run: &Recorded, seed: u64, target: u64, report: &mut Report) {
     let mut history = run.end.history(&run.start);
     let mut rng = Rng::seeded(seed);

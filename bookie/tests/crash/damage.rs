@@ -16,7 +16,7 @@ use std::path::PathBuf;
 /// Minimum size of a segment footer: the trailer, and the index rows of one entry range and one block.
 const FOOTER: u64 = 88;
 
-/// Corrupts `count` copies of the run's final disk, one fault each, and checks them.
+/// Makes `count` copies of the disk at the end of a workload, corrupts each once, and checks its store.
 pub(crate) fn damage(run: &Recorded, seed: u64, count: u64, report: &mut Report) {
     let expected = Expected::at(&run.story, usize::MAX);
     let calm = run.end.crash(&Crash::Kept);

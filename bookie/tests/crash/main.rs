@@ -32,7 +32,7 @@ const STEPS: u64 = 45;
 /// Maximum number of crash states tried after each disk operation.
 const PER_POINT: usize = 10;
 
-/// The result of an enumeration.
+/// How many crash states were checked, and the violations found in them.
 #[derive(Default, Debug)]
 struct Report {
     states: u64,
@@ -59,7 +59,7 @@ enum Fault {
     None,
     SyncFails(u64),
     SegmentSyncFails(u64),
-    /// This many pages are free at the start.
+    /// The disk has only this many free pages when the workload starts.
     Full(u64),
     /// The disk is full after this many pages, and deleting files frees no space.
     Limited(u64),
@@ -149,7 +149,7 @@ fn files_that_nothing_lists_stay() {
     assert_eq!(unlisted_files_stay(&config()), Vec::<String>::new());
 }
 
-/// Guards against workloads that stop exercising the rare code paths.
+/// Checks that the random workloads still reach rare store operations, such as recycling journal files.
 #[test]
 fn workloads_reach_every_path() {
     let (mut rolled, mut recycled, mut flushed, mut deleted) = (0, 0, 0, 0);
@@ -194,7 +194,7 @@ fn no_crash_in_a_ceremony_does_harm() {
     println!("figure: crashes in ceremonies: {} states, violations 0", report.states);
 }
 
-/// Checks that the scenarios reach every source line that modifies the disk. `--nocapture` lists them.
+/// Checks that the crash tests reach every source line that modifies the disk. `--nocapture` lists them.
 #[test]
 fn every_call_of_the_disk_is_enumerated() {
     let all = call_sites::all();

@@ -34,7 +34,8 @@ enum Ceremony {
     AcceptanceOfDamage(u64),
 }
 
-/// Crashes each operation, except the large flush, on the store that `seed` produces.
+/// Tests crashes during each rare store operation (`Ceremony`) except the large flush, on the store that the
+/// workload of `seed` produces.
 pub(crate) fn ceremonies(config: &geminga_bookie::Config, seed: u64, report: &mut Report) {
     let run = record(config, seed, Fault::None);
     let first = (config.shards == 1).then_some(Ceremony::FromFirstFormat);
@@ -49,7 +50,7 @@ pub(crate) fn ceremonies(config: &geminga_bookie::Config, seed: u64, report: &mu
     }
 }
 
-/// Crashes a flush that is too large for a single write.
+/// Tests crashes during a flush that is too large for a single disk write.
 pub(crate) fn large_flush(report: &mut Report) {
     let mut config = crate::config();
     config.write_cache = 16 << 20;
@@ -112,7 +113,7 @@ fn enumerate(ceremony: Ceremony, run: &Recorded, seed: u64, report: &mut Report)
     }
 }
 
-/// Returns the disk state from which the operation starts.
+/// Returns the disk as it is just before the rare store operation `ceremony` starts.
 fn before(ceremony: Ceremony, run: &Recorded) -> SimDisk {
     let calm = run.end.crash(&Crash::Kept);
     match ceremony {
@@ -135,7 +136,8 @@ fn before(ceremony: Ceremony, run: &Recorded) -> SimDisk {
     }
 }
 
-/// Checks the store after a crash during the operation, which must be either complete or repeatable.
+/// Checks the store after a crash during the rare operation `ceremony`. The operation must have completed, or
+/// must succeed when repeated.
 fn after(ceremony: Ceremony, disk: &SimDisk, run: &Recorded, dice: u64) -> Vec<String> {
     if let Ceremony::Acceptance(_) | Ceremony::AcceptanceOfDamage(_) = ceremony {
         return after_acceptance(ceremony, disk, run, dice);

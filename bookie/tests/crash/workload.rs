@@ -29,7 +29,7 @@ pub(crate) enum What {
     Fence(u64, u64),
     Seal(u64, Option<u64>),
     Delete(u64),
-    /// Ledgers up to this id reject adds.
+    /// Tells the store to reject adds to all ledgers up to this id.
     Watermark(u64),
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn config() -> Config {
     config
 }
 
-/// As [`config`], with shards in directories of their own.
+/// Returns the test store's configuration with several shards, each in its own directory.
 pub(crate) fn sharded() -> Config {
     let mut config = config();
     config.shards = 2;
@@ -84,7 +84,7 @@ pub(crate) fn entry(ledger: u64, id: u64) -> Entry {
     Entry::new(LedgerId(ledger), EntryId(id), header, Bytes::from(payload))
 }
 
-/// A run in progress.
+/// A random workload in progress: the store, its simulated disk and the requests made so far.
 pub(crate) struct Run {
     pub(crate) disk: SimDisk,
     pub(crate) story: Story,
@@ -134,7 +134,8 @@ impl Run {
             }
         });
         if !self.steps.add(add, done) {
-            // The store has no space for the add. Do the work of the background threads.
+            // The store has no space for the add. Free some by writing the journal and flushing, as its
+            // background threads would.
             self.steps.write_all();
             self.steps.prepare();
             self.steps.flush();
@@ -179,7 +180,8 @@ impl Run {
     }
 
     fn large(&mut self) {
-        // Delete a ledger that shares a segment and is large enough to be hole-punched.
+        // Delete a ledger that shares a segment file with others, and is large enough that the store frees
+        // its blocks by punching holes in the file.
         let ids = self.fresh_ids(6, 30);
         for few in ids.chunks(5) {
             self.add(6, few);
@@ -192,7 +194,7 @@ impl Run {
         self.steps.flush();
     }
 
-    /// Prepares three small journal writes (batches) and performs them in reverse order.
+    /// Prepares three small journal writes and performs them in reverse order, as concurrent threads might.
     fn overtake(&mut self, ledger: u64) {
         self.steps.write_all();
         for _ in 0..3 {
@@ -257,7 +259,8 @@ impl Run {
             27..=28 => drop(self.steps.merge()),
             29 => drop(self.steps.scrub(2000)),
             30 if self.rng.below(3) == 0 => {
-                // Close ledger 1, and raise the watermark so that the store rejects all further adds to it.
+                // Close ledger 1, and raise the watermark: the ledger id up to which the store rejects all
+                // adds.
                 self.control(What::Seal(1, self.next.get(&1).unwrap_or(&0).checked_sub(1)));
                 self.control(What::Watermark(1));
             }

@@ -39,7 +39,8 @@ async fn client(metadata: &Arc<MemoryStore>) -> Client {
     client_over(metadata, |resolve| resolve).await
 }
 
-/// Creates a client whose address resolver is wrapped by `way`.
+/// Creates a ledger client. `way` wraps the function that resolves bookie addresses, so that a test can
+/// redirect connections.
 async fn client_over(
     metadata: &Arc<MemoryStore>,
     way: impl FnOnce(grpc::Resolve) -> grpc::Resolve,
@@ -237,7 +238,8 @@ async fn publish_until(open: &mut Open, met: impl Fn(&LedgerView) -> bool) {
     }
 }
 
-/// Checks the GM-3020 log line: bookie, latency, limit, quarantine duration and advice.
+/// Checks that the slow-bookie log line (GM-3020) names the bookie, its latency, the latency limit, how long
+/// the bookie is avoided, and advice.
 fn told_who_is_slow(log: &Log) {
     let lines = log.lines(&["GM-3020"]);
     let [line] = &lines[..] else { panic!("one verdict, one line: {lines:?}") };
@@ -279,7 +281,7 @@ async fn slow_bookie_is_replaced_once_a_spare_exists() {
     assert!(holders(&open.writer.view()).contains(&"b1"));
     assert_eq!(open.writer.view().fragments.len(), 1);
 
-    // A new bookie replaces it, and the ensemble does not change back.
+    // A new bookie replaces the slow one, and the ensemble does not change back.
     let b4 = start("b4").await.unwrap();
     publish_until(&mut open, |view| holders(view).contains(&"b4")).await;
     let since = tokio::time::Instant::now();

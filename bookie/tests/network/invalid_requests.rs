@@ -127,7 +127,7 @@ async fn protocol_violation_closes_only_the_offending_stream() {
     server.stop().await;
 }
 
-/// Every broker must be able to write, however many brokers the cluster has.
+/// A bookie must accept every broker's add stream, so later streams get less flow control credit.
 #[tokio::test]
 async fn later_streams_get_smaller_credits_and_none_is_refused() {
     let dir = tempfile::tempdir().unwrap();

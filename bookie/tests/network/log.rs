@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 pub(crate) struct Log(Mutex<Vec<u8>>);
 
 impl Log {
-    /// Returns the log. The first call starts the capture.
+    /// Returns the process's captured log. The first call starts the capture.
     pub(crate) fn kept() -> &'static Self {
         static LOG: LazyLock<Log> = LazyLock::new(|| {
             let log = tracing_subscriber::fmt().with_writer(Log::kept).with_ansi(false);

@@ -44,7 +44,7 @@ async fn write(node: &Node, ledger: u64) {
     send(&rpc, &rpc.refs()[0], ledger, vec![entry(ledger, 0, 10)]).await.unwrap().unwrap();
 }
 
-/// Waits until at least one bookie reports a rollback, and returns the reports.
+/// Waits until at least one bookie reports that the metadata was rolled back, and returns the reports.
 async fn waits(metadata: &MemoryStore) -> Vec<Waiting> {
     loop {
         let all = rollback_detection::waiting(metadata, &Keys::new(CLUSTER)).await.unwrap();
@@ -71,7 +71,8 @@ async fn node_serves_only_after_a_rollback_is_accepted() {
     assert!(all[0].saw.count > all[0].known, "{all:?}");
     let registered = older.get(&keys.bookie(&id("b1"))).await.unwrap().unwrap().value;
     assert!(copy.iter().any(|stored| stored.value == registered), "it registered");
-    // A new bookie waits too, although it saw no rollback. A normal start takes a tenth of this timeout.
+    // A new bookie must also wait until the rollback is accepted, although it did not detect it. A normal
+    // start takes a tenth of the two seconds allowed here.
     let mut beside = std::pin::pin!(Node::start(config("b2", dir.path()), parts(&older)));
     tokio::select! {
         () = &mut starting => panic!("it serves"),
@@ -106,7 +107,7 @@ async fn rollback_stops_a_running_node() {
     let (dir, metadata, keys) = (tempfile::tempdir().unwrap(), metadata(), Keys::new(CLUSTER));
     let node = Node::start(config("b1", dir.path()), parts(&metadata)).await.unwrap();
     write(&node, 7).await;
-    // Wait until the node has written its rollback detection counter to metadata once.
+    // Wait until the bookie has written the counter with which it detects a metadata rollback.
     while rollback_detection::read(&*metadata, &keys.seen(&id("b1"))).await.unwrap().0.count == 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -99,8 +99,8 @@ async fn copy_of_a_running_store_is_refused_and_the_original_is_unharmed() {
     node.stop().await;
 }
 
-/// A metadata store that fails the second read of a liveness key after three lease periods, and deletes the
-/// key at the fourth read.
+/// A metadata store that simulates an outage on the key that marks a bookie as live. The second read of the
+/// key fails after three lease periods, and the fourth read deletes the key.
 struct Outage {
     inner: Arc<MemoryStore>,
     looks: AtomicU32,
@@ -162,11 +162,12 @@ async fn node_stops_when_another_store_takes_its_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_node_puts_both_stores_in_data_loss() {
-    // The copy has been started as often as the original, or once more.
+    // Test a copied data directory that has been started as often as the original, and once more.
     for more_starts in [0, 1] {
         let metadata = metadata();
         let [first, copy] = twins(&metadata).await;
-        // With this TTL the node does not rewrite its liveness key during the test, as if it were paused.
+        // With this lease TTL, the bookie does not rewrite the key that marks it as live during the test, as
+        // if it were paused.
         let mut paused = config("b1", first.path());
         paused.lease_ttl = Duration::from_secs(600);
         let node = Node::start(paused, parts(&metadata)).await.unwrap();

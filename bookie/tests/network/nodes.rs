@@ -86,7 +86,7 @@ async fn node_registers_renews_its_lease_and_deregisters() {
     tasks.stop();
 }
 
-/// Placement reads the disk space state from the bookie record.
+/// A bookie's metadata record must say how full its disk is, because ledger placement reads it there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bookie_record_reports_disk_space() {
     let (metadata, tasks) = (metadata(), TaskGroup::new());

@@ -100,7 +100,7 @@ pub(crate) enum Mode {
     Slow(Duration),
 }
 
-/// Forwards connections to one address.
+/// A TCP proxy in front of one bookie, which tests use to cut, stall or delay connections.
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
     mode: watch::Sender<Mode>,

@@ -77,7 +77,7 @@ async fn cut_connection_completes_every_add_once_and_reconnects() {
         let ids = round * 200..(round + 1) * 200;
         let told: Vec<_> =
             ids.map(|id| (id, send(&rpc, &server.to(), 1, vec![entry(1, id, 2000)]))).collect();
-        // Cut while some adds are stored, some are in flight and some are still queued.
+        // Cut the connection while some adds are stored, some are in flight and some are still queued.
         if round % 2 == 0 {
             tokio::time::sleep(Duration::from_micros(300 * round)).await;
             proxy.cut();

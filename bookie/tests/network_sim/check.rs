@@ -13,7 +13,7 @@ use geminga_bookie_client::entry::Entry;
 use geminga_common::ids::{EntryId, LedgerId};
 use std::collections::BTreeMap;
 
-/// Coverage counters, which show whether the seeds reach the rare paths.
+/// Counts of simulation events, such as recoveries, which show whether the seeds reach rare code paths.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Seen {
     pub(crate) acked: u64,
@@ -105,7 +105,7 @@ impl Check {
         self.ledgers.get(&id)?.lac
     }
 
-    /// Checks a close by the writer or by recovery.
+    /// Checks the last entry with which a writer or a recovery closed a ledger.
     pub(crate) fn closed(&mut self, id: LedgerId, last: Option<EntryId>) {
         let ledger = self.ledgers.entry(id).or_default();
         let (lac, before) = (ledger.lac, ledger.closed.replace(last));

@@ -1,4 +1,4 @@
-//! The real ledger client of a host.
+//! Sets up the production ledger client on a simulated host.
 
 use crate::node::transport;
 use crate::sim::{Sim, keys};

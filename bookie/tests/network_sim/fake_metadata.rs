@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) struct Trouble {
     /// Calls per 1000 that get no response, whether or not they took effect.
     pub(crate) unknown: AtomicU64,
-    /// The store is unreachable.
+    /// The metadata store is unreachable.
     pub(crate) down: std::sync::atomic::AtomicBool,
 }
 

@@ -1,4 +1,4 @@
-//! Fault injection. Durations are drawn here, and healing ends all temporary faults.
+//! Injects a seed's faults, chooses their durations at random, and ends the temporary ones.
 //!
 //! To stay within what the quorum tolerates, at most one bookie per seed suffers a permanent fault, and only
 //! if the ack quorum (Qa) is above 1.
@@ -62,7 +62,7 @@ impl Faults {
         now + Duration::from_millis(100 + self.rng.below(most))
     }
 
-    /// Starts and ends the faults that are due, and crashes bookies whose store has failed.
+    /// Starts and ends the faults whose time has come, and crashes bookies whose store has failed.
     pub(crate) fn step(&mut self, turmoil: &mut turmoil::Sim<'_>) {
         let now = self.sim.clock.mono();
         while let Some(at) = self.ends.iter().position(|(due, _)| *due <= now) {
@@ -205,7 +205,8 @@ impl Faults {
         self.ends.push((end, End::Bounce(host)));
     }
 
-    /// Allows one permanent fault per seed, and only if the ack quorum is above 1.
+    /// Whether bookie `number` may suffer a permanent fault. Only one bookie per seed may, and only if the
+    /// ack quorum is above 1.
     fn may_damage(&mut self, number: usize) -> bool {
         let spare = self.sim.plan.quorum.ack() > 1;
         spare && self.victim.replace(number).is_none()

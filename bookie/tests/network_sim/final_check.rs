@@ -92,7 +92,8 @@ async fn copies(client: &Client, ledger: &ClosedLedger, last: EntryId) -> Result
     for (at, fragment) in ledger.fragments.iter().enumerate() {
         let end =
             ledger.fragments.get(at + 1).and_then(|next| next.first.previous()).unwrap_or(last).min(last);
-        // The fragment was created just before the close and has no entries.
+        // Skip a fragment (a range of the ledger with one ensemble) that was created just before the ledger
+        // closed and has no entries.
         if fragment.first > end {
             continue;
         }

@@ -52,14 +52,15 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of seeds in the default run.
+/// Number of seeds to run if `GEMINGA_NETWORK_SIM` is not set.
 const SHORT: u64 = 60;
 
 fn asked(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Replaces the standard test harness, which needs a running clock. The output has the same format.
+/// Runs the tests in place of the standard test harness, which needs a real clock. The output has the
+/// harness's format.
 fn main() -> ExitCode {
     if let Some(seed) = asked("GEMINGA_NETWORK_SIM_SEED") {
         println!("{}", run::alone(seed, false).line());

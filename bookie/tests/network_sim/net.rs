@@ -24,7 +24,7 @@ pub(crate) fn connector() -> Connector {
     })
 }
 
-/// An accepted connection.
+/// A simulated TCP connection that a bookie accepted, wrapped for tonic's gRPC server.
 pub(crate) struct Accepted(TcpStream);
 
 impl Connected for Accepted {

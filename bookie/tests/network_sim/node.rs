@@ -1,4 +1,5 @@
-//! A bookie host: opens its store, registers and serves. A failed store sets a flag and waits to be crashed.
+//! A simulated bookie: opens its store, registers in metadata and serves. If the store fails, the bookie sets
+//! a flag and waits for the fault injector to crash it.
 
 use crate::net;
 use crate::sim::{CLUSTER, Sim, keys};

@@ -1,4 +1,4 @@
-//! The plan of one seed: cluster, load and faults, all drawn before the run starts.
+//! The plan of one simulation run: cluster, load and faults, all chosen at random from the seed in advance.
 
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::rng::Rng;
@@ -27,7 +27,7 @@ pub(crate) enum Fault {
     DiskFull,
     /// The disk is a hundred times slower for a while.
     SlowDisk,
-    /// An owner dies and starts again.
+    /// A topic owner (a simulated broker) dies and starts again.
     OwnerCrash,
     /// Two hosts are partitioned for a while.
     Partition,
@@ -35,11 +35,12 @@ pub(crate) enum Fault {
     OneWay,
     /// Traffic between two hosts is held and delivered later.
     Hold,
-    /// A link is slow for a while.
+    /// The network link between two hosts is slow for a while.
     SlowLink,
     /// For a while, the metadata store is down or loses responses for all hosts.
     Metadata,
-    /// A bookie's disk is a hundred times slower until all faults end, so that clients quarantine it as slow.
+    /// A bookie's disk is a hundred times slower until all faults end, so that clients mark it as slow and
+    /// avoid it.
     SlowBookie,
 }
 
@@ -60,13 +61,13 @@ const FAULTS: [Fault; 14] = [
     Fault::Metadata,
 ];
 
-/// The parameters of one seed.
+/// The cluster, load and faults of one simulation run, derived from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) quorum: QuorumSpec,
     pub(crate) bookies: usize,
     pub(crate) owners: usize,
-    /// Entries after which a ledger is rolled.
+    /// Number of entries at which a ledger rolls over.
     pub(crate) roll_entries: u64,
     pub(crate) payload_max: u64,
     /// Mean pause between bursts of appends.
@@ -77,7 +78,7 @@ pub(crate) struct Plan {
     pub(crate) meta_unknown: u64,
     /// Each fault with its time, sorted by time.
     pub(crate) faults: Vec<(Duration, Fault)>,
-    /// When faults end.
+    /// The simulated time at which all temporary faults end.
     pub(crate) heal: Duration,
 }
 
@@ -106,7 +107,8 @@ impl Plan {
             faults,
             heal,
         };
-        // New fault kinds must be drawn last, so that existing seeds keep the rest of their plans.
+        // Draw the random numbers for new fault kinds last, so that existing seeds keep the rest of their
+        // plans.
         if rng.below(3) == 0 {
             plan.faults.push((Duration::from_millis(500 + rng.below(1500)), Fault::SlowBookie));
         }

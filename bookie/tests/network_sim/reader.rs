@@ -43,7 +43,8 @@ async fn read(sim: &Sim, client: &Client, rng: &mut Rng, view: &LedgerView, last
             check.seen.reads += 1;
             check.read(view.id, EntryId(from), &entries);
         }
-        // The view of the open ledger may be stale, but acknowledged entries must still be found.
+        // The reader's copy of the open ledger's metadata may be stale, but acknowledged entries must still
+        // be found.
         Err(ReadError::NoSuchEntry(id)) => check.broken(format!("{id} of {} is said not to exist", view.id)),
         Err(ReadError::Lost(ids)) => check.broken(format!("{ids:?} of {} is said to be lost", view.id)),
         // Only the in-process transport returns `Damaged`, for a ledger with a single copy.

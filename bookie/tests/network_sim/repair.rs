@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Longer than any outage, so that an unreachable bookie is never replaced for being absent.
+/// How long a bookie may be unreachable before repair replaces it. No simulated outage lasts this long.
 const GRACE: Duration = Duration::from_secs(600);
 
 pub(crate) async fn repairer(sim: Arc<Sim>) -> turmoil::Result {

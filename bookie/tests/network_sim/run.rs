@@ -18,7 +18,7 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(2);
 /// How long load continues after all faults end. Some entries must be acknowledged in that time.
 const AFTER: Duration = Duration::from_secs(15);
-/// A seed that runs longer than this counts as hung.
+/// A run that takes more simulated time than this counts as hung.
 const END: Duration = Duration::from_secs(600);
 
 /// The result of one seed.
@@ -26,7 +26,7 @@ pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) hash: u64,
     pub(crate) events: u64,
-    /// Simulated time.
+    /// The simulated duration of the run, in milliseconds.
     pub(crate) ms: u64,
     pub(crate) seen: Seen,
     pub(crate) broken: Option<String>,

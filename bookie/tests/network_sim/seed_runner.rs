@@ -119,7 +119,7 @@ impl Totals {
         all
     }
 
-    /// Starts at `first`, or resumes from the checkpoint.
+    /// Returns the totals saved in the checkpoint file, or else empty totals that start at seed `first`.
     fn begin(first: u64) -> Self {
         let mut totals = Self { next: first, ..Self::default() };
         let kept = Self::file().and_then(|file| std::fs::read_to_string(file).ok());
@@ -156,7 +156,7 @@ impl Totals {
         );
     }
 
-    /// Reports a violation if any coverage counter is zero.
+    /// Reports a violation if some counted event, such as a recovery, happened in none of the seeds.
     pub(crate) fn reached(&mut self) {
         let seen = self.seen.fields();
         let rare: Vec<&str> = seen.into_iter().filter(|(_, n)| **n == 0).map(|(name, _)| name).collect();

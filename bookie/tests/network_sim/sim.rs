@@ -39,9 +39,10 @@ pub(crate) struct Sim {
     pub(crate) machines: Mutex<Vec<Machine>>,
     pub(crate) trouble: Arc<Trouble>,
     pub(crate) check: Mutex<Check>,
-    /// The owner's latest view of its open ledger, for tail reads.
+    /// The topic owner's latest metadata of its open ledger, which the reader uses to read the newest
+    /// entries.
     pub(crate) open: Mutex<Option<LedgerView>>,
-    /// Tells the owners to stop appending before the final check.
+    /// Tells the topic owners to stop appending, so that the final check can start.
     pub(crate) ending: AtomicBool,
     pub(crate) healed: AtomicBool,
     metadata: Arc<MemoryStore>,
@@ -83,7 +84,7 @@ impl Sim {
         Rng::seeded(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ salt << 32)
     }
 
-    /// Returns a metadata client with its own fault randomness.
+    /// Returns a client of the faulty metadata store, with its own random number generator for the faults.
     pub(crate) fn meta(&self) -> Flaky {
         Flaky {
             store: self.metadata.clone(),
@@ -118,7 +119,7 @@ impl Sim {
         config
     }
 
-    /// Adds an event to the trace, which must be identical in two runs of a seed.
+    /// Adds an event to the simulation's trace, which must be identical in two runs of a seed.
     pub(crate) fn note(&self, text: impl FnOnce() -> String) {
         let text = text();
         let now = self.clock.mono();
@@ -134,7 +135,7 @@ impl Sim {
         }
     }
 
-    /// Returns the trace's hash and its number of events.
+    /// Returns the hash and the length of the event trace, for comparing two runs of a seed.
     pub(crate) fn story(&self) -> (u64, u64) {
         let story = self.story.lock();
         (story.hash, story.events)

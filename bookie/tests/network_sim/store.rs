@@ -1,4 +1,4 @@
-//! A store without threads, behind the real service. Tasks run its steps in simulated time.
+//! The bookie's store behind the real gRPC service, with tasks in simulated time in place of its threads.
 //!
 //! One task builds journal batches and writes them in random order, as the journal threads do. Another
 //! flushes, prepares files, merges and scrubs. Adds that find no space wait in order.
@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
-/// An add or a set of repair copies that waits for space.
+/// An add, or entries copied by repair, that waits for space in the store.
 enum Waiting {
     Add(Add, AddDone),
     Copies(LedgerId, Vec<Entry>, AddDone),
@@ -72,7 +72,7 @@ impl Store {
     }
 
     fn try_admit(&self, waiting: Waiting) -> Option<Waiting> {
-        // The store drops the callback uncalled when it has no space, so keep a handle for the retry.
+        // A store without space drops the add's callback without calling it, so keep a handle for the retry.
         let once = |done: AddDone| {
             let kept = Arc::new(Mutex::new(Some(done)));
             let given = kept.clone();
@@ -98,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Admits an add, or queues it behind the adds that already wait for space.
+    /// Passes an add to the store, or queues it behind the adds that already wait for space.
     fn admit(&self, waiting: Waiting) {
         let mut queue = self.0.waiting.lock();
         let left = if queue.is_empty() { self.try_admit(waiting) } else { Some(waiting) };
@@ -132,7 +132,7 @@ impl Store {
         sleep(Duration::from_micros(micros)).await;
     }
 
-    /// Returns false, and flags the machine, if the store has failed.
+    /// Returns whether the store still works. If it has failed, marks its machine to be crashed.
     fn sound(&self) -> bool {
         let failed = self.with(|steps| steps.health() == Health::Failed);
         if failed {

@@ -1,4 +1,5 @@
-//! The topic record that the owners compete for: the closed ledgers in order, and the open one.
+//! The simulated topic's metadata record, which lists its closed ledgers in order and the open one. Two topic
+//! owners compete to write it.
 //!
 //! | Bytes | Field |
 //! |---|---|

@@ -24,7 +24,8 @@ struct Owner {
     rng: Rng,
     /// Number of appends by this process. It makes payloads unique.
     appended: u64,
-    /// How many times a bookie was quarantined as slow, as far as already added to the coverage counters.
+    /// How many of the ledger client's slow-bookie detections have already been added to the run's
+    /// statistics.
     verdicts: u64,
 }
 
@@ -49,7 +50,7 @@ pub(crate) async fn owner(sim: Arc<Sim>, number: usize) -> turmoil::Result {
         patience = 100 + owner.rng.below(400);
         if let Some(mut session) = owner.take_over().await {
             owner.write(&mut session).await;
-            // Usually wait long enough for the other owner to write.
+            // Before taking the topic back, usually wait long enough for the other owner to write.
             patience = 500 + owner.rng.below(6000);
         }
     }
@@ -184,7 +185,7 @@ impl Owner {
         }
     }
 
-    /// Handles a writer event, and counts it if it replaces a bookie that was quarantined as slow.
+    /// Handles a writer event, and counts it if it replaces a bookie that was marked as slow.
     fn happened(&self, session: &mut Session, event: WriterEvent) {
         let slow = self.client.rpc.health().slow(Instant::now());
         let members = |session: &Session| {
@@ -201,7 +202,7 @@ impl Owner {
         }
     }
 
-    /// Reports the writer's LAC to the checker.
+    /// Reports the writer's LAC to the invariant checker.
     fn look(&mut self, session: &mut Session) -> geminga_bookie_client::ledgers::Progress {
         let progress = session.writer.progress();
         let verdicts = self.client.rpc.health().quarantines();
@@ -236,7 +237,7 @@ impl Owner {
         }
     }
 
-    /// Rolls over to a new ledger. Returns false if the owner must take over again.
+    /// Rolls over to a new ledger. Returns false if this owner must acquire the topic again.
     async fn roll(&mut self, session: &mut Session) -> bool {
         let over = |s: &Session| s.writer.progress().failed.is_some() || s.writer.progress().drained();
         self.events_until(session, Duration::from_secs(20), over).await;

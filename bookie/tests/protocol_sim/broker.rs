@@ -190,12 +190,13 @@ impl Owner {
                 return Some(());
             }
             // Compare with the epoch that was read, not `self.epoch`. Until this owner's first commit, the
-            // record has the previous owner's epoch (seed 1002305).
+            // record has the previous owner's epoch (regression seed 1002305).
             let mine = now.epoch == self.topic.epoch && now.open == self.topic.open;
             if revision == self.revision && answer.is_err() {
                 self.cx.sleep(50 * MS + self.cx.below(300 * MS)).await;
             } else if mine && revision != self.revision {
-                // Repair changed a closed ledger. Keep the stored versions, and append those we closed.
+                // Repair changed a closed ledger in the topic record. Keep the stored ledgers, and append
+                // those that this owner closed.
                 let fresh = |s: &ClosedLedger| !self.topic.segments.iter().any(|old| old.id == s.id);
                 let added: Vec<ClosedLedger> = next.segments.iter().filter(|s| fresh(s)).cloned().collect();
                 let kept = |s: &ClosedLedger| next.segments.iter().any(|n| n.id == s.id);
@@ -493,7 +494,8 @@ impl Owner {
             match self.cx.meta(MetaOp::Txn(txn)).await {
                 Ok(MetaReply::Txn(TxnOutcome::Committed(_))) => self.ids = (next, next + BLOCK),
                 Ok(_) => {}
-                // Give up. If the transaction did commit, its ids stay unused, which is harmless.
+                // Give up reserving ledger ids. If the transaction did commit, they stay unused, which is
+                // harmless.
                 Err(_) => return None,
             }
         }
@@ -545,7 +547,7 @@ fn id_value(id: LedgerId) -> Bytes {
     Bytes::copy_from_slice(&id.0.to_be_bytes())
 }
 
-/// Converts a closed ledger to a record for readers.
+/// Converts a closed ledger from the topic record to the `LedgerRecord` that reads need.
 pub(crate) fn view(closed: &ClosedLedger) -> LedgerRecord {
     LedgerRecord {
         id: closed.id,
@@ -567,7 +569,7 @@ pub(crate) fn view(closed: &ClosedLedger) -> LedgerRecord {
     }
 }
 
-/// The record of a ledger, if it has one.
+/// Reads a ledger's metadata record and its revision, retrying on errors. `None` if there is no record.
 pub(crate) async fn record_of(cx: &Cx, id: LedgerId) -> Option<(LedgerRecord, Revision)> {
     get_patiently(cx, &keys().ledger(id)).await.map(|stored| decode(&stored))
 }

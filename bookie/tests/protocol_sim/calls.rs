@@ -66,7 +66,8 @@ impl Req {
         match self {
             Self::Add(_) | Self::Copies { .. } => 5 * SECOND,
             Self::Read(_) => 3 * SECOND,
-            // Recovery has its own, much shorter deadline.
+            // A long timeout is enough for a fence, because ledger recovery has its own, much shorter
+            // deadline.
             Self::Fence { .. } => 30 * SECOND,
             Self::Seal { .. } | Self::Delete { .. } | Self::Stat { .. } => 10 * SECOND,
             Self::Presence { .. } | Self::Watermark { .. } => 10 * SECOND,
@@ -74,7 +75,7 @@ impl Req {
         }
     }
 
-    /// The answer of a bookie that cannot serve the call.
+    /// Returns this request's response from a bookie that fails it with `error`.
     pub(crate) fn failed(&self, error: ControlError) -> Outcome {
         match self {
             Self::Add(_) | Self::Copies { .. } => Outcome::Add(Err(match error {

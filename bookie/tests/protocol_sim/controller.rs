@@ -46,7 +46,7 @@ pub(crate) async fn run(cx: Cx) {
     }
 }
 
-/// Recovers the open ledger without owning the topic, whenever a `Stray` fault asks for it.
+/// Recovers the open ledger without owning the topic, whenever the fault plan injects `Fault::Stray`.
 async fn strays(cx: &Cx, bookies: &Bookies) {
     loop {
         cx.sleep(100 * MS).await;

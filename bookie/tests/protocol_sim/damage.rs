@@ -23,7 +23,7 @@ const LINGERS: Us = 10 * SECOND;
 enum Outcome {
     Open,
     Known,
-    /// The process died before it learned the outcome.
+    /// The process died before it learned whether its ensemble was committed to metadata.
     Never,
 }
 
@@ -31,7 +31,7 @@ enum Outcome {
 pub(crate) struct Planned(Rc<Cell<Outcome>>);
 
 impl Planned {
-    /// Marks the outcome as known, so that the ledger record shows whether the placement took effect.
+    /// Marks the metadata commit as resolved: the ledger's record now shows whether these bookies are used.
     pub(crate) fn settled(self) {
         self.0.set(Outcome::Known);
     }
@@ -51,13 +51,13 @@ struct Placement {
     orphaned: Option<Us>,
 }
 
-/// A disk that may be lost although another store is damaged.
+/// A bookie (`victim`) whose disk the simulation may wipe although another store is already damaged.
 #[derive(Clone, Copy)]
 pub(crate) struct Loss {
     pub(crate) victim: usize,
-    /// The damaged store.
+    /// The index of the bookie whose store is already damaged.
     pub(crate) hurt: usize,
-    /// The loss leaves some required entry only on the damaged store.
+    /// Wiping the victim leaves the damaged store with the only copy of an entry that must not be lost.
     pub(crate) leaves_alone: bool,
 }
 
@@ -66,7 +66,8 @@ pub(crate) struct Damage {
     ack: u32,
     outstanding: u32,
     lists: Vec<Weak<RefCell<Vec<BookieRef>>>>,
-    /// Pending reads of the bookie registry. They may put a lost store back into a bookie list (seed 104580).
+    /// Pending reads of the bookie registry. Their stale results may make a process see a lost store as live
+    /// again (seed 104580).
     listings: Vec<Weak<()>>,
     placements: Vec<Placement>,
 }
@@ -125,7 +126,7 @@ impl World {
     }
 
     /// Whether any process might still place a ledger on a lost store. Corrupt stores that still run are
-    /// excluded, because the budget counts them separately.
+    /// excluded, because the limit on simulated data loss counts them separately.
     pub(crate) fn lost_is_placeable(&mut self) -> bool {
         let in_place: Vec<BookieRef> =
             self.nodes.iter().filter(|n| n.damaged).map(|n| n.me.clone()).collect();
@@ -142,12 +143,12 @@ impl World {
         let mut in_place = self.nodes.iter().enumerate().filter(|(_, n)| n.damaged);
         let (Some((at, _)), None) = (in_place.next(), in_place.next()) else { return None };
         let (hurt, victim_ref) = (self.nodes[at].me.clone(), self.nodes[victim].me.clone());
-        // The damaged store must have detected its loss, and repair must not have given it up yet.
+        // The damaged store must have detected its loss, and repair must not yet have declared it unneeded.
         let in_data_loss = !self.meta.is_let_go(&hurt)
             && self.nodes[at].steps.as_ref().is_some_and(|steps| steps.health() == Health::DataLoss);
         let sound = at != victim && self.registered().contains(&victim_ref);
-        // A pending commit that names the victim is not visible yet (seed 2443). A ledger created on the
-        // victim and an earlier lost store could not be recovered (seed 9016).
+        // An ensemble that names `victim` may still be on its way to metadata (seed 2443). A ledger created
+        // on `victim` and an earlier lost store could not be recovered (seed 9016).
         let placeable = self.damage.placeable(self.now, |b| *b == hurt)
             || self.damage.planned(&victim_ref)
             || self.lost_is_placeable();
@@ -164,12 +165,12 @@ impl World {
         bears.then_some(Loss { victim, hurt: at, leaves_alone })
     }
 
-    /// Uses up the damage budget, so that nothing else is lost until all entries are fully replicated again.
+    /// Forbids further data loss faults until all entries are fully replicated again.
     pub(crate) fn begin_second_loss(&mut self) {
         self.damage.outstanding = self.damage.ack;
     }
 
-    /// Whether a bookie may lose data permanently now. If so, counts the loss against the damage budget.
+    /// Whether the quorum tolerates a bookie losing data permanently now. If so, counts that loss.
     pub(crate) fn may_damage(&mut self) -> bool {
         let in_place = self.nodes.iter().filter(|n| n.damaged).count() as u32;
         let ack = self.damage.ack;

@@ -79,7 +79,7 @@ impl Meta {
         Self { store: MemoryStore::new(clock.clone()), clock, keys: keys() }
     }
 
-    /// Executes a call synchronously.
+    /// Executes a metadata operation immediately, without simulated faults.
     pub(crate) fn run(&self, op: MetaOp, check: Option<&mut Checker>) -> Result<MetaReply, MetaError> {
         let now =
             |answer: Option<Result<MetaReply, MetaError>>| answer.expect("the store in memory never waits");
@@ -104,8 +104,8 @@ impl Meta {
         })
     }
 
-    /// Replaces the store with a new one that holds `all`. Revisions restart, and leases and the
-    /// owner key are lost.
+    /// Replaces the metadata store with a new one that holds `all`. Revisions restart, and leases and the
+    /// topic's owner key are lost.
     pub(crate) fn replace(&mut self, all: Vec<Record>) {
         self.store = MemoryStore::new(self.clock.clone());
         all.into_iter().filter(|r| r.key != OWNER).for_each(|r| self.put(r.key, Some(r.value)));
@@ -130,7 +130,8 @@ impl Meta {
         debug_assert!(matches!(done, Some(Ok(_))), "an unconditional write");
     }
 
-    /// Advances a bookie's rollback detection counter and returns the new value.
+    /// Advances the counter in metadata with which a bookie detects a metadata rollback. Returns the new
+    /// value.
     pub(crate) fn count(&self, id: &BookieId) -> u64 {
         let key = self.keys.seen(id);
         let counted = seen_in(&self.peek_all(&key), &key).counted(self.clock.wall_ms());
@@ -138,7 +139,8 @@ impl Meta {
         counted.count
     }
 
-    /// Whether a bookie whose counter is at `count` would detect `content` as rolled back.
+    /// Whether a bookie that last saw its counter in metadata at `count` would detect the metadata `content`
+    /// as rolled back.
     pub(crate) fn is_behind(&self, content: &[Record], id: &BookieId, count: u64) -> bool {
         let mine = ObservedMetadata { count, ..ObservedMetadata::default() };
         seen_in(content, &self.keys.seen(id)).is_behind(NO_LEDGER, None, mine)
@@ -175,7 +177,7 @@ impl Meta {
         self.put(self.keys.live_bookie(&me.id), live.then(|| record.encode()));
     }
 
-    /// Whether repair has released the damaged store, which means that no ledger depends on it any more.
+    /// Whether repair has declared that no ledger depends on the damaged store `me` any more.
     pub(crate) fn is_let_go(&self, me: &BookieRef) -> bool {
         self.state_of(me) == Some(NodeState::Lost)
     }
@@ -193,7 +195,8 @@ impl Meta {
     }
 }
 
-/// Disables the rollback check that compares a store's ledger ids with the metadata's id counter.
+/// A value for the metadata's ledger id counter that is above every id, so that only a bookie's own counter
+/// can reveal a metadata rollback.
 const NO_LEDGER: LedgerId = LedgerId(u64::MAX);
 
 fn seen_in(content: &[Record], key: &str) -> RollbackRecord {
@@ -257,7 +260,7 @@ impl Topic {
         topic
     }
 
-    /// The highest ledger id of the chain.
+    /// The highest ledger id in the topic record.
     pub(crate) fn highest(&self) -> Option<LedgerId> {
         self.open.or(self.segments.last().map(|s| s.id))
     }

@@ -135,8 +135,8 @@ impl World {
         self.after(10 * SECOND, Ev::Node(node, run, crate::node::NodeEvent::Expire));
     }
 
-    /// Restores metadata as an operator would: stops brokers and controller, copies the content to a new
-    /// store, and restarts them.
+    /// Restores metadata as an operator would: stops the brokers and the repair process (`controller`),
+    /// copies the content to a new metadata store, and restarts them.
     fn restore_meta(&mut self) {
         self.inject("metadata restored");
         self.trace.note(self.now, "restore", 0, 0, || "metadata is restored: revisions begin anew".into());

@@ -61,7 +61,7 @@ impl Back {
     }
 }
 
-/// The result of one search for one bug.
+/// The result of running seeds until one detects an injected bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Run {
     /// Number of seeds needed, or `None` if the bug was not detected.
@@ -76,7 +76,7 @@ fn run(back: Back, base: u64, most: u64) -> Run {
     Run { seeds, broken: broken.unwrap_or_default().replace('\n', " ") }
 }
 
-/// Completed runs by bug and run number, as stored in the checkpoint file.
+/// The completed searches for injected bugs, by bug and run number, as stored in the checkpoint file.
 #[derive(Default)]
 struct Done(BTreeMap<String, Run>);
 
@@ -100,7 +100,7 @@ impl Done {
         self.0.iter().map(|(key, run)| format!("{key}\t{}\t{}\n", seeds(run), run.broken)).collect()
     }
 
-    /// Returns a run's result from the checkpoint, or performs the run.
+    /// Runs up to `most` seeds to detect the injected bug `back`, unless the checkpoint file has the result.
     fn run(&mut self, back: Back, number: u64, most: u64) -> Run {
         let key = format!("{back:?} {number}");
         if let Some(done) = self.0.get(&key) {

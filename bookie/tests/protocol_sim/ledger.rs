@@ -22,7 +22,7 @@ use std::rc::Rc;
 /// A process's view of the live bookies.
 pub(crate) type Bookies = Rc<RefCell<Vec<BookieRef>>>;
 
-/// Creates an empty bookie list, which `damage` watches for lost stores.
+/// Creates a process's empty list of live bookies. The `damage` module watches it for lost stores.
 pub(crate) fn no_bookies(cx: &Cx) -> Bookies {
     let bookies = Bookies::default();
     cx.sim.w.borrow_mut().damage.knows(&bookies);
@@ -45,7 +45,8 @@ pub(crate) fn place(
     slots.iter().zip(free).collect()
 }
 
-/// Tells `damage` that these bookies were chosen for a ledger, until the commit's outcome is known.
+/// Tells the `damage` module, which limits simulated data loss, that these bookies were chosen for a ledger
+/// and that the commit is pending.
 pub(crate) fn plan(cx: &Cx, found: &[(u32, BookieRef)]) -> Planned {
     cx.sim.w.borrow_mut().damage.plan(found.iter().map(|(_, bookie)| bookie.clone()).collect())
 }
@@ -57,7 +58,7 @@ pub(crate) async fn get(cx: &Cx, key: &str) -> Result<Option<Record>, MetaError>
     }
 }
 
-/// A linearizable read that retries until it succeeds.
+/// Reads a metadata key linearizably, retrying until the read succeeds.
 pub(crate) async fn get_patiently(cx: &Cx, key: &str) -> Option<Record> {
     loop {
         if let Ok(record) = get(cx, key).await {
@@ -71,7 +72,7 @@ pub(crate) fn decode(record: &Record) -> (LedgerRecord, Revision) {
     (LedgerRecord::decode(&record.value).expect("only records are stored there"), record.mod_revision)
 }
 
-/// Writes `record` conditional on revision `over`, and retries until the outcome is known.
+/// Writes a ledger's `record` if its revision is still `over`, and retries until the outcome is known.
 pub(crate) async fn replace(cx: &Cx, record: &LedgerRecord, over: Revision) -> ChangeOutcome {
     let key = keys().ledger(record.id);
     loop {
@@ -100,7 +101,7 @@ pub(crate) fn bookies_of(fragments: &[Fragment]) -> BTreeSet<BookieRef> {
 /// How a recovery ended.
 #[derive(Clone, Debug)]
 pub(crate) enum Recovered {
-    /// Closed, at this revision.
+    /// The ledger is closed. Holds its record and the record's metadata revision.
     Closed(Box<LedgerRecord>, Revision),
     NoRecord,
     Undecided,
@@ -161,7 +162,7 @@ pub(crate) fn seal(cx: &Cx, to: &BTreeSet<BookieRef>, ledger: LedgerId, last: Op
     to.iter().for_each(|bookie| cx.send(bookie, Req::Seal { ledger, last }, |_| ()));
 }
 
-/// The closed record that a recovery is about to commit.
+/// The record of a closed ledger that a recovery is about to commit.
 struct Decided {
     record: Box<LedgerRecord>,
     /// All bookies that may hold entries of the ledger.

@@ -56,7 +56,7 @@ use totals::Totals;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of seeds in the default run.
+/// Number of seeds to run if `GEMINGA_PROTOCOL_SIM` is not set.
 const SHORT: u64 = 600;
 
 /// Regression seeds, included in the default run. `docs/simulation.md` lists what each one exposed.
@@ -108,7 +108,8 @@ fn no_schedule_breaks_a_promise() {
         let before = totals.broken.len();
         one(totals.next, &mut totals);
         totals.next += 1;
-        // Save violations immediately, so that an interrupted run does not look clean.
+        // Write the checkpoint file after every violation too, so that an interrupted run does not look
+        // clean.
         if totals.next.is_multiple_of(500) || totals.broken.len() > before {
             totals.keep();
         }

@@ -1,5 +1,5 @@
 //! Metadata rollback. An operator restores an old backup by mistake and restarts everything, then restores
-//! the newest copy and restarts again. No bookie may serve in between (S13).
+//! the newest copy and restarts again. No bookie may serve in between (check S13 in `docs/simulation.md`).
 
 use crate::node::{Node, NodeEvent, data_dir};
 use crate::plan::{MS, SECOND, Us};
@@ -7,7 +7,7 @@ use crate::world::{Ev, World};
 use geminga_bookie::node::rollback_detection::{read_counter, write_counter};
 use geminga_common::metadata::Record;
 
-/// Copies of the metadata.
+/// Snapshots of the metadata for simulating a rollback: an old backup, and the state that it replaced.
 #[derive(Default)]
 pub(crate) struct Copies {
     backup: Option<Vec<Record>>,
@@ -24,8 +24,8 @@ impl World {
         self.copies.backup = Some(self.meta.peek_all(""));
     }
 
-    /// Restores the backup, but only if every store can detect that: each must have advanced its rollback
-    /// detection counter since the backup. A blank store cannot detect any rollback.
+    /// Restores the old metadata backup, but only if every bookie can detect the rollback: each must have
+    /// advanced its counter in metadata since the backup. A bookie with a blank disk cannot detect it.
     pub(crate) fn put_backup_back(&mut self) {
         let Some(backup) = self.copies.backup.take() else { return };
         let noticed = |world: &Self| {
@@ -49,7 +49,8 @@ impl World {
         self.start_over(newest);
     }
 
-    /// Stops all processes, drops all connections, loads `content` into a new store, and restarts everything.
+    /// Stops all processes, drops all connections, loads `content` into a new metadata store, and restarts
+    /// everything.
     fn start_over(&mut self, content: Vec<Record>) {
         self.forget_calls();
         self.meta.replace(content);
@@ -70,14 +71,16 @@ impl World {
         100 * MS + self.rng.below(SECOND)
     }
 
-    /// The rollback check of a starting node: whether metadata is at least as new as the store's counter.
+    /// Whether a starting bookie finds no metadata rollback: its counter in metadata is at least the one on
+    /// its disk.
     pub(crate) fn are_current(&self, node: usize) -> bool {
         let n = &self.nodes[node];
         let count = read_counter(&n.disk, &data_dir(), &n.id).unwrap_or(0);
         !self.meta.is_behind(&self.meta.peek_all(""), &n.id, count)
     }
 
-    /// Advances the rollback detection counter, first in metadata and then on disk.
+    /// Advances the counter with which a bookie detects a metadata rollback, first in metadata and then on
+    /// disk.
     pub(crate) fn count_metadata(&mut self, node: usize) {
         let n = &self.nodes[node];
         let count = self.meta.count(&n.id);

@@ -1,4 +1,4 @@
-//! The plan of one seed: cluster, load and a random subset of faults, all drawn before the run starts.
+//! The plan of one simulation run: cluster, load and faults, all chosen at random from the seed in advance.
 
 use geminga_bookie_client::quorum::QuorumSpec;
 use geminga_common::rng::Rng;
@@ -28,9 +28,10 @@ pub(crate) enum Fault {
     Flip,
     /// A store crashes and loses files.
     FileLost,
-    /// A disk is wiped while another store is damaged. Its entries are still readable elsewhere.
+    /// A bookie's disk is wiped while another store is damaged. The wiped entries are still readable
+    /// elsewhere.
     SecondLoss,
-    /// A sync fails.
+    /// A bookie's disk sync fails.
     SyncFails,
     /// The disk is full for a while.
     DiskFull,
@@ -48,13 +49,14 @@ pub(crate) enum Fault {
     MetaDown,
     /// A process recovers the open ledger without owning the topic.
     Stray,
-    /// Metadata is copied to a new store, which resets revisions. Brokers and controller restart.
+    /// Metadata is copied to a new metadata store, which resets revisions. The brokers and the repair process
+    /// (`controller`) restart.
     MetaRestore,
     /// A metadata backup is taken.
     Backup,
-    /// The backup is restored, and the newest metadata is restored a few seconds later.
+    /// An old metadata backup is restored, and the newest metadata is restored a few seconds later.
     OlderMeta,
-    /// Clients quarantine a bookie as slow for a while, whether or not its disk is slow.
+    /// Ledger clients treat a bookie as slow for a while, whether or not its disk is slow.
     SlowVerdict,
 }
 
@@ -93,7 +95,7 @@ pub(crate) struct NetFaults {
     pub(crate) holes: u64,
 }
 
-/// A time interval and its faults.
+/// A time interval of the simulation and the faults that are injected during it.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     pub(crate) start: Us,
@@ -102,15 +104,15 @@ pub(crate) struct Window {
     pub(crate) faults: Vec<(Us, Fault)>,
 }
 
-/// The parameters of one seed.
+/// The cluster, load and faults of one simulation run, derived from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) quorum: QuorumSpec,
     pub(crate) bookies: usize,
     pub(crate) brokers: usize,
-    /// Entries after which a ledger is rolled.
+    /// Number of entries at which a ledger rolls over.
     pub(crate) roll_entries: u64,
-    /// Closed ledgers kept; older ones are trimmed.
+    /// Number of closed ledgers that the topic keeps. Older ones are trimmed.
     pub(crate) keep: usize,
     pub(crate) payload_max: u64,
     /// Mean time between the producer's bursts.
@@ -119,12 +121,12 @@ pub(crate) struct Plan {
     pub(crate) lag_bytes_max: usize,
     pub(crate) fragments_max: usize,
     pub(crate) windows: Vec<Window>,
-    /// When faults end.
+    /// The simulated time at which all temporary faults end.
     pub(crate) heal: Us,
     /// Stores in `DataLoss` keep their data and restart under a new incarnation, instead of getting a blank
     /// disk.
     pub(crate) let_go: bool,
-    /// Number of `SecondLoss` faults scheduled when a store reports data loss.
+    /// Number of attempts to wipe another bookie's disk after a store reports data loss.
     pub(crate) second_losses: u32,
     /// One bookie stays hung after all other faults end. It must not block progress.
     pub(crate) hung_after: bool,
@@ -163,8 +165,8 @@ impl Plan {
         plan.with_late_faults(rng)
     }
 
-    /// Draws further fault kinds. New kinds must be drawn last, so that existing seeds keep the
-    /// rest of their plans.
+    /// Adds further kinds of fault to the plan. Draw the random numbers for a new kind last, so that existing
+    /// seeds keep the rest of their plans.
     fn with_late_faults(mut self, rng: &mut Rng) -> Self {
         let (flips, holes, restores) = (rng.below(3) == 0, rng.below(3) == 0, rng.below(6) == 0);
         for window in

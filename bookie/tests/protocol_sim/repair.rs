@@ -1,4 +1,5 @@
-//! The controller's repair scans, built on the production code that plans and runs repairs.
+//! The simulated scans for under-replicated ledgers, built on the production code that plans and runs
+//! repairs.
 //!
 //! Only a complete scan may release a damaged store, that is, declare that no ledger depends on it. Unlike
 //! the real broker, this also repairs earlier fragments of an open ledger, to test that a writer tolerates
@@ -27,7 +28,7 @@ use geminga_common::metadata::{Compare, Op, Revision, Txn, TxnOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longer than any run, so that an unreachable bookie is never replaced for being absent.
+/// How long a bookie may be unreachable before repair replaces it. No simulation run lasts this long.
 const GRACE: Duration = Duration::from_secs(3600);
 /// How long an unanswered transaction may remain in flight.
 const LINGERS: u64 = 10 * SECOND;
@@ -150,7 +151,8 @@ impl Look<'_> {
         }
     }
 
-    /// Repairs an open ledger's earlier fragments. Only the writer changes the last one.
+    /// Repairs an open ledger's earlier fragments (entry ranges with one ensemble). Only the writer changes
+    /// the last fragment.
     async fn repair_open(&mut self, record: LedgerRecord, revision: Revision) {
         let last = record.last_fragment().clone();
         let is_earlier = |r: &RepairRange| r.last.is_some_and(|l| l < last.first);
@@ -185,7 +187,8 @@ impl Look<'_> {
         let _lost_to_the_writer = replace(self.cx, &next, revision).await;
     }
 
-    /// Asks `to` to fetch a slot's entries, then verifies that it lists all of them.
+    /// Asks the bookie `to` to copy the entries of `job` from other bookies, then verifies that it has them
+    /// all.
     async fn copy(&self, ledger: &ClosedLedger, job: &Job, to: &BookieRef) -> bool {
         let request = Replicate {
             ledger: ledger.id,

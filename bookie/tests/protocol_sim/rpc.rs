@@ -29,7 +29,7 @@ fn lock<T>(shared: &Shared<T>) -> MutexGuard<'_, T> {
     shared.lock().expect("no holder panics")
 }
 
-/// Calls that were made and not yet sent.
+/// Calls to bookies that the production client code made and the simulation has not sent yet.
 #[derive(Clone, Default)]
 pub(crate) struct Calls(Shared<Vec<(BookieRef, Req, Shared<Slot>)>>);
 

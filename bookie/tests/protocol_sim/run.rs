@@ -124,7 +124,8 @@ fn whole(sim: &Sim) -> bool {
     w.check.topic.open.is_none() && !pending && w.check.fully_replicated()
 }
 
-/// Removes the hung bookie from the record, since a real reader would learn to ask it last.
+/// Removes the permanently hung bookie from a ledger's ensembles, since a real reader would learn to ask it
+/// last.
 fn asked_last(cx: &Cx, mut record: LedgerRecord) -> LedgerRecord {
     let hung = cx.check(|c| c.hung.clone());
     for member in

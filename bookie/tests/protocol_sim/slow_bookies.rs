@@ -17,22 +17,23 @@ use geminga_bookie_client::writer::state::{ChangeOutcome, Effect, Status};
 use geminga_common::ids::BookieId;
 use std::collections::BTreeMap;
 
-/// While a bookie is quarantined, writers check their members this often.
+/// While a bookie is marked as slow, writers check their ensembles for slow bookies this often.
 const TOLD_EVERY: Us = 5 * SECOND;
 
-/// The number of quarantines so far, and when each bookie's latest one ends.
+/// How often a bookie has been marked as slow so far, and when each bookie's latest mark expires.
 #[derive(Default)]
 pub(crate) struct Verdicts {
     passed: u64,
     until: BTreeMap<BookieId, Us>,
 }
 
-/// A token that changes whenever writers should check for slow members again.
+/// A token that changes whenever writers should check their ensembles for slow bookies again.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Told(u64, Us);
 
 impl World {
-    /// Quarantines the first bookie from `drawn` onwards that is in the open ledger's ensemble.
+    /// Marks a bookie as slow for a while: the first one from index `drawn` on that is in the open ledger's
+    /// ensemble, or else `drawn`.
     pub(crate) fn find_slow(&mut self, drawn: usize) {
         let open = self.check.topic.open.and_then(|id| self.check.ledgers.get(&id)?.record.as_ref());
         let on = |node: &usize| {
@@ -51,7 +52,7 @@ impl World {
         self.trace.note(self.now, "slow", node as u64, 0, || format!("b{node} is found slow until {stands}"));
     }
 
-    /// Whether the bookie is quarantined.
+    /// Whether the bookie is currently marked as slow.
     pub(crate) fn is_slow(&self, bookie: &BookieRef) -> bool {
         self.slow.until.get(&bookie.id).is_some_and(|until| self.now < *until)
     }
@@ -63,7 +64,7 @@ impl World {
 }
 
 impl Shell {
-    /// Replaces one slow member, if there is a replacement. Never leaves the slot vacant.
+    /// Replaces one slow bookie in the writer's ensemble, but only if a replacement is available.
     pub(crate) fn leave_slow(&mut self) {
         let told = self.cx.sim.w.borrow().slow_generation();
         if told == self.slow_generation || self.state.changing() || *self.state.status() != Status::Open {
@@ -97,7 +98,7 @@ impl Shell {
         }
     }
 
-    /// Updates the coverage counters after an ensemble change that replaces a slow member.
+    /// Updates the run's statistics after an ensemble change that replaces a slow bookie.
     pub(crate) fn left_slow(&mut self, outcome: &ChangeOutcome) {
         if !std::mem::take(&mut self.leaving_slow) {
             return;

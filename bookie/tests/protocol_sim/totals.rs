@@ -24,7 +24,7 @@ fn file() -> Option<String> {
 }
 
 impl Totals {
-    /// Starts at `first`, or resumes from the checkpoint.
+    /// Returns the totals saved in the checkpoint file, or else empty totals that start at seed `first`.
     pub(crate) fn begin(first: u64) -> Self {
         let kept = file().and_then(|file| std::fs::read_to_string(file).ok());
         let mut totals = kept.map_or_else(Self::default, |text| Self::parse(&text));
@@ -42,7 +42,7 @@ impl Totals {
                 Some(("seen", what)) => drop(totals.seen.insert(what.to_owned(), number())),
                 _ => match key {
                     "next" => totals.next = number(),
-                    // This count is for human readers. The `broken` lines are authoritative.
+                    // Ignore the checkpoint file's count of violations. Its `broken` lines list each of them.
                     "violations" => {}
                     "seeds" => totals.seeds = number(),
                     "canaries" => totals.canaries = number(),
@@ -68,7 +68,7 @@ impl Totals {
         out
     }
 
-    /// Writes the checkpoint, if one is configured.
+    /// Saves the totals in the checkpoint file, if `GEMINGA_PROTOCOL_SIM_CHECKPOINT` names one.
     pub(crate) fn keep(&self) {
         if let Some(file) = file() {
             replace(Path::new(&file), &self.text());

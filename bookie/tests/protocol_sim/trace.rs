@@ -43,7 +43,7 @@ impl Trace {
         let _infallible = writeln!(self.lines, "{:>11.6} {text}", now as f64 / 1e6);
     }
 
-    /// Hashes an event that was taken from the queue.
+    /// Adds an event from the simulation's queue to the trace's hash.
     pub(crate) fn event(&mut self, at: Us, seq: u64, ev: &Ev) {
         self.events += 1;
         let (kind, a) = match ev {
@@ -61,7 +61,7 @@ impl Trace {
         self.mix(kind << 56 ^ a);
     }
 
-    /// Hashes a notable occurrence, and records its text during a replay.
+    /// Adds a note to the trace's hash, and keeps the note's text if the seed is being replayed.
     pub(crate) fn note(
         &mut self,
         now: Us,

@@ -45,7 +45,7 @@ pub(crate) enum Ev {
         reply: bool,
     },
     Resume(usize, u64),
-    /// A watch event reaches a process.
+    /// A metadata watch event reaches the process with this index.
     Hint(usize),
     StartBroker(usize),
     /// The newest metadata is restored after a rollback.
@@ -62,7 +62,8 @@ struct Call {
     deliver: Deliver,
 }
 
-/// A process: a broker, the controller, the final reader, or a bookie's client side.
+/// A simulated process: a broker, the repair and deletion process (`controller`), the reader that checks the
+/// topic at the end, or the part of a bookie that calls other bookies.
 #[derive(Default)]
 pub(crate) struct Proc {
     pub(crate) life: u64,
@@ -73,7 +74,7 @@ pub(crate) struct Proc {
     pub(crate) meta_cut: Us,
 }
 
-/// Both directions of the link between a process and a bookie.
+/// The network link between a process and a bookie, with the times until which each direction is cut.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
     last_arrival: Us,
@@ -94,9 +95,9 @@ pub(crate) struct World {
     pub(crate) links: Vec<Vec<Link>>,
     pub(crate) meta: Meta,
     pub(crate) meta_down: Us,
-    /// Until this time, a commit from the controller's repair scan may be pending.
+    /// Until this time, a metadata commit from a repair scan may be pending.
     pub(crate) looking: Us,
-    /// `Replicate` requests that have not started yet.
+    /// Repair requests (`Replicate`) that bookies have received and not yet started.
     pub(crate) pulls: Vec<Pull>,
     pub(crate) check: Checker,
     calls: BTreeMap<u64, Call>,
@@ -106,7 +107,7 @@ pub(crate) struct World {
     pub(crate) healed: bool,
     /// Producers have stopped, so the open ledger can be closed.
     pub(crate) quiet: bool,
-    /// The final reader has read everything.
+    /// The reader that checks the topic at the end of the run has read every entry.
     pub(crate) finished: bool,
     pub(crate) damage: crate::damage::Damage,
     pub(crate) slow: crate::slow_bookies::Verdicts,
@@ -279,7 +280,7 @@ impl World {
         }
     }
 
-    /// Sends an answer back.
+    /// Sends a bookie's response to the calling process over the simulated network.
     pub(crate) fn reply(&mut self, node: usize, proc: usize, call: u64, mut outcome: Outcome) {
         if proc == self.store_proc(node) {
             return self.after(1, Ev::ToProc { call, outcome });
@@ -326,7 +327,8 @@ impl World {
         self.after(delay, Ev::ToProc { call, outcome: Outcome::Slept });
     }
 
-    /// A sleep that a metadata watch event ends early. Events may be delayed, lost or duplicated.
+    /// Calls `deliver` after `delay`, or earlier on a metadata watch event. Watch events may be delayed, lost
+    /// or duplicated.
     fn nap(&mut self, proc: usize, delay: Us, deliver: Deliver) {
         let life = self.procs[proc].life;
         let call = self.call(proc, life, deliver);

@@ -42,9 +42,10 @@ pub(crate) struct Shell {
     pub(crate) readmit_after: Us,
     /// The bookies last chosen for an ensemble change, until its commit begins.
     pub(crate) planned: Option<Planned>,
-    /// The quarantine state at the last check for slow members. A different value triggers a new check.
+    /// Which bookies were marked as slow when the writer last checked its ensemble, as a token. A different
+    /// token triggers a new check.
     pub(crate) slow_generation: Told,
-    /// The current ensemble change only replaces a slow member.
+    /// The current ensemble change only replaces a slow bookie.
     pub(crate) leaving_slow: bool,
     /// Messages sent and not acknowledged, in order.
     pub(crate) sent: VecDeque<(EntryId, u64, Bytes)>,
@@ -98,8 +99,8 @@ impl Shell {
         }
     }
 
-    /// Informs the checker that a current member has a new incarnation. The writer must record its
-    /// entries for repair.
+    /// Tells the invariant checker that the writer learned of a data loss on the bookie in ensemble position
+    /// `slot`. The writer must record that bookie's entries for repair.
     fn told_lost(&self, slot: u32, generation: u32) {
         let told = self.state.slot(slot);
         if *self.state.status() != Status::Open || told.generation != generation {
@@ -188,7 +189,7 @@ impl Shell {
         self.readmit_after = (self.readmit_after * 2).min(64 * SECOND);
     }
 
-    /// Passes new acknowledgements to the checker and checks the state machine's internal invariants.
+    /// Passes new acknowledgements to the invariant checker, and checks the writer's internal invariants.
     fn observe(&mut self) {
         while let Some((id, ..)) = self.sent.front()
             && Some(*id) <= self.state.lac()

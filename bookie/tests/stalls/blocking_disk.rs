@@ -25,7 +25,8 @@ struct State {
 }
 
 impl Gate {
-    /// Creates an open gate and the disk that it controls.
+    /// Creates a disk, and the gate with which a test can block the threads whose names start with `threads`.
+    /// The gate starts open.
     pub(crate) fn for_threads(threads: &'static str) -> (Arc<Self>, Arc<dyn Disk>) {
         let gate = Arc::new(Self { threads, state: Mutex::default(), changed: Condvar::new() });
         (gate.clone(), Arc::new(Gated(SimDisk::new(), gate)))

@@ -15,7 +15,8 @@ async fn read(bookie: &Bookie, ledger: u64, id: u64, class: ReadClass) -> ReadAn
     bookie.read(Read { ledger: LedgerId(ledger), first, last, bytes_max: 1, class }).await
 }
 
-/// Runs foreground requests. The adds exceed the write cache, so they need flushes.
+/// Runs the requests that must not wait for low-priority threads: adds, a tail read, a deletion and a fence.
+/// The adds exceed the write cache, so they need flushes.
 async fn everything_else(bookie: &Bookie) {
     for round in 0..50 {
         add(bookie, 2, round * 20..round * 20 + 20).await.unwrap();

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 /// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A store whose write cache holds some sixty entries.
+/// Returns the configuration of a store whose write cache holds about sixty entries.
 fn config() -> Config {
     let defaults = Config::new(BookieId::new("b1").unwrap(), "/sim".into(), "test");
     Config { write_cache: 64 << 10, block_bytes: 900, ballast: 0, ..defaults }

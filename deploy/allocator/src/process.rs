@@ -24,8 +24,9 @@ pub fn set_up() {
     set_purge_delay(PURGE_DELAY_MS);
 }
 
-/// Disables the 2 MiB pages that mimalloc requests, of which an idle server uses a tenth. This cuts idle
-/// memory from 28 MB to 17 MB and memory after load by a third, at no CPU cost per message.
+/// Disables the 2 MiB huge pages that mimalloc requests, because an idle server uses only a tenth of their
+/// memory. This cuts idle memory from 28 MB to 17 MB and memory after load by a third, at no CPU cost per
+/// message.
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     // A failure is harmless: either the kernel has no huge pages, or the process uses more memory.
@@ -44,7 +45,7 @@ mod tests {
 
     #[expect(unsafe_code, reason = "no library wraps the allocator's options")]
     fn purge_delay() -> c_long {
-        // SAFETY: reads a number from the same table.
+        // SAFETY: this only reads a number from mimalloc's option table.
         unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) }
     }
 

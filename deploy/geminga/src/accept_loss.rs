@@ -52,7 +52,8 @@ impl Survivors for Scanned<'_> {
     }
 }
 
-/// Replaces `Scanned` for a store that is too damaged to be scanned until the loss is accepted.
+/// Stands in for the scan result of a store that is too damaged to be scanned until the loss is accepted. It
+/// reports every entry as possibly present.
 struct Unscanned;
 
 impl Survivors for Unscanned {
@@ -73,7 +74,7 @@ impl Survivors for Unscanned {
 enum Report {
     /// Nothing is missing or corrupt.
     Nothing,
-    /// Data is lost. Holds the scan's result, if a scan was possible.
+    /// Data is lost. Holds what the scan of the store found, if a scan was possible.
     Lost(Option<LossFindings>),
 }
 
@@ -82,7 +83,7 @@ enum Report {
 /// to an unlisted incarnation would wait forever.
 type Incarnations = Mutex<BTreeSet<Incarnation>>;
 
-/// Reports the loss, and accepts it if `--yes` was given.
+/// Reports the data that a standalone server has lost, and accepts the loss if `--yes` was given.
 pub(crate) async fn main(args: AcceptLossArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let data_dir = args.data_dir.as_deref();
@@ -195,8 +196,8 @@ fn cut(view: &LossView, owners: &[OwnerLoss], store: &Path) -> Option<Lost> {
     })
 }
 
-/// Surveys the losses of all topics and cursor logs, and adds the incarnations that their ledgers name to
-/// `named`.
+/// Finds the lost entries of every topic and cursor log. Also adds the store incarnations that appear in
+/// their ledgers' metadata to `named`.
 async fn owners_of(
     dir_check: &DataDirCheck,
     named: &Incarnations,

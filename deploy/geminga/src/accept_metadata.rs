@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::{Duration, SystemTime};
 
-/// Reports the rollback, and accepts it if `--yes` was given.
+/// Reports the metadata rollback that bookies detected, and accepts it if `--yes` was given.
 pub(crate) async fn main(args: AcceptMetadataArgs) -> anyhow::Result<()> {
     let tasks = TaskGroup::new();
     let storage = crate::broker::storage(args.config.as_deref(), &tasks).await?;

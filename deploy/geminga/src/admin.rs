@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Runs one command.
+/// Runs one subcommand of `geminga admin`.
 pub(crate) fn main(command: AdminCommand) -> anyhow::Result<ExitCode> {
     process::start_log("warn")?;
     let runtime = process::runtime(1)?;
@@ -105,7 +105,7 @@ fn exit_code(affects_messages: impl Iterator<Item = bool>) -> ExitCode {
     }
 }
 
-/// Opens the metadata and the bucket. Also returns the bucket's name for messages.
+/// Opens the metadata store and the offload bucket. Also returns the bucket's name for use in output.
 async fn open_storage(
     args: &StorageArgs,
     tasks: &TaskGroup,

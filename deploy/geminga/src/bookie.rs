@@ -157,7 +157,8 @@ impl Config {
         );
         let message_max =
             usize::try_from(self.max_message_size.0).context("max_message_size is too large")?;
-        // The layout is the same as a standalone server's, so that its data can become part of a cluster.
+        // The directory layout is the same as a standalone server's, so that such a server's data can become
+        // part of a cluster.
         let mut node =
             node::Config::new(self.store.config(dir.join("bookie"), &self.cluster, message_max)?);
         node.listen = SocketAddr::new(self.bind, self.port);

@@ -223,7 +223,8 @@ async fn run(config: Config) -> anyhow::Result<()> {
     outcome
 }
 
-/// Wraps the bookie client to handle ledgers from before a metadata rollback, if one was ever accepted.
+/// If an operator ever accepted a metadata rollback, wraps the bookie RPC client in one that handles the
+/// ledgers from before it. Otherwise returns `rpc` unchanged.
 async fn with_rollback_handling(
     rpc: Arc<GrpcBookies>,
     metadata: &dyn MetadataStore,
@@ -242,8 +243,8 @@ async fn with_rollback_handling(
     Ok(Arc::new(RollbackBookies::new(rpc, up_to, end_empty)))
 }
 
-/// Takes the broker's etcd lease, if this build supports the cluster level. The session holds the keys that
-/// mark the broker as live and state the level that it supports.
+/// Takes the broker's etcd lease, if this build supports the cluster level. The returned `Session` renews the
+/// lease and holds the keys that mark the broker as live and state the level that it supports.
 async fn take_lease(
     config: &Config,
     metadata: &Arc<dyn MetadataStore>,

@@ -53,7 +53,7 @@ pub(crate) fn failed(error: impl Into<LevelError>) -> anyhow::Error {
     }
 }
 
-/// Runs the command.
+/// Runs `geminga admin cluster-level`.
 pub(crate) async fn main(args: Args) -> Result<ExitCode> {
     let tasks = TaskGroup::new();
     let (file, dir) = (args.config.as_deref(), args.data_dir.as_deref());
@@ -85,7 +85,8 @@ async fn run(store: &dyn MetadataStore, cluster: &str, raise: bool) -> Result<()
             false => Raise::NotNeeded,
         };
         match outcome {
-            // List the nodes again, to report any old (level 0) node that started during the raise.
+            // Loop once more to list the nodes, and report any that started during the raise and supports
+            // only cluster level 0.
             Raise::Raised => raised = true,
             Raise::Outdated => {}
             Raise::NotNeeded => {
@@ -149,15 +150,16 @@ fn advice(survey: &Survey) -> String {
     }
 }
 
-/// Checks the cluster level again whenever the broker regains its lease, because a raise ignores brokers
-/// without one. Returns only on failure, such as a level that this build does not support.
+/// Checks the cluster level again whenever the broker regains its etcd lease, because the level may have been
+/// raised while it had none. Returns only on failure, such as a level that this build does not support.
 pub(crate) async fn recheck_after_lease_loss(
     store: &dyn MetadataStore,
     keys: &Keys,
     session: &Session,
 ) -> anyhow::Error {
     let (mut generations, mut rng) = (session.generations(), Rng::from_system());
-    // The generation counts leases, and is 0 without one. Start-up checked the level for the first.
+    // The generation numbers the broker's etcd leases from 1, and is 0 while it has none. Start-up already
+    // checked the cluster level under the first lease.
     let mut confirmed = 1;
     while let Ok(generation) = generations.wait_for(|now| *now > confirmed).await.map(|now| *now) {
         let is_transient = |error: &LevelError| matches!(error, LevelError::Metadata(_));

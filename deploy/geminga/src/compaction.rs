@@ -37,8 +37,8 @@ impl Settings {
     }
 }
 
-/// Starts the task that compacts etcd's history. It compacts only while this broker (`member`) is the
-/// cluster's repair leader.
+/// Starts the task that compacts etcd's history. It compacts only while this broker (`member`) is the one
+/// elected to run the cluster's ledger repair.
 pub(crate) fn start(
     settings: &Settings,
     store: Arc<EtcdStore>,

@@ -41,7 +41,7 @@ use geminga_common::metadata::{
 };
 use std::path::PathBuf;
 
-/// What the metadata says about the store.
+/// What a standalone server's metadata says about its bookie store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Expected {
     /// The metadata file does not exist.
@@ -56,7 +56,7 @@ enum Expected {
     Renamed(String),
 }
 
-/// Why the metadata and the store do not belong together.
+/// Why a standalone server's metadata and its bookie store do not belong together.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 enum Mismatch {
     #[error("the metadata file is missing, but the store exists")]
@@ -97,14 +97,14 @@ fn compare(known: &Expected, store: &StoreIdentity) -> Result<(), Mismatch> {
                 Ok(())
             }
         }
-        // Nothing can be compared yet. The remaining checks run once the store is open.
+        // There are no two identities to compare. The remaining checks run once the bookie store is open.
         (Expected::Empty | Expected::Unregistered, _) | (Expected::Record(_), StoreIdentity::Damaged) => {
             Ok(())
         }
     }
 }
 
-/// The consistency check of one data directory.
+/// Checks that the metadata and the bookie store in a standalone server's data directory belong together.
 pub(crate) struct DataDirCheck {
     pub(crate) metadata_path: PathBuf,
     pub(crate) store_path: PathBuf,
@@ -112,7 +112,8 @@ pub(crate) struct DataDirCheck {
     pub(crate) id: BookieId,
 }
 
-/// The result of [`DataDirCheck::check`], which [`DataDirCheck::register`] needs.
+/// What [`DataDirCheck::check`] read from the metadata about the bookie store. [`DataDirCheck::register`]
+/// needs it to update the bookie's record.
 pub(crate) struct CheckResult {
     known: Expected,
     revision: Option<Revision>,
@@ -257,7 +258,8 @@ impl DataDirCheck {
             capacity_bytes: 0,
             entry_bytes_max: None,
             damage: *bookie.damage().borrow(),
-            // This disk space state is never updated: there is no other bookie to place ledgers on.
+            // The record's disk space state is never updated, because there is no other bookie to place
+            // ledgers on.
             room: *bookie.disk_space().borrow(),
         };
         let key = self.keys.bookie(&self.id);

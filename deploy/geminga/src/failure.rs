@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
-/// Creates an error that starts with its code.
+/// Creates an error whose message starts with an error code, such as `GM-6006`.
 pub(crate) fn coded(code: Code, text: impl Display) -> anyhow::Error {
     anyhow::anyhow!("{code}: {text}")
 }
@@ -25,8 +25,8 @@ pub(crate) fn line(error: &anyhow::Error) -> String {
     line
 }
 
-/// Converts an I/O error on `path` to a coded error with advice. `doing` names the operation, such as
-/// "creating the data directory".
+/// Converts an I/O error on `path` to an error with a `GM-` code and advice. `doing` names the operation,
+/// such as "creating the data directory".
 pub(crate) fn disk(error: &io::Error, doing: &str, path: &Path) -> anyhow::Error {
     let (code, help) = match error.kind() {
         io::ErrorKind::StorageFull => (Code::DISK_FULL, "the disk is full; free some space and start again"),
@@ -52,12 +52,13 @@ pub(crate) fn disk(error: &io::Error, doing: &str, path: &Path) -> anyhow::Error
     coded(code, format_args!("{doing} {}: {help} ({error})", path.display()))
 }
 
-/// Adds the operation and `path` to an error that has its own code and advice.
+/// Adds the operation (`doing`) and `path` to an error that already has a `GM-` code and advice.
 pub(crate) fn about(error: &impl Coded, doing: &str, path: &Path) -> anyhow::Error {
     coded(error.code(), format_args!("{doing} {}: {error}", path.display()))
 }
 
-/// Gives a start-up error a code if it has none. An I/O error anywhere in the chain is attributed to `dir`.
+/// Gives a start-up error a `GM-` code if it has none. An I/O error among its causes is reported as a problem
+/// with the directory `dir`.
 pub(crate) fn explain(error: anyhow::Error, dir: &Path) -> anyhow::Error {
     let texts: Vec<String> = error.chain().map(ToString::to_string).collect();
     let says = |words: &str| texts.iter().any(|text| text.contains(words));
@@ -65,7 +66,7 @@ pub(crate) fn explain(error: anyhow::Error, dir: &Path) -> anyhow::Error {
         return error;
     }
     let found = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>());
-    // Some stores pass on the OS error only as text.
+    // Some errors contain the OS error only as text, so look for its number too.
     let kind = match found.map(io::Error::kind) {
         Some(kind) => kind,
         None if says("os error 28") => io::ErrorKind::StorageFull,

@@ -91,7 +91,7 @@ impl Settings {
     }
 }
 
-/// Connects to etcd, waiting up to `start_timeout_ms`. The store's background tasks run in `tasks`.
+/// Connects to etcd, waiting up to `start_timeout_ms`. The etcd client's background tasks run in `tasks`.
 pub(crate) async fn open(
     settings: &Settings,
     cluster: &str,

@@ -13,12 +13,12 @@ use reqwest::{Method, StatusCode};
 use std::io::Write as _;
 use std::time::Duration;
 
-/// Interval between progress requests.
+/// Interval between requests for the offload's status while the command waits for it to end.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Timeout of one request.
+/// Timeout of one request to the broker's REST API.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the command for a topic, or for each of its partitions.
+/// Runs `geminga admin offload` for a topic, or for each of its partitions.
 pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
     if !args.topic.is_persistent() {
         let text = format_args!("{}: a non-persistent topic has nothing to offload", args.topic);
@@ -38,7 +38,7 @@ pub(crate) async fn main(args: OffloadArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One line of output about an offload.
+/// Formats an offload's status as one line for the terminal.
 fn describe(progress: &OffloadProgress) -> String {
     let state = match progress.status {
         OperationState::NotRun => {
@@ -161,7 +161,7 @@ impl Broker {
     }
 }
 
-/// Converts an error response to a coded error.
+/// Converts an error response of the REST API to an error with a `GM-` code.
 fn refused(topic: &TopicName, status: StatusCode, body: &str) -> anyhow::Error {
     let why = serde_json::from_str::<ErrorBody>(body)
         .map_or_else(|_| format!("the broker returned {status}"), |body| body.reason);

@@ -156,7 +156,7 @@ pub(crate) fn raise_open_files() {
     }
 }
 
-/// Derives the connection limits from the limit on open files.
+/// Derives the maximum numbers of client connections from the process's limit on open files.
 pub(crate) fn connection_limits() -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let limits = ConnectionLimits::of_open_files(limit);
@@ -263,7 +263,7 @@ pub(crate) fn addresses(
     Ok(geminga_broker::advertised_addresses(pulsar.local_addr()?, http.local_addr()?, advertised))
 }
 
-/// SIGTERM and SIGINT.
+/// Listeners for SIGTERM and SIGINT, which ask a server to shut down.
 pub(crate) struct StopSignals(Signal, Signal);
 
 /// The signal that kills a process when a file exceeds `ulimit -f`. This is its number on Linux and BSD.
@@ -277,7 +277,7 @@ impl StopSignals {
         Ok(Self(signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?))
     }
 
-    /// Waits for either signal.
+    /// Waits for SIGTERM or SIGINT.
     pub(crate) async fn received(&mut self) {
         tokio::select! {
             _ = self.0.recv() => {}

@@ -136,7 +136,7 @@ pub(crate) fn storage(
     let config: Config = process::load("standalone", file, [("data_dir", dir)])?;
     let dir = process::absolute(&config.data_dir)?;
     let path = dir.join("metadata.redb");
-    // Check first, because opening the metadata would create a missing file.
+    // Check that the metadata file exists, because opening it would create it.
     anyhow::ensure!(
         path.exists(),
         "GM-6009: {} holds no standalone server's data. Pass --data-dir, or start the server there once",
@@ -168,7 +168,7 @@ pub(crate) async fn offline(
     let data_dir = data_dir.map(|path| path.to_string_lossy().into_owned().into());
     let config: Config = process::load("standalone", file, [("data_dir", data_dir)])?;
     let dir = process::absolute(&config.data_dir)?;
-    // Check first, because opening the metadata would create a missing file.
+    // Check that the metadata file exists, because opening it would create it.
     if !dir.join("metadata.redb").exists() {
         return Err(failure::coded(
             Code::LOSS_NOT_ACCEPTED,
@@ -205,7 +205,7 @@ async fn run_in(config: Config, dir: &Path) -> anyhow::Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let message_max = config.broker.max_message_size.0 as usize;
     let mut settings = config.bookie.config(dir.join("bookie"), &config.broker.cluster, message_max)?;
-    // There is no replica to repair from.
+    // A standalone server's bookie holds the only copy, so corrupt data cannot be repaired from a replica.
     settings.only_copy = true;
     settings.refuse_losses = !config.serve_damaged;
     let _lock = lock(disk.as_ref(), dir)?;
@@ -335,7 +335,8 @@ async fn start_broker(
     let pulsar = process::listen(config.bind, config.pulsar_port).await?;
     let http = process::listen(config.bind, config.http_port).await?;
     let addresses = process::addresses(&pulsar, &http, &config.advertised_host)?;
-    // The lease needs no keys. The redb store purges the leases of earlier processes when it opens.
+    // A standalone broker registers no keys under its metadata lease. The embedded metadata store (redb)
+    // purges the leases of earlier processes when it opens.
     let session = session::Settings { ttl: LEASE, keys: Vec::new() };
     let session = Session::start(metadata.clone(), clock.clone(), session, storage_tasks).await?;
     let one = QuorumSpec::new(1, 1, 1).expect("1/1/1 is a quorum");

@@ -11,7 +11,7 @@ use geminga_common::rng::Rng;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The magic number at the start of a stamped payload.
+/// The magic number at the start of a payload that carries its send time.
 const MAGIC: [u8; 8] = *b"gm-perf\x01";
 /// Size of the magic number and timestamp in bytes.
 pub(crate) const STAMP: usize = 16;
@@ -20,7 +20,7 @@ pub(crate) const STAMP: usize = 16;
 #[derive(Clone)]
 pub(crate) struct WallClock {
     clock: Arc<dyn Clock>,
-    /// Microseconds since 1970 at monotonic zero.
+    /// The wall-clock time at which the monotonic clock reads zero, in microseconds since 1970.
     epoch_us: u64,
 }
 
@@ -43,7 +43,7 @@ impl WallClock {
         self.clock.mono()
     }
 
-    /// Microseconds since 1970 at a monotonic time.
+    /// Converts a monotonic time to microseconds since 1970.
     pub(crate) fn wall_us(&self, at: Mono) -> u64 {
         self.epoch_us + at.as_micros() as u64
     }
@@ -56,7 +56,7 @@ pub(crate) struct Payloads {
 }
 
 impl Payloads {
-    /// Payloads of `size` bytes.
+    /// Creates a generator of payloads of `size` bytes, half of them random.
     pub(crate) fn new(size: usize, rng: &mut Rng) -> Self {
         let mut bytes = vec![b'.'; size];
         for chunk in bytes[..size.div_ceil(2)].chunks_mut(8) {
@@ -65,7 +65,7 @@ impl Payloads {
         Self { bytes }
     }
 
-    /// The next payload, stamped if it is large enough.
+    /// Returns the next payload. It carries the scheduled send time `intended_us` if it is large enough.
     pub(crate) fn next(&mut self, intended_us: u64) -> &[u8] {
         if let Some((magic, time)) = self.bytes.get_mut(..STAMP).map(|head| head.split_at_mut(8)) {
             magic.copy_from_slice(&MAGIC);

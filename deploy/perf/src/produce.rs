@@ -19,16 +19,16 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of messages sent by one producer before the next producer runs.
 const TURN: usize = 256;
-/// Maximum time that the pacing thread parks, so that it notices the end of the run.
+/// The longest time that the sending thread sleeps, so that it notices the end of the run.
 const PARK_MAX: Duration = Duration::from_millis(20);
 /// How long to wait for the last receipts.
 const DRAIN: Duration = Duration::from_secs(30);
 
-/// What the run and its pacing thread share.
+/// State shared between the main task of `perf produce` and the thread that sends the messages.
 struct Control {
     stop: AtomicBool,
     sent: AtomicU64,
-    /// The thread stops after sending this many messages.
+    /// The sending thread stops after this many messages.
     limit: AtomicU64,
     waker: Arc<Waker>,
 }
@@ -130,7 +130,7 @@ async fn open_producers(
     Ok(producers)
 }
 
-/// Starts the pacing thread, which returns the producers when it ends.
+/// Starts the thread that sends messages at their scheduled times. It returns the producers when it ends.
 fn start_pacer(
     args: &ProduceArgs,
     mut producers: Vec<Producer>,
@@ -151,7 +151,7 @@ fn start_pacer(
     let pacer = Pacer { producers, payloads, clock: clock.clone(), control: control.clone(), queue, turn };
     let (done, wait) = oneshot::channel();
     tasks.thread("perf-pacer", OnFailure::StopProcess, move || {
-        // The receiver is gone if the run ended with an error.
+        // The send fails if the run has already ended with an error, which is harmless.
         let _ = done.send(pacer.run());
     });
     wait
@@ -166,8 +166,8 @@ impl Pacer {
             for index in self.control.waker.take() {
                 self.queue.add(now, index);
             }
-            // Collect the due producers first, so that one that is immediately due again cannot starve the
-            // others or delay the stop.
+            // First collect all producers whose send time has come, so that one that is always behind
+            // schedule cannot starve the others or delay the end of the run.
             due.extend(std::iter::from_fn(|| self.queue.pop_due(now)));
             for index in due.drain(..) {
                 if let Some(next) = self.step(index, now)? {
@@ -196,8 +196,8 @@ impl Pacer {
         self.clock.wall_us(at) / 1000
     }
 
-    /// Sends one producer's due messages. Returns when to run it next, or `None` if it has reached
-    /// `--max-pending`.
+    /// Sends one producer's messages whose send time has come. Returns when to run it next, or `None` if it
+    /// has reached `--max-pending`.
     fn step(&mut self, index: usize, now: Mono) -> Result<Option<Mono>> {
         let publish_ms = self.publish_time_ms(now);
         let mut next = Some(now);

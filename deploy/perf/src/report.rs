@@ -17,11 +17,11 @@ use tokio::sync::{Notify, mpsc};
 /// The highest latency that can be recorded, in microseconds. Higher values are clamped.
 const LATENCY_US_MAX: u64 = 3_600_000_000;
 
-/// Shared counters of a run.
+/// The message counts and latency histograms of a run, shared by all producers or consumers.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     state: Mutex<State>,
-    /// Notified when `wanted` messages have been counted.
+    /// Notified when the run has counted the number of messages that `Recorder::reached` waits for.
     reached: Notify,
 }
 
@@ -41,10 +41,10 @@ struct State {
     wanted: u64,
 }
 
-/// Statistics of one progress interval.
+/// The statistics for one of the progress lines that are printed every second.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    /// Messages of the interval.
+    /// Number of messages since the previous progress line.
     pub(crate) messages: u64,
     bytes: u64,
     p50_ms: f64,
@@ -147,7 +147,7 @@ impl Recorder {
         }
     }
 
-    /// Time from the first entry to the last one.
+    /// Time from the first recorded entry to the last one.
     pub(crate) fn span(&self) -> Duration {
         let state = self.lock();
         state.first_at.map_or(Duration::ZERO, |first| state.last_at.saturating_sub(first))
@@ -159,7 +159,7 @@ impl Recorder {
         state.last_at.saturating_sub(state.restarted_at)
     }
 
-    /// Counts refused messages.
+    /// Counts messages that the broker rejected, and keeps the first reason.
     pub(crate) fn failed(&self, messages: u64, why: &str) {
         let mut state = self.lock();
         state.failed += messages;
@@ -188,7 +188,7 @@ impl Recorder {
         state.messages + state.interval_messages
     }
 
-    /// Ends the current interval and returns its statistics.
+    /// Returns the statistics since the previous progress line, and resets them.
     pub(crate) fn interval(&self) -> Progress {
         let state = &mut *self.lock();
         let progress = Progress {
@@ -237,7 +237,7 @@ impl Recorder {
 }
 
 impl Progress {
-    /// Prints the interval on standard error.
+    /// Prints one progress line, with throughput and latency, on standard error.
     pub(crate) fn print(&self, seconds: f64, note: &str) -> Result<()> {
         let per_second = self.messages as f64 / seconds;
         let megabytes = self.bytes as f64 / seconds / 1e6;
@@ -296,9 +296,9 @@ impl Report {
 pub(crate) struct Supervisor<'a> {
     /// Options of the run.
     pub(crate) common: &'a CommonArgs,
-    /// Its counters.
+    /// The run's message counts and latency histograms.
     pub(crate) recorder: &'a Recorder,
-    /// Its clock.
+    /// The clock that times the warm-up and the measurement.
     pub(crate) clock: &'a WallClock,
 }
 

@@ -39,7 +39,7 @@ impl Pace {
     }
 }
 
-/// A queue of producers, ordered by when they are next due.
+/// A queue of producers, ordered by their next send time.
 #[derive(Debug, Default)]
 pub(crate) struct DueQueue {
     times: BinaryHeap<Reverse<(Mono, usize)>>,
@@ -51,7 +51,7 @@ impl DueQueue {
         self.times.push(Reverse((at, index)));
     }
 
-    /// Removes and returns the next producer that is due.
+    /// Removes and returns the next producer whose send time has come.
     pub(crate) fn pop_due(&mut self, now: Mono) -> Option<usize> {
         let Reverse((at, index)) = *self.times.peek()?;
         if at > now {
@@ -61,7 +61,7 @@ impl DueQueue {
         Some(index)
     }
 
-    /// The earliest scheduled time.
+    /// The earliest time at which a queued producer must run.
     pub(crate) fn next_at(&self) -> Option<Mono> {
         self.times.peek().map(|Reverse((at, _))| *at)
     }

@@ -26,7 +26,7 @@ use std::fmt;
 /// Objects per listing request.
 const PAGE: usize = 1000;
 
-/// Why the check could not be made.
+/// Why `storage fsck` could not compare the object store with the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum FsckError {
     /// The metadata cannot be read.
@@ -64,7 +64,7 @@ fn next_step(error: &BlobError) -> &'static str {
         BlobError::Failed { .. } => {
             ". Check offload.url, offload.endpoint, the network, and that the object store is running"
         }
-        // These messages need no further advice.
+        // The texts of these errors need no added advice.
         BlobError::WrongStore(_) | BlobError::NotFound(_) | BlobError::Truncated(_) => "",
     }
 }
@@ -75,21 +75,21 @@ pub enum Finding {
     /// The object of an offloaded ledger does not exist.
     #[error("missing: {key} of {owner}; {}", consequence(.on_bookies))]
     Missing {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Topic and ledger.
+        /// The topic and ledger that refer to the object.
         owner: Owner,
-        /// Whether bookies hold the ledger too.
+        /// Whether bookies still hold the ledger whose object is missing.
         on_bookies: bool,
     },
     /// An object does not match the topic record.
     #[error("damaged: {key} of {owner}: {what}")]
     Damaged {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Topic and ledger.
+        /// The topic and ledger that refer to the object.
         owner: Owner,
-        /// What differs.
+        /// How the object differs from the topic's metadata record.
         what: String,
     },
     /// An object is both referenced by a topic and scheduled for deletion.
@@ -98,19 +98,19 @@ pub enum Finding {
          before it is deleted"
     )]
     Condemned {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Topic and ledger.
+        /// The topic and ledger that refer to the object.
         owner: Owner,
     },
     /// An object was written by a newer build.
     #[error("too new: {key} of {owner}: {what}; check it with a build as new as the brokers'")]
     TooNew {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Topic and ledger.
+        /// The topic and ledger that refer to the object.
         owner: Owner,
-        /// Which version.
+        /// Describes the object's format version, which this build cannot read.
         what: String,
     },
     /// An object that no metadata refers to.
@@ -119,9 +119,9 @@ pub enum Finding {
          deleted automatically"
     )]
     Unknown {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Its bytes.
+        /// The object's size in bytes.
         size: u64,
     },
     /// An unfinished multipart upload that no metadata refers to.
@@ -132,15 +132,15 @@ pub enum Finding {
     UnknownUpload {
         /// The key of the object being uploaded.
         key: String,
-        /// The upload id.
+        /// The id of the multipart upload.
         id: String,
     },
     /// A metadata record cannot be decoded. Its objects are reported as unknown.
     #[error("unreadable record: {record}: {why}; its objects are reported as unknown")]
     Unreadable {
-        /// Its key.
+        /// The key of the metadata record that cannot be decoded.
         record: String,
-        /// The error.
+        /// The decoding error.
         why: String,
     },
 }
@@ -176,7 +176,7 @@ fn consequence(on_bookies: &bool) -> &'static str {
 pub struct Owner {
     /// The topic's name, or its record's key if that is not a valid name.
     pub topic: String,
-    /// The ledger.
+    /// The id of the offloaded ledger.
     pub ledger: LedgerId,
 }
 
@@ -186,18 +186,18 @@ impl fmt::Display for Owner {
     }
 }
 
-/// The result of a check.
+/// The result of `storage fsck`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// Referenced objects that passed the check.
+    /// Number of objects that the metadata refers to and that passed the check.
     pub referenced: usize,
-    /// Their bytes.
+    /// Total size in bytes of the referenced objects that passed the check.
     pub bytes: u64,
     /// Uploads in progress, or left by a stopped broker. The topic's next owner finishes or abandons them.
     pub under_way: usize,
     /// Objects that are scheduled for deletion.
     pub to_be_removed: usize,
-    /// The discrepancies.
+    /// The discrepancies between the bucket and the metadata.
     pub findings: Vec<Finding>,
 }
 
@@ -394,7 +394,8 @@ impl Verdict {
     }
 }
 
-/// Checks one ledger in a referenced object. `listed` is the object's size in the listing.
+/// Checks an offloaded ledger's object against the metadata. `listed` is the object's size in the bucket
+/// listing, if it was listed.
 async fn object(
     blobs: &dyn BlobStore,
     key: &str,

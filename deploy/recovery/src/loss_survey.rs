@@ -12,52 +12,52 @@ use geminga_common::metadata::{MetaError, MetadataStore, list_all};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The entries that survive in the store.
+/// Tells which entries a standalone server's bookie store still has after a data loss.
 pub trait Survivors {
     /// The ranges of entry ids within `ids` that the store has or may have, ascending.
     fn present(&self, ledger: LedgerId, ids: IdRange) -> Vec<IdRange>;
     /// For an open ledger: its last present entry, and the last entry known to have existed because it was
     /// acknowledged or lay in a corrupt region.
     fn tail(&self, ledger: LedgerId) -> (Option<EntryId>, Option<EntryId>);
-    /// Whether the loss may include entries of this ledger.
+    /// Whether the data loss that the store knows of may include entries of this ledger.
     fn has_accepted_loss(&self, ledger: LedgerId) -> bool;
 }
 
 /// A ledger that has lost entries, or may have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LedgerLoss {
-    /// The ledger.
+    /// The id of the affected ledger.
     pub ledger: LedgerId,
     /// Lost entry ranges, ascending.
     pub lost: Vec<IdRange>,
     /// `Some` if the ledger was open, so that later entries may be lost too. Holds the last surviving entry,
     /// or `None` if no entry survives.
     pub open_behind: Option<Option<EntryId>>,
-    /// The incarnations of the store that the ledger's ensembles name.
+    /// The incarnations of the standalone server's bookie that appear in the ledger's ensembles.
     pub counts_on: BTreeSet<Incarnation>,
 }
 
 impl LedgerLoss {
-    /// Entries that are known to be lost.
+    /// Number of the ledger's entries that are known to be lost.
     #[must_use]
     pub fn entries(&self) -> u64 {
         self.lost.iter().map(|run| run.last.0 - run.first.0 + 1).sum()
     }
 }
 
-/// The losses of one topic or cursor log.
+/// The lost entries of one topic or cursor log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnerLoss {
     /// The topic's name, or the cursor log's key.
     pub owner: String,
-    /// Whether it is a cursor log, which holds subscription positions instead of messages.
+    /// Whether `owner` is a cursor log, which holds subscription positions instead of messages.
     pub cursors: bool,
-    /// Its ledgers that lost something or were open.
+    /// The topic's or cursor log's ledgers that lost entries, or were open and may have.
     pub ledgers: Vec<LedgerLoss>,
 }
 
 impl OwnerLoss {
-    /// Entries that are known to be lost.
+    /// Number of entries known to be lost, over all ledgers of the topic or cursor log.
     #[must_use]
     pub fn entries(&self) -> u64 {
         self.ledgers.iter().map(LedgerLoss::entries).sum()
@@ -86,13 +86,13 @@ impl fmt::Display for OwnerLoss {
     }
 }
 
-/// Why the survey failed.
+/// Why the lost entries could not be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
     /// Metadata cannot be read.
     #[error(transparent)]
     Metadata(#[from] MetaError),
-    /// A record cannot be read.
+    /// A metadata record cannot be decoded. Holds its key and the error.
     #[error("the record {0} cannot be read: {1}")]
     Record(String, String),
     /// A ledger has copies on other bookies. Repair can restore it, so no loss needs to be accepted.
@@ -189,7 +189,8 @@ async fn survey_owner(
     Ok((!ledgers.is_empty()).then_some(OwnerLoss { owner, cursors, ledgers }))
 }
 
-/// The incarnations of the store in a ledger's ensembles. Fails if they include another bookie.
+/// Returns the incarnations of the standalone server's bookie in a ledger's ensembles. Fails if the ensembles
+/// include another bookie.
 fn counted_on(
     ledger: LedgerId,
     fragments: &[Fragment],

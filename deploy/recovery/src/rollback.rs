@@ -32,7 +32,8 @@ impl Coded for AcceptError {
     }
 }
 
-/// Lets the waiting bookies resume. Advances the id counters, so that no ledger or topic id is issued twice.
+/// Accepts a metadata rollback, so that the bookies that detected it resume. Advances the id counters, so
+/// that no ledger or topic id is issued twice.
 ///
 /// # Errors
 /// See [`AcceptError`]. Calling it again is safe.
@@ -41,7 +42,8 @@ pub async fn accept(meta: &dyn MetadataStore, keys: &Keys, waiting: &[Waiting]) 
     if !live.is_empty() {
         return Err(AcceptError::Running(live.join(", ")));
     }
-    // A new topic with a forgotten topic's id would inherit that topic's subscriptions.
+    // Skip the topic ids that the rollback may have erased. A new topic with such an id would inherit the
+    // erased topic's subscriptions.
     topic_ids::pass_over(meta, keys).await?;
     Ok(rollback_detection::accept(meta, keys, waiting).await?)
 }

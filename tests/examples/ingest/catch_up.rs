@@ -52,7 +52,7 @@ impl Reader {
     }
 }
 
-/// The main function of the reader process.
+/// The main function of the child process (`ingest drain`) that rereads the ledgers.
 pub(crate) async fn drain(args: Args) -> Result<()> {
     let words: Vec<&str> = args.of.split(' ').collect();
     let [address, incarnation, first, entries] = words[..] else { bail!("--of wants four words") };

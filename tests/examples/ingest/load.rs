@@ -30,7 +30,7 @@ pub(crate) struct Load {
     sent: u64,
 }
 
-/// The result of a run.
+/// The number of entries added in one measurement, its duration and the add latencies.
 pub(crate) struct Taken {
     pub(crate) entries: u64,
     pub(crate) took: Duration,
@@ -57,17 +57,17 @@ impl Load {
         Self { rpc, to, tasks, payload: payload.into(), ledger: first, sent: 0 }
     }
 
-    /// The gRPC client.
+    /// The gRPC client that sends the adds.
     pub(crate) fn rpc(&self) -> Arc<GrpcBookies> {
         self.rpc.clone()
     }
 
-    /// The bookie.
+    /// The bookie that receives the adds.
     pub(crate) fn to(&self) -> BookieRef {
         self.to.clone()
     }
 
-    /// The lowest ledger written to.
+    /// The lowest id among the ledgers that receive adds.
     pub(crate) fn first_ledger(&self) -> u64 {
         self.ledger
     }
@@ -86,8 +86,8 @@ impl Load {
         (ledger, Entry::new(ledger, EntryId(id), header, self.payload.clone()))
     }
 
-    /// Sends adds for `secs` seconds, at `rate` entries per second or as fast as the window allows. Latency
-    /// is measured from the time at which an entry was due.
+    /// Sends adds for `secs` seconds, at `rate` entries per second or as fast as the limits on unacknowledged
+    /// adds allow. Latency is measured from the time at which an entry was due.
     pub(crate) async fn run(&mut self, secs: u64, rate: Option<f64>) -> Result<Taken> {
         let window = (IN_FLIGHT / self.payload.len().max(1)).clamp(4, IN_FLIGHT_ENTRIES);
         let seen = Arc::new(Seen {

@@ -37,7 +37,8 @@ pub(crate) struct Args {
     pub(crate) count: u64,
     pub(crate) gb: f64,
     pub(crate) shards: u16,
-    /// For `drain`: the bookie's address and incarnation, the first ledger, and the number of entries.
+    /// For the child process `ingest drain`, which reads ledgers: the bookie's address and incarnation, the
+    /// first ledger, and the number of entries.
     pub(crate) of: String,
 }
 
@@ -94,7 +95,7 @@ fn main() -> Result<()> {
     let what = words.next().context("ingest bookie | quorum | ledgers")?;
     let args = Args::parse(words)?;
     if what == "drain" {
-        // Set before any thread is spawned, so that all threads inherit it.
+        // Lower the CPU priority before any thread is spawned, so that all threads inherit it.
         rustix::process::setpriority_process(None, 19)?;
     }
     // Use the server's allocator and its thread count: one for every two cores.

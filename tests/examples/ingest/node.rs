@@ -27,7 +27,7 @@ pub(crate) fn config(name: &str, dir: &Path, shards: u16) -> Result<Config> {
     Ok(config)
 }
 
-/// The child's main function. Serves until stdin closes, and answers each input line with
+/// The main function of the bookie child process. Serves until stdin closes, and answers each input line with
 /// the store's counters.
 pub(crate) async fn serve(args: &Args) -> Result<()> {
     let name = args.dir.file_name().and_then(|name| name.to_str()).context("a directory with a name")?;
@@ -73,7 +73,7 @@ pub(crate) struct Done {
     pub(crate) journal: f64,
     pub(crate) segments: f64,
     pub(crate) cached: f64,
-    /// CPU seconds of its process.
+    /// CPU seconds that the bookie's process has used.
     pub(crate) cpu: f64,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct Node {
     stdout: BufReader<ChildStdout>,
     pub(crate) address: String,
     pub(crate) store: BookieRef,
-    /// Time from spawn to the ready line.
+    /// Time from spawning the bookie process until it reported that it is ready.
     pub(crate) ready: Duration,
 }
 
@@ -93,7 +93,7 @@ impl Node {
         Self::with_journal(dir, None, shards)
     }
 
-    /// Like `start`, with an optional separate journal directory.
+    /// Starts a bookie process, optionally with its journal in a separate directory.
     pub(crate) fn with_journal(dir: &Path, journal: Option<&Path>, shards: u16) -> Result<Self> {
         let begun = Instant::now();
         let mut child = Command::new(std::env::current_exe()?)
@@ -118,7 +118,7 @@ impl Node {
         Ok(Self { child, stdin, stdout, address, store, ready: begun.elapsed() })
     }
 
-    /// Sends the command `figures` or `flush` and returns the counters.
+    /// Sends the bookie process `figures` (report only) or `flush` (flush first), and returns its counters.
     pub(crate) fn ask(&mut self, word: &str) -> Result<Done> {
         writeln!(self.stdin, "{word}")?;
         let mut line = String::new();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The file's size. Writes wrap around at the end.
+/// The size of the file that the disk benchmark writes. Writes wrap around at its end.
 const FILE: u64 = 128 << 20;
 
 /// Returns the bytes per second of `in_flight` threads that each write `size` bytes at a time.
@@ -38,8 +38,8 @@ pub(crate) fn synced_writes(dir: &Path, size: usize, in_flight: usize, secs: u64
     Ok(rate)
 }
 
-/// Like `synced_writes`, with a spinning thread on each core. A virtual disk often shares the guest's cores,
-/// and is slower when they are busy.
+/// Measures the bytes per second of synced writes while a thread spins on each core. A virtual disk often
+/// shares the guest's cores, and is slower when they are busy.
 pub(crate) fn synced_writes_on_busy_cores(
     dir: &Path,
     size: usize,

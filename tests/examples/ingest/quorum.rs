@@ -149,7 +149,7 @@ async fn write(
     let (mut sent, mut acked) = (0, 0);
     loop {
         let sending = Instant::now() < until;
-        // Drain first, or the pending adds would be charged to the next measurement.
+        // Wait until all adds are acknowledged, or they would be charged to the next measurement.
         if !sending && acked == sent {
             return Ok(acked);
         }

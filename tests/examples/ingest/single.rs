@@ -12,7 +12,7 @@ const JOURNAL_FILES: u64 = 3;
 
 /// The results of one repetition of the benchmark.
 struct Round {
-    /// Entries per second.
+    /// Entries that the bookie stored per second.
     rate: f64,
     /// Bytes per second written to the journal; `segments` is the same for segments.
     journal: f64,
@@ -21,7 +21,8 @@ struct Round {
     batch: f64,
     /// The bookie's CPU seconds per GB of payload.
     cpu_per_gb: f64,
-    /// Bytes per second of the plain loop: with one writer, with four, and with four on busy cores.
+    /// The disk's bytes per second in a plain loop of synced writes: with one writer, with four, and with
+    /// four on busy cores.
     disk: [f64; 3],
     /// p50, p99 and p99.9 latency at half the maximum rate, in microseconds.
     half: [u64; 3],
@@ -71,7 +72,8 @@ async fn run_in(args: &Args, node: &mut Node, load: &mut Load) -> Result<()> {
     Ok(())
 }
 
-/// Runs a round on a new store and deletes it, so that disk use does not grow with the number of rounds.
+/// Runs one repetition of the benchmark on a new store and then deletes the store, so that disk use does not
+/// grow.
 async fn round_of_new_store(args: &Args, size: usize) -> Result<Round> {
     let name = format!("b{size}");
     std::fs::create_dir_all(args.dir.join(&name))?;

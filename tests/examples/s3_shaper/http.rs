@@ -5,7 +5,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Maximum size of a head, in bytes.
+/// Maximum size of an HTTP start line and headers, in bytes.
 const HEAD_MAX: usize = 64 << 10;
 
 /// A connection with its read buffer.
@@ -17,14 +17,14 @@ pub(crate) struct Conn {
 /// The start line and headers, unmodified.
 pub(crate) struct Head(String);
 
-/// How a body ends.
+/// How an HTTP body is delimited: by a known length or by chunked encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Length {
     Bytes(u64),
     Chunked,
 }
 
-/// How much of a body is still to come.
+/// How much of an HTTP body has not been read yet.
 pub(crate) enum Body {
     Left(u64),
     /// Bytes until the next chunk-size line, and whether the current chunk is the last.
@@ -62,7 +62,8 @@ impl Head {
         headers.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
     }
 
-    /// Returns the body's framing. Set `answer` for a response; a response to HEAD needs separate handling.
+    /// Returns how the body after these headers is delimited. Set `answer` for a response; a response to HEAD
+    /// needs separate handling.
     pub(crate) fn length(&self, answer: bool) -> Result<Length> {
         if answer && matches!(self.word(1), "204" | "304") {
             return Ok(Length::Bytes(0));
@@ -93,7 +94,8 @@ impl Conn {
         Ok(self.stream.read_buf(&mut self.buffer).await? > 0)
     }
 
-    /// Reads the next head. Returns `None` if the peer closed the connection between messages.
+    /// Reads the next start line and headers. Returns `None` if the peer closed the connection between
+    /// messages.
     pub(crate) async fn head(&mut self) -> Result<Option<Head>> {
         loop {
             if let Some(at) = self.buffer.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
@@ -152,7 +154,7 @@ impl Conn {
         }
     }
 
-    /// Drops a body.
+    /// Reads and discards an HTTP body.
     pub(crate) async fn skip(&mut self, length: &Length) -> Result<()> {
         let mut body = length.body();
         while let Some(mut piece) = self.body(&mut body, usize::MAX).await? {

@@ -7,7 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Limits and faults; the default is none.
+/// The latency, bandwidth limits and faults that the proxy applies. The default applies none.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Steering {
     first_byte_ms: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Steering {
     slow_mb_s: f64,
 }
 
-/// What happens to a request.
+/// Whether the proxy forwards a request normally, answers `503 SlowDown`, or forwards it at a low rate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     Pass,
@@ -42,7 +42,7 @@ struct Counts {
     last: Option<Instant>,
 }
 
-/// Limits and counts of all connections.
+/// The proxy's settings, traffic counters and random number generator, shared by all connections.
 pub(crate) struct Shared(Mutex<(Steering, Counts, SmallRng)>);
 
 /// Counts a GET as in flight until dropped.

@@ -6,10 +6,10 @@
 use crate::alloc::bounded;
 use geminga_bookie::fuzz;
 
-/// Formats; the first byte of the input chooses one.
+/// Number of disk formats that this target fuzzes. The first input byte selects one.
 pub const KINDS: u8 = 6;
 
-/// Runs the target.
+/// Decodes one fuzz input as the bookie disk format that its first byte selects.
 pub fn run(data: &[u8]) {
     let Some((&kind, bytes)) = data.split_first() else { return };
     bounded((64 << 10) + 128 * data.len(), || match kind % KINDS {

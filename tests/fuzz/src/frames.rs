@@ -19,7 +19,7 @@ use prost::Message as _;
 /// bytes on the wire.
 const GROWTH: usize = 256;
 
-/// Runs the target.
+/// Runs the frame splitter and command decoder checks on one fuzz input.
 pub fn run(data: &[u8]) {
     bounded((64 << 10) + GROWTH * data.len(), || {
         fuzz_frames(data);
@@ -56,8 +56,8 @@ fn arrival(data: &[u8]) {
     }
 }
 
-/// If the generated decoder accepts a command, the hand-written one may reject it only for a
-/// missing required field.
+/// Checks that if the decoder generated from the protobuf schema accepts a command, the hand-written one
+/// rejects it only for a missing required field.
 fn known_commands(data: &[u8]) {
     let Ok(full) = BaseCommand::decode(data) else { return };
     let fair = |refused: Option<&DecodeError>| {

@@ -20,7 +20,7 @@ use prost::Message as _;
 /// Allocation limit for decompression: the largest payload, doubled because a vector grows by doubling.
 const UNFOLDED: usize = 129 << 20;
 
-/// Runs the target. The first byte chooses what the rest is.
+/// Checks one fuzz input. Its first byte selects how the rest is parsed, such as metadata or a batch.
 pub fn run(data: &[u8]) {
     let Some((&kind, rest)) = data.split_first() else { return };
     bounded((64 << 10) + 256 * data.len(), || match kind % 6 {
@@ -92,7 +92,8 @@ fn batch(bytes: &[u8]) {
     }
 }
 
-/// Checks that parsed parts match the input and survive re-encoding.
+/// Parses the input as an entry (message metadata and payload), and checks that the parts match the input and
+/// survive re-encoding.
 fn whole(bytes: &[u8]) {
     let Ok(parts) = parse_payload(Bytes::copy_from_slice(bytes)) else { return };
     let sound = parts.verify_checksum().is_ok();
@@ -123,7 +124,8 @@ fn compressed(bytes: &[u8]) {
     };
     let mut out = BytesMut::new();
     encode_payload(&metadata, payload, &mut out);
-    // The best ratio is 255 for LZ4, less for Snappy, and 1032 for deflate. Others get the absolute limit.
+    // The highest compression ratio is 255 for LZ4, less for Snappy, and 1032 for deflate. Others get the
+    // absolute limit.
     let fair = match kind % 6 {
         1 | 4 => (64 << 10) + payload.len() * 300,
         2 => (128 << 10) + payload.len() * 2200,

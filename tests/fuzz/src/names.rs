@@ -11,7 +11,7 @@ use geminga_common::names::{
     percent_decode, percent_encode,
 };
 
-/// Runs the target.
+/// Runs the name and metadata key checks on one fuzz input.
 pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     bounded((64 << 10) + 32 * data.len(), || {
@@ -69,7 +69,7 @@ fn topic_name(topic: &TopicName) {
     assert_eq!(percent_decode(&topic.local_encoded()).as_deref(), Some(topic.local()));
     let base = topic.base();
     match topic.partition_index() {
-        // The base of `x-partition-1-partition-2` itself looks like a partition.
+        // Skip names such as `x-partition-1-partition-2`, whose parent topic itself looks like a partition.
         Some(index) if base.partition_index().is_none() => assert_eq!(&base.partition(index), topic),
         Some(_) => assert!(topic.as_str().starts_with(base.as_str())),
         None => assert_eq!(&base, topic),
@@ -86,7 +86,7 @@ fn topic_name(topic: &TopicName) {
     assert!(bundle.contains(topic));
 }
 
-/// Parses arbitrary text as a key, with and without the root prefix.
+/// Parses arbitrary text as a metadata key, with and without the prefix that all keys share.
 fn foreign_key(text: &str) {
     let keys = Keys::new("c");
     for key in [text.to_owned(), format!("{}{text}", keys.root())] {

@@ -15,16 +15,16 @@ use geminga_offload::format::footer::{Footer, Trailer};
 use geminga_offload::format::{ENTRY_HEADER_LEN, TRAILER_LEN, check_header, header};
 use geminga_offload::writer::{IndexedEntry, LedgerTotals, ObjectLayout, ObjectWriter};
 
-/// Number of modes. The first input byte selects one.
+/// Number of ways in which this target turns an input into an object. The first input byte selects one.
 pub const KINDS: u8 = 6;
 /// Base allocation limit, which covers zstd's own buffers.
 const ALLOCATION_MAX: usize = 2 << 20;
 /// Size of a footer's fixed part, before the attributes.
 const FOOTER_FIXED: usize = 64;
-/// Size of a directory row without its reserved bytes.
+/// Size of one ledger's row in the directory of an object with several ledgers, without the reserved bytes.
 const ROW: usize = 36;
 
-/// Runs the target.
+/// Runs the offloaded object check that the first byte of the fuzz input selects.
 pub fn run(data: &[u8]) {
     let Some((&kind, bytes)) = data.split_first() else { return };
     bounded(ALLOCATION_MAX + 128 * data.len(), || match kind % KINDS {
@@ -130,7 +130,7 @@ fn forged_directory(bytes: &[u8]) {
             at = at.wrapping_add(row.shape.size);
         }
     }
-    // `seal` adds the last row's offset and size, so skip inputs where that overflows.
+    // `Directory::seal` adds the last row's offset and size, so skip inputs where that sum overflows.
     let Some(last) = rows.last() else { return };
     if last.offset.checked_add(last.shape.size).is_none() {
         return;
@@ -219,7 +219,8 @@ fn damaged(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     Ok(())
 }
 
-/// Like `damaged`, for an object with several ledgers.
+/// Writes an object with several ledgers from the input, corrupts it, and checks the entries that remain
+/// readable.
 fn damaged_together(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     let (mut written, mut object, mut rows) = (Vec::new(), Vec::new(), Vec::new());
     let mut ledger = LedgerId(0);

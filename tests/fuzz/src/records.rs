@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
-/// Kinds of record; the first byte of the input chooses one.
+/// Number of record types that this target fuzzes. The first input byte selects one.
 pub const KINDS: u8 = 12;
 
 /// Allocation limit for cursor logs. A range of 2^32 acknowledged ids takes ten bytes in a record, but one
@@ -20,7 +20,7 @@ pub const KINDS: u8 = 12;
 const HOLES: usize = 64 << 20;
 const HOLES_INPUT: usize = 512;
 
-/// Runs the target.
+/// Decodes one fuzz input as the record type that its first byte selects.
 pub fn run(data: &[u8]) {
     let Some((&kind, bytes)) = data.split_first() else { return };
     let limit = if kind % KINDS == 4 { HOLES } else { (64 << 10) + 512 * data.len() };
@@ -77,7 +77,7 @@ fn topic_record(bytes: &[u8]) {
 
 fn cursor_log(bytes: &[u8]) {
     let Ok(records) = cursor::decode(bytes) else { return };
-    // The packer splits very large records, so they would not compare equal after a round trip.
+    // Skip very large records. The cursor log's encoder splits them, so they would differ after a round trip.
     let holes = |record: &Record| match record {
         Record::Create(cursor) | Record::State(cursor) => cursor.image.acked.holes.len(),
         Record::Reset(_, acked) => acked.holes.len(),

@@ -1,4 +1,5 @@
-//! Fuzzes the messages between brokers and bookies: packed tables and control messages.
+//! Fuzzes the RPC messages between brokers and bookies: packed tables, which describe many entries in one
+//! message, and control messages.
 //!
 //! Checks that nothing panics, allocation is proportional to the input, and decoded messages round-trip. Some
 //! modes fix the checksums, so that the fuzzer reaches the code behind them.
@@ -13,13 +14,13 @@ use geminga_proto::bookie as wire;
 use geminga_proto::packed::Packed;
 use prost::Message as _;
 
-/// Kinds of message; the first byte of the input chooses one.
+/// Number of RPC message types that this target fuzzes. The first input byte selects one.
 pub const KINDS: u8 = 6;
 
 const HEAD: usize = 24;
 const ROW: usize = 48;
 
-/// Runs the target.
+/// Decodes one fuzz input as the RPC message type that its first byte selects.
 pub fn run(data: &[u8]) {
     let Some((&kind, bytes)) = data.split_first() else { return };
     bounded((64 << 10) + 128 * data.len(), || match kind % KINDS {
@@ -52,8 +53,8 @@ fn entries(packed: Packed) {
     assert_eq!(pack_entries(ledger, &entries).into_blob(), packed.into_blob());
 }
 
-/// Builds a table with a valid header and checksums. Input: the table's length (two bytes),
-/// the table, the data.
+/// Builds a packed RPC message with a valid header and checksums, and passes it to `then`. Input: the length
+/// of its table of rows (two bytes), the table, the data.
 fn mended(bytes: &[u8], magic: [u8; 4], then: fn(Packed)) {
     let Some((len, rest)) = bytes.split_first_chunk::<2>() else { return };
     let (table, data) = rest.split_at(usize::from(u16::from_le_bytes(*len)).min(rest.len()));
@@ -97,7 +98,8 @@ fn refusal(bytes: &[u8]) {
     assert_eq!(convert::control_error(&convert::control_refusal(&control)), control);
 }
 
-/// An error code from a newer version round-trips as an unknown outcome.
+/// Normalizes an error text for comparison: an error code from a newer version is re-encoded as "unknown
+/// outcome".
 fn settled(text: &str) -> String {
     text.replace("unrecognized error code from the bookie", "the bookie reported an unknown outcome")
 }

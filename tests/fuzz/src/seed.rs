@@ -36,7 +36,7 @@ use std::sync::Arc;
 
 /// A complete offloaded object, in hex.
 const OBJECT: &str = include_str!("../../../broker/offload/src/format/golden.txt");
-/// One format per line, `name: hex`.
+/// A sample of each of the bookie's disk formats, one per line as `name: hex`.
 const GOLDEN: &str = include_str!("../../../bookie/src/format/golden.txt");
 
 type Seeds = Vec<(String, Vec<u8>)>;
@@ -277,7 +277,7 @@ fn formats() -> Seeds {
             _ => 4,
         };
         seeds.push((name.replace(' ', "-"), kind(number, &bytes)));
-        // Also add the body alone, because the target builds the header itself.
+        // Also add a seed without the format's header, for the fuzz mode that builds the header itself.
         match name {
             "journal batch" => {
                 seeds.push(("records".into(), kind(0, &[&[8, 0, 0, 0], &bytes[40..]].concat())))
@@ -338,7 +338,8 @@ fn rpc() -> Seeds {
     ]
 }
 
-/// Seeds from the golden object, plus fixed pseudo-random bytes for the modes that read the input as choices.
+/// Returns the `objects` target's seeds: parts of a valid offloaded object, and fixed pseudo-random bytes for
+/// the modes that read the input as choices.
 fn objects() -> Seeds {
     let digits = OBJECT.trim().as_bytes().chunks_exact(2);
     let digit =

@@ -33,7 +33,7 @@ fn runtime() -> &'static Runtime {
     })
 }
 
-/// Runs the target.
+/// Runs one fuzz input as a script of client actions against a new in-process broker.
 pub fn run(data: &[u8]) {
     runtime().block_on(async {
         let broker = broker::Running::start().await;

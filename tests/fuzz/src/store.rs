@@ -101,14 +101,14 @@ fn base() -> &'static SimDisk {
     })
 }
 
-/// The answers that the damage so far permits.
+/// Which bad read results the corruption applied so far excuses: only `Unknown`, or wrong answers too.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Excuse {
     Unknown,
     Anything,
 }
 
-/// Runs the target. The input is a list of changes.
+/// Reads the fuzz input as a list of corruptions, applies them to a valid store, and checks the store.
 pub fn run(data: &[u8]) {
     let disk = base().fork();
     let mut files = disk.files();
@@ -175,7 +175,7 @@ fn change(
     Ok(())
 }
 
-/// Changes bytes in a batch, block, footer or identity, and fixes its checksum.
+/// Changes bytes in a journal batch, segment block, segment footer or identity file, and fixes its checksum.
 fn sealed(u: &mut Unstructured<'_>, disk: &SimDisk, path: &Path) -> arbitrary::Result<()> {
     let mut bytes = disk.bytes(path).expect("the disk lists it");
     if bytes.len() < 200 {

@@ -5,8 +5,8 @@ use crate::plan::Plan;
 use crate::world::Sim;
 use geminga_common::rng::Rng;
 
-/// An owner at epoch 2 reads a record of epoch 1, which `other` then overwrites. Returns the epoch that the
-/// owner commits, or `None` if it gives up.
+/// Simulates a new owner (epoch 2) that reads the topic record of epoch 1, which is then overwritten with
+/// `other`. Returns the epoch that the owner commits, or `None` if it gives up.
 fn first_commit_over(other: Topic) -> Option<u64> {
     let plan = Plan { windows: Vec::new(), ..Plan::new(&mut Rng::seeded(1)) };
     let sim = Sim::new(1, plan.clone(), false);
@@ -36,7 +36,8 @@ fn first_commit_over(other: Topic) -> Option<u64> {
     outcome
 }
 
-/// A repair's commit keeps the previous owner's epoch and must not be mistaken for a takeover (seed 1002305).
+/// Repair rewrites the topic record with the previous owner's epoch. A new owner must not mistake that for a
+/// takeover (regression seed 1002305).
 #[test]
 fn first_commit_is_retried_after_a_concurrent_repair() {
     assert_eq!(first_commit_over(Topic { epoch: 1, op_id: 12, ..Topic::default() }), Some(2));

@@ -20,7 +20,8 @@ impl Checker {
         self.lost.insert(me.clone());
     }
 
-    /// Records that a writer learned of a member's data loss. `amid` means during an ensemble change.
+    /// Records that a writer learned that a bookie in its ensemble lost data. `amid` means that it learned
+    /// this during an ensemble change.
     pub(crate) fn told_lost(&mut self, ledger: LedgerId, member: &BookieRef, amid: bool) {
         if self.ledgers.entry(ledger).or_default().told_lost.insert(member.clone()) {
             self.seen.losses_told += 1;
@@ -73,7 +74,8 @@ impl Checker {
         })
     }
 
-    /// Checks that other stores hold all of this store's required entries, when repair declares it unneeded.
+    /// Called when repair declares that no ledger depends on `store`. Checks that other stores hold all of
+    /// its entries that must not be lost.
     pub(super) fn let_go(&mut self, store: &BookieRef) {
         self.seen.let_go += 1;
         let alone = |(id, entry, members): &(LedgerId, EntryId, Vec<&BookieRef>)| {
@@ -87,16 +89,16 @@ impl Checker {
         }
     }
 
-    /// Whether `victim` can be lost safely: each of its required entries is on another healthy store or
-    /// readable on the damaged store `hurt`, and open ledgers stay recoverable.
+    /// Whether the store `victim` can be lost safely: each of its entries that must survive is on another
+    /// healthy store or readable on the damaged store `hurt`, and open ledgers stay recoverable.
     pub(crate) fn bears_the_loss_of(
         &self,
         victim: &BookieRef,
         hurt: &BookieRef,
         readable: impl Fn(LedgerId, EntryId) -> bool,
     ) -> bool {
-        // Recovery needs fewer than Qa slots without a healthy store. A broker that still lists the victim
-        // may yet add it to the last fragment (seeds 16358, 37797).
+        // A ledger is recoverable only if fewer than an ack quorum of its ensemble are damaged or missing. A
+        // broker that still lists `victim` may yet add it to the ensemble (seeds 16358, 37797).
         let undecidable = |l: &super::Ledger| {
             let last = l.fragments().len().saturating_sub(1);
             let unsound = |at: usize, slot: &Option<BookieRef>| match slot {
@@ -124,7 +126,7 @@ impl Checker {
             })
     }
 
-    /// Whether some required entry of `store` is on no other healthy store.
+    /// Whether `store` holds an entry that must not be lost and is on no other healthy store.
     pub(crate) fn is_alone_on(&self, store: &BookieRef) -> bool {
         let others =
             |m: &&BookieRef, id, entry| **m != *store && !self.lost.contains(*m) && self.holds(m, id, entry);
@@ -137,7 +139,7 @@ impl Checker {
         self.durable.get(&(me.clone(), ledger)).is_some_and(|ids| ids.contains(&id))
     }
 
-    /// Whether every required entry has a write quorum of copies on healthy stores.
+    /// Whether every entry that must not be lost has a write quorum of copies on healthy stores.
     pub(crate) fn fully_replicated(&self) -> bool {
         self.missing().is_none()
     }
@@ -160,7 +162,8 @@ impl Checker {
                 };
                 for slot in quorum.write_order(entry) {
                     let member = fragment.ensemble[slot as usize].as_ref();
-                    // Ignore the hung bookie, because its missing entries cannot be repaired.
+                    // Ignore a bookie that the simulation hung permanently, because repair cannot copy
+                    // entries to it.
                     let hung = member.is_some() && member == self.hung.as_ref();
                     let good = |m: &BookieRef| !self.lost.contains(m) && self.holds(m, *id, entry);
                     if !hung && !member.is_some_and(good) {

@@ -33,7 +33,7 @@ pub(crate) struct Ledger {
     pub(crate) closed: Option<ClosedLedger>,
     pub(crate) acked: Option<EntryId>,
     contents: BTreeMap<EntryId, Content>,
-    /// Stores whose loss the writer learned of while they were in its ensemble.
+    /// Stores in this ledger's ensemble whose data loss the ledger's writer learned of.
     told_lost: BTreeSet<BookieRef>,
     pub(crate) tombstoned: bool,
 }
@@ -54,7 +54,7 @@ impl Ledger {
     }
 }
 
-/// Coverage counters for rare code paths.
+/// Counts of rare simulation events, which show whether the seeds reach the rare code paths.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Seen {
     pub(crate) acked: u64,
@@ -133,7 +133,8 @@ pub(crate) struct Checker {
     /// Each store's durable watermark (the ledger id up to which it rejects adds), and the sequence number of
     /// the call that set it.
     watermarks: BTreeMap<BookieRef, (LedgerId, u64)>,
-    /// The last watermark sent to each store. It may be durable even if a crash prevented the response.
+    /// The last watermark (the ledger id up to which adds are rejected) sent to each store. It may be durable
+    /// even if a crash prevented the response.
     watermarks_told: BTreeMap<BookieRef, LedgerId>,
     ack: u32,
     pub(crate) topic: Topic,
@@ -190,7 +191,7 @@ impl Checker {
         }
     }
 
-    /// Checks an entry that a writer has just acknowledged.
+    /// Checks an entry that a writer has just acknowledged. An ack quorum of bookies must hold it durably.
     pub(crate) fn acked(&mut self, record: &LedgerRecord, entry: EntryId, message: u64, now: Us) {
         let id = record.id;
         let fragment = fragment_of(&record.fragments, entry).expect("the first fragment begins at 0");

@@ -1,4 +1,5 @@
-//! Checks of bookie responses: a durable entry is never reported absent, and fences and watermarks hold.
+//! Checks of bookie responses: a durable entry is never reported absent, and no add is accepted for a ledger
+//! that is fenced or whose id is at or below the store's watermark.
 
 use super::{Checker, Content, within};
 use geminga_bookie::single_threaded::Steps;
@@ -8,7 +9,8 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 use std::collections::BTreeSet;
 
 impl Checker {
-    /// Checks an add when a process sends it.
+    /// Checks an add when it is sent. For example, a writer may send only after the previous ledger is
+    /// closed.
     pub(crate) fn sent(&mut self, add: &Add) {
         if add.term != Term(1) {
             return self.known(add.ledger, &add.entries, "written back");
@@ -43,7 +45,7 @@ impl Checker {
         }
     }
 
-    /// Checks an add that a bookie acknowledged as durable.
+    /// Checks that a bookie was allowed to accept an add that it acknowledged, for example despite fences.
     pub(crate) fn stored(&mut self, me: &BookieRef, add: &Add, order: u64) {
         if let Some((term, fenced)) = self.fences.get(&(me.clone(), add.ledger))
             && *term > add.term
@@ -84,7 +86,7 @@ impl Checker {
         }
     }
 
-    /// Records the entries that a store says it has as durable, because it may report only durable ones.
+    /// Records as durable the entries that a store lists as present. A store may list only durable entries.
     pub(crate) fn listed(&mut self, me: &BookieRef, ledger: LedgerId, present: &[IdRange]) {
         let ids = self.durable.entry((me.clone(), ledger)).or_default();
         ids.extend(present.iter().flat_map(|run| (run.first.0..=run.last.0).map(EntryId)));
@@ -147,7 +149,8 @@ impl Checker {
         }
     }
 
-    /// Checks invariant I17: a serving store never rejects a fence or a deletion for lack of disk space.
+    /// Checks invariant I17 of `docs/ledger-protocol.md`: a serving store never rejects a fence or a deletion
+    /// for lack of disk space.
     pub(crate) fn control(&mut self, what: &str, result: &Result<(), ControlError>, serving: bool) {
         if serving && matches!(result, Err(ControlError::Unknown(_) | ControlError::Failed)) {
             self.broken(format!("I17: a working store refuses to {what}: {result:?}"));
@@ -167,7 +170,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a healthy store still has its entries and fences after a restart (I5, I7, I8, I9).
+    /// Checks that a healthy store still has its entries and fences after a restart (invariants I5, I7, I8
+    /// and I9 of `docs/ledger-protocol.md`).
     pub(crate) fn restarted(&mut self, me: &BookieRef, steps: &Steps) {
         self.seen.restarts += 1;
         let ledgers: BTreeSet<LedgerId> =
@@ -183,7 +187,8 @@ impl Checker {
             for entry in held.into_iter().filter(|e| !within(&stat.present, *e)) {
                 self.absent(me, id, entry, "a restart forgot it");
             }
-            // A store may forget the fences of ledgers up to its watermark, as it rejects all their adds.
+            // A store may forget the fences of ledgers up to its watermark, the id up to which it rejects all
+            // adds.
             let covered = self.watermarks_told.get(me).is_some_and(|to| id <= *to);
             if let Some((term, _)) = self.fences.get(&(me.clone(), id))
                 && stat.term < *term

@@ -112,7 +112,8 @@ impl World {
         }
     }
 
-    /// Does the work of the flush and file threads, then admits the adds that waited for space.
+    /// Flushes the store and prepares journal files, as its threads would. Then retries the adds that waited
+    /// for space.
     fn flush(&mut self, node: usize) {
         let Some(steps) = &mut self.nodes[node].steps else { return };
         steps.prepare();

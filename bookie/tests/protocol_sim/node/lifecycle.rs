@@ -99,7 +99,8 @@ impl World {
         }
     }
 
-    /// Schedules `SecondLoss` faults within the given time.
+    /// Schedules attempts to wipe another bookie's disk while one store is damaged, at random times in the
+    /// next `within` microseconds.
     fn second_losses(&mut self, within: Us) {
         for _ in 0..self.plan.second_losses {
             let delay = self.rng.below(within);
@@ -159,7 +160,7 @@ impl World {
         }
     }
 
-    /// Cuts a bookie's power, either now or, if `torn`, during its next disk step.
+    /// Cuts a bookie's power, either now or, if `torn`, in the middle of its store's next disk work.
     pub(crate) fn crash(&mut self, node: usize, torn: bool) {
         let (dice, variant) = (self.rng.next_u64(), self.rng.next_u64());
         let n = &mut self.nodes[node];
@@ -253,7 +254,7 @@ impl World {
     }
 }
 
-/// Returns the disk after a power failure during the store's next step.
+/// Lets the store do one more step of disk work, and returns the disk as a power failure during it leaves it.
 fn crash_amid(steps: &mut Steps, disk: &SimDisk, dice: u64, variant: u64) -> SimDisk {
     let before = disk.fork();
     disk.record();

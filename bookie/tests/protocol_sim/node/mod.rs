@@ -37,7 +37,8 @@ pub(crate) enum NodeEvent {
     Expire,
     /// The bookie reads from metadata the ledger id up to which it must reject adds.
     Watermark,
-    /// A store in `DataLoss` checks whether repair has released it, so that it can restart.
+    /// A store that lost data checks whether any ledger still depends on it. If none does, it can restart
+    /// under a new incarnation.
     LetGo,
     Batch,
     Write,
@@ -50,7 +51,7 @@ pub(crate) enum NodeEvent {
     NewDisk,
 }
 
-/// An admitted call that waits to be durable.
+/// A request that the store accepted and answers once it is durable.
 struct Flight {
     call: u64,
     proc: usize,
@@ -81,7 +82,7 @@ pub(crate) struct Node {
     pub(crate) steps: Option<Steps>,
     config: Config,
     clock: Arc<ManualClock>,
-    /// Incremented at every start and stop. Events from an earlier run are ignored.
+    /// Incremented at every start and stop of the bookie, so that events scheduled before that are ignored.
     pub(crate) run: u64,
     pub(crate) paused: bool,
     stalled: Vec<NodeEvent>,
@@ -96,9 +97,9 @@ pub(crate) struct Node {
     pub(crate) disks: u64,
     /// The last watermark sent to the store: the ledger id up to which it rejects adds.
     watermark: u64,
-    /// The last rollback detection counter known to be on disk.
+    /// The last value known to be on disk of the counter with which the bookie detects a metadata rollback.
     pub(crate) counted: u64,
-    /// Whether the bookie passed rollback detection and serves requests.
+    /// Whether the bookie found no metadata rollback at start-up and serves requests.
     registered: bool,
     /// Durable bytes were corrupted or lost, so the store may answer `Unknown`.
     pub(crate) damaged: bool,

@@ -6,7 +6,7 @@ use crate::world::{Cx, World};
 use geminga_bookie_client::repair::pull;
 use geminga_bookie_client::rpc::Replicate;
 
-/// A `Replicate` request that a bookie received.
+/// A repair request (`Replicate`) that asks a bookie to copy entries from other bookies.
 pub(crate) struct Pull {
     pub(crate) node: usize,
     pub(crate) call: u64,
@@ -21,7 +21,7 @@ impl World {
     }
 }
 
-/// Fetches and stores the entries, then responds.
+/// Copies the entries of a repair request from other bookies into this bookie's store, then responds.
 pub(crate) async fn run(cx: Cx, pull: Pull) {
     let Pull { node, call, caller, request } = pull;
     let me = cx.sim.w.borrow().nodes[node].me.clone();

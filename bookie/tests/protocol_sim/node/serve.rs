@@ -13,7 +13,8 @@ use geminga_common::ids::{EntryId, LedgerId, Term};
 impl World {
     pub(crate) fn node_request(&mut self, node: usize, (call, proc): (u64, usize), to: BookieRef, req: Req) {
         if self.nodes[node].steps.is_none() || !self.nodes[node].registered {
-            // Usually the connection is refused. Otherwise the host is down and the call times out.
+            // A call to a bookie that is down is usually refused. Otherwise the whole host is down and it
+            // times out.
             if self.rng.below(4) > 0 {
                 self.reply(node, proc, call, req.failed(ControlError::Unknown("connection refused")));
             }
@@ -156,7 +157,7 @@ impl World {
                 let Some(listed) = self.nodes[node].listed.remove(&order) else { return };
                 self.listed(node, ledger, listed, control(result))
             }
-            // Watermark updates have no caller to respond to.
+            // The bookie sent this request to its own store, so there is no caller to respond to.
             Req::Watermark { to } => {
                 if result.is_ok() {
                     self.check.watermark(&me, to, order);

@@ -17,7 +17,7 @@ use std::task::{Context, Poll, Waker};
 
 type Task = (usize, u64, Pin<Box<dyn Future<Output = ()>>>);
 
-/// The world and the futures that run in it.
+/// The simulation's state (`World`) and the futures of the simulated processes.
 pub(crate) struct Sim {
     pub(crate) w: RefCell<World>,
     /// Provides a Tokio timer for the production client code. It is never driven, so it never fires.
@@ -86,7 +86,7 @@ impl Sim {
         true
     }
 
-    /// Starts a `Replicate` request in the bookie's own process.
+    /// Starts a repair request (`Replicate`) in the process of the bookie that received it.
     fn begin_pull(self: &Rc<Self>, pull: Pull) {
         let w = &mut *self.w.borrow_mut();
         let proc = w.store_proc(pull.node);
@@ -124,7 +124,7 @@ impl Sim {
     }
 }
 
-/// A value that arrives once.
+/// A future for a single value, such as a response, that the simulation fills in later.
 pub(crate) struct Slot<T>(Rc<RefCell<Option<T>>>);
 
 impl<T> Future for Slot<T> {
@@ -238,7 +238,7 @@ impl Cx {
         Slot(slot).await;
     }
 
-    /// A sleep that a watch event may end early.
+    /// Sleeps for `delay`, or until a metadata watch event arrives.
     pub(crate) async fn nap(&self, delay: Us) {
         let slot = Rc::new(RefCell::new(None));
         let told = slot.clone();

@@ -100,7 +100,7 @@ pub(crate) struct LogsArgs {
     lines: usize,
 }
 
-/// Runs one command.
+/// Runs one subcommand of `geminga cluster`.
 pub(crate) fn main(command: Command) -> Result<()> {
     match command {
         Command::Up(args) => up::up(&args),

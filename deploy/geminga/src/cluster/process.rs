@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Whether a process runs.
+/// The state of one process of the local cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Status {
     Running,
@@ -40,7 +40,7 @@ impl Poller {
         Ok(Self { runtime, stop, signalled: false })
     }
 
-    /// Sleeps for one poll interval, or fails if a signal has arrived.
+    /// Sleeps for one poll interval, or fails if SIGINT or SIGTERM has arrived.
     fn pause(&mut self) -> Result<()> {
         self.interrupted()?;
         let stop = &mut self.stop;
@@ -51,7 +51,7 @@ impl Poller {
         self.interrupted()
     }
 
-    /// Fails if a signal has arrived.
+    /// Fails if SIGINT or SIGTERM has arrived.
     pub(super) fn interrupted(&self) -> Result<()> {
         anyhow::ensure!(
             !self.signalled,
@@ -267,7 +267,8 @@ mod tests {
         assert_eq!(stop(&another, Duration::ZERO).unwrap(), None, "a reused id must not be signalled");
     }
 
-    /// On a busy machine, a killed broker's remaining threads can keep its ports open.
+    /// A process must not count as down while it has threads: on a busy machine, a killed broker's remaining
+    /// threads can keep its ports open.
     #[test]
     fn a_process_that_has_threads_left_is_not_down() {
         const FIRST_THREAD_ENDS: &str = "import ctypes, threading, time\n\

@@ -14,7 +14,7 @@ fn read(file: &Path) -> Result<Table> {
     Ok(crate::process::read_config(file)?.parse()?)
 }
 
-/// Rejects an invalid file, or one that would make bookies share a directory.
+/// Rejects a configuration file that is invalid or would make the bookies share a directory.
 pub(super) fn check(file: &Path) -> Result<()> {
     let settings = read(file)?;
     let store = settings.get("bookie").and_then(|bookie| bookie.get("store"));

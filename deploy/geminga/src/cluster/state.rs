@@ -23,7 +23,7 @@ pub(super) enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) id: u32,
-    /// Clock ticks from boot to its start.
+    /// The process's start time, in clock ticks since boot.
     pub(super) started: u64,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Cluster {
     pub(super) etcd: Option<PathBuf>,
 }
 
-/// Where a process logs.
+/// The path of the log file of the process `name`.
 pub(super) fn log(dir: &Path, name: &str) -> PathBuf {
     dir.join("logs").join(format!("{name}.log"))
 }
@@ -99,7 +99,7 @@ impl Cluster {
         Ok(Self { version: VERSION, processes, config: None, etcd: None })
     }
 
-    /// The cluster of a directory, if there is one.
+    /// Reads `cluster.json` in `dir`. Returns `None` if the directory holds no cluster.
     pub(super) fn load(dir: &Path) -> Result<Option<Self>> {
         let path = file(dir);
         let text = match std::fs::read(&path) {
@@ -125,7 +125,7 @@ impl Cluster {
         std::fs::rename(&next, file(dir)).with_context(|| format!("writing {}", file(dir).display()))
     }
 
-    /// Gives process `n` a free second port if it has none.
+    /// Gives process `n` a free `second_port` (a bookie's HTTP port) if it has none.
     pub(super) fn ensure_second_port(&mut self, n: usize) -> Result<()> {
         while self.processes[n].second_port == 0 {
             let [port] = ports::free()?;
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn no_port_is_given_twice() {
-        // Two separate calls would share a port about once in 600 times.
+        // If the ports were picked in two separate calls, about one cluster in 600 would get a port twice.
         for _ in 0..5000 {
             let processes = Cluster::on_free_ports(9, 0, 0).unwrap().processes;
             let ports = processes.iter().flat_map(|p| [p.port, p.second_port]).filter(|port| *port != 0);

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long the processes of one kind may take to become ready.
+/// How long all processes of one role (etcd, bookie or broker) may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn up(args: &UpArgs) -> Result<()> {
@@ -32,7 +32,7 @@ pub(super) fn up(args: &UpArgs) -> Result<()> {
         let before = failed.len();
         start(&dir, &mut cluster, &of_kind, &mut poller, &mut failed)?;
         if !of_kind.is_empty() && failed.len() - before == of_kind.len() {
-            // Every process of this kind failed, and the later kinds cannot run without it.
+            // Every process of this role (etcd, bookie or broker) failed. Later roles cannot run without it.
             break;
         }
         serves = kind == Kind::Broker && !of_kind.is_empty();
@@ -75,7 +75,7 @@ fn start(
         match process::status_of(&cluster.processes[n]) {
             // A running process may not be ready yet, so it is waited for too.
             Status::Running => {}
-            // A second process would find the ports and the directory in use.
+            // Do not start a paused process again: the new one would find its ports and directory in use.
             Status::Paused => {
                 let id = cluster.processes[n].running.map_or(0, |running| running.id);
                 let why = anyhow::anyhow!(
@@ -148,7 +148,7 @@ fn apply_flags(cluster: &mut Cluster, dir: &Path, args: &UpArgs, poller: &mut Po
         let runs = process::status_of(broker) != Status::Down;
         cluster.change_ports(dir, args.pulsar_port, args.http_port, runs)?;
     }
-    // Saved last, so that a rejected flag changes nothing.
+    // Save `cluster.json` last, so that a rejected flag changes nothing.
     cluster.store(dir)?;
     settings::write_for_admin(dir, cluster)
 }

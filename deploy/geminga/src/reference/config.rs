@@ -63,7 +63,7 @@ A duration is an integer, and the key's suffix gives its unit: `_ms`, `_s` or `_
 may be quoted. An empty string means that the key is not set. Relative paths start at the working directory.
 "#;
 
-/// One TOML table, without its nested tables.
+/// One table of the configuration file, without its nested tables.
 struct Section {
     /// The dotted path, such as `broker.offload`.
     path: String,
@@ -73,21 +73,21 @@ struct Section {
 
 struct Key {
     name: String,
-    /// The type, as shown to users.
+    /// The type of the configuration key's value, as shown to users.
     kind: &'static str,
     default: toml::Value,
     description: String,
 }
 
 impl Section {
-    /// Whether both tables come from the same struct. Their defaults may differ.
+    /// Whether two configuration tables have the same keys and descriptions. Their defaults may differ.
     fn has_same_keys(&self, other: &Section) -> bool {
         let documented = self.keys.iter().map(|key| (&key.name, &key.description));
         documented.eq(other.keys.iter().map(|key| (&key.name, &key.description)))
     }
 }
 
-/// The tables of `roles`. Each role's own table comes before its nested ones.
+/// Returns the configuration tables of `roles`. Each role's own table comes before its nested ones.
 fn sections(roles: &[Role]) -> Result<Vec<Section>> {
     let mut sections = Vec::new();
     for role in roles {
@@ -189,7 +189,8 @@ fn key_table(section: &Section) -> String {
     table
 }
 
-/// Refers to an earlier table with the same keys, and lists the defaults that differ.
+/// Returns text that refers the reader to an `earlier` configuration table with the same keys, and lists the
+/// defaults that differ.
 fn cross_reference(section: &Section, earlier: &Section) -> String {
     let anchor = earlier.path.replace('.', "");
     let mut text = format!("\nThe keys are the same as in [`[{}]`](#{anchor}).", earlier.path);

@@ -13,7 +13,7 @@ Errors that Pulsar also has usually reach clients with Pulsar's status and witho
 reserved and are listed here too.
 ";
 
-/// The title of the group of codes that start with `digit`.
+/// The heading in `docs/errors.md` for the error codes that start with `digit`.
 fn group_title(digit: u16) -> &'static str {
     match digit {
         1 => "Names and requests",

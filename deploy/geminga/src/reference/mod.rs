@@ -58,7 +58,7 @@ fn render(page: Page) -> Result<String> {
     Ok(format!("<!-- Generated from the code by `geminga docs {name} > docs/{name}.md`. -->\n\n{body}"))
 }
 
-/// The name of a value on the command line.
+/// Returns how an enum value is spelled on the command line.
 fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no variant is skipped").get_name().to_owned()
 }

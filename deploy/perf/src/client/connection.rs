@@ -30,10 +30,10 @@ const CONNECT_REQUEST: u64 = 0;
 const READ_CHUNK: usize = 256 * 1024;
 /// Pulsar's default maximum message size in bytes, used if the broker announces none.
 const MESSAGE_MAX_DEFAULT: usize = 5 << 20;
-/// Timeout of a request.
+/// How long to wait for the broker's response to a request.
 const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Reports a fatal error of the run. Only the first one is kept.
+/// The channel for reporting an error that ends the load test. Only the first error is kept.
 pub(crate) type FailureSender = mpsc::Sender<String>;
 
 /// Receives the broker's responses for one producer.
@@ -56,7 +56,7 @@ struct Sinks {
     consumers: HashMap<u64, Arc<dyn MessageSink>>,
 }
 
-/// One connection.
+/// A connection to a broker, shared by many producers and consumers.
 pub(crate) struct Connection {
     out: Mutex<BytesMut>,
     wake: Notify,
@@ -160,7 +160,7 @@ impl Connection {
         answered.context("no response within 30 s")?.context("the connection was lost")
     }
 
-    /// Adds frames to the output without sending yet; [`Self::flush`] sends.
+    /// Appends frames to the connection's output buffer. [`Self::flush`] sends them.
     pub(crate) fn write(&self, frames: impl FnOnce(&mut BytesMut)) {
         frames(&mut lock(&self.out));
     }
@@ -236,7 +236,7 @@ impl Connection {
         if let Some(id) = answered_request(&command)
             && let Some(waiting) = lock(&self.waiting).remove(&id)
         {
-            // The receiver is gone if the request timed out.
+            // The send fails if the request has already timed out, which is harmless.
             let _ = waiting.send(command);
         }
         Ok(())
@@ -278,7 +278,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// A pool that starts from a service URL.
+    /// Creates a connection pool for the cluster at a Pulsar service URL.
     pub(crate) fn new(
         url: &str,
         per_broker: usize,

@@ -21,17 +21,17 @@ use geminga_proto::pulsar::{
 use prost::Message as _;
 use std::sync::{Arc, Mutex};
 
-/// Number of pending acks that triggers a send.
+/// The consumer sends its collected acks as soon as it has this many.
 const ACK_GROUP: usize = 1000;
 
-/// What to subscribe to, and how.
+/// The settings of a consumer's subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscription {
     /// Name of the subscription.
     pub(crate) name: String,
-    /// Its type.
+    /// The subscription type, such as Shared.
     pub(crate) kind: SubscriptionType,
-    /// Where it starts when it is new.
+    /// Where the subscription starts if it is new.
     pub(crate) initial: InitialPosition,
     /// Number of messages to prefetch.
     pub(crate) receiver_queue: u32,
@@ -44,7 +44,7 @@ struct State {
     acks: Vec<MessageIdData>,
 }
 
-/// A consumer.
+/// A consumer that records each message's latency and acknowledges messages in groups.
 pub(crate) struct Consumer {
     id: u64,
     connection: Arc<Connection>,

@@ -9,7 +9,7 @@ use geminga_proto::pulsar::{
 };
 use std::sync::Arc;
 
-/// Redirects followed before giving up.
+/// The most redirects that one topic lookup follows.
 const REDIRECTS_MAX: usize = 20;
 
 /// The topics to use for `topic`: itself, or its partitions.

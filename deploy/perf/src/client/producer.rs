@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
-/// How a producer sends.
+/// A producer's batching settings, limit of pending messages and payload size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProducerOptions {
     /// Whether to batch messages.
@@ -49,12 +49,12 @@ pub(crate) struct Waker {
 }
 
 impl Waker {
-    /// Makes the calling thread the one to wake.
+    /// Registers the calling thread as the sending thread, which `wake` unparks.
     pub(crate) fn attach(&self) {
         self.thread.get_or_init(std::thread::current);
     }
 
-    /// Wakes the thread.
+    /// Unparks the thread that sends the messages.
     pub(crate) fn wake(&self) {
         if let Some(thread) = self.thread.get() {
             thread.unpark();
@@ -75,11 +75,12 @@ impl Waker {
 /// An entry that awaits its receipt.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// The sequence id of its first message.
+    /// The sequence id of the entry's first message.
     sequence: u64,
     count: u32,
     bytes: u64,
-    /// When its first message was queued. Used as the send time when the rate is unlimited (`--rate 0`).
+    /// When the entry's first message was queued. Used as the send time when the rate is unlimited
+    /// (`--rate 0`).
     at: Mono,
 }
 
@@ -208,7 +209,7 @@ impl Producer {
         })
     }
 
-    /// Sets the schedule and registers for receipts. Call it before the first message.
+    /// Sets the producer's send schedule and registers it for receipts. Call this before the first message.
     pub(crate) fn start(&mut self, pace: Pace) {
         let shared = Arc::get_mut(&mut self.shared).expect("not shared before the start");
         shared.pace = pace;
@@ -225,13 +226,13 @@ impl Producer {
         self.shared.pace.due(self.next, now)
     }
 
-    /// Messages that await a receipt, including those in the open batch.
+    /// Number of messages that await a receipt, including those in the batch that is being filled.
     pub(crate) fn outstanding(&self) -> usize {
         self.shared.in_flight.load(Ordering::Acquire)
     }
 
-    /// Whether the producer is below its limit of pending messages. If not, the waker reports this producer
-    /// once it is.
+    /// Whether the producer is below its limit of pending messages. If not, the sending thread is woken once
+    /// receipts bring the producer below it.
     pub(crate) fn has_capacity(&self) -> bool {
         if self.outstanding() < self.options.max_pending {
             return true;
@@ -242,7 +243,7 @@ impl Producer {
         self.outstanding() < self.options.max_pending && self.shared.stalled.swap(false, Ordering::AcqRel)
     }
 
-    /// When the open batch must be sent.
+    /// When the batch that is being filled must be sent, if there is one.
     pub(crate) fn batch_deadline(&self) -> Option<Mono> {
         (self.batch_count > 0).then(|| self.batch_at + self.options.batch_delay)
     }

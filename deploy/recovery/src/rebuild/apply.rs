@@ -19,20 +19,20 @@ use geminga_offload::identity::{IdentityRecord, StoreId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Attempts to write a topic record when other writers interfere.
+/// The most attempts to write a topic's metadata record when other writers interfere.
 const ATTEMPTS: usize = 8;
 /// Infinite retention, so that rebuilt topics, which have no subscriptions, are not trimmed.
 const KEEP_FOREVER: Retention = Retention { time_minutes: -1, size_mb: -1 };
 
 /// The cluster to rebuild into.
 pub struct Target {
-    /// The metadata.
+    /// The metadata store in which the topics are recreated.
     pub meta: Arc<dyn MetadataStore>,
     /// Name of the cluster.
     pub cluster: String,
-    /// The bucket's name in messages and in the identity record.
+    /// The bucket's name, for output and for the metadata record that says which bucket the cluster uses.
     pub place: String,
-    /// The identity given with `--adopt`.
+    /// The bucket identity that the operator passed with `--adopt` to confirm taking the bucket over.
     pub adopt: Option<StoreId>,
     /// Whether this process has exclusive access to the metadata, so that no broker can be running.
     pub alone: bool,
@@ -95,7 +95,7 @@ async fn raise(
     })
 }
 
-/// The minimum partition count of each partitioned topic.
+/// Returns each partitioned topic's minimum partition count: its highest rebuilt partition index plus one.
 fn partitions(topics: &[Topic]) -> BTreeMap<TopicName, u32> {
     let mut counts = BTreeMap::new();
     for name in topics.iter().map(|topic| &topic.name) {

@@ -14,25 +14,25 @@ pub enum RebuildError {
     /// The metadata or the bucket cannot be read, or they do not belong together.
     #[error(transparent)]
     Check(#[from] FsckError),
-    /// The bucket has no identity for this cluster name.
+    /// The bucket has no identity object, which marks it as a cluster's own, for this cluster name.
     #[error(
         "the object store {0} holds no data of a cluster named {1}. Check offload.url and the cluster name"
     )]
     Unclaimed(String, String),
-    /// The operator must confirm the takeover with `--adopt`.
+    /// The metadata has no record of the bucket, so the operator must confirm taking it over with `--adopt`.
     #[error(
         "the object store {here} belongs to {owner}, and this cluster's metadata has no record of it. If \
          the original metadata is lost and no broker still uses the store, pass --adopt {id}"
     )]
     NotAdopted {
-        /// The store.
+        /// The name of the object store.
         here: String,
-        /// The cluster that it belongs to.
+        /// The cluster that the object store belongs to.
         owner: String,
-        /// The value for `--adopt`.
+        /// The bucket's identity, which the operator must pass with `--adopt`.
         id: StoreId,
     },
-    /// Brokers are running.
+    /// Brokers are running, but a rebuild needs all of them stopped.
     #[error(
         "brokers of this cluster are running ({0}). Stop them first, or they could reuse the ids of the \
          bucket's ledgers"

@@ -13,17 +13,17 @@ pub enum Finding {
          or backup of the bucket"
     )]
     Damaged {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// The error.
+        /// Describes the corruption.
         what: String,
     },
-    /// Written by a newer build.
+    /// An object was written by a newer build, in a format that this one cannot read.
     #[error("too new: {key}: {what}; rebuild with a build as new as the one that wrote it")]
     TooNew {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Which version.
+        /// Describes the object's format version, which this build cannot read.
         what: String,
     },
     /// No object holds the messages between two ledgers of a topic.
@@ -32,16 +32,16 @@ pub enum Finding {
          will skip them"
     )]
     Hole {
-        /// The topic.
+        /// The topic whose messages are missing.
         topic: TopicName,
-        /// The ledger before the hole.
+        /// The last ledger before the missing messages.
         after: LedgerId,
-        /// The ledger after it.
+        /// The first ledger after the missing messages.
         before: LedgerId,
         /// The number of missing messages.
         messages: u64,
     },
-    /// None of a topic's objects contains its name.
+    /// None of a topic's objects contains the topic's name.
     #[error(
         "nameless: topic id {topic} has {ledgers} ledgers ({bytes} bytes) and none of its objects holds \
          its name (offload.hide_names); pass --name {topic}=persistent://tenant/namespace/topic"
@@ -49,26 +49,26 @@ pub enum Finding {
     Nameless {
         /// The topic's id.
         topic: TopicId,
-        /// Its ledgers.
+        /// Number of the nameless topic's ledgers in the bucket.
         ledgers: usize,
-        /// Their bytes.
+        /// Total size of the nameless topic's ledgers, in bytes.
         bytes: u64,
     },
     /// A topic was not rebuilt.
     #[error("not attached: {topic}: {why}")]
     NotAttached {
-        /// The topic.
+        /// The topic that was not rebuilt.
         topic: TopicName,
-        /// The reason.
+        /// Why the topic was not rebuilt.
         why: String,
     },
-    /// An earlier topic that was deleted and then created again under the same name.
+    /// A deleted topic that is not restored, because a newer topic reused its name.
     #[error(
         "older: topic id {id} is not restored, because the newer topic id {by} reused its name {topic}; its \
          {ledgers} ledgers ({bytes} bytes) remain in the bucket"
     )]
     Older {
-        /// The name.
+        /// The name that the deleted topic and the newer one share.
         topic: TopicName,
         /// The earlier topic's id.
         id: TopicId,
@@ -76,25 +76,25 @@ pub enum Finding {
         by: TopicId,
         /// The number of ledgers of the earlier topic.
         ledgers: usize,
-        /// Their bytes.
+        /// Total size of the earlier topic's ledgers, in bytes.
         bytes: u64,
     },
-    /// An object that is not needed.
+    /// An object in the bucket that the rebuild does not use.
     #[error("spare: {key}, {size} bytes: {why}; it remains in the bucket")]
     Spare {
-        /// The object.
+        /// The object's key in the bucket.
         key: String,
-        /// Its bytes.
+        /// The object's size in bytes.
         size: u64,
-        /// Why it is not needed.
+        /// Why the rebuild does not use the object.
         why: &'static str,
     },
-    /// An upload that was not finished.
+    /// A multipart upload that was not finished.
     #[error("unfinished upload: {id} of {key}; it remains in the bucket")]
     Upload {
         /// The key of the object being uploaded.
         key: String,
-        /// The upload id.
+        /// The id of the multipart upload.
         id: String,
     },
 }

@@ -18,21 +18,21 @@ use geminga_offload::state::{ObjectRef, OffloadState};
 use geminga_offload::verify::{self, ObjectError};
 use geminga_offload::writer::LedgerTotals;
 
-/// A ledger in an object.
+/// An offloaded ledger that was found in an object of the bucket.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     pub(super) key: String,
     /// The topic's name, if the object contains it.
     pub(super) name: Option<String>,
     pub(super) topic: TopicId,
-    /// Epoch of the owner that uploaded it.
+    /// The epoch of the topic owner that uploaded the object.
     pub(super) epoch: OwnerEpoch,
     /// The ledger as it will appear in the topic record.
     pub(super) segment: Segment,
     pub(super) object: ObjectRef,
-    /// The index after its last message.
+    /// The topic-wide message index that follows the ledger's last message.
     pub(super) end: MessageIndex,
-    /// Time stamp of its last entry, ms since 1970.
+    /// The timestamp of the ledger's last entry, in milliseconds since 1970.
     pub(super) last_stamp_ms: u64,
 }
 

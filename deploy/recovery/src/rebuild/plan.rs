@@ -10,7 +10,7 @@ use geminga_offload::identity::{IdentityObject, StoreId};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Options for planning.
+/// The operator's options for planning a rebuild.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
     /// Read every object completely and verify its checksums.
@@ -22,9 +22,9 @@ pub struct Options {
 /// A topic that can be rebuilt.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    /// Its name.
+    /// The topic's full name.
     pub name: TopicName,
-    /// Whether the topic exists in the metadata, from before or from this run.
+    /// Whether the topic exists in the metadata, because it already did or because this rebuild created it.
     pub attached: bool,
     pub(super) state: State,
 }
@@ -47,13 +47,13 @@ impl fmt::Display for Topic {
 /// The planned rebuild. Applying it updates it with the results.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// Topics, by name.
+    /// The topics that can be rebuilt, ordered by name.
     pub topics: Vec<Topic>,
     /// Objects and topics that are not restored.
     pub findings: Vec<Finding>,
-    /// The bucket's identity, if the metadata does not name it yet.
+    /// The bucket's identity, if the metadata has no record of this bucket yet and must take it over.
     pub to_adopt: Option<StoreId>,
-    /// The highest ids in the bucket.
+    /// The highest ledger id and topic id found in the bucket.
     pub(super) highest: Option<(LedgerId, TopicId)>,
     /// The metadata's current record of its bucket, and this bucket's identity. Set only if the metadata does
     /// not name this bucket yet.
@@ -75,7 +75,7 @@ impl fmt::Display for Plan {
 }
 
 impl Plan {
-    /// Raises the highest known ids to at least these.
+    /// Raises the highest ledger id and topic id found in the bucket to at least `ledger` and `topic`.
     pub(super) fn record_ids(&mut self, ledger: LedgerId, topic: TopicId) {
         let (ledgers, topics) = self.highest.get_or_insert((ledger, topic));
         (*ledgers, *topics) = ((*ledgers).max(ledger), (*topics).max(topic));

@@ -92,7 +92,8 @@ async fn check_identity(
     Ok(())
 }
 
-/// What the metadata holds under a topic's name.
+/// Whether the metadata already has a topic with the name of one to rebuild, and whether it is the same
+/// topic.
 pub(super) enum Existing {
     Nothing,
     /// The same topic, with all ledgers in the same objects.
@@ -134,7 +135,7 @@ pub(super) async fn existing(
     Ok(Existing::Same)
 }
 
-/// What the bucket holds, by topic and ledger.
+/// The offloaded ledgers found in the bucket, by topic and ledger id.
 #[derive(Default)]
 struct Inventory {
     ledgers: BTreeMap<TopicId, BTreeMap<LedgerId, Vec<Found>>>,
@@ -158,7 +159,7 @@ impl Inventory {
         }
     }
 
-    /// Assembles the ledgers into topics.
+    /// Groups the ledgers found in the bucket into the topics to rebuild.
     async fn topics(
         self,
         blobs: &dyn BlobStore,

@@ -1,4 +1,4 @@
-//! fsck over real topic records and objects.
+//! Tests of `storage fsck` with real topic records and objects.
 
 use super::*;
 use crate::fsck::{Finding, Report, fsck};
@@ -13,7 +13,7 @@ async fn check(story: &OffloadRig, whole: bool) -> Report {
     fsck(&story.rig.meta.inner, "test", "s3://here", &story.blobs, whole).await.unwrap()
 }
 
-/// The kind of each finding, in order.
+/// Runs fsck and returns the kind of each finding, in order.
 async fn kinds(story: &OffloadRig, whole: bool) -> Vec<String> {
     let kind = |finding: &Finding| finding.to_string().split(':').next().unwrap_or_default().to_owned();
     check(story, whole).await.findings.iter().map(kind).collect()
@@ -32,8 +32,8 @@ async fn a_consistent_bucket_has_no_findings_at_any_stage_of_an_offload() {
     let report = check(&story, true).await;
     assert_eq!((report.referenced, report.under_way, report.to_be_removed), (2, 1, 0));
     assert_eq!(report.findings, []);
-    // A second attempt replaces the first. The first attempt and the trimmed object are then scheduled for
-    // deletion.
+    // A second offload attempt replaces the unfinished first one. The first attempt's upload and a trimmed
+    // ledger's object are then scheduled for deletion.
     story.offload(&mut owner, ledgers[2]).await.unwrap();
     owner.ml.trim(Some(Position::new(ledgers[1], EntryId(0))), Retention::NONE);
     owner.until(|o| matches!(o, Output::Trimmed { ledgers: 1, .. }).then_some(())).await;

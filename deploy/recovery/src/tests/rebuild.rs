@@ -38,13 +38,13 @@ impl MetadataStore for Cut {
     }
 }
 
-/// The bucket of a lost cluster, with ledgers of 10 entries each.
+/// Returns the bucket that a lost cluster left behind, with `ledgers` ledgers of 10 entries each.
 async fn left(story: &OffloadRig, ledgers: usize) -> SimBlobs {
     drop(story.released(ledgers).await);
     claimed(story).await
 }
 
-/// Like `left`, but with three ledgers in one object.
+/// Returns the bucket that a lost cluster left behind, with three ledgers in one object.
 async fn left_together(story: &OffloadRig) -> SimBlobs {
     drop(story.released_together().await);
     claimed(story).await
@@ -82,7 +82,7 @@ async fn contents(blobs: &SimBlobs) -> Vec<(String, bytes::Bytes)> {
     all
 }
 
-/// An empty cluster that uses the same bucket.
+/// Returns an empty cluster that uses the same bucket as the cluster `story`.
 fn fresh(story: &OffloadRig) -> OffloadRig {
     let mut fresh =
         OffloadRig { rig: Rig::new(small()), blobs: story.blobs.clone(), faults: Faults::default() };
@@ -173,7 +173,7 @@ async fn findings_distinguish_lost_messages_from_wasted_space() {
     blobs.remove(&objects[1].0).await.unwrap();
     let (told, _, text) = look(false).await;
     assert_eq!(told, ["GM-4017 hole"]);
-    // Two messages in each entry.
+    // The missing ledger has 10 entries of two messages each.
     assert!(text.contains(": 20 messages between ledgers 1 and 3 "), "{text}");
     assert!(text.contains("+ persistent://public/default/story: 2 ledgers, 20 entries, "), "{text}");
 }
@@ -242,7 +242,8 @@ async fn an_existing_topic_is_unchanged_and_adoption_needs_the_bucket_identity()
         assert!(refused.to_string().contains(&format!("--adopt {STORE}")), "{refused}");
         assert!(list_all(&*meta, "/").await.unwrap().is_empty(), "something was written");
     }
-    // Refusals: metadata bound to another bucket, running brokers, and an unclaimed bucket.
+    // A rebuild must refuse metadata that belongs to another bucket, running brokers, and a bucket that no
+    // cluster has marked as its own.
     let meta = fresh(&old).rig.meta;
     let keys = Keys::new("test");
     let other = IdentityRecord { id: StoreId(1), confirmed: true, place: "s3://there".into(), made_ms: 0 };

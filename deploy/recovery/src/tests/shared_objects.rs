@@ -1,4 +1,4 @@
-//! fsck on objects that hold several ledgers.
+//! Tests of `storage fsck` on objects that hold several ledgers.
 
 use super::*;
 use crate::fsck::{Finding, fsck};

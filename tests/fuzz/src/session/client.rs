@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 /// Timeout for a response.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A connection.
+/// A fuzzed client's connection to the broker, with what it has sent and received.
 pub(super) struct Client {
     socket: TcpStream,
     buffer: BytesMut,
@@ -43,14 +43,14 @@ pub(super) struct Client {
 /// The broker's maximum frame size before and after CONNECT.
 const FRAME_MAX: [usize; 2] = [64 << 10, (64 << 10) + (10 << 10)];
 
-/// A command of one type.
+/// Builds a Pulsar command of the given type, whose fields `fill` sets.
 pub(super) fn command(r#type: Type, fill: impl FnOnce(&mut BaseCommand)) -> BaseCommand {
     let mut command = BaseCommand { r#type: r#type as i32, ..BaseCommand::default() };
     fill(&mut command);
     command
 }
 
-/// A legal CONNECT.
+/// Builds a valid CONNECT command.
 pub(super) fn connect() -> BaseCommand {
     command(Type::Connect, |c| {
         c.connect = Some(Box::new(wire::CommandConnect {
@@ -257,7 +257,7 @@ impl Client {
     }
 }
 
-/// The request that a response answers.
+/// Returns the id of the request that the command `c` answers, if any.
 fn request_of(c: &BaseCommand) -> Option<u64> {
     let ids = [
         c.success.as_ref().map(|m| m.request_id),

@@ -1,4 +1,4 @@
-//! The steps of a script, read from the input.
+//! Turns a fuzz input into a script of client actions, and runs them against the broker.
 
 use super::client::{Client, check_delivered, command, connect};
 use crate::alloc;
@@ -24,7 +24,7 @@ const STEPS_MAX: usize = 40;
 /// Allocation limit before CONNECT: one frame of 64 KiB, as much again for decoding it, and the responses.
 const STRANGER_MAX: usize = 192 << 10;
 
-/// A running script.
+/// The state of the client actions that one fuzz input describes, while they run.
 pub(super) struct Script<'a> {
     u: Unstructured<'a>,
     address: SocketAddr,
@@ -429,7 +429,7 @@ impl<'a> Script<'a> {
         Ok(command(Type::Ack, |c| c.ack = Some(Box::new(ack))))
     }
 
-    /// A SEND, mostly well-formed.
+    /// Builds a SEND frame, which is well-formed for most inputs.
     fn message(&mut self) -> Result<Vec<u8>> {
         let batch = if self.u.ratio(1, 3)? { Some(self.u.int_in_range(-1..=9)?) } else { None };
         let chunk = self.u.ratio(1, 6)?;
@@ -467,7 +467,7 @@ impl<'a> Script<'a> {
         Ok(out.to_vec())
     }
 
-    /// A legal frame with changed bytes.
+    /// Builds a valid frame and then corrupts some of its bytes.
     fn damaged(&mut self) -> Result<Vec<u8>> {
         let mut out = BytesMut::new();
         let asked = self.client().asked.clone();
